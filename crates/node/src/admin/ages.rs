@@ -193,7 +193,7 @@ mod tests {
     use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
     #[test]
-    fn an_age_is_never_too_high_and_too_low_by_a_fourth_at_most_after_a_week_of_traffic() {
+    fn age_error_is_bounded() {
         let mut timeline = Timeline::default();
         let week = 7 * 24 * 3600;
         // One message and one sample per second.
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_still_grows_old() {
+    fn idle_counter_ages() {
         let mut timeline = Timeline::default();
         for second in 0..100 {
             timeline.record(7, MonotonicTime::new(second * 1000));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn many_partitions_are_looked_at_in_several_ticks_and_each_once_a_round() {
+    fn sampling_spans_ticks() {
         let partitions: Vec<(TopicPartition, Seq)> = (1..=10)
             .flat_map(|topic| {
                 (0..1000).map(move |number| (TopicIncarnation::new(topic), Partition::from_index(number)))
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_ends_and_the_next_begins_a_second_later() {
+    fn sampling_repeats_every_second() {
         let (mut ages, state) = (Ages::default(), State::default());
         assert_eq!(partitions_from(&state, FIRST_PARTITION).count(), 0);
         ages.sample(&state, MonotonicTime::new(5));
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_asks_a_bounded_number_of_messages_whatever_there_is() {
+    fn lease_scan_is_bounded() {
         assert_eq!([share(0), share(1), share(16)], [LEASES_MAX; 3]);
         for path_partitions in 17..LEASES_PER_RESPONSE / LEASES_MIN {
             assert!(share(path_partitions) * path_partitions <= LEASES_PER_RESPONSE);

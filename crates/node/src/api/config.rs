@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_a_node_with_a_later_life_of_its_data_learns_from_the_start() {
+    fn rule_4_later_incarnation_starts_as_learner() {
         let mut later = three_node_config(2, [0, 1, 2]);
         later.data_incarnation = 77;
         let members = later.replica().expect("sound").members;
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_is_kept_for_peers_unless_it_is_said_how_much() {
+    fn journal_retention_defaults_for_peers() {
         let alone = NodeConfig::new(NodeId::new(2), [1; 16], 1);
         assert_eq!((alone.kept_journal_bytes(false), alone.kept_journal_bytes(true)), (0, 64 << 20));
         let configured = NodeConfig { journal_keep_bytes: 7, ..three_node_config(1, [0, 1, 2]) };
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_that_cannot_be_the_voters_of_a_shard_are_refused() {
+    fn invalid_peers_are_rejected() {
         let refused = |config: NodeConfig| config.replica().expect_err("refused");
         assert_eq!(refused(three_node_config(2, [0, 1, 1])), PeersError::Duplicate);
         assert_eq!(refused(three_node_config(3, [0, 1, 2])), PeersError::NotListed { node: NodeId::new(3) });

@@ -42,7 +42,7 @@ mod tests {
     use mortarmq_types::TopicIncarnation;
 
     #[test]
-    fn a_handle_stands_for_one_incarnation_for_ever() {
+    fn handle_is_bound_to_one_incarnation() {
         let mut handles = Handles::default();
         let (first, second) = (TopicIncarnation::new(9), TopicIncarnation::new(4));
         assert_eq!(handles.handle_of(first), Some(1));

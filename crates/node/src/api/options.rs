@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_is_a_word_or_places() {
+    fn start_is_a_name_or_positions() {
         let positions = shared("{\"start\":{\"2\":41}}").expect("places").start;
         assert_eq!(positions, Some(StartPolicy::At(vec![(Partition::new(2), Seq::new(41))])));
         assert_eq!(shared("{\"start\":\"latest\"}").expect("a word").start, Some(StartPolicy::Latest));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resume_is_exact_to_64_bits_and_its_secret_is_not_repeated() {
+    fn resume_keeps_64_bits_and_hides_secret() {
         let text = r#"{"lease_ms":5000,"resume":{"member_id":1,"secret":18446744073709551615,"held":[9223372036854775807,3]}}"#;
         let read = shared(text).expect("a resume");
         assert_eq!(read.settings.get(Setting::LeaseMs), Some(5000));

@@ -251,7 +251,7 @@ mod tests {
     use mortarmq_types::NodeId;
 
     #[test]
-    fn a_node_that_cannot_lead_is_told_with_its_reason() {
+    fn ineligible_transferee_has_a_reason() {
         let view = |state, silent_ms| PeerView {
             node_id: NodeId::new(2),
             is_learner: false,

@@ -230,7 +230,7 @@ mod tests {
     use mortarmq_types::{MemberId, MonotonicTime, PathId};
 
     #[test]
-    fn a_session_is_lost_once_after_its_time_unless_it_is_renewed_or_excused() {
+    fn session_expires_unless_renewed_or_extended() {
         let mut sessions = Sessions::default();
         let at = MonotonicTime::new;
         let keys = [1, 2, 3].map(|member| (PathId::new(1), MemberId::new(member)));

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_whatever_the_order_three_empty_nodes_become_one_cluster() {
+    fn rule_4_empty_nodes_bootstrap_in_any_order() {
         // Try all 3^9 orders in which the three nodes observe the others and act without rechecking.
         for order in 0..3_usize.pow(9) {
             let mut states = [DataState::Empty; 3];
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_who_promised_goes_on_when_the_cluster_has_begun_without_it() {
+    fn rule_4_pending_bootstrap_joins_started_cluster() {
         assert_eq!(step(0, DataState::PendingBootstrap(A), &[(2, DataState::Established(A))]), Step::Begin(A));
         assert_eq!(step(0, DataState::Established(A), &[]), Step::Begin(A));
         // A pending bootstrap resumes where it stopped.
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_nodes_of_two_clusters_do_not_become_one() {
+    fn rule_4_clusters_do_not_merge() {
         let stop = |other| Step::Stop(Exclusion::OtherCluster { other: id(other) });
         assert_eq!(step(0, DataState::PendingBootstrap(A), &[(1, DataState::Established(B))]), stop(1));
         assert_eq!(step(0, DataState::PendingBootstrap(A), &[(1, DataState::PendingBootstrap(B))]), stop(1));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_an_emptied_node_asks_until_its_life_is_admitted_and_only_then_begins() {
+    fn rule_4_wiped_node_waits_for_admission() {
         let others = [id(0), id(1)];
         let step = |own: DataState, incarnation: u32, of_0: (DataState, u32), of_1: (DataState, u32)| {
             let reports = [(id(0), report(of_0.0, of_0.1)), (id(1), report(of_1.0, of_1.1))].into();

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_an_empty_folder_gets_an_identity_and_keeps_it() {
+    fn rule_4_empty_directory_gets_stable_identity() {
         let disk = MemoryDisk::new();
         let first = claimed(&disk, 3).expect("an empty folder");
         assert_eq!((first.node_id, first.incarnation), (NodeId::new(3), Identity::FIRST_INCARNATION));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_one_of_several_has_data_of_this_cluster_with_these_nodes() {
+    fn rule_4_identity_must_match_cluster_and_peers() {
         let disk = MemoryDisk::new();
         let claimed = |node: u16, peers: [u16; 3], cluster: u8| {
             claim_as_peer(&disk, Path::new(DATA_DIR), NodeId::new(node), &peers.map(NodeId::new), [cluster; 16])
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_a_member_whose_journal_is_gone_is_none() {
+    fn rule_4_missing_journal_is_rejected() {
         let disk = MemoryDisk::new();
         let (dir, peers) = (Path::new(DATA_DIR), [0, 1, 2].map(NodeId::new));
         let found = || find_as_peer(&disk, dir, NodeId::new(1), &peers);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_a_node_that_asks_has_no_data_and_a_life_of_its_own() {
+    fn rule_4_readmission_request_has_own_incarnation() {
         let disk = MemoryDisk::new();
         let (dir, peers) = (Path::new(DATA_DIR), [0, 1, 2].map(NodeId::new));
         let found = || find_as_peer(&disk, dir, NodeId::new(1), &peers);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_4_data_without_an_identity_is_left_alone() {
+    fn rule_4_data_without_identity_is_untouched() {
         for dir in ["journal", "checkpoints", "topics"] {
             let disk = MemoryDisk::new();
             let dir = Path::new(DATA_DIR).join(dir);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_3_a_damaged_identity_is_named_and_not_replaced() {
+    fn rule_3_corrupt_identity_is_reported_and_kept() {
         let disk = MemoryDisk::new();
         claimed(&disk, 3).expect("an empty folder");
         let file = disk.open(&Path::new(DATA_DIR).join("identity")).expect("it was written");

@@ -101,7 +101,7 @@ mod tests {
     use mortarmq_types::{NodeId, ShardId};
 
     #[test]
-    fn rule_8_the_first_batch_waits_for_room_for_the_identity_and_is_written_once() {
+    fn rule_8_first_batch_waits_for_identity_space() {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let mut promised =

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p11_version_1_keeps_its_bytes_and_no_change_of_them_is_read() {
+    fn p11_version_1_bytes_are_pinned_and_checked() {
         let (disk, dir, table) =
             (MemoryDisk::new(), Path::new("data"), NodeTable { version: 5, ..NodeTable::default() });
         disk.create_dir_all(dir).unwrap();

@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_8_a_start_without_room_keeps_so_much_in_memory_and_then_says_what_it_needs() {
+    fn rule_8_full_disk_recovery_bounds_memory() {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -119,7 +119,7 @@ mod tests {
     use super::{NodeError, RecoverError, SnapshotError, is_corruption};
 
     #[test]
-    fn p11_what_a_newer_build_has_written_is_not_set_aside_as_rotten() {
+    fn p11_newer_format_is_not_corruption() {
         let is_set_aside = |error| is_corruption(&RecoverError::Node(NodeError::Snapshot(error)));
         assert!(!is_set_aside(SnapshotError::UnknownVersion { found: 200 }));
         assert!(is_set_aside(SnapshotError::NotAnImage));

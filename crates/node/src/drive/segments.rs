@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_8_a_dead_letter_without_room_for_its_source_waits_and_what_is_behind_it_too() {
+    fn rule_8_full_disk_blocks_dead_letter_and_later_work() {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn p8_what_was_read_ahead_is_told_of_no_other_message_when_the_path_moves() {
+    fn p8_prefetched_entries_stay_aligned_after_seek() {
         let (mut ranges, key) = (IndexRanges::default(), (PathId::new(1), Partition::ZERO));
         let base = Seq::new(1000);
         assert_eq!(ranges.next_read(key, Seq::new(100), base), Some(Seq::new(100)));
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn p4_a_path_that_moved_while_a_read_brought_nothing_is_looked_at_again_and_no_other() {
+    fn p4_only_moved_path_retries_empty_read() {
         let (key, base) = ((PathId::new(1), Partition::ZERO), Seq::new(1000));
         // If the group has not moved, the same read would give the same result.
         for (moves_to, has_moved) in [(50, false), (60, true), (40, true)] {

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_given_once_and_none_in_place_of_another() {
+    fn record_is_returned_once_by_sequence() {
         let mut ahead = ReadAhead::default();
         ahead.keep(key_of(1), records(10..20));
         assert_eq!(take(&mut ahead, 2, 10), None, "that is another path");
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_follows_a_long_read_is_read_early_once_and_taken_in() {
+    fn only_long_reads_are_refilled() {
         let read = |seqs| {
             let record = |Stored { seq, position, published_at, record }| {
                 let Position { epoch, commit_index } = position;
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_9_however_many_paths_lag_few_have_records_in_memory_and_none_that_nobody_asks_for() {
+    fn rule_9_buffers_are_bounded_and_swept() {
         let mut ahead = ReadAhead::default();
         for path in 0..200 {
             ahead.keep(key_of(path), records(1..9));

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_written_is_forgotten() {
+    fn only_written_records_are_evicted() {
         let (mut recent, topic) = (Recent::new(2 * (5 + COST_BYTES)), TOPIC);
         (1..=5).for_each(|seq| push(&mut recent, seq));
         recent.trim(1);

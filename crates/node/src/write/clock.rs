@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_a_snapshot_makes_a_gap_of_all_time_since_it_was_offered() {
+    fn p5_time_since_snapshot_offer_is_downtime() {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(10_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.note_uncommitted(6, ClusterTime::new(10_050), MonotonicTime::new(1100));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_an_outage_is_a_gap_and_counts_for_cluster_time() {
+    fn p5_outage_is_downtime_and_advances_cluster_time() {
         let mut clock = ClusterClock::after(
             (ClusterTime::new(500), Epoch::ZERO),
             MonotonicTime::new(10_000),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_a_stall_beyond_a_second_is_a_gap() {
+    fn p5_long_stall_is_downtime() {
         let mut clock = fresh();
         assert_eq!(clock.turn(MonotonicTime::new(900), false), 0);
         assert_eq!(clock.timestamp(at(900)).gap_ms, 0);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_a_journal_that_takes_longer_than_a_second_is_a_gap() {
+    fn p5_slow_journal_write_is_downtime() {
         let mut clock = fresh();
         assert_eq!(clock.timestamp(at(100)).gap_ms, 0);
         clock.note_journal_latency(900);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_a_new_leader_goes_on_from_what_it_received_and_the_time_without_one_is_a_gap() {
+    fn p5_leaderless_time_is_downtime() {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(70_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.committed(5);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_a_leader_that_was_heard_and_never_stamped_ends_no_outage() {
+    fn p5_leader_without_timestamp_ends_no_outage() {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(70_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.committed(5);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_what_waited_while_a_node_stood_still_is_no_word_of_a_leader() {
+    fn p5_messages_queued_in_stall_are_not_contact() {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(70_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.committed(5);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_a_leader_that_was_heard_and_confirmed_nothing_ends_no_outage() {
+    fn p5_leader_without_commit_ends_no_outage() {
         let mut clock = fresh();
         for (log_index, at) in [(5, 1000), (6, 1500), (7, 2000)] {
             clock.received(log_index, ClusterTime::new(at), Epoch::new(1), MonotonicTime::new(at));
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_time_that_only_a_stamp_told_of_that_was_replaced_is_not_over() {
+    fn p5_overwritten_timestamp_is_rolled_back() {
         // The leader of epoch 1 stalled. The timestamp that reports this reached only this node, and another leader took over.
         let begin = |replace: &dyn Fn(&mut ClusterClock)| {
             let mut clock = fresh();
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_a_stall_that_no_applied_stamp_tells_of_is_a_gap_of_the_next_office_too() {
+    fn p5_undeclared_stall_counts_in_next_epoch() {
         // In one case no timestamp declares the stall; in the other, the timestamp that does is lost.
         for is_timestamped in [false, true] {
             let mut clock = fresh();
@@ -406,14 +406,14 @@ mod tests {
     }
 
     #[test]
-    fn ticks_before_a_stall_are_as_long_ago_as_they_are() {
+    fn tick_ages_include_stalls() {
         let mut ticks = super::Ticks::default();
         [100, 150, 10_150, 10_200].map(MonotonicTime::new).into_iter().for_each(|at| ticks.note(at));
         assert_eq!([0, 1, 2, 3, 4].map(|count| ticks.ago(count).get()), [10_200, 10_150, 150, 100, 0]);
     }
 
     #[test]
-    fn p5_while_nothing_is_committed_all_time_is_a_gap() {
+    fn p5_time_without_commits_is_downtime() {
         let mut clock = fresh();
         let mut downtime_ms = 0;
         for turn in 1..=100 {
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn p10_stamps_never_go_back_even_if_the_node_clock_does() {
+    fn p10_timestamps_are_monotonic() {
         let mut clock = fresh();
         assert_eq!(clock.timestamp(at(50)).time.get(), 50);
         assert_eq!(clock.timestamp(at(20)).time.get(), 50);

@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_of_many_clients_is_told_each_position_as_it_is() {
+    fn relay_gets_exact_positions() {
         let mut connections = Connections::default();
         let id = ConnectionId::new(1);
         connections.open_relay(id);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_of_a_command_is_told_its_position_behind_an_answer_that_took_longer() {
+    fn command_keeps_position_after_slow_response() {
         let mut connections = Connections::default();
         let id = ConnectionId::new(1);
         connections.open(id);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_leave_in_the_order_of_the_requests() {
+    fn responses_keep_request_order() {
         let mut connections = Connections::default();
         let id = ConnectionId::new(1);
         connections.open(id);

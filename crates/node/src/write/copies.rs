@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn p11_of_a_source_that_cannot_be_read_only_the_envelope_and_the_damage_are_told() {
+    fn p11_unreadable_source_yields_envelope_and_error() {
         let (source, copy) = dead_letter_job(b"key", None, b"value", "orders/billing");
         let mut corrupt = source.to_vec();
         corrupt[20] ^= 1;
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn p11_from_another_node_only_the_copy_that_belongs_there_is_taken() {
+    fn p11_only_matching_peer_copy_is_accepted() {
         // Goal: an accepted copy matches the local one in all but the message, which is unknown. Method: vary each field.
         let (source, copy) = dead_letter_job(b"key", Some(&[(b"a", b"1")]), b"value", "orders/billing");
         let made = copy.clone().build(Ok(Some(source.clone()))).record;
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn p4_a_copy_that_tells_of_damage_is_taken_as_one_and_not_for_what_a_consumer_said() {
+    fn p4_damage_marker_differs_from_consumer_error() {
         let (source, copy) = dead_letter_job(b"key", None, b"value", "orders/billing");
         let copied = copy.clone().build(Err("00.segment is damaged at offset 128".to_owned())).record;
         let taken = copy.validate_peer_copy(&repair_data(copied.clone())).expect("that of this message");

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn only_acks_fold_so_that_each_nack_keeps_its_words() {
+    fn nacks_are_not_folded() {
         let nack = |seq, error: &str| single(0, seq, seq, SettleKind::Nack { delay_ms: 0, error: error.to_owned() });
         assert_eq!(folded(vec![nack(1, "a"), nack(2, "a")]), [(0, 1, 1, 1), (0, 2, 2, 1)]);
         let release = |seq| single(0, seq, seq, SettleKind::Release);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_at_the_end_of_the_scale_do_not_wrap() {
+    fn maximum_numbers_do_not_wrap() {
         let acks = vec![single(0, u64::MAX, u64::MAX, SettleKind::Ack), single(0, 0, 0, SettleKind::Ack)];
         assert_eq!(folded(acks), [(0, u64::MAX, u64::MAX, 1), (0, 0, 0, 1)]);
     }

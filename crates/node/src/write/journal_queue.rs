@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_while_the_journal_wrote_is_one_batch() {
+    fn queued_appends_share_a_batch() {
         let mut queue = JournalQueue::default();
         queue.push(3, state(1, 0), vec![entry(1, 1, 10), entry(2, 1, 0)]);
         queue.push(4, state(1, 1), vec![entry(3, 1, 10)]);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_1_a_large_append_is_called_written_with_its_last_piece_and_nothing_is_committed_before_it_is_there() {
+    fn rule_1_split_append_completes_with_last_piece() {
         let mut queue = JournalQueue::default();
         queue.push(1, state(1, 0), vec![entry(1, 1, 1)]);
         assert_eq!(summary(queue.pop()), Some((1, 0, vec![1])));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn p10_a_piece_of_the_first_append_after_a_start_does_not_take_back_what_was_committed() {
+    fn p10_first_append_keeps_commit_index() {
         let mut queue = JournalQueue::after(100);
         queue.push(1, state(1, 100), (101..=102).map(|index| entry(index, 1, BATCH_MAX_BYTES)).collect());
         let pieces: Vec<_> = std::iter::from_fn(|| summary(queue.pop())).collect();

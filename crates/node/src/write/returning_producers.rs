@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn who_always_comes_back_is_soon_expected_to() {
+    fn returning_producers_are_awaited() {
         let (mut returns, mut marks) = (ReturningProducers::default(), [0; 40]);
         assert_eq!(round(&mut returns, &mut marks, 40), 0, "nothing is known yet");
         (0..20).for_each(|_| _ = round(&mut returns, &mut marks, 40));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_comes_back_is_soon_waited_for_no_more() {
+    fn one_shot_producers_are_not_awaited() {
         let (mut returns, mut marks) = (ReturningProducers::default(), [0; 40]);
         (0..20).for_each(|_| _ = round(&mut returns, &mut marks, 40));
         (0..20).for_each(|_| _ = round(&mut returns, &mut marks, 0));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn of_some_that_come_back_and_some_that_do_not_only_the_first_are_expected() {
+    fn only_returning_share_is_awaited() {
         let (mut returns, mut marks) = (ReturningProducers::default(), [0; 40]);
         (0..30).for_each(|_| _ = round(&mut returns, &mut marks, 30));
         assert_eq!(round(&mut returns, &mut marks, 30), 30);

@@ -98,7 +98,7 @@ fn p4_a_delay_link_copies_nothing_early_and_everything_once_also_across_restarts
 }
 
 #[test]
-fn rule_8_a_full_disk_pauses_a_link_and_retention_keeps_what_it_has_not_copied() {
+fn rule_8_full_disk_pauses_link_and_retains_source() {
     let mut linked = Linked::new(FROM_DISK, r#"{"retention_bytes":1024}"#, 1, 1000);
     linked.publish(1..3001);
     linked.set_disk(FULL);

@@ -32,7 +32,7 @@ fn one_publish_that_finds_a_waiting_consumer_costs_one_fsync() {
 }
 
 #[test]
-fn a_settle_and_the_delivery_it_makes_room_for_share_one_fsync() {
+fn settle_and_next_delivery_share_fsync() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1)]).expect("no crash");
@@ -46,7 +46,7 @@ fn a_settle_and_the_delivery_it_makes_room_for_share_one_fsync() {
 }
 
 #[test]
-fn answers_come_in_the_order_of_the_requests() {
+fn responses_keep_request_order() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     let requests = vec![
@@ -86,7 +86,7 @@ fn p7_a_silent_member_is_lost_and_another_gets_its_messages_with_the_cause() {
 }
 
 #[test]
-fn a_member_that_leaves_gives_back_what_it_holds() {
+fn leave_releases_leases() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
@@ -99,7 +99,7 @@ fn a_member_that_leaves_gives_back_what_it_holds() {
 }
 
 #[test]
-fn a_pull_gets_what_is_there_or_waits_and_ends_empty() {
+fn pull_returns_messages_or_times_out() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
@@ -199,7 +199,7 @@ fn no_delivery_of_a_long_backlog_waits_for_its_records() {
 }
 
 #[test]
-fn the_segment_writer_is_hurried_for_a_read_that_waits_and_for_much_and_not_for_little() {
+fn read_or_large_backlog_wakes_segment_writer() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.slow = true;
@@ -259,7 +259,7 @@ fn a_backlog_in_many_partitions_costs_few_reads_and_few_bytes_of_the_journal() {
 }
 
 #[test]
-fn p6_after_a_restart_acks_stay_final_leases_live_on_and_the_books_balance() {
+fn p6_restart_keeps_acks_leases_and_balance() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
@@ -292,7 +292,7 @@ fn p6_after_a_restart_acks_stay_final_leases_live_on_and_the_books_balance() {
 }
 
 #[test]
-fn p7_a_trace_tells_the_whole_life_of_a_message() {
+fn p7_trace_shows_full_history() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
@@ -326,7 +326,7 @@ fn p7_a_trace_tells_the_whole_life_of_a_message() {
 }
 
 #[test]
-fn p8_p11_a_rotten_record_is_not_served_and_its_key_waits_while_all_else_goes_on() {
+fn p8_p11_corrupt_record_is_withheld_and_blocks_its_key() {
     // Method: flip a byte of the first message's record in its segment, with nothing kept in memory.
     let options = RigOptions { recent_bytes: 0, ..RigOptions::default() };
     let mut rig = Rig::start(&MemoryDisk::new(), options).expect("a fresh disk");
@@ -369,7 +369,7 @@ fn a_congested_connection_is_leased_nothing_more_until_it_keeps_up() {
 }
 
 #[test]
-fn a_question_about_any_sequence_is_answered() {
+fn query_accepts_any_sequence() {
     // Regression: a GET with the largest number crashed the node, which added to the client's position.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");

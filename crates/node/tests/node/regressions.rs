@@ -29,7 +29,7 @@ fn a_topic_that_is_deleted_in_the_batch_of_a_subscribe_ends_the_subscription() {
 }
 
 #[test]
-fn p3_a_producer_that_was_idle_for_days_goes_on_with_its_numbers() {
+fn p3_idle_producer_keeps_its_sequence() {
     // The publish expired its own producer stream. Apply then crashed, and so did every recovery.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -48,7 +48,7 @@ fn p3_a_producer_that_was_idle_for_days_goes_on_with_its_numbers() {
 }
 
 #[test]
-fn what_a_small_window_leaves_goes_to_the_larger_one_at_once() {
+fn larger_window_gets_remainder() {
     // Messages were split evenly among members, so those that exceeded the small window waited for the next settle.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -107,7 +107,7 @@ fn a_settle_that_no_log_could_hold_is_refused_before_it_is_proposed() {
 }
 
 #[test]
-fn a_full_flight_costs_no_deliver_until_a_settle() {
+fn in_flight_limit_proposes_no_deliver() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     let Request::Subscribe(mut wanted) = subscribe(topic, "billing", 1, 70, 100) else { unreachable!() };
@@ -124,7 +124,7 @@ fn a_full_flight_costs_no_deliver_until_a_settle() {
 }
 
 #[test]
-fn a_pull_without_wait_is_answered_empty_only_after_it_was_looked_for() {
+fn zero_wait_pull_checks_before_empty_reply() {
     // A tick during the journal write ended the pull with no messages, although some were available.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -141,7 +141,7 @@ fn a_pull_without_wait_is_answered_empty_only_after_it_was_looked_for() {
 }
 
 #[test]
-fn p9_balance_is_told_while_other_connections_write() {
+fn p9_balance_is_served_during_writes() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     let other = ConnectionId::new(2);

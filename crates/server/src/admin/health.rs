@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_hears_a_leader_is_ready_and_one_that_is_brought_up_by_files_is_not() {
+    fn follower_is_ready_unless_catching_up() {
         let (node, other) = (NodeId::new(1), NodeId::new(2));
         assert_eq!(
             [None, Some(node), Some(other)].map(|leader| role(node, leader)),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_worse_than_it_should_be_is_told_of_each_node() {
+    fn degraded_nodes_are_reported() {
         let leadership = LeadershipStatus {
             peers: vec![
                 view(0, PeerState::Current, Some(0), Some(50)),

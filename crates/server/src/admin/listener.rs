@@ -316,13 +316,13 @@ mod tests {
     const LONG_TIMEOUTS: IdleTimeouts = IdleTimeouts { first: LONG, request: LONG, stall: LONG, idle: LONG };
 
     #[tokio::test]
-    async fn rule_9_an_operator_connection_that_says_nothing_breaks() {
+    async fn rule_9_silent_connection_times_out() {
         let (mut stream, _peer) = pair(IdleTimeouts { first: SHORT, ..LONG_TIMEOUTS }).await;
         assert_eq!(stream.read_u8().await.expect_err("nothing comes").kind(), ErrorKind::TimedOut);
     }
 
     #[tokio::test]
-    async fn rule_9_a_request_that_comes_byte_by_byte_breaks_its_connection() {
+    async fn rule_9_slow_request_times_out() {
         let (mut stream, mut peer) = pair(IdleTimeouts { request: 4 * SHORT, ..LONG_TIMEOUTS }).await;
         let drip = tokio::spawn(async move {
             while peer.write_all(b"G").await.is_ok() {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rule_9_a_peer_that_does_not_read_its_answer_breaks_its_connection() {
+    async fn rule_9_unread_response_times_out() {
         let (mut stream, mut peer) = pair(IdleTimeouts { stall: SHORT, ..LONG_TIMEOUTS }).await;
         peer.write_all(b"GET").await.expect("written");
         assert_eq!(stream.read_u8().await.expect("a byte"), b'G');
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn over_tls_an_operator_who_reads_late_keeps_the_connection_for_the_next_request() {
+    async fn late_tls_reader_keeps_connection() {
         let (mut stream, mut peer, _dir) = tls_pair(IdleTimeouts { stall: 10 * SHORT, ..LONG_TIMEOUTS }).await;
         let (greeted, read) = tokio::join!(peer.handshake(), tokio::time::timeout(SHORT, stream.read_u8()));
         greeted.expect("they agree");
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_takes_its_time_keeps_its_connection_until_it_is_answered() {
+    async fn long_running_request_keeps_connection() {
         let (mut stream, mut peer) = pair(IdleTimeouts { request: SHORT, ..LONG_TIMEOUTS }).await;
         peer.write_all(b"POST").await.expect("written");
         stream.read_exact(&mut [0; 4]).await.expect("a request");
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_operator_who_asks_again_in_time_keeps_the_connection() {
+    async fn timely_request_keeps_connection() {
         let (mut stream, mut peer) = pair(IdleTimeouts { first: SHORT, ..LONG_TIMEOUTS }).await;
         for _ in 0..2 {
             peer.write_all(b"G").await.expect("written");

@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_stands_twice() {
+    fn keys_are_unique() {
         let mut names: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
         names.sort_unstable();
         names.dedup();
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_key_is_found_and_a_strange_one_is_not() {
+    fn only_similar_keys_are_suggested() {
         assert_eq!(nearest("data_dri"), Some("data_dir"));
         assert_eq!(nearest("listen_clients"), Some("listen_client"));
         assert_eq!(nearest("qqq"), None);

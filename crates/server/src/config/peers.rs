@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_has_all_that_it_needs_or_is_refused_with_what_to_do() {
+    fn incomplete_cluster_is_rejected_with_remedy() {
         let cluster = checked(1, TWO, Some("sixteen letters!")).expect("sound").expect("of two nodes");
         assert_eq!(cluster.nodes(), [0, 1].map(NodeId::new));
         assert_eq!([0, 1].map(|node| cluster.host(NodeId::new(node))), ["[::1]", "a"]);

@@ -22,7 +22,7 @@ fn file(name: &str, text: &str) -> (tempfile::TempDir, PathBuf) {
 }
 
 #[test]
-fn without_anything_the_defaults_hold_and_listen_on_this_machine() {
+fn defaults_listen_on_loopback() {
     let (config, origins) = Config::load(None, [], []).expect("the defaults");
     assert_eq!(config.listen_client, "127.0.0.1:7188".parse().unwrap());
     assert_eq!(config.listen_admin, "127.0.0.1:7190".parse().unwrap());
@@ -56,7 +56,7 @@ fn flags_win_over_environment_and_environment_over_file() {
 }
 
 #[test]
-fn json_and_toml_say_the_same() {
+fn json_and_toml_are_equivalent() {
     let (_dir, json) = file("node.json", r#"{"data_dir":"/x","journal_file_bytes":2097152}"#);
     let (_other, toml) = file("node.toml", "data_dir = \"/x\"\njournal_file_bytes = \"2MiB\"\n");
     let (from_json, _) = Config::load(Some(&json), [], []).expect("JSON");
@@ -66,7 +66,7 @@ fn json_and_toml_say_the_same() {
 }
 
 #[test]
-fn a_file_of_another_kind_or_with_a_fault_is_refused_by_name() {
+fn invalid_file_is_rejected() {
     for (name, text) in [("node.yaml", "a: 1"), ("node.json", "{"), ("node.toml", "= 1"), ("node.json", "[]")] {
         let (_dir, path) = file(name, text);
         let error = Config::load(Some(&path), [], []).expect_err(name);
@@ -86,7 +86,7 @@ fn an_unknown_key_stops_the_start_with_the_nearest_valid_name() {
 }
 
 #[test]
-fn what_is_not_there_yet_is_refused_by_name_when_it_is_set() {
+fn unsupported_key_is_rejected() {
     let error = with_flags(&[("tls_ca", "[]")]).expect_err("reserved");
     assert!(matches!(error, ConfigError::Unsupported { .. }) && error.to_string().starts_with("tls_ca"), "{error}");
 }
@@ -134,7 +134,7 @@ const TOKENS: &str = r#"[{"name": "ops",
     "sha256": "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b", "grants": [{"action": "admin"}]}]"#;
 
 #[test]
-fn with_credentials_a_node_may_be_reached_and_without_it_is_on_this_machine_by_itself() {
+fn credentials_allow_public_addresses() {
     let (config, origins) = Config::load(None, [], pairs(&[("tokens", TOKENS)])).expect("right");
     assert_eq!((config.listen_client.to_string().as_str(), config.tokens.len()), ("0.0.0.0:7188", 1));
     assert_eq!(config.listen_admin.to_string(), "127.0.0.1:7190");
@@ -159,7 +159,7 @@ fn tokens_that_are_wrong_are_refused_without_a_digest_in_the_text() {
 }
 
 #[test]
-fn a_certificate_comes_with_its_key_or_not_at_all() {
+fn certificate_requires_key() {
     for (set, missing) in [("tls-cert", "tls_key"), ("tls-key", "tls_cert")] {
         let error = with_flags(&[(set, "/x.pem")]).expect_err("one of two");
         assert!(matches!(error, ConfigError::IncompleteTls { .. }) && error.to_string().contains(missing), "{error}");
@@ -174,7 +174,7 @@ fn a_certificate_comes_with_its_key_or_not_at_all() {
 }
 
 #[test]
-fn the_files_of_tls_between_nodes_are_all_there_or_none_is() {
+fn peer_tls_requires_all_files() {
     let peers = r#"[{"id":0,"peer":"a:1","client":"a:2"},{"id":1,"peer":"b:1","client":"b:2"}]"#;
     let mut given = vec![("peers", peers), ("peer-secret", "sixteen letters!")];
     let files = |given: &[(&str, &str)]| with_flags(given).map(|config| config.cluster.expect("two nodes").tls);
@@ -192,7 +192,7 @@ fn the_files_of_tls_between_nodes_are_all_there_or_none_is() {
 }
 
 #[test]
-fn a_value_that_the_key_does_not_take_is_refused_with_what_it_takes() {
+fn invalid_value_error_lists_accepted_values() {
     let cases = [
         ("node-id", "65536", "from 0 to 65535"),
         ("max-pending-bytes", "64 megs", "64MiB"),
@@ -211,7 +211,7 @@ fn a_value_that_the_key_does_not_take_is_refused_with_what_it_takes() {
 }
 
 #[test]
-fn initial_values_of_the_cluster_can_be_set_and_which_were_is_known() {
+fn explicit_initial_values_are_tracked() {
     let (_dir, path) = file("node.toml", "lease_ms = 5000\norder = \"none\"\nstate_entries_max = 5000\n");
     let environment = pairs(&[("MORTARMQ_LEASE_MS", "6000"), ("MORTARMQ_PARTITION_DEFAULT_COUNT", "2")]);
     let flags = pairs(&[("--segment-max-bytes", "1MiB")]);
@@ -287,7 +287,7 @@ fn a_value_that_would_be_misread_is_rejected_with_its_cause() {
 }
 
 #[test]
-fn an_anonymous_node_listens_everywhere_unless_it_is_told_where() {
+fn anonymous_node_defaults_to_all_interfaces() {
     let config = with_flags(&[("allow_anonymous", "true"), ("listen_admin", "127.0.0.1:1")]).unwrap();
     let addresses = [config.listen_client, config.listen_http.unwrap(), config.listen_admin].map(|at| at.to_string());
     assert_eq!(addresses, ["0.0.0.0:7188", "0.0.0.0:7191", "127.0.0.1:1"]);

@@ -215,7 +215,7 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(300);
 
     #[test]
-    fn rule_8_a_journal_without_room_goes_on_from_the_reserve_and_then_waits() {
+    fn rule_8_full_journal_uses_reserve_then_waits() {
         let mut fixture = fixture(8 * MIB);
         fixture.fill();
         let mut confirmed = 0;
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_8_what_a_checkpoint_frees_lets_a_waiting_journal_go_on() {
+    fn rule_8_checkpoint_unblocks_full_journal() {
         let mut fixture = fixture(0);
         for _ in 0..6 {
             let number = fixture.send();

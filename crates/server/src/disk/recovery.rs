@@ -136,7 +136,7 @@ mod tests {
     use mortarmq_node::drive::RecoverError;
 
     #[test]
-    fn rule_8_a_start_without_room_says_what_it_needs() {
+    fn rule_8_full_disk_startup_reports_needed_space() {
         let error = RecoverError::NoSpace { path: "data".into(), bytes: (64 << 20) + 1 };
         let reported = StartError::from(error).to_string();
         assert!(reported.contains("data needs at least 65 MiB more"), "{reported}");

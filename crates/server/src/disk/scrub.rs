@@ -126,7 +126,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn p11_the_scrub_counts_what_it_finds_and_stops_when_it_is_told_to() {
+    fn p11_scrub_counts_findings_and_stops() {
         let (disk, metrics) = (Arc::new(MemoryDisk::new()), Arc::new(Metrics::new()));
         let identity = Identity {
             cluster_id: [7; 16],

@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-    fn memory_is_told_from_a_disk() {
+    fn memory_and_disk_are_distinguished() {
         let proc = std::fs::read_to_string("/proc/mounts").expect("a Linux machine");
         if proc.lines().any(|line| line.split(' ').nth(1) == Some("/dev/shm") && line.contains(" tmpfs ")) {
             let found = file_system("/dev/shm".as_ref()).expect("it is there");
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_and_no_name_stands_twice() {
+    fn magic_numbers_and_names_are_unique() {
         for (index, (number, name, _)) in KNOWN.iter().enumerate() {
             assert!(!KNOWN[..index].iter().any(|(other, twin, _)| other == number || twin == name), "{name}");
         }

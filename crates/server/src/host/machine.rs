@@ -56,7 +56,7 @@ mod tests {
     use super::{dir_bytes, free_bytes, newest_age, resident_bytes};
 
     #[test]
-    fn the_machine_tells_what_metrics_show() {
+    fn host_metrics_are_available() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         std::fs::write(dir.path().join("a"), [0; 100]).expect("a file");
         std::fs::create_dir(dir.path().join("b")).expect("a folder");

@@ -114,7 +114,7 @@ fn sum(text: &str, name: &str, group: &str) -> u64 {
 }
 
 #[test]
-fn p9_the_books_balance_within_one_scrape() {
+fn p9_counters_balance_within_scrape() {
     // Totals computed from the scraped text alone must match the snapshot.
     let text = render(&Metrics::new(), Some(&stats()), true);
     for (name, produced) in [("billing", 2000), ("audit", 800)] {
@@ -215,14 +215,14 @@ fn rows_per_partition_can_be_left_out_and_the_balance_stays() {
 }
 
 #[test]
-fn a_node_that_cannot_answer_still_tells_about_its_process() {
+fn unresponsive_node_reports_process_metrics() {
     let text = render(&Metrics::new(), None, true);
     assert_eq!(value(&text, "mortarmq_connections"), 0);
     assert!(!text.contains("mortarmq_leader_epoch"), "{text}");
 }
 
 #[test]
-fn what_threads_count_shows_in_the_next_scrape() {
+fn thread_counters_appear_in_scrape() {
     let metrics = Metrics::new();
     metrics.count_request(Op::Publish, None);
     metrics.count_request(Op::Publish, None);

@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_comes_wakes_a_light_sleep() {
+    fn any_event_wakes_idle_loop() {
         for event in [ping(1), Event::Stop] {
             let ((sender, mut inbox), begun) = (inbox(), Instant::now());
             std::thread::scope(|scope| {
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_wait_calls_the_stand_in_whether_it_comes_during_a_write_or_before() {
+    fn urgent_event_wakes_standby() {
         assert!(standby_delay(long(Sleep::Writing), true, |sender, _| sender.send(Event::Stop)) < LONG);
         let before = |sender: &EventSender, presence: &super::StandbyHandle| {
             sender.send(Event::Stop);
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_2_a_write_that_hangs_gives_the_stand_in_a_turn_though_nothing_comes() {
+    fn rule_2_hung_write_wakes_standby() {
         let after_a_quiet_time = |sender: &EventSender, presence: &super::StandbyHandle| {
             until(|| sender.0.lock().standby_sleep == Some(Sleep::AnyEvent));
             presence.begin_journal_job();
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_turn_has_taken_and_left_does_not_wait_for_the_journal() {
+    fn leftover_events_do_not_wait_for_journal() {
         let (sender, mut inbox) = inbox();
         (1..=2).for_each(|number| sender.send(ping(number)));
         assert!(inbox.pop().is_some());
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn while_the_journal_writes_only_what_cannot_wait_wakes_and_much_that_can() {
+    fn only_urgent_or_bulk_events_wake_during_write() {
         let wakes = |event| {
             let (sender, inbox) = inbox();
             inbox.standby_handle().begin_journal_job();
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn while_a_batch_gathers_publishers_wait_for_their_number_and_nothing_else_does() {
+    fn linger_defers_only_publishes() {
         let linger = Sleep::Lingering { publishers: 3 };
         let (sender, mut inbox) = inbox();
         assert!(!wakes(&sender, linger, publishes(2)));
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_wait_does_not_wait_long() {
+    fn deferral_is_bounded() {
         assert!(standby_delay(SleepPlan::WRITING, true, |sender, _| sender.send(ping(1))) < LONG);
     }
 
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loop_learns_that_nobody_is_left_and_the_others_that_the_loop_is_gone() {
+    fn both_ends_detect_close() {
         let (sender, mut inbox) = inbox();
         let other = sender.clone();
         drop(sender);

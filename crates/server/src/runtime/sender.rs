@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rule_9_a_consumer_that_lets_too_much_pile_up_is_told() {
+    async fn rule_9_backlog_overflow_is_signaled() {
         let one = size(&deliveries());
         let (sender, mut receiver) = connection_channel(&Arc::new(BacklogBudget::new(2 * one)));
         for _ in 0..100 {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rule_9_a_channel_gives_back_the_room_that_a_rush_has_made() {
+    async fn rule_9_channel_shrinks_after_burst() {
         assert!(size(&deliveries()) > SLOT_BYTES, "what is small counts too");
         let (sender, mut receiver) = connection_channel(&Arc::new(BacklogBudget::new(usize::MAX)));
         for takes_at_once in [false, true] {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rule_9_many_slow_consumers_share_one_bound_and_one_that_keeps_up_is_spared() {
+    async fn rule_9_slow_consumers_share_budget() {
         let one = size(&deliveries());
         let budget = Arc::new(BacklogBudget::new(8 * one));
         let slow: Vec<_> = (0..4).map(|_| connection_channel(&budget)).collect();

@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_write_that_takes_long_is_not_looked_after_every_millisecond() {
+    fn slow_journal_write_stops_polling() {
         let mut fixture = Fixture::new();
         let topic = fixture.declare();
         fixture.request(publishes(topic, 1));
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_2_while_a_write_hangs_the_loop_goes_on_and_confirms_nothing() {
+    fn rule_2_loop_runs_without_confirming_during_hung_write() {
         // Use the shard's real threads, with a journal that writes only when the test allows it.
         const LONG: Duration = Duration::from_secs(20);
         let mut fixture = Fixture::new();
@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn at_a_stop_no_batch_is_held_back_and_all_that_was_asked_is_answered() {
+    fn stop_flushes_batch_and_responds() {
         let mut fixture = Fixture::new();
         let topic = fixture.declare();
         fixture.request(publishes(topic, 10));

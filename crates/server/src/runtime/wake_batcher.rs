@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_was_noted_is_woken_once_by_whichever_way() {
+    async fn each_waker_is_woken_once() {
         let (mut wake_batcher, wake_task) = wake_batcher();
         let woken = Arc::new(Count(AtomicUsize::new(0)));
         let seen = || woken.0.load(Ordering::Relaxed);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_round_they_are_woken_all_the_same() {
+    fn wakes_without_wake_task() {
         let (mut wake_batcher, wake_task) = wake_batcher();
         let woken = Arc::new(Count(AtomicUsize::new(0)));
         drop(wake_task);

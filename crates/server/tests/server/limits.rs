@@ -64,7 +64,7 @@ fn read_until(client: &mut Client, is_end: impl Fn(&ServerFrame<'_>) -> bool) ->
 }
 
 #[test]
-fn rule_9_a_slow_consumer_is_told_so_and_what_it_did_not_take_goes_to_another() {
+fn rule_9_slow_consumer_is_evicted_and_leases_released() {
     // The node bounds its memory by disconnecting slow consumers, without losing a message. With a small limit and a consumer
     // that reads nothing, a second consumer must get exactly the remaining messages immediately.
     let dir = tempfile::tempdir().expect("a temporary folder");
@@ -97,7 +97,7 @@ fn rule_9_a_slow_consumer_is_told_so_and_what_it_did_not_take_goes_to_another() 
 }
 
 #[test]
-fn rule_7_what_a_stalled_socket_held_up_is_not_sent_once_its_lease_is_spent() {
+fn rule_7_stalled_delivery_with_spent_lease_is_not_sent() {
     // Leases are checked just before each write. A consumer reads nothing until its leases have expired and another consumer has
     // the messages. Messages still unsent by then must not reach the first consumer.
     let dir = tempfile::tempdir().expect("a temporary folder");
@@ -128,7 +128,7 @@ fn rule_7_what_a_stalled_socket_held_up_is_not_sent_once_its_lease_is_spent() {
 }
 
 #[test]
-fn rule_9_a_flood_of_metadata_is_answered_one_by_one_while_others_are_served() {
+fn rule_9_metadata_flood_does_not_starve_others() {
     // Large responses must not pile up. One client requests all topics thousands of times in one write and reads nothing. Another
     // client is served immediately, and the first then gets every response in order.
     const REQUESTS: usize = 3000;
@@ -155,7 +155,7 @@ fn rule_9_a_flood_of_metadata_is_answered_one_by_one_while_others_are_served() {
 }
 
 #[test]
-fn requests_beyond_those_that_may_be_open_are_taken_in_their_turn_and_answered_before_the_end() {
+fn excess_requests_are_served_before_close() {
     // Frames read while too many requests are in flight must still be handled. More pings than the limit arrive in a few reads,
     // and the peer sends nothing after them.
     const PINGS: usize = 30_000;
@@ -176,7 +176,7 @@ fn requests_beyond_those_that_may_be_open_are_taken_in_their_turn_and_answered_b
 }
 
 #[test]
-fn rule_9_a_client_without_a_place_is_told_why_even_if_it_speaks_first() {
+fn rule_9_client_over_limit_gets_error_after_sending() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start_with(config(dir.path(), &[("max-connections", "1")]));
     let address = node.addresses().client;
@@ -192,7 +192,7 @@ fn rule_9_a_client_without_a_place_is_told_why_even_if_it_speaks_first() {
 }
 
 #[test]
-fn rule_9_the_admin_listener_has_a_bound_of_its_own_and_says_so() {
+fn rule_9_admin_listener_has_own_limit() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start_with(config(dir.path(), &[("max-connections", "2")]));
     let address = node.addresses().admin;
@@ -217,7 +217,7 @@ fn is_refused(address: std::net::SocketAddr) -> bool {
 }
 
 #[test]
-fn rule_9_strangers_take_nothing_of_the_receive_budget() {
+fn rule_9_unauthenticated_clients_use_no_receive_budget() {
     // Unauthenticated peers must not block other clients' large frames. With the smallest budget, enough of them to exhaust it
     // each begin a maximum-size frame. While they wait, a client sends a large frame.
     let dir = tempfile::tempdir().expect("a temporary folder");

@@ -19,7 +19,7 @@ use crate::support::{
 const ONE_PARTITION: &str = "{\"partitions\":1}";
 
 #[test]
-fn a_pipeline_cut_at_odd_places_is_answered_in_order() {
+fn fragmented_pipeline_keeps_order() {
     // Framing must not depend on how the bytes arrive. Of 100 publishes, the first half is sent in one write with other requests,
     // and the rest a few bytes at a time.
     let dir = tempfile::tempdir().expect("a temporary folder");
@@ -53,7 +53,7 @@ fn a_pipeline_cut_at_odd_places_is_answered_in_order() {
 }
 
 #[test]
-fn p1_p6_a_restart_keeps_what_is_unsettled_and_nothing_that_was_acked() {
+fn p1_p6_restart_keeps_only_unsettled_messages() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     assert!(node.recovery().is_new);
@@ -113,7 +113,7 @@ fn p5_p7_leases_outlive_a_restart_and_end_with_the_session_that_held_them() {
 }
 
 #[test]
-fn a_pull_waits_for_messages_and_takes_no_place_in_the_order() {
+fn waiting_pull_does_not_block_responses() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
@@ -149,7 +149,7 @@ fn a_pull_waits_for_messages_and_takes_no_place_in_the_order() {
 }
 
 #[test]
-fn metadata_gives_handles_and_a_leave_gives_leases_back() {
+fn metadata_assigns_handles_and_leave_releases_leases() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut producer = Client::connect(node.addresses().client);
@@ -177,7 +177,7 @@ fn metadata_gives_handles_and_a_leave_gives_leases_back() {
 }
 
 #[test]
-fn single_acks_progress_and_batches_speak_the_same_contract() {
+fn single_acks_progress_and_batches_agree() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
@@ -220,7 +220,7 @@ fn single_acks_progress_and_batches_speak_the_same_contract() {
 }
 
 #[test]
-fn what_breaks_the_protocol_is_answered_behind_earlier_answers_and_closes() {
+fn protocol_error_follows_earlier_responses_and_closes() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let address = node.addresses().client;
@@ -252,7 +252,7 @@ fn what_breaks_the_protocol_is_answered_behind_earlier_answers_and_closes() {
 }
 
 #[test]
-fn before_connect_only_ping_and_err_are_taken() {
+fn only_ping_and_err_precede_connect() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let address = node.addresses().client;
@@ -280,7 +280,7 @@ fn before_connect_only_ping_and_err_are_taken() {
 }
 
 #[test]
-fn a_client_that_never_greets_is_told_so_and_closed() {
+fn missing_connect_times_out() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut client = Client::open(node.addresses().client);
@@ -324,7 +324,7 @@ fn a_publish_needs_a_known_topic_and_a_usable_idempotency_key() {
 }
 
 #[test]
-fn p4_publishes_with_a_delay_and_a_life_come_late_or_never() {
+fn p4_delayed_publish_honors_ttl() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
@@ -401,7 +401,7 @@ fn rule_10_two_nodes_that_share_a_data_directory_are_refused() {
 }
 
 #[test]
-fn beyond_the_limit_a_client_is_told_why_it_is_turned_away() {
+fn client_over_limit_gets_error() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = Server::start(config(dir.path(), &[("max-connections", "1")])).expect("the node starts");
     let first = Client::connect(node.addresses().client);
@@ -413,7 +413,7 @@ fn beyond_the_limit_a_client_is_told_why_it_is_turned_away() {
 }
 
 #[test]
-fn a_stop_answers_what_is_in_flight() {
+fn stop_completes_in_flight_requests() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
@@ -437,7 +437,7 @@ fn a_stop_answers_what_is_in_flight() {
 }
 
 #[test]
-fn p9_the_admin_listener_tells_health_and_metrics() {
+fn p9_admin_listener_serves_health_and_metrics() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);

@@ -48,7 +48,7 @@ fn a_pull_ends_at_once_when_nothing_more_can_come() {
 }
 
 #[test]
-fn a_client_that_asks_nothing_more_gets_the_answers_to_its_pulls_and_then_the_end() {
+fn half_close_completes_pulls() {
     // A peer that half-closes its connection still gets its responses, but pulls stop waiting because the peer may be gone. Two
     // one-minute pulls, one that finds messages and one that does not, are sent together with the shutdown.
     let dir = tempfile::tempdir().expect("a folder");
@@ -115,7 +115,7 @@ fn rule_7_a_pull_does_not_count_the_messages_that_were_withdrawn_from_its_slow_r
 }
 
 #[test]
-fn a_stop_answers_the_pulls_that_are_open() {
+fn stop_completes_open_pulls() {
     let dir = tempfile::tempdir().expect("a folder");
     let node = Server::start(config(dir.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");
     let mut client = Client::connect(node.addresses().client);

@@ -8,7 +8,7 @@ use mortarmq_wire::ErrorCode;
 use crate::support::{Client, Received, resume_options, start, subscribe_frame_with};
 
 #[test]
-fn p5_p7_a_member_goes_on_over_a_broken_connection_and_a_restart_without_a_redelivery() {
+fn p5_p7_resume_avoids_redelivery_across_restart() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
@@ -52,7 +52,7 @@ fn p5_p7_a_member_goes_on_over_a_broken_connection_and_a_restart_without_a_redel
 }
 
 #[test]
-fn p7_what_never_left_a_broken_connection_comes_at_its_first_delivery() {
+fn p7_unsent_message_remains_first_delivery() {
     // More data than the sockets can buffer is in flight to a client that reads nothing and then disappears.
     let dir = tempfile::tempdir().expect("a temporary folder");
     let node = start(dir.path());

@@ -75,7 +75,7 @@ fn send_credit(client: &mut Client, credit: &Credit) -> [u64; 4] {
 }
 
 #[test]
-fn rule_9_the_default_window_is_256_messages_a_full_one_is_silence_and_each_settle_makes_room() {
+fn rule_9_default_window_is_256_messages() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", ONE);
@@ -107,7 +107,7 @@ fn rule_9_the_default_window_is_256_messages_a_full_one_is_silence_and_each_sett
 }
 
 #[test]
-fn credit_sets_or_raises_the_window_and_every_end_of_a_delivery_frees_its_place() {
+fn credit_and_settles_adjust_window() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":1,\"retry_backoff_base_ms\":60000}");
@@ -142,7 +142,7 @@ fn credit_sets_or_raises_the_window_and_every_end_of_a_delivery_frees_its_place(
 }
 
 #[test]
-fn a_message_larger_than_the_byte_window_comes_alone_when_the_window_is_empty() {
+fn oversized_message_needs_empty_window() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", ONE);
@@ -163,7 +163,7 @@ fn a_message_larger_than_the_byte_window_comes_alone_when_the_window_is_empty() 
 }
 
 #[test]
-fn epochs_of_a_shared_group_are_0_in_answers_and_ignored_in_requests() {
+fn shared_group_epochs_are_zero_and_ignored() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", ONE);
@@ -257,7 +257,7 @@ fn only_heartbeat_sub_and_pull_renew_a_session() {
 }
 
 #[test]
-fn a_nack_releases_without_counting_and_its_delay_is_for_a_retry_alone() {
+fn nack_release_is_uncounted_and_delay_needs_retry() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":1,\"retry_backoff_base_ms\":0}");
@@ -284,7 +284,7 @@ fn a_nack_releases_without_counting_and_its_delay_is_for_a_retry_alone() {
 }
 
 #[test]
-fn a_settle_says_delay_for_a_nack_only() {
+fn settle_delay_applies_only_to_nack() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":1,\"retry_backoff_base_ms\":0}");
@@ -335,7 +335,7 @@ fn the_err_of_a_batch_is_that_of_its_first_refused_record() {
 }
 
 #[test]
-fn p3_behind_a_refused_publish_a_pipeline_is_a_gap_until_the_client_renumbers() {
+fn p3_rejected_publish_leaves_sequence_gap() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":1,\"max_message_bytes\":10}");
@@ -358,7 +358,7 @@ fn p3_behind_a_refused_publish_a_pipeline_is_a_gap_until_the_client_renumbers() 
 }
 
 #[test]
-fn p3_a_retry_is_found_before_it_is_placed_and_lines_are_by_the_partition_of_the_request() {
+fn p3_deduplication_uses_requested_partition() {
     let node = Node::start();
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":3}");
@@ -404,7 +404,7 @@ fn p3_a_retry_is_found_before_it_is_placed_and_lines_are_by_the_partition_of_the
 }
 
 #[test]
-fn a_start_counts_when_the_group_is_made_and_the_options_win_over_start_policy() {
+fn start_applies_at_creation_and_options_win() {
     let node = Node::start();
     let mut client = node.client();
     let topic_id = client.declare("orders", ONE);

@@ -23,7 +23,7 @@ const PUBLISHES: u64 = 30;
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-fn a_hundred_busy_connections_are_served_beside_a_thousand_idle_ones_and_none_is_forgotten() {
+fn busy_and_idle_connections_are_all_served() {
     if passed_in_own_process() {
         return;
     }
@@ -70,7 +70,7 @@ struct Tally {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-fn rule_9_strangers_with_garbage_and_half_frames_keep_nobody_from_being_served() {
+fn rule_9_misbehaving_peers_do_not_block_clients() {
     if passed_in_own_process() {
         return;
     }

@@ -57,7 +57,7 @@ fn closed_without_err(client: &mut Client) {
 }
 
 #[test]
-fn the_time_outs_of_a_node_are_those_of_the_protocol() {
+fn timeouts_match_protocol() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let seconds = Duration::from_secs;
     let protocol = Timeouts {
@@ -94,7 +94,7 @@ fn a_connection_without_a_complete_frame_is_closed_without_an_err_and_one_that_p
 }
 
 #[test]
-fn rule_9_half_a_frame_that_brings_nothing_more_ends_its_connection_without_an_err() {
+fn rule_9_idle_partial_frame_times_out() {
     let node = Node::start(|timeouts| timeouts.partial_frame_idle = SHORT);
     // A partial length, a full length, an op, and a partial payload.
     let parts = [&[0][..], &[0, 0, 0, 9], &[0, 0, 0, 9, 3], &[0, 0, 0, 9, 3, 0, 1]];
@@ -131,7 +131,7 @@ fn rule_9_a_frame_that_is_never_complete_ends_its_connection_however_many_bytes_
 }
 
 #[test]
-fn a_slow_frame_that_becomes_whole_in_time_is_taken() {
+fn slow_frame_within_deadline_is_accepted() {
     let node =
         Node::start(|timeouts| (timeouts.partial_frame_idle, timeouts.partial_frame_total) = (2 * SHORT, 20 * SHORT));
     let mut client = node.client();
@@ -149,7 +149,7 @@ fn a_slow_frame_that_becomes_whole_in_time_is_taken() {
 }
 
 #[test]
-fn rule_9_a_peer_that_takes_nothing_of_what_is_sent_to_it_is_given_up() {
+fn rule_9_stalled_reader_times_out() {
     let node = Node::start(|timeouts| timeouts.keepalive = LONGER);
     let mut producer = node.client();
     let topic_id = producer.declare("orders", "{\"partitions\":1}");
@@ -185,7 +185,7 @@ fn rule_9_a_peer_that_takes_nothing_of_what_is_sent_to_it_is_given_up() {
 }
 
 #[test]
-fn rule_9_a_large_frame_that_crawls_makes_room_for_one_that_does_not() {
+fn rule_9_slow_large_frame_yields_budget() {
     let node = Node::start(|timeouts| timeouts.slow_grace = SHORT);
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":1,\"max_message_bytes\":16000000}");
@@ -207,7 +207,7 @@ fn rule_9_a_large_frame_that_crawls_makes_room_for_one_that_does_not() {
 }
 
 #[test]
-fn connect_is_due_in_time_whatever_else_comes_and_its_time_out_is_told() {
+fn connect_timeout_is_reported() {
     let node = Node::start(|timeouts| timeouts.connect = SHORT);
     let address = node.running.addresses().client;
     let (mut silent, mut half) = (Client::open(address), Client::open(address));

@@ -123,7 +123,7 @@ fn messages_of_every_size_pass_over_tls_in_order() {
 }
 
 #[test]
-fn many_clients_of_which_some_read_nothing_do_not_hold_each_other() {
+fn stalled_readers_do_not_block_others() {
     let node = Node::start();
     block_on(async {
         let client = TlsClient::connect(node.options()).await.expect("connected");
@@ -176,7 +176,7 @@ fn garbage_ends_a_connection_and_nothing_else() {
 }
 
 #[test]
-fn a_client_without_tls_is_told_to_speak_it() {
+fn plaintext_client_gets_tls_notice() {
     let node = Node::start();
     let mut client = Client::open(node.client());
     client.send(crate::support::connect_frame);
@@ -193,7 +193,7 @@ fn a_client_without_tls_is_told_to_speak_it() {
 }
 
 #[test]
-fn a_client_with_tls_is_told_what_is_wrong_on_which_side() {
+fn tls_errors_identify_faulty_side() {
     let (node, other) = (Node::start(), Node::start());
     let dir = tempfile::tempdir().expect("a folder");
     let plain = crate::support::start(&dir.path().join("data"));
@@ -220,7 +220,7 @@ fn a_client_with_tls_is_told_what_is_wrong_on_which_side() {
 }
 
 #[test]
-fn files_that_are_wrong_stop_the_start_before_anything_is_touched() {
+fn invalid_files_prevent_startup() {
     let dir = tempfile::tempdir().expect("a folder");
     let config = tls_config(dir.path());
     std::fs::write(dir.path().join("key.pem"), "no key").expect("written");

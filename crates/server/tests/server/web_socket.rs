@@ -112,7 +112,7 @@ fn messages_of_all_sizes_go_both_ways_and_to_clients_of_the_plain_listener() {
 }
 
 #[test]
-fn a_ping_is_answered_and_a_close_ends_behind_the_answers() {
+fn ping_gets_pong_and_close_follows_responses() {
     let dir = tempfile::tempdir().expect("a folder");
     let (node, address) = start(dir.path());
     let mut browser = Browser::connect(address);
@@ -130,7 +130,7 @@ fn a_ping_is_answered_and_a_close_ends_behind_the_answers() {
 }
 
 #[test]
-fn a_message_that_is_no_frame_is_told_so_and_closed_behind_earlier_answers() {
+fn invalid_frame_closes_after_earlier_responses() {
     let dir = tempfile::tempdir().expect("a folder");
     let (node, address) = start(dir.path());
     let mut two = BytesMut::new();
@@ -170,7 +170,7 @@ fn pages_of_other_origins_may_not_connect() {
 }
 
 #[test]
-fn rule_9_a_web_socket_without_a_place_is_told_why() {
+fn rule_9_web_socket_over_limit_gets_error() {
     let dir = tempfile::tempdir().expect("a folder");
     let flags = [("listen-ws", "127.0.0.1:0"), ("max-connections", "1")];
     let node = Server::start(config(dir.path(), &flags)).expect("the node starts");

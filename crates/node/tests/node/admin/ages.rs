@@ -61,7 +61,7 @@ fn the_oldest_ready_message_and_the_oldest_lease_have_their_ages() {
 }
 
 #[test]
-fn where_there_are_many_partitions_each_is_looked_at_too() {
+fn every_partition_is_sampled() {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     // More partitions than one tick scans. All messages go to the last ones.

@@ -49,7 +49,7 @@ fn ack(rig: &mut Rig, connection: ConnectionId, delivery: &Delivery) -> Result<S
 }
 
 #[test]
-fn p4_a_topic_grows_under_a_producer_and_a_consumer_that_notice_nothing_and_it_stays_so_after_a_restart() {
+fn p4_partitions_are_added_durably_under_load() {
     let disk = MemoryDisk::new();
     let mut rig = Rig::start(&disk, RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
@@ -139,7 +139,7 @@ fn windows_sessions_and_limits_of_a_group_follow_its_settings() {
 }
 
 #[test]
-fn settings_that_cannot_be_are_refused_by_name_and_change_nothing() {
+fn invalid_settings_are_rejected() {
     let mut rig = rig();
     let topic = rig.declare("orders", 2).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
@@ -184,7 +184,7 @@ fn settings_that_cannot_be_are_refused_by_name_and_change_nothing() {
 }
 
 #[test]
-fn p8_a_group_gives_up_its_order_and_takes_it_up_again_while_messages_are_out() {
+fn p8_ordering_toggles_with_live_leases() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 3)]).expect("no crash");
@@ -208,7 +208,7 @@ fn p8_a_group_gives_up_its_order_and_takes_it_up_again_while_messages_are_out() 
 type Delivered = BTreeMap<TopicIncarnation, Vec<(Cause, u64)>>;
 
 #[test]
-fn p10_a_topic_that_is_deleted_under_load_and_made_again_has_nothing_of_the_former() {
+fn p10_recreated_topic_starts_empty() {
     // Goal: a re-created topic inherits nothing that was in flight at the deletion (publishes, deliveries, settles, unwritten
     // records). Method: twenty incarnations of one name. Publishes and settles share a batch with the deletion, the journal and
     // segment writer are slow, and half of the incarnations include a restart.
@@ -285,7 +285,7 @@ fn publish_from(topic: TopicIncarnation, producer: u64, first: u64) -> Request {
 }
 
 #[test]
-fn a_topic_is_deleted_by_an_operator_with_all_that_is_its_own() {
+fn topic_deletion_removes_dependents() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 5)]).expect("no crash");
@@ -305,7 +305,7 @@ fn a_topic_is_deleted_by_an_operator_with_all_that_is_its_own() {
 }
 
 #[test]
-fn p4_a_group_that_nobody_uses_expires_by_itself_also_over_a_restart() {
+fn p4_unused_group_expires_across_restart() {
     let disk = MemoryDisk::new();
     let mut rig = Rig::start(&disk, RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
@@ -331,7 +331,7 @@ fn p4_a_group_that_nobody_uses_expires_by_itself_also_over_a_restart() {
 }
 
 #[test]
-fn with_so_many_acked_past_the_oldest_nothing_new_comes_until_that_is_settled() {
+fn acked_ahead_limit_pauses_delivery() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");

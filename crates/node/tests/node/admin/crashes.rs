@@ -224,7 +224,7 @@ fn run_script(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
 }
 
 #[test]
-fn p4_p6_p9_an_answered_act_holds_after_a_power_loss_at_every_disk_operation() {
+fn p4_p6_p9_confirmed_operation_survives_power_loss() {
     let (disk, mut record, after) = run_script(None);
     let operations = disk.operations();
     assert_eq!(record.responses, 6, "the script does its work");
@@ -333,7 +333,7 @@ impl RandomRun {
 }
 
 #[test]
-fn p4_p6_p7_p9_acts_in_any_order_hold_over_deaths_at_any_moment() {
+fn p4_p6_p7_p9_random_operations_survive_crashes() {
     let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 60));
     let (mut crashes, mut responses, mut replays) = (0, 0, 0);
     for seed in first..first + runs {

@@ -38,7 +38,7 @@ fn pulls(rig: &mut Rig) {
 }
 
 #[test]
-fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_bounded_steps() {
+fn p2_p9_large_topic_deletion_is_incremental() {
     let (mut rig, large, small) = rig(&MemoryDisk::new(), GROUPS);
     pulls(&mut rig);
     rig.request(CONNECTION, vec![publish(large, 9, 1..3, b"")]).expect("no crash");
@@ -95,7 +95,7 @@ fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_boun
 }
 
 #[test]
-fn p1_p10_a_deletion_that_a_restart_cuts_is_done_and_a_topic_made_again_is_another() {
+fn p1_p10_deletion_completes_after_restart() {
     // Goal: nothing of a deleted topic survives a restart, even if cleanup was incomplete. Method: run with and without a
     // checkpoint midway. The name is reused before the restart, and by the same groups after it.
     for with_checkpoint in [false, true] {
@@ -135,7 +135,7 @@ fn p1_p10_a_deletion_that_a_restart_cuts_is_done_and_a_topic_made_again_is_anoth
 }
 
 #[test]
-fn a_node_that_has_nothing_to_apply_gives_back_what_was_deleted_turn_by_turn() {
+fn idle_node_frees_deleted_state() {
     // Goal: memory is freed without waiting for another command. Method: only ticks follow the deletion's batch.
     let (mut rig, ..) = rig(&MemoryDisk::new(), 300);
     rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");

@@ -74,7 +74,7 @@ fn trace(rig: &mut Rig, seq: u64) -> (Vec<(&'static str, &'static str)>, &'stati
 }
 
 #[test]
-fn p4_p9_a_purge_empties_a_path_that_is_at_work_and_its_consumers_go_on() {
+fn p4_p9_purge_empties_active_group() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
@@ -103,7 +103,7 @@ fn p4_p9_a_purge_empties_a_path_that_is_at_work_and_its_consumers_go_on() {
 }
 
 #[test]
-fn p4_p9_a_purge_of_a_hundred_thousand_messages_is_answered_at_once_and_goes_on_by_itself() {
+fn p4_p9_large_purge_continues_in_background() {
     // Goal: no batch exceeds its step limit, however many messages are leased, and one request is enough. Method: lease 2,500 of
     // 100,000 messages. The journal is slow, so that each batch can be observed.
     let mut rig =
@@ -153,7 +153,7 @@ fn check_replay(rig: &mut Rig, seen: &mut BTreeSet<u64>, acked: &[u64]) -> Vec<D
 }
 
 #[test]
-fn p6_p7_p8_p9_a_seek_back_brings_acked_messages_again_also_over_restarts_in_its_middle() {
+fn p6_p7_p8_p9_backward_seek_replays_across_restarts() {
     // Goal: replayed messages that are still unsettled survive journal recovery and a checkpoint. Method: ack all but three of 40
     // messages (three keys, some keyless) and seek back to 11. Every eight acks the member leaves and the node restarts,
     // alternately from its journal and from a checkpoint.
@@ -230,7 +230,7 @@ fn p4_a_seek_forwards_skips_and_counts_what_it_skips() {
 }
 
 #[test]
-fn p4_a_group_deleted_under_load_is_gone_and_another_of_its_name_owes_everything_anew() {
+fn p4_recreated_group_starts_over() {
     let mut rig = rig();
     let topic = rig.declare("orders", 2).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 20)]).expect("no crash");
@@ -265,7 +265,7 @@ fn p4_a_group_deleted_under_load_is_gone_and_another_of_its_name_owes_everything
 }
 
 #[test]
-fn p2_an_act_on_what_does_not_exist_changes_nothing_and_says_so() {
+fn p2_operation_on_missing_target_is_rejected() {
     let mut rig = rig();
     rig.declare("orders", 2).expect("no crash");
     let refused = |rig: &mut Rig, operation| {
@@ -291,7 +291,7 @@ fn p2_an_act_on_what_does_not_exist_changes_nothing_and_says_so() {
 }
 
 #[test]
-fn rule_6_an_act_whose_batch_takes_too_long_is_unknown_and_may_be_done_all_the_same() {
+fn rule_6_timed_out_operation_is_unknown() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0), publish(topic, 9, 1..11, b"")])
@@ -310,7 +310,7 @@ fn rule_6_an_act_whose_batch_takes_too_long_is_unknown_and_may_be_done_all_the_s
 }
 
 #[test]
-fn p10_an_act_names_the_command_that_did_it() {
+fn p10_operation_reports_its_position() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");

@@ -106,7 +106,7 @@ fn check_others_pass(others: u64) {
 }
 
 #[test]
-fn p4_a_message_delayed_for_a_day_stops_nobody() {
+fn p4_long_delay_blocks_no_other_message() {
     check_others_pass(crate::support::backlog());
 }
 
@@ -154,7 +154,7 @@ fn p8_a_message_joins_its_key_when_it_is_due_while_an_earlier_one_is_leased() {
 }
 
 #[test]
-fn p4_a_group_that_comes_later_waits_for_what_is_delayed() {
+fn p4_new_group_honors_delays() {
     let (mut rig, topic) = rig_with(RigOptions::default());
     join(&mut rig, topic, "billing", 1, 100);
     send(&mut rig, topic, 1, b"", 5000, 0);
@@ -202,7 +202,7 @@ fn p4_a_restart_delivers_nothing_early_and_forgets_nothing() {
 }
 
 #[test]
-fn p4_time_in_which_the_process_was_away_counts_for_delays_and_lives_within_a_boot() {
+fn p4_downtime_counts_for_delay_and_ttl() {
     let (mut rig, topic) = rig_with(RigOptions::default());
     send(&mut rig, topic, 1, b"", 600_000, 0);
     send(&mut rig, topic, 2, b"", 0, 600_000);
@@ -223,7 +223,7 @@ fn p4_time_in_which_the_process_was_away_counts_for_delays_and_lives_within_a_bo
 }
 
 #[test]
-fn p2_more_delayed_messages_than_may_wait_are_refused_and_nothing_is_stored() {
+fn p2_delayed_limit_rejects_publish() {
     let (mut rig, topic) = rig_with(RigOptions { max_delayed_per_partition: 10, ..RigOptions::default() });
     join(&mut rig, topic, "billing", 1, 100);
     let late = Times { delay_ms: 1000, ttl_ms: 0 };
@@ -242,7 +242,7 @@ fn p2_more_delayed_messages_than_may_wait_are_refused_and_nothing_is_stored() {
 }
 
 #[test]
-fn p4_what_expired_is_dropped_and_counted_and_its_life_tells_so() {
+fn p4_expired_message_is_counted_and_traced() {
     let (mut rig, topic) = rig_with(RigOptions::default());
     send(&mut rig, topic, 1, b"", 0, 1000);
     send(&mut rig, topic, 2, b"", 0, 90_000);

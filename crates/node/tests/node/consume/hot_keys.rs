@@ -91,11 +91,11 @@ fn hot_key(count: u64, options: RigOptions, checkpoint: bool) {
 }
 
 #[test]
-fn p8_thousands_of_one_key_wait_while_all_others_pass_over_a_crash() {
+fn p8_hot_key_blocks_no_others_after_crash() {
     hot_key(3000, RigOptions::default(), false);
 }
 
 #[test]
-fn p8_thousands_of_one_key_wait_while_all_others_pass_over_a_checkpoint_and_from_the_index() {
+fn p8_hot_key_blocks_no_others_after_checkpoint() {
     hot_key(2500, RigOptions { recent_bytes: 0, ..RigOptions::default() }, true);
 }

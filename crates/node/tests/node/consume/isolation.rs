@@ -167,7 +167,7 @@ const THREE: &str = r#"{"max_attempts":3,"session_ms":1000,"retry_backoff_base_m
 const DEFAULT: &str = r#"{"session_ms":1000,"retry_backoff_base_ms":100}"#;
 
 #[test]
-fn p4_one_worker_after_another_dies_of_one_message_and_of_nothing_else() {
+fn p4_poison_message_is_isolated() {
     for (window, options, max_attempts) in [(256, THREE, 3), (256, DEFAULT, 5), (0, THREE, 3)] {
         let (mut rig, attempts) = work(1, window, options, &[1], false);
         check(&mut rig, &attempts, &[1], max_attempts);
@@ -177,7 +177,7 @@ fn p4_one_worker_after_another_dies_of_one_message_and_of_nothing_else() {
 }
 
 #[test]
-fn p4_several_workers_die_of_several_messages_and_of_nothing_else() {
+fn p4_several_poison_messages_are_isolated() {
     let poison = [1, 2, 130, 256];
     for (window, options, max_attempts) in [(64, THREE, 3), (64, DEFAULT, 5), (0, DEFAULT, 5)] {
         let (mut rig, attempts) = work(3, window, options, &poison, false);
@@ -186,7 +186,7 @@ fn p4_several_workers_die_of_several_messages_and_of_nothing_else() {
 }
 
 #[test]
-fn p4_workers_and_the_broker_die_in_turn_and_only_the_poisoned_message_with_them() {
+fn p4_isolation_survives_broker_crashes() {
     let (mut rig, attempts) = work(1, 256, DEFAULT, &[7], true);
     check(&mut rig, &attempts, &[7], 5);
     let (mut rig, attempts) = work(2, 100, THREE, &[7, 8], true);

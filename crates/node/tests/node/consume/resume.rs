@@ -91,7 +91,7 @@ fn redeliveries(rig: &mut Rig) -> u64 {
 }
 
 #[test]
-fn p5_p7_after_a_broken_connection_comes_again_unchanged_what_the_member_does_not_hold() {
+fn p5_p7_resume_resends_missing_deliveries() {
     let (mut rig, topic, first) = rig();
     reconnect(&mut rig);
     // Another member waits throughout and receives none of these messages.
@@ -107,7 +107,7 @@ fn p5_p7_after_a_broken_connection_comes_again_unchanged_what_the_member_does_no
 }
 
 #[test]
-fn p5_what_was_queued_for_a_broken_connection_waits_for_the_resume() {
+fn p5_queued_deliveries_wait_for_resume() {
     // Nothing is cached and reads are slow, so the connection breaks while its records are being read.
     let options = RigOptions { recent_bytes: 0, ..RigOptions::default() };
     let (mut rig, topic, first) = rig_on(&MemoryDisk::new(), options);
@@ -132,7 +132,7 @@ fn p5_what_was_queued_for_a_broken_connection_waits_for_the_resume() {
 }
 
 #[test]
-fn p5_what_is_leased_while_the_connection_breaks_waits_for_the_resume() {
+fn p5_leases_during_disconnect_wait_for_resume() {
     let (mut rig, topic, first) = rig();
     rig.slow = true;
     rig.request(CONNECTION, vec![publish(topic, 9, 5..7, b"")]).expect("no crash");
@@ -182,7 +182,7 @@ fn p5_a_member_resumes_after_a_restart_of_the_broker() {
 }
 
 #[test]
-fn a_wrong_secret_is_answered_like_a_member_that_is_gone() {
+fn wrong_secret_looks_like_unknown_member() {
     let (mut rig, topic, first) = rig();
     rig.connect(SECOND);
     let wrong = refused(&mut rig, SECOND, resume(topic, 1, MEMBER + 1, &[]));
@@ -204,7 +204,7 @@ fn a_wrong_secret_is_answered_like_a_member_that_is_gone() {
 }
 
 #[test]
-fn of_two_connections_that_resume_a_member_the_later_one_has_it() {
+fn latest_resume_wins() {
     let (mut rig, topic, first) = rig();
     rig.connect(SECOND);
     let pull = Request::Pull { subscription: 1, max_messages: 9, max_bytes: 0, min_bytes: 0, wait_ms: 60_000 };
@@ -319,7 +319,7 @@ fn a_member_that_leaves_is_sent_nothing_on_a_connection_that_is_gone() {
 }
 
 #[test]
-fn what_a_connection_refuses_goes_to_others_if_it_is_turned_out_and_stays_if_it_breaks() {
+fn unsent_leases_are_released_only_on_eviction() {
     for is_evicted in [false, true] {
         let (mut rig, topic, first) = rig();
         rig.node.handle_refused(rig.now, CONNECTION, 1, &first[2..3]);
@@ -339,7 +339,7 @@ fn what_a_connection_refuses_goes_to_others_if_it_is_turned_out_and_stays_if_it_
 }
 
 #[test]
-fn what_a_pull_got_on_a_broken_connection_comes_again_by_push() {
+fn resume_pushes_pulled_messages() {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -359,7 +359,7 @@ fn what_a_pull_got_on_a_broken_connection_comes_again_by_push() {
 }
 
 #[test]
-fn the_answer_to_sub_leaves_before_any_message_of_the_subscription() {
+fn sub_response_precedes_messages() {
     for behind_another in [false, true] {
         let (mut rig, topic, _) = rig();
         reconnect(&mut rig);
@@ -390,7 +390,7 @@ fn the_answer_to_sub_leaves_before_any_message_of_the_subscription() {
 }
 
 #[test]
-fn a_member_that_is_ended_in_the_batch_that_finds_it_is_gone() {
+fn resume_fails_if_member_ends_in_same_batch() {
     let (mut rig, topic, _) = rig();
     rig.connect(SECOND);
     rig.slow = true;
@@ -409,7 +409,7 @@ fn a_member_that_is_ended_in_the_batch_that_finds_it_is_gone() {
 }
 
 #[test]
-fn a_pull_whose_bytes_hold_no_message_is_told_so() {
+fn undersized_pull_is_reported() {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");

@@ -69,7 +69,7 @@ fn credit(rig: &mut Rig, add: bool, messages: u16, bytes: u32) -> CreditGranted 
 }
 
 #[test]
-fn a_member_is_lost_after_the_silence_that_its_group_allows_and_not_before() {
+fn session_expires_at_group_timeout() {
     for session_ms in SESSIONS_MS {
         let (disk, mut rig, topic) = rig();
         let options = format!("{{\"session_ms\":{session_ms}}}");
@@ -107,7 +107,7 @@ fn a_member_is_lost_after_the_silence_that_its_group_allows_and_not_before() {
 }
 
 #[test]
-fn p7_a_heartbeat_that_comes_when_the_end_is_proposed_is_not_told_that_the_session_goes_on() {
+fn p7_heartbeat_fails_once_expiry_is_proposed() {
     // Goal: after OK, a member has its full session timeout, during which no lease ends as `consumer_lost`. Method: the heartbeat
     // arrives while a slow journal is writing the session's expiry.
     let (_, mut rig, topic) = rig();
@@ -128,7 +128,7 @@ fn p7_a_heartbeat_that_comes_when_the_end_is_proposed_is_not_told_that_the_sessi
 }
 
 #[test]
-fn a_settle_is_no_sign_of_life_of_its_member() {
+fn settle_does_not_renew_session() {
     // Only HEARTBEAT, SUB and PULL renew a session. Settles without heartbeats may come from a worker thread that is draining the
     // queue of an abandoned client.
     let (_, mut rig, topic) = rig();
@@ -142,7 +142,7 @@ fn a_settle_is_no_sign_of_life_of_its_member() {
 }
 
 #[test]
-fn a_member_that_nobody_waits_for_any_more_is_lost_in_the_time_of_its_group() {
+fn orphaned_member_expires() {
     // Goal: the session expires, but not early. Method: the journal is so slow that the join is answered before it is applied.
     for session_ms in SESSIONS_MS {
         let (_, mut rig, topic) = rig();
@@ -164,7 +164,7 @@ fn a_member_that_nobody_waits_for_any_more_is_lost_in_the_time_of_its_group() {
 }
 
 #[test]
-fn windows_are_those_of_the_group_exactly_while_its_member_asked_for_no_others() {
+fn windows_follow_group_unless_overridden() {
     // Goal: rule 8, for messages and for bytes. Method: use two-byte messages and odd byte windows. A message that does not fully
     // fit is not delivered while others are held.
     let (_, mut rig, topic) = rig();
@@ -190,7 +190,7 @@ fn windows_are_those_of_the_group_exactly_while_its_member_asked_for_no_others()
 }
 
 #[test]
-fn credit_is_set_added_taken_from_the_group_and_told_as_it_is() {
+fn credit_changes_are_reported() {
     let (_, mut rig, topic) = rig();
     rig.request(CONNECTION, vec![join(topic, 1, (0, 0), r#"{"credit_count":4,"credit_bytes":101}"#)])
         .expect("no crash");

@@ -104,7 +104,7 @@ fn files_of(disk: &MemoryDisk, topic: TopicIncarnation) -> BTreeMap<PathBuf, Vec
 }
 
 #[test]
-fn p4_a_poison_message_dies_after_its_attempts_and_keeps_its_bytes_and_its_reason() {
+fn p4_poison_message_is_dead_lettered_intact() {
     let mut rig = rig();
     with_messages(&mut rig, 1..4, b"anna");
     for attempt in 1..=3 {
@@ -138,7 +138,7 @@ fn p4_a_poison_message_dies_after_its_attempts_and_keeps_its_bytes_and_its_reaso
 }
 
 #[test]
-fn p7_the_trace_of_a_dead_message_tells_where_it_went_and_that_of_its_dead_letter_goes_on() {
+fn p7_trace_continues_in_dead_letter() {
     let mut rig = rig();
     with_messages(&mut rig, 1..2, b"");
     let delivered = rig.take_deliveries();
@@ -167,7 +167,7 @@ fn p7_the_trace_of_a_dead_message_tells_where_it_went_and_that_of_its_dead_lette
 }
 
 #[test]
-fn p6_a_rejected_message_is_dead_at_once_and_once() {
+fn p6_reject_dead_letters_once() {
     let mut rig = rig();
     with_messages(&mut rig, 1..3, b"");
     let delivered = rig.take_deliveries();
@@ -240,7 +240,7 @@ fn number_of_dead(delivered: &[Delivery]) -> Vec<u64> {
 }
 
 #[test]
-fn p9_a_dead_letter_that_is_settled_stays_where_it_is_in_both_books() {
+fn p9_settled_dead_letter_keeps_both_balances() {
     let mut rig = rig();
     with_messages(&mut rig, 1..3, b"");
     for delivery in rig.take_deliveries() {
@@ -289,7 +289,7 @@ fn p1_a_restart_by_replay_and_one_by_checkpoint_give_the_same_dead_letters() {
 }
 
 #[test]
-fn p11_a_dead_message_whose_record_is_rotten_leaves_its_envelope_and_the_damage() {
+fn p11_corrupt_source_yields_envelope_and_error() {
     let mut rig = rig();
     let topic = with_messages(&mut rig, 1..3, b"anna");
     let delivered = rig.take_deliveries();
@@ -314,7 +314,7 @@ fn p11_a_dead_message_whose_record_is_rotten_leaves_its_envelope_and_the_damage(
 }
 
 #[test]
-fn p8_a_dead_letter_without_its_key_s_bytes_waits_with_its_key_all_the_same() {
+fn p8_dead_letter_without_key_bytes_keeps_order() {
     // Goal: a dead letter's order within its key does not depend on corrupt bytes in its source. Method: corrupt the second
     // message's source before it dies, and the first one's afterward.
     let mut rig = rig();
@@ -336,7 +336,7 @@ fn p8_a_dead_letter_without_its_key_s_bytes_waits_with_its_key_all_the_same() {
 }
 
 #[test]
-fn a_topic_deleted_right_after_takes_its_dead_letters_along_also_in_a_replay() {
+fn topic_deletion_removes_dead_letters_on_replay() {
     for checkpoint_first in [false, true] {
         let checkpoint_after_bytes = if checkpoint_first { 1 << 10 } else { 1 << 30 };
         let options = RigOptions { checkpoint_after_bytes, ..RigOptions::default() };
@@ -450,7 +450,7 @@ fn verify(rig: &mut Rig, log: &ScriptLog) {
 }
 
 #[test]
-fn p1_p6_p9_a_power_loss_at_any_operation_leaves_one_dead_letter_or_an_owed_message() {
+fn p1_p6_p9_dead_lettering_is_atomic_on_power_loss() {
     let options = RigOptions { journal_file_bytes: 1 << 18, checkpoint_after_bytes: 1 << 13, ..RigOptions::default() };
     let play = |crash_at: Option<u64>| {
         let disk = MemoryDisk::new();

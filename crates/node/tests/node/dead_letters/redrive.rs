@@ -128,7 +128,7 @@ fn uncached() -> RigOptions {
 }
 
 #[test]
-fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery() {
+fn p4_p7_p9_redrive_keeps_message_and_reports_cause() {
     let mut rig = rig_with(RigOptions::default());
     let (topic, dead) = with_dead(&mut rig, 3, b"anna");
     assert_eq!(counters(&mut rig, "orders", "billing"), [3, 0, 0, 3, 0]);
@@ -160,7 +160,7 @@ fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery(
 }
 
 #[test]
-fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_right_bytes_and_one_envelope() {
+fn p4_redriven_message_is_dead_lettered_again_intact() {
     // Goal: a redrive reads the dead letter, since retention may have removed the original. Method: make the topic's segments
     // unreadable. The message is delivered, dies and is redriven four times, each from the latest dead letter.
     let mut rig = rig_with(uncached());
@@ -193,7 +193,7 @@ fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_ri
 }
 
 #[test]
-fn p4_a_message_whose_record_retention_has_taken_is_redriven_from_its_dead_letter() {
+fn p4_redrive_works_after_source_is_trimmed() {
     let options = RigOptions { segment_bytes: 4096, ..uncached() };
     let mut rig = rig_with(options);
     let settings = "{\"max_attempts\":2,\"keep_settled\":false}";
@@ -225,7 +225,7 @@ fn p4_a_message_whose_record_retention_has_taken_is_redriven_from_its_dead_lette
 }
 
 #[test]
-fn rule_3_a_redriven_message_whose_dead_letter_rots_is_held_and_its_dead_letter_stays_pinned() {
+fn rule_3_corrupt_redriven_message_is_held_and_pinned() {
     let mut rig = rig_with(uncached());
     with_dead(&mut rig, 1, b"");
     let dead = dead_letters_of(&rig, "orders");
@@ -254,7 +254,7 @@ fn p11_a_dead_letter_that_cannot_be_read_is_not_redriven_but_can_be_purged() {
 }
 
 #[test]
-fn p11_a_message_that_died_without_its_bytes_is_not_redriven() {
+fn p11_dead_letter_without_value_is_not_redriven() {
     let mut rig = rig_with(RigOptions::default());
     let topic = rig.declare_with("orders", 1, TWICE).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
@@ -291,7 +291,7 @@ fn p8_redriven_messages_keep_the_order_of_their_key() {
 }
 
 #[test]
-fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts() {
+fn filters_and_dry_run_select_dead_letters() {
     let mut rig = rig_with(RigOptions::default());
     let topic = rig.declare_with("orders", 3, TWICE).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
@@ -434,7 +434,7 @@ fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_orde
 }
 
 #[test]
-fn a_redrive_refuses_what_does_not_fit_once_it_has_waited_for_its_limit() {
+fn redrive_rejects_overflow_after_wait_limit() {
     let mut rig = with_small_group();
     let limited = DeadLetterOperation { wait_ms: Some(1000), ..all(DeadLetterAction::Redrive) };
     let query = rig.begin_admin(AdminOperation::DeadLetters(limited)).expect("no crash");
@@ -462,7 +462,7 @@ fn a_waiting_redrive_ends_when_its_group_is_deleted() {
 }
 
 #[test]
-fn a_redrive_ends_when_nobody_waits_for_it_and_can_be_asked_for_again() {
+fn abandoned_redrive_stops_and_can_restart() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
     let slow = DeadLetterOperation { rate: Some(10), ..all(DeadLetterAction::Redrive) };
@@ -491,7 +491,7 @@ fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
 }
 
 #[test]
-fn p4_the_end_of_a_group_is_told_and_its_dead_letters_stay() {
+fn p4_deleted_group_is_reported_and_keeps_dead_letters() {
     let mut rig = rig_with(RigOptions::default());
     let (topic, _) = with_dead(&mut rig, 2, b"");
     assert_eq!(run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
@@ -504,7 +504,7 @@ fn p4_the_end_of_a_group_is_told_and_its_dead_letters_stay() {
 }
 
 #[test]
-fn p7_both_traces_tell_of_a_redrive() {
+fn p7_both_traces_show_redrive() {
     let mut rig = rig_with(RigOptions::default());
     let (_, dead) = with_dead(&mut rig, 1, b"");
     run_operation(&mut rig, all(DeadLetterAction::Redrive));
@@ -697,7 +697,7 @@ fn verify(rig: &mut Rig, log: &mut ScriptLog) {
 }
 
 #[test]
-fn p1_p4_p6_p9_a_power_loss_at_any_operation_around_redrives_loses_nothing_and_brings_nothing_twice() {
+fn p1_p4_p6_p9_redrive_is_atomic_on_power_loss() {
     let options = RigOptions { journal_file_bytes: 1 << 18, recent_bytes: 0, ..RigOptions::default() };
     let play = |crash_at: Option<u64>| {
         let disk = MemoryDisk::new();

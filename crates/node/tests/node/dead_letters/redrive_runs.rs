@@ -426,7 +426,7 @@ impl RandomRun {
 }
 
 #[test]
-fn p4_p6_p7_p9_redrives_keep_every_promise_in_random_lives() {
+fn p4_p6_p7_p9_random_redrives_keep_guarantees() {
     let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 150));
     let mut reached: BTreeMap<String, u64> = BTreeMap::new();
     for seed in first..first + runs {

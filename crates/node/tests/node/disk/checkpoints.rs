@@ -30,7 +30,7 @@ fn journal_files(rig: &Rig) -> Vec<String> {
 }
 
 #[test]
-fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
+fn p1_restart_uses_checkpoint_and_releases_journal() {
     let mut rig = rig();
     let topic = rig.declare("orders", 2).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
@@ -83,7 +83,7 @@ fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
 }
 
 #[test]
-fn no_file_of_a_deleted_topic_goes_before_a_checkpoint_covers_the_deletion() {
+fn deleted_topic_keeps_files_until_checkpoint() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.request(CONNECTION, vec![publish(topic, 9, 1..50, b"")]).expect("no crash");

@@ -355,7 +355,7 @@ fn p1_p6_p7_p9_p10_hold_after_a_power_loss_at_every_disk_operation() {
 }
 
 #[test]
-fn p1_p6_p7_p9_p10_hold_whatever_subset_of_what_was_under_way_survives_a_power_loss() {
+fn p1_p6_p7_p9_p10_hold_for_any_subset_of_unsynced_writes() {
     // Every segment write is synced, so few writes are in flight and all outcomes can be enumerated. A one-block batch has 256
     // outcomes, too many to try for every batch. The storage tests cover those exhaustively.
     let limit = |activity, operation: u64| match activity {
@@ -426,7 +426,7 @@ fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
 }
 
 #[test]
-fn a_failed_write_or_fsync_ends_the_node_and_what_was_confirmed_survives() {
+fn io_error_stops_node_and_keeps_confirmed_data() {
     // Failure rule 2: the write is not retried. The process exits, and recovery decides.
     for operation in (3..=run_script(options(), None).disk.operations()).step_by(11) {
         let disk = MemoryDisk::new();
@@ -444,7 +444,7 @@ fn a_failed_write_or_fsync_ends_the_node_and_what_was_confirmed_survives() {
 }
 
 #[test]
-fn a_refusal_before_the_proposal_is_final_and_says_so() {
+fn rejection_before_proposal_is_final() {
     let mut rig = Rig::start(&MemoryDisk::new(), options()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let replies = rig.request(CONNECTION, vec![publish(TopicIncarnation::new(5), 9, 1..2, b"")]).expect("no crash");

@@ -45,7 +45,7 @@ fn is_acked(results: &[Result<Response, Failure>]) -> bool {
 }
 
 #[test]
-fn rule_8_publishes_are_refused_while_room_is_short_and_all_else_goes_on() {
+fn rule_8_low_disk_rejects_only_publishes() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, publish(topic, 9, 1..11, b""));
@@ -86,7 +86,7 @@ fn rule_8_publishes_are_refused_while_room_is_short_and_all_else_goes_on() {
 }
 
 #[test]
-fn rule_8_a_publish_that_waits_for_its_batch_is_refused_when_room_becomes_short() {
+fn rule_8_low_disk_rejects_parked_publish() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.slow = true;
@@ -113,7 +113,7 @@ fn rule_8_a_publish_that_waits_for_its_batch_is_refused_when_room_becomes_short(
 }
 
 #[test]
-fn rule_8_the_node_frees_what_it_can_when_room_becomes_short() {
+fn rule_8_low_disk_reclaims_space() {
     let options = RigOptions { journal_keep_bytes: 1 << 40, checkpoint_after_bytes: 1 << 20, ..RigOptions::default() };
     let mut rig = rig_with(options);
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -158,7 +158,7 @@ fn rule_8_the_node_frees_what_it_can_when_room_becomes_short() {
 }
 
 #[test]
-fn rule_8_a_checkpoint_without_room_is_tried_again() {
+fn rule_8_deferred_checkpoint_is_retried() {
     let mut rig = rig();
     rig.declare("orders", 1).expect("no crash");
     rig.no_space = true;
@@ -174,7 +174,7 @@ fn rule_8_a_checkpoint_without_room_is_tried_again() {
 }
 
 #[test]
-fn rule_6_whoever_waits_behind_a_journal_without_room_is_answered_truthfully() {
+fn rule_6_full_journal_reports_accurate_outcomes() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, publish(topic, 9, 1..4, b""));
@@ -213,7 +213,7 @@ fn rule_6_whoever_waits_behind_a_journal_without_room_is_answered_truthfully() {
 }
 
 #[test]
-fn p5_no_lease_ends_while_the_journal_waits_for_room() {
+fn p5_full_journal_expires_no_lease() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, publish(topic, 9, 1..2, b""));
@@ -238,7 +238,7 @@ fn p5_no_lease_ends_while_the_journal_waits_for_room() {
 }
 
 #[test]
-fn rule_8_what_is_on_disk_is_delivered_while_the_segment_writer_waits_for_room() {
+fn rule_8_blocked_writer_does_not_stop_stored_deliveries() {
     let mut rig = rig_with(RigOptions { recent_bytes: 1, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, subscribe(topic, "early", 1, 70, 1000));
@@ -261,7 +261,7 @@ fn rule_8_what_is_on_disk_is_delivered_while_the_segment_writer_waits_for_room()
 }
 
 #[test]
-fn rule_8_without_room_for_more_effects_deliveries_wait_and_settles_go_on() {
+fn rule_8_full_backlog_pauses_deliveries_not_settles() {
     let mut rig = rig_with(RigOptions { unwritten_bytes_max: 20_000, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, publish(topic, 9, 1..1001, b""));
@@ -290,7 +290,7 @@ fn rule_8_without_room_for_more_effects_deliveries_wait_and_settles_go_on() {
 }
 
 #[test]
-fn rule_8_a_start_without_room_serves_what_it_could_not_write() {
+fn rule_8_full_disk_startup_serves_unwritten_records() {
     // Kill and restart on a full disk, so that the journal's messages cannot be written to segments.
     let mut rig = rig_with(RigOptions { no_space: true, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -327,7 +327,7 @@ fn rule_8_a_start_without_room_serves_what_it_could_not_write() {
 }
 
 #[test]
-fn rule_8_a_dead_letter_that_waits_for_room_reaches_every_path_once_there_is_some() {
+fn rule_8_dead_letter_is_delivered_once_space_returns() {
     // Only the segment writer holds the message's bytes and index entry. A group that joins after the state has dropped the
     // message needs the index, so it too must wait for the writer.
     let mut rig = rig();
@@ -351,7 +351,7 @@ fn rule_8_a_dead_letter_that_waits_for_room_reaches_every_path_once_there_is_som
 }
 
 #[test]
-fn rule_8_dead_letters_that_a_start_could_not_write_are_not_taken_for_damaged() {
+fn rule_8_unwritten_dead_letters_are_not_corrupt() {
     let mut rig = rig_with(RigOptions { no_space: true, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, publish(topic, 9, 1..2, b""));

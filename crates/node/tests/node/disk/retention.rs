@@ -113,7 +113,7 @@ fn peek(rig: &mut Rig, from: u64) -> Vec<u64> {
 }
 
 #[test]
-fn p4_p9_messages_go_at_their_age_their_files_too_and_nothing_is_proposed_in_vain() {
+fn p4_p9_age_limit_trims_messages_and_files() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"retention_ms":3600000}"#);
     join(&mut rig, topic, "billing", 1, 50);
     store(&mut rig, topic, 1..501);
@@ -155,7 +155,7 @@ fn p4_p9_messages_go_at_their_age_their_files_too_and_nothing_is_proposed_in_vai
 }
 
 #[test]
-fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
+fn p5_leased_message_is_retained() {
     let (mut rig, topic) = rig_with(RigOptions { recent_bytes: 1, ..SMALL }, r#"{"retention_ms":3600000}"#);
     join(&mut rig, topic, "billing", 1, 2);
     store(&mut rig, topic, 1..201);
@@ -198,7 +198,7 @@ fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
 }
 
 #[test]
-fn p7_of_a_message_that_is_gone_a_trace_tells_what_is_left() {
+fn p7_trimmed_message_keeps_partial_trace() {
     // The history goes with its file, unless that is too small to be worth replacing.
     for (options, status) in [(SMALL, "gone"), (LARGE, "acked")] {
         let (mut rig, topic) = rig_with(options, r#"{"retention_ms":3600000}"#);
@@ -216,7 +216,7 @@ fn p7_of_a_message_that_is_gone_a_trace_tells_what_is_left() {
 }
 
 #[test]
-fn p4_by_bytes_a_partition_keeps_what_is_promised_and_little_more_on_disk() {
+fn p4_byte_limit_bounds_disk_usage() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"retention_bytes":20000,"retention_ms":0}"#);
     for first in (1..3001).step_by(100) {
         store(&mut rig, topic, first..first + 100);
@@ -231,7 +231,7 @@ fn p4_by_bytes_a_partition_keeps_what_is_promised_and_little_more_on_disk() {
 }
 
 #[test]
-fn rule_8_where_room_is_short_what_is_settled_goes_at_once() {
+fn rule_8_low_disk_trims_settled_messages() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"keep_settled":false}"#);
     let other = rig.declare_with("kept", 1, "").expect("no crash");
     join(&mut rig, topic, "billing", 1, 200);
@@ -343,7 +343,7 @@ fn p4_a_delayed_message_is_retained_from_its_due_time() {
 }
 
 #[test]
-fn p12_many_partitions_take_their_turns_and_others_go_on_between() {
+fn p12_scan_of_many_partitions_is_incremental() {
     let options = RigOptions { journal_file_bytes: 8 << 20, ..SMALL };
     let (mut rig, _) = rig_with(options, "");
     let many = rig.declare_with("many", 1000, r#"{"retention_ms":3600000}"#).expect("no crash");
@@ -395,7 +395,7 @@ fn check_delayed_trim(count: u64) {
 }
 
 #[test]
-fn p4_delayed_messages_that_go_stop_nobody() {
+fn p4_trimming_delayed_messages_does_not_block() {
     check_delayed_trim(crate::support::backlog());
 }
 
@@ -585,7 +585,7 @@ fn run_script(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
 }
 
 #[test]
-fn p1_p4_p6_p10_a_power_loss_at_every_disk_operation_around_trims_loses_nothing_that_is_kept() {
+fn p1_p4_p6_p10_trim_survives_power_loss() {
     let (disk, mut record, after) = run_script(None);
     let operations = disk.operations();
     assert!(record.trims >= 3 && first_seq_of(&disk, after) > 60, "the script does its work: {} trims", record.trims);
@@ -606,7 +606,7 @@ fn first_seq_of(disk: &MemoryDisk, options: RigOptions) -> u64 {
 }
 
 #[test]
-fn p4_p6_p9_p10_retention_among_acts_and_deaths_at_any_moment() {
+fn p4_p6_p9_p10_retention_survives_random_operations_and_crashes() {
     // Goal: trims, backward seeks, checkpoints and crashes are safe in any order. Method: random runs on an in-memory disk,
     // checked as above.
     let (mut crashes, mut trims) = (0, 0);

@@ -66,7 +66,7 @@ fn status(rig: &mut Rig, seq: u64) -> &'static str {
 }
 
 #[test]
-fn rule_3_a_rotten_record_is_held_and_only_its_key_waits() {
+fn rule_3_corrupt_record_blocks_only_its_key() {
     let disk = MemoryDisk::new();
     let mut rig = start(&disk);
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -113,7 +113,7 @@ fn rule_3_a_rotten_record_is_held_and_only_its_key_waits() {
 }
 
 #[test]
-fn rule_3_many_rotten_records_stop_nobody_else() {
+fn rule_3_many_corrupt_records_block_no_others() {
     let disk = MemoryDisk::new();
     let mut rig = start(&disk);
     let topic = rig.declare("orders", 1).expect("no crash");
@@ -142,7 +142,7 @@ fn one_corrupt_of_three(corrupt: u64) -> (Rig, TopicIncarnation) {
 }
 
 #[test]
-fn rule_3_a_pull_counts_only_what_arrives_and_goes_on_past_a_corrupt_record() {
+fn rule_3_pull_skips_corrupt_record() {
     for (corrupt, max_messages, arrive) in [(2, 10, &[1, 3][..]), (1, 1, &[2])] {
         let (mut rig, _) = one_corrupt_of_three(corrupt);
         let pull = Request::Pull { subscription: 1, max_messages, max_bytes: 0, min_bytes: 0, wait_ms: 1000 };
@@ -153,7 +153,7 @@ fn rule_3_a_pull_counts_only_what_arrives_and_goes_on_past_a_corrupt_record() {
 }
 
 #[test]
-fn rule_3_a_receive_goes_on_past_a_corrupt_record() {
+fn rule_3_receive_skips_corrupt_record() {
     let (mut rig, topic) = one_corrupt_of_three(1);
     let (group, holder) = (GroupName { topic, name: "billing".to_owned() }, MemberId::new(5));
     let receive = Receive {
@@ -176,7 +176,7 @@ fn rule_3_a_receive_goes_on_past_a_corrupt_record() {
 }
 
 #[test]
-fn rule_3_a_damaged_index_stops_nobody() {
+fn rule_3_corrupt_index_does_not_block_delivery() {
     // Index entries can be rebuilt: a record's offset from the preceding records, and its key from the record itself.
     for damaged in [&[1_u64][..], &[2, 3, 4], &[6], &[1, 2, 3, 4, 5, 6]] {
         let disk = MemoryDisk::new();
@@ -201,7 +201,7 @@ fn rule_3_a_damaged_index_stops_nobody() {
 }
 
 #[test]
-fn p4_a_path_that_is_moved_past_damage_while_it_is_read_goes_on_by_itself() {
+fn p4_seek_past_corruption_resumes_delivery() {
     // Goal: later messages are delivered without another publish or settle. Method: make message 1's index entry and record
     // unreadable, and seek the group past it during the read.
     let disk = MemoryDisk::new();
@@ -235,7 +235,7 @@ fn p4_a_path_that_is_moved_past_damage_while_it_is_read_goes_on_by_itself() {
 }
 
 #[test]
-fn p7_what_waits_for_a_read_until_its_lease_has_ended_is_sent_under_the_next_one_only() {
+fn p7_lease_that_expires_during_read_is_not_sent() {
     let disk = MemoryDisk::new();
     let mut rig = start(&disk);
     let topic = rig.declare("orders", 1).expect("no crash");

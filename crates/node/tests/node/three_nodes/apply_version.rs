@@ -46,7 +46,7 @@ fn left_behind(options: NodeOptions) -> World {
 }
 
 #[test]
-fn the_version_rises_to_what_all_support_and_not_before() {
+fn version_rises_once_all_nodes_support_it() {
     let mut world = working(OPTIONS);
     for (node, supported, expected) in [(0, 3, 1), (1, 3, 1), (2, 2, 2), (2, 3, 3)] {
         replace_build(&mut world, node, supported);

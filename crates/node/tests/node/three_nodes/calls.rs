@@ -102,7 +102,7 @@ impl Cluster {
 }
 
 #[test]
-fn p6_an_ack_is_done_once_and_a_repeat_is_told_apart() {
+fn p6_repeated_ack_is_reported_as_duplicate() {
     let mut cluster = Cluster::new();
     cluster.store();
     let received = cluster.receive_now(cluster.follower);

@@ -33,7 +33,7 @@ fn installed(world: &World, node: usize) -> u64 {
 }
 
 #[test]
-fn p1_a_follower_that_was_away_for_long_fetches_what_it_lacks_and_holds_the_same() {
+fn p1_lagging_follower_catches_up_from_snapshot() {
     let (mut world, leader, behind) = behind(5, SHORT_LOG);
     assert_eq!(state(&world, leader, behind), PeerState::Silent);
     world.net.heal();
@@ -56,7 +56,7 @@ fn p1_a_follower_that_was_away_for_long_fetches_what_it_lacks_and_holds_the_same
 }
 
 #[test]
-fn p12_a_leader_whose_disk_gives_no_checkpoint_gives_way_though_a_follower_needs_one() {
+fn p12_leader_that_cannot_checkpoint_transfers() {
     for is_full in [true, false] {
         let (mut world, leader, behind) = behind(6, SHORT_LOG);
         if is_full {
@@ -96,7 +96,7 @@ fn crashed(seed: u64, crash: Crash) -> bool {
 }
 
 #[test]
-fn p1_a_crash_at_any_operation_of_an_install_leaves_a_node_that_goes_on() {
+fn p1_install_survives_crashes() {
     // Goal: after a crash at any point of the install, the node restarts with the old state or the new one, and converges with
     // the others. Method: repeat one run, failing the follower's disk at each operation from the start of the install until
     // shortly after it. Alternate between a kill and a power loss.
@@ -109,7 +109,7 @@ fn p1_a_crash_at_any_operation_of_an_install_leaves_a_node_that_goes_on() {
 }
 
 #[test]
-fn a_crash_at_a_fetch_loses_nothing_that_is_there_in_whole() {
+fn fetch_keeps_complete_files_after_crash() {
     let mut world = fetching(8);
     let behind = world.behind;
     world.world.machines[behind].crash =
@@ -153,7 +153,7 @@ fn take_checkpoint(world: &mut World, node: usize) {
 }
 
 #[test]
-fn what_a_follower_fetches_stays_while_the_leader_makes_checkpoints_and_goes_when_it_is_there() {
+fn snapshot_is_pinned_during_fetch() {
     let Fetching { mut world, leader, behind } = fetching(9);
     take_checkpoint(&mut world, leader);
     take_checkpoint(&mut world, leader);
@@ -170,7 +170,7 @@ fn what_a_follower_fetches_stays_while_the_leader_makes_checkpoints_and_goes_whe
 }
 
 #[test]
-fn a_follower_that_goes_away_in_the_middle_is_not_waited_for() {
+fn lost_follower_is_not_awaited() {
     let Fetching { mut world, leader, behind } = fetching(10);
     world.kill(behind);
     take_checkpoint(&mut world, leader);
@@ -186,7 +186,7 @@ fn a_follower_that_goes_away_in_the_middle_is_not_waited_for() {
 }
 
 #[test]
-fn p12_another_leader_offers_a_snapshot_of_its_own_and_what_is_there_serves() {
+fn p12_new_leaders_snapshot_reuses_fetched_files() {
     let Fetching { mut world, leader, behind } = fetching(11);
     let fetched = world.pieces.len();
     world.run_until(2000, |world| world.pieces.len() > fetched + 3);

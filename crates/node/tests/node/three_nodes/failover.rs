@@ -52,7 +52,7 @@ fn p12_a_killed_leader_is_replaced_within_a_second_mostly_and_two_at_worst() {
 }
 
 #[test]
-fn p12_a_leader_that_stops_in_peace_hands_over_in_50_ms() {
+fn p12_graceful_stop_transfers_in_50_ms() {
     let mut silences = Vec::new();
     for seed in 20..30 {
         let mut world = loaded(seed);

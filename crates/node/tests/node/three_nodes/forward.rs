@@ -34,7 +34,7 @@ fn publish(topic: TopicIncarnation, producer: u64, number: u64) -> Request {
 }
 
 #[test]
-fn p12_clients_are_served_by_whatever_node_they_ask() {
+fn p12_any_node_serves_clients() {
     let mut world = World::new(50, OPTIONS);
     let topic = world.declare("orders", 2);
     for (id, node) in (1..=6).zip([0, 1, 2, 0, 1, 2]) {
@@ -49,7 +49,7 @@ fn p12_clients_are_served_by_whatever_node_they_ask() {
 }
 
 #[test]
-fn p3_nothing_is_stored_twice_or_lost_by_its_forwarder_though_messages_are_and_leaders_change() {
+fn p3_forwarding_is_exactly_once_under_faults() {
     // Goal: cover both numbered and unnumbered publishes. Method: the network drops one message in twenty and duplicates one in
     // five, with occasional leadership transfers. The record compares deliveries with responses, and only unnumbered producers
     // may get an unknown outcome.
@@ -74,7 +74,7 @@ fn p3_nothing_is_stored_twice_or_lost_by_its_forwarder_though_messages_are_and_l
 }
 
 #[test]
-fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_says() {
+fn forwarded_responses_keep_order() {
     let mut world = World::new(55, OPTIONS);
     let (_, connection) = connect_to_follower(&mut world);
     let name = || "orders".to_owned();
@@ -104,7 +104,7 @@ fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_s
 }
 
 #[test]
-fn rule_6_when_the_leader_is_lost_what_it_may_have_stored_is_unknown() {
+fn rule_6_leader_loss_makes_outcome_unknown() {
     let mut world = World::new(56, OPTIONS);
     let topic = world.declare("orders", 1);
     let (_, connection) = connect_to_follower(&mut world);
@@ -125,7 +125,7 @@ fn rule_6_when_the_leader_is_lost_what_it_may_have_stored_is_unknown() {
 }
 
 #[test]
-fn p2_without_a_leader_what_has_left_is_unknown_in_time_and_what_comes_then_is_refused() {
+fn p2_leaderless_requests_time_out_or_are_rejected() {
     let mut world = World::new(57, OPTIONS);
     let topic = world.declare("orders", 1);
     let (node, connection) = connect_to_follower(&mut world);

@@ -55,7 +55,7 @@ fn p5_no_outage_ends_a_lease_or_a_session_however_long() {
 }
 
 #[test]
-fn p5_leases_live_on_when_the_leader_is_killed_again_and_again() {
+fn p5_leases_survive_repeated_failover() {
     let mut world = holding(7);
     for _ in 0..10 {
         let leader = world.wait_for_leader();
@@ -68,7 +68,7 @@ fn p5_leases_live_on_when_the_leader_is_killed_again_and_again() {
 }
 
 #[test]
-fn p5_leases_live_on_when_all_processes_are_gone_for_long() {
+fn p5_leases_survive_full_outage() {
     let mut world = holding(8);
     (0..3).for_each(|node| world.kill(node));
     world.run_for(20_000);
@@ -77,7 +77,7 @@ fn p5_leases_live_on_when_all_processes_are_gone_for_long() {
 }
 
 #[test]
-fn p5_no_outage_ends_a_lease_though_a_leader_without_a_stamp_comes_and_goes_behind_it() {
+fn p5_leases_survive_leader_without_timestamp() {
     // Goal: the first leader to write a timestamp records the downtime. Method: 20 s without a majority, then kill the next
     // leader before it writes a batch of its own.
     for seed in 20..23 {
@@ -121,7 +121,7 @@ fn p5_a_pause_of_the_followers_ends_no_lease_though_the_leader_dies_in_it() {
 }
 
 #[test]
-fn p5_a_leader_that_is_heard_and_confirms_nothing_ends_no_lease() {
+fn p5_leases_survive_leader_without_commit() {
     // Goal: a follower with uncommitted entries does not count the time since then as time in which members could settle. Method:
     // of five nodes, three respond but drop appends. One accepts them, and takes over when the leader is killed.
     let mut world = holding_with(40, NodeOptions { nodes: 5, unwritten_bytes_max: 4000, ..OPTIONS });
@@ -154,7 +154,7 @@ fn p5_a_leader_that_is_heard_and_confirms_nothing_ends_no_lease() {
 }
 
 #[test]
-fn p5_a_lease_that_nobody_renews_ends_in_time_all_the_same() {
+fn p5_unrenewed_lease_expires() {
     // Otherwise the tests above would prove nothing.
     let mut world = holding(9);
     world.run_for(2500);

@@ -42,7 +42,7 @@ fn p1_every_node_has_the_same_state_and_the_same_files() {
 }
 
 #[test]
-fn p1_what_a_cut_off_leader_wrote_is_replaced_and_nothing_confirmed_is_lost() {
+fn p1_partitioned_leaders_entries_are_overwritten() {
     let mut world = World::new(2, OPTIONS);
     let topic = world.declare("orders", 2);
     for id in 0..3 {
@@ -97,7 +97,7 @@ const REACHED: &[&str] = &[
 
 /// `MORTARMQ_LIVES=500` does more runs; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` replays one.
 #[test]
-fn every_promise_holds_in_random_lives_of_a_cluster() {
+fn random_runs_keep_guarantees() {
     let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", Sample::one_in(5).share(RUNS)));
     let mut reached = std::collections::BTreeMap::<String, u64>::new();
     for seed in first..first + runs {
@@ -121,7 +121,7 @@ struct ReplayHint(u64);
 
 impl Drop for ReplayHint {
     fn drop(&mut self) {
-        let replay = "cargo test -p mortarmq-node --test node random_lives_of_a_cluster";
+        let replay = "cargo test -p mortarmq-node --test node random_runs_keep_guarantees";
         println!("play this life again: MORTARMQ_SEED={} MORTARMQ_LIVES=1 {replay}", self.0);
     }
 }

@@ -16,7 +16,7 @@ fn quorum_states(world: &World) -> Vec<u8> {
 }
 
 #[test]
-fn p12_without_a_majority_nothing_is_taken_or_leased_and_with_one_all_goes_on() {
+fn p12_writes_and_leases_need_majority() {
     let mut world = World::new(3, OPTIONS);
     let topic = world.declare("orders", 2);
     for id in 0..3 {
@@ -62,7 +62,7 @@ fn p12_without_a_majority_nothing_is_taken_or_leased_and_with_one_all_goes_on() 
 }
 
 #[test]
-fn rule_6_what_was_proposed_and_finds_no_majority_in_time_is_unknown() {
+fn rule_6_proposal_without_majority_is_unknown() {
     let mut world = World::new(4, NodeOptions { publish_timeout_ms: 300, ..OPTIONS });
     let topic = world.declare("orders", 2);
     for id in 0..3 {
@@ -81,7 +81,7 @@ fn rule_6_what_was_proposed_and_finds_no_majority_in_time_is_unknown() {
 }
 
 #[test]
-fn a_follower_that_is_not_brought_up_is_named_and_is_no_part_of_a_majority_that_confirms() {
+fn stale_follower_is_reported_and_outside_quorum() {
     let mut world = World::new(5, NodeOptions { peer_lag_bytes: 20_000, ..OPTIONS });
     let topic = world.declare("orders", 2);
     world.add_producer(topic, 1, 1000);
@@ -126,7 +126,7 @@ fn a_follower_that_is_not_brought_up_is_named_and_is_no_part_of_a_majority_that_
 }
 
 #[test]
-fn p2_a_leader_whose_followers_answer_and_acknowledge_nothing_refuses_what_it_could_not_confirm() {
+fn p2_leader_without_acks_rejects_writes() {
     // Goal: once the leader knows, it rejects requests immediately instead of answering `unknown` 5 s later. Method: stall the
     // segment writers of both followers, so that they drop appends but answer heartbeats.
     let mut world = World::new(11, NodeOptions { unwritten_bytes_max: 20_000, ..OPTIONS });
@@ -155,7 +155,7 @@ pub(crate) fn set_disk_low(world: &mut World, node: usize, is_low: bool) {
 }
 
 #[test]
-fn rule_8_publishes_stop_when_no_majority_has_room_and_what_frees_room_goes_on() {
+fn rule_8_low_disk_majority_rejects_only_publishes() {
     let mut world = World::new(16, OPTIONS);
     let topic = world.declare("orders", 1);
     world.declare("audit", 1);
@@ -186,7 +186,7 @@ fn rule_8_publishes_stop_when_no_majority_has_room_and_what_frees_room_goes_on()
 }
 
 #[test]
-fn rule_8_a_leader_without_room_gives_way_to_one_that_has_it() {
+fn rule_8_low_disk_leader_transfers() {
     let mut world = World::new(17, OPTIONS);
     let topic = world.declare("orders", 1);
     for id in 1..=3 {
@@ -213,7 +213,7 @@ fn rule_8_a_leader_without_room_gives_way_to_one_that_has_it() {
 }
 
 #[test]
-fn rule_8_a_leader_without_room_offers_the_office_again_if_the_offer_is_lost() {
+fn rule_8_low_disk_leader_retries_lost_transfer() {
     let mut world = World::new(18, OPTIONS);
     let leader = world.wait_for_leader();
     world.run_for(500);
@@ -228,7 +228,7 @@ fn rule_8_a_leader_without_room_offers_the_office_again_if_the_offer_is_lost() {
 }
 
 #[test]
-fn rule_9_a_follower_whose_segments_are_not_written_takes_no_more_than_its_bound_and_catches_up() {
+fn rule_9_follower_backlog_is_bounded() {
     let bound = 30_000;
     let mut world = World::new(10, NodeOptions { unwritten_bytes_max: bound, ..OPTIONS });
     let topic = world.declare("orders", 2);
@@ -274,7 +274,7 @@ fn with_member(seed: u64) -> (World, TopicIncarnation, usize, ConnectionId) {
 }
 
 #[test]
-fn p12_a_leader_that_stood_still_does_not_say_that_there_is_nothing() {
+fn p12_stalled_leader_sends_no_empty_response() {
     // Goal: an empty pull needs a read index, because a new leader may have accepted messages. Method: cut off and pause the
     // leader until another is elected, then pull from it before it notices.
     let (mut world, topic, leader, connection) = with_member(15);
@@ -293,7 +293,7 @@ fn p12_a_leader_that_stood_still_does_not_say_that_there_is_nothing() {
 }
 
 #[test]
-fn p7_a_leader_that_stood_still_does_not_say_that_a_session_goes_on() {
+fn p7_stalled_leader_confirms_no_heartbeat() {
     // Goal: a successful heartbeat promises a full session timeout, but a newly elected leader has not heard from the member.
     // Method: the same as for a pull.
     let (mut world, _, leader, connection) = with_member(16);

@@ -156,7 +156,7 @@ const BY_SNAPSHOT: NodeOptions =
     NodeOptions { peer_lag_bytes: 20_000, checkpoint_after_bytes: 1_500_000, journal_keep_bytes: 0, ..OPTIONS };
 
 #[test]
-fn rule_4_a_wiped_node_is_readmitted_under_load_and_then_any_other_may_go() {
+fn rule_4_readmission_restores_fault_tolerance() {
     for (seed, options) in Sample::one_in(2).of([(91, OPTIONS), (92, BY_SNAPSHOT)]) {
         let (mut world, leader, node) = loaded(seed, options);
         let third = 3 - leader - node;
@@ -185,7 +185,7 @@ fn rule_4_a_wiped_node_is_readmitted_under_load_and_then_any_other_may_go() {
 }
 
 #[test]
-fn p12_a_checkpoint_of_before_its_admission_is_of_no_use_to_a_node_and_a_quiet_leader_makes_a_newer_one() {
+fn p12_readmission_forces_newer_checkpoint() {
     let (mut world, leader, node) = loaded(102, BY_SNAPSHOT);
     world.run_for(1000);
     world.wind_down();
@@ -203,7 +203,7 @@ fn p12_a_checkpoint_of_before_its_admission_is_of_no_use_to_a_node_and_a_quiet_l
 }
 
 #[test]
-fn p1_what_a_learner_acknowledges_counts_only_once_it_is_promoted() {
+fn p1_learner_acks_count_after_promotion() {
     let (mut world, leader, node) = loaded(93, OPTIONS);
     let third = 3 - leader - node;
     world.wipe(node);
@@ -226,7 +226,7 @@ fn p1_what_a_learner_acknowledges_counts_only_once_it_is_promoted() {
 }
 
 #[test]
-fn p12_the_readmission_goes_on_when_the_leader_that_began_it_goes() {
+fn p12_readmission_survives_failover() {
     for seed in 94..97 {
         let (mut world, leader, node) = loaded(seed, BY_SNAPSHOT);
         world.wipe(node);
@@ -247,7 +247,7 @@ const fn world_pause(seed: u64) -> u64 {
 }
 
 #[test]
-fn rule_4_an_earlier_life_whose_disk_comes_back_is_heard_no_more() {
+fn rule_4_old_incarnation_is_fenced() {
     let (mut world, leader, node) = loaded(98, OPTIONS);
     let old = world.wipe(node);
     world.start(node);
@@ -273,7 +273,7 @@ fn rule_4_an_earlier_life_whose_disk_comes_back_is_heard_no_more() {
 }
 
 #[test]
-fn rule_4_a_crash_at_any_operation_of_its_beginning_leaves_a_node_that_asks_or_is_brought_up() {
+fn rule_4_readmission_survives_crashes() {
     let (sample, mut met) = (Sample::one_in(4), 0);
     for operation in sample.of((0..48).step_by(3)) {
         let (mut world, _, node) = loaded(99, BY_SNAPSHOT);
@@ -292,7 +292,7 @@ fn rule_4_a_crash_at_any_operation_of_its_beginning_leaves_a_node_that_asks_or_i
 }
 
 #[test]
-fn rule_4_what_cannot_be_readmitted_is_refused_by_name() {
+fn rule_4_invalid_readmission_is_rejected() {
     let (mut world, leader, node) = loaded(100, OPTIONS);
     let third = 3 - leader - node;
     let fenced = |(code, text): (ErrorCode, String), message: &str| {
@@ -332,7 +332,7 @@ fn rule_4_what_cannot_be_readmitted_is_refused_by_name() {
 }
 
 #[test]
-fn rule_4_a_learner_whose_data_is_lost_again_is_replaced_by_a_third_life_without_a_vote_in_between() {
+fn rule_4_wiped_learner_is_replaced_without_voting() {
     let (mut world, leader, node) = loaded(103, OPTIONS);
     world.wipe(node);
     world.start(node);
@@ -353,7 +353,7 @@ fn rule_4_a_learner_whose_data_is_lost_again_is_replaced_by_a_third_life_without
 }
 
 #[test]
-fn rule_4_a_node_is_readmitted_again_and_its_journal_may_rot_after_it() {
+fn rule_4_repeated_readmission_survives_corruption() {
     let (mut world, leader, node) = loaded(101, BY_SNAPSHOT);
     let mut last = 1;
     for _ in 0..2 {

@@ -69,7 +69,7 @@ fn take_checkpoint(world: &mut World, node: usize) {
 }
 
 #[test]
-fn p1_a_follower_whose_journal_or_checkpoint_rots_is_brought_up_by_the_others() {
+fn p1_corrupt_follower_rebuilds() {
     for (part, seed) in [("journal", 31), ("checkpoint", 32), ("image", 33), ("missing", 34)] {
         let (mut world, _, node) = loaded(seed, SHORT);
         take_checkpoint(&mut world, node);
@@ -97,7 +97,7 @@ fn p1_a_follower_whose_journal_or_checkpoint_rots_is_brought_up_by_the_others() 
 }
 
 #[test]
-fn p1_a_leader_whose_journal_rots_while_it_is_down_is_brought_up_by_its_follower() {
+fn p1_corrupt_former_leader_rebuilds() {
     let (mut world, leader, _) = loaded(35, SHORT);
     world.kill(leader);
     corrupt(&world, leader, "journal");
@@ -110,7 +110,7 @@ fn p1_a_leader_whose_journal_rots_while_it_is_down_is_brought_up_by_its_follower
 }
 
 #[test]
-fn p1_a_node_that_is_brought_up_at_once_under_the_same_leader_is_heard_by_it_again() {
+fn p1_rebuilt_node_rejoins_same_leader() {
     // The leader still remembers the entries that the node had acknowledged.
     let (mut world, leader, node) = loaded(36, SHORT);
     world.lose_power(node);
@@ -128,7 +128,7 @@ fn p1_a_node_that_is_brought_up_at_once_under_the_same_leader_is_heard_by_it_aga
 }
 
 #[test]
-fn p1_a_node_that_is_brought_up_twice_in_a_row_has_all_that_it_confirmed_in_between() {
+fn p1_second_rebuild_keeps_confirmed_data() {
     // The leader still remembers its last log index from the node's first data loss, and holds a checkpoint from then.
     let mut world = World::new(43, SHORT);
     let topic = world.declare("orders", 2);
@@ -153,7 +153,7 @@ fn p1_a_node_that_is_brought_up_twice_in_a_row_has_all_that_it_confirmed_in_betw
 }
 
 #[test]
-fn p1_a_node_that_has_not_everything_yet_elects_nobody() {
+fn p1_rebuilding_node_does_not_vote() {
     let (mut world, leader, node) = loaded(37, SHORT);
     let third = 3 - leader - node;
     world.kill(node);
@@ -170,7 +170,7 @@ fn p1_a_node_that_has_not_everything_yet_elects_nobody() {
 }
 
 #[test]
-fn p1_what_only_the_leader_and_a_node_had_that_lost_it_is_not_lost() {
+fn p1_entry_left_only_on_leader_survives() {
     let (mut world, leader, node) = loaded(38, SHORT);
     let third = 3 - leader - node;
     world.net.cut(Shape::Alone(third));
@@ -189,7 +189,7 @@ fn p1_what_only_the_leader_and_a_node_had_that_lost_it_is_not_lost() {
 }
 
 #[test]
-fn p12_a_node_that_lost_all_does_not_keep_another_from_catching_up_whose_word_is_needed() {
+fn p12_rebuild_does_not_block_needed_catch_up() {
     let little = NodeOptions { peer_lag_bytes: 20_000, journal_keep_bytes: 0, ..SHORT };
     let (mut world, leader, node) = loaded(42, little);
     let third = 3 - leader - node;
@@ -207,7 +207,7 @@ fn p12_a_node_that_lost_all_does_not_keep_another_from_catching_up_whose_word_is
 }
 
 #[test]
-fn rule_3_where_the_vote_may_be_lost_too_the_node_is_refused_by_name() {
+fn rule_3_possibly_lost_vote_prevents_startup() {
     let (mut world, _, node) = loaded(39, SHORT);
     world.kill(node);
     let path = newest(&world, node, "journal", ".journal");
@@ -226,7 +226,7 @@ fn rule_3_where_the_vote_may_be_lost_too_the_node_is_refused_by_name() {
 }
 
 #[test]
-fn p1_a_crash_at_any_operation_of_such_a_start_leaves_a_node_that_is_brought_up() {
+fn p1_rebuild_startup_survives_crashes() {
     let (sample, mut met) = (Sample::one_in(4), 0);
     for operation in sample.of((0..40).step_by(2)) {
         let (mut world, _, node) = loaded(40, SHORT);
@@ -251,7 +251,7 @@ fn p1_a_crash_at_any_operation_of_such_a_start_leaves_a_node_that_is_brought_up(
 }
 
 #[test]
-fn p1_a_crash_at_any_operation_of_the_install_that_follows_leaves_a_node_that_is_brought_up() {
+fn p1_rebuild_install_survives_crashes() {
     let (sample, mut met) = (Sample::one_in(4), 0);
     for operation in sample.of((1..60).step_by(4)) {
         let (mut world, _, node) = loaded(41, SHORT);

@@ -93,7 +93,7 @@ fn scrub(world: &mut World, node: usize) -> usize {
 }
 
 #[test]
-fn rule_3_a_record_that_rots_on_the_leader_is_repaired_from_a_follower_and_its_message_delivered() {
+fn rule_3_leader_repairs_record_from_follower() {
     let (mut world, topic, leader) = filled(21);
     let path = file(&world, leader, topic, ".segment");
     for seq in [3, 7, 8] {
@@ -146,7 +146,7 @@ fn p4_a_message_is_resumed_however_late_its_hold_is_committed() {
 }
 
 #[test]
-fn rule_3_what_rots_on_a_follower_is_found_by_its_scrub_and_repaired_in_every_kind_of_file() {
+fn rule_3_scrub_repairs_every_file_kind() {
     let (mut world, topic, leader) = filled(22);
     world.add_consumer(topic);
     world.run_for(1500);
@@ -175,7 +175,7 @@ fn rule_3_what_rots_on_a_follower_is_found_by_its_scrub_and_repaired_in_every_ki
 }
 
 #[test]
-fn rule_3_what_no_other_node_has_stays_held_until_one_has_it() {
+fn rule_3_message_is_held_until_a_peer_has_it() {
     let (mut world, topic, leader) = filled(23);
     let at = record_offset(&world, leader, topic, 5) + 60;
     for node in 0..3 {
@@ -303,7 +303,7 @@ fn p4_a_dead_letter_waits_for_its_message_however_much_else_is_damaged() {
 }
 
 #[test]
-fn p4_a_start_that_makes_dead_letters_anew_waits_for_the_repair_too() {
+fn p4_replayed_dead_letter_waits_for_repair() {
     let (mut world, topic, leader) = filled(27);
     let follower = (leader + 1) % 3;
     world.machines[follower].holds_segments = true;
@@ -359,7 +359,7 @@ fn gone_elsewhere(seed: u64) -> (World, TopicIncarnation, usize, usize) {
 }
 
 #[test]
-fn p4_a_dead_letter_whose_message_is_rotten_here_and_gone_elsewhere_is_taken_from_another_node() {
+fn p4_dead_letter_without_source_is_copied_from_peer() {
     let (mut world, topic, _, follower) = gone_elsewhere(28);
     world.machines[follower].holds_segments = false;
     assert!(world.run_until(2000, |world| dead_letters_of(world, follower, topic).len() == 2), "it waits for ever");
@@ -370,7 +370,7 @@ fn p4_a_dead_letter_whose_message_is_rotten_here_and_gone_elsewhere_is_taken_fro
 }
 
 #[test]
-fn rule_3_a_record_that_every_node_has_let_go_is_not_asked_for_for_ever() {
+fn rule_3_repair_of_trimmed_record_ends() {
     let (mut world, topic, _, follower) = gone_elsewhere(28);
     world.machines[follower].holds_segments = false;
     let (now, range) =
@@ -380,7 +380,7 @@ fn rule_3_a_record_that_every_node_has_let_go_is_not_asked_for_for_ever() {
 }
 
 #[test]
-fn p4_where_the_dead_letter_is_gone_too_the_leaders_checkpoint_is_installed_though_segments_wait() {
+fn p4_lost_dead_letter_triggers_snapshot_install() {
     let little = NodeOptions { peer_lag_bytes: 20_000, journal_keep_bytes: 0, ..SHORT };
     let settings = r#"{"retention_bytes":3000,"retention_ms":0}"#;
     let (mut world, topic, leader, follower) = corrupt_at_follower(32, little, settings, 60);
@@ -406,7 +406,7 @@ fn p4_where_the_dead_letter_is_gone_too_the_leaders_checkpoint_is_installed_thou
 }
 
 #[test]
-fn p12_a_leader_that_waits_for_a_dead_letter_which_is_gone_everywhere_gives_way() {
+fn p12_leader_blocked_on_lost_dead_letter_transfers() {
     let settings = r#"{"retention_bytes":3000,"retention_ms":0}"#;
     let (mut world, topic, leader, stuck) = corrupt_at_follower(32, SHORT, settings, 60);
     let dead_letters =
@@ -473,7 +473,7 @@ fn p4_nodes_that_are_all_blocked_recover_and_lose_no_dead_letter() {
 }
 
 #[test]
-fn p11_a_dead_letter_is_not_taken_from_a_node_where_it_is_rotten() {
+fn p11_corrupt_peer_dead_letter_is_not_copied() {
     let (mut world, topic, leader, follower) = gone_elsewhere(31);
     let dead_letters =
         world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
@@ -489,7 +489,7 @@ fn p11_a_dead_letter_is_not_taken_from_a_node_where_it_is_rotten() {
 }
 
 #[test]
-fn p4_a_dead_letter_that_was_taken_is_taken_again_after_a_crash() {
+fn p4_dead_letter_is_copied_again_after_crash() {
     let (mut world, topic, _, follower) = gone_elsewhere(30);
     world.machines[follower].holds_segments = false;
     assert!(world.run_until(2000, |world| dead_letters_of(world, follower, topic).len() == 1), "one of two");
@@ -508,7 +508,7 @@ fn p4_a_dead_letter_that_was_taken_is_taken_again_after_a_crash() {
 }
 
 #[test]
-fn p12_a_leader_that_is_gone_in_the_middle_of_a_repair_is_no_harm() {
+fn p12_repair_survives_failover() {
     let (mut world, topic, leader) = filled(24);
     let path = file(&world, leader, topic, ".segment");
     let at = record_offset(&world, leader, topic, 5) + 60;

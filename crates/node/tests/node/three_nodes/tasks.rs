@@ -51,7 +51,7 @@ fn fill(world: &mut World, leader: usize, topic: TopicIncarnation, entry_bytes: 
 }
 
 #[test]
-fn the_end_of_a_member_is_proposed_also_when_the_log_has_no_room_for_it_at_first() {
+fn member_expiry_waits_for_log_capacity() {
     // Goal: the leader's own proposals are not lost when the log rejects their batch. Method: when eight sessions expire, the log
     // has slightly less capacity left than the expiry commands need.
     let (mut world, _) = with_abandoned_members(13);

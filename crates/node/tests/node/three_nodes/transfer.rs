@@ -34,7 +34,7 @@ fn leader_by(world: &World, number: u64) -> Option<u16> {
 }
 
 #[test]
-fn p2_a_leader_that_gives_its_office_away_refuses_nobody_who_publishes_at_it() {
+fn p2_transfer_rejects_no_publish() {
     for seed in Sample::one_in(3).of(60..66) {
         let (mut world, leader) = loaded(seed);
         let confirmed = world.record.published_us.len();
@@ -61,7 +61,7 @@ fn p2_a_leader_that_gives_its_office_away_refuses_nobody_who_publishes_at_it() {
 }
 
 #[test]
-fn who_cannot_lead_is_told_and_publishes_go_on() {
+fn ineligible_transferee_is_rejected() {
     let (mut world, leader) = loaded(70);
     let (silent, other) = ((leader + 1) % 3, (leader + 2) % 3);
     world.net.cut(Shape::Alone(silent));
@@ -86,7 +86,7 @@ fn who_cannot_lead_is_told_and_publishes_go_on() {
 }
 
 #[test]
-fn an_heir_that_falls_silent_leaves_the_office_where_it_is_and_publishes_go_on() {
+fn silent_transferee_aborts_transfer() {
     let (mut world, leader) = loaded(80);
     let transferee = (leader + 1) % 3;
     world.net.cut(Shape::Alone(transferee));

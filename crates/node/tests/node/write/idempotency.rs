@@ -67,7 +67,7 @@ fn script(rig: &mut Rig, first: &mut BTreeMap<u64, MessageId>, topic: &mut Topic
 }
 
 #[test]
-fn p3_wherever_the_power_is_cut_a_key_is_stored_once_and_what_was_answered_keeps_its_answer() {
+fn p3_idempotency_key_survives_power_loss() {
     let options = RigOptions { journal_file_bytes: 1 << 16, ..RigOptions::default() };
     let disk = MemoryDisk::new();
     let (mut whole, mut topic) = (BTreeMap::new(), TopicIncarnation::default());
@@ -101,7 +101,7 @@ fn p3_wherever_the_power_is_cut_a_key_is_stored_once_and_what_was_answered_keeps
 }
 
 #[test]
-fn rule_9_at_the_bound_a_new_key_is_refused_by_name_and_the_known_ones_are_answered_on() {
+fn rule_9_key_limit_rejects_only_new_keys() {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");

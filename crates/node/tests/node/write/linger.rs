@@ -77,7 +77,7 @@ fn connection(publisher: usize) -> ConnectionId {
 }
 
 #[test]
-fn a_batch_is_closed_when_all_are_back_that_were_answered_before() {
+fn batch_closes_when_producers_return() {
     let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.rig.node.awaited_producers(), 10);
     assert_eq!((0..9).map(|publisher| crowd.publish(publisher)).sum::<usize>(), 0);
@@ -87,7 +87,7 @@ fn a_batch_is_closed_when_all_are_back_that_were_answered_before() {
 }
 
 #[test]
-fn nobody_is_waited_for_who_does_not_use_to_come_back() {
+fn one_shot_producer_is_not_awaited() {
     let mut crowd = Publishers::new(30);
     for _ in 0..20 {
         // Ten publishers return immediately, and the others take turns.
@@ -106,7 +106,7 @@ fn nobody_is_waited_for_who_does_not_use_to_come_back() {
 }
 
 #[test]
-fn a_batch_that_is_large_already_waits_for_nobody() {
+fn large_batch_does_not_linger() {
     let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.publish(0), 0, "it waits for the others");
     let request = publish(crowd.topic, 100, 1..41, &[7; 4096]);
@@ -114,7 +114,7 @@ fn a_batch_that_is_large_already_waits_for_nobody() {
 }
 
 #[test]
-fn nobody_is_waited_for_who_is_gone() {
+fn closed_connection_is_not_awaited() {
     let mut crowd = Publishers::eager(2);
     assert_eq!(crowd.publish(0), 0, "it waits for the other");
     let now = crowd.rig.now;
@@ -124,7 +124,7 @@ fn nobody_is_waited_for_who_is_gone() {
 }
 
 #[test]
-fn nothing_is_held_back_once_the_driver_waits_no_more() {
+fn driver_ends_linger() {
     let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.publish(0), 0);
     crowd.rig.node.handle_linger(false);
@@ -134,7 +134,7 @@ fn nothing_is_held_back_once_the_driver_waits_no_more() {
 }
 
 #[test]
-fn whoever_comes_alone_waits_for_nobody() {
+fn single_producer_does_not_linger() {
     let mut crowd = Publishers::eager(1);
     for _ in 0..10 {
         assert_eq!(crowd.publish(0), 1);
@@ -142,7 +142,7 @@ fn whoever_comes_alone_waits_for_nobody() {
 }
 
 #[test]
-fn a_delivery_for_new_credit_is_not_held_back() {
+fn new_credit_ends_linger() {
     let mut crowd = Publishers::eager(10);
     crowd.rig.node.handle_linger(false);
     crowd.rig.connect(CONSUMER);
@@ -157,7 +157,7 @@ fn a_delivery_for_new_credit_is_not_held_back() {
 }
 
 #[test]
-fn a_settle_is_not_held_back_as_its_consumer_waits_for_what_comes_next() {
+fn settle_of_waiting_consumer_ends_linger() {
     let mut crowd = Publishers::eager(10);
     crowd.rig.node.handle_linger(false);
     crowd.rig.connect(CONSUMER);
@@ -171,7 +171,7 @@ fn a_settle_is_not_held_back_as_its_consumer_waits_for_what_comes_next() {
 }
 
 #[test]
-fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_other_settle_ends_the_wait() {
+fn only_caught_up_acks_linger() {
     for kind in [SettleKind::Ack, SettleKind::Release] {
         let mut crowd = Publishers::eager(10);
         crowd.rig.node.handle_linger(false);
@@ -196,7 +196,7 @@ fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_o
 }
 
 #[test]
-fn a_batch_that_nothing_more_goes_into_is_not_held_back() {
+fn full_batch_does_not_linger() {
     let mut crowd = Publishers::eager(10);
     let (topic, key) = (crowd.topic, [7; 1024]);
     assert_eq!(crowd.publish(0), 0, "it waits for nine more");

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn connect_is_due_within_5_s_whatever_else_comes() {
+    fn connect_times_out_after_5_s() {
         let opened = Instant::now();
         let mut deadlines = Deadlines::new(Timeouts::PROTOCOL, opened);
         let at = |ms| opened + Duration::from_millis(ms);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_frame_is_given_up_after_10_s_of_silence_or_120_s_in_all() {
+    fn partial_frame_times_out() {
         let (mut deadlines, at) = connected();
         deadlines.handle_read(at(0), true, true);
         assert_eq!(deadlines.verdict(at(9)), Verdict::KeepOpen);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_9_a_frame_that_crawls_is_told_from_one_that_keeps_its_pace() {
+    fn rule_9_slow_frame_is_detected() {
         let (mut deadlines, at) = connected();
         assert!(!deadlines.is_too_slow(at(40), 0), "there is no frame");
         deadlines.handle_read(at(0), false, true);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_not_blamed_for_what_is_not_read() {
+    fn paused_reading_restarts_timeouts() {
         let (mut deadlines, at) = connected();
         deadlines.handle_read(at(0), true, true);
         for second in 1..=60 {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_9_a_peer_that_takes_nothing_is_given_up() {
+    fn rule_9_stalled_reader_times_out() {
         let (mut deadlines, at) = connected();
         deadlines.handle_stalled(at(1));
         deadlines.handle_stalled(at(40));

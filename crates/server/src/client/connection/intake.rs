@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_9_a_connection_has_one_answer_at_a_time_that_may_be_large() {
+    fn rule_9_one_large_response_at_a_time() {
         let (mut session, mut input) = (connected_session(), BytesMut::new());
         for _ in 0..2 {
             Metadata { topics: List::default() }.encode(&mut input).expect("it fits");

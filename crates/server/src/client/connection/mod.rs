@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_is_not_blamed_once_what_it_did_not_take_was_taken_back() {
+    async fn withdrawal_clears_stall() {
         let mut fixture = fixture().await;
         let connection = &mut fixture.connection;
         let unsent = Unsent { partition: Partition::ZERO, seq: Seq::FIRST, delivery_id: DeliveryId::new(1) };
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_token_is_told_so_even_if_the_node_stops_meanwhile() {
+    async fn invalid_token_is_reported_during_shutdown() {
         let Fixture { mut connection, mut events, _ends } = fixture().await;
         connection.session.stage = Stage::Rejected;
         connection.reject_at = Some(tokio::time::Instant::now() + Duration::from_secs(1));

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_7_a_message_whose_lease_is_half_spent_is_taken_back_before_it_is_written() {
+    fn rule_7_half_spent_lease_is_withdrawn() {
         let mut outbox = Outbox::default();
         outbox.response_buffer().extend_from_slice(b"ok.");
         push(&mut outbox, 1, "one.", 100);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_which_a_byte_was_written_is_not_taken_back() {
+    fn partly_written_message_is_not_withdrawn() {
         let mut outbox = Outbox::default();
         push(&mut outbox, 1, "one.", 10);
         push(&mut outbox, 2, "two.", 10);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_after_a_take_back_is_still_marked_rightly() {
+    fn withdrawal_keeps_offsets_correct() {
         let mut outbox = Outbox::default();
         push(&mut outbox, 1, "one.", 10);
         push(&mut outbox, 2, "two.", 90);

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_internal_fault_has_a_number_and_each_has_its_own() {
+    fn internal_errors_have_unique_numbers() {
         let numbers: Vec<String> = (0..2)
             .map(|_| {
                 let text = text_of(ErrorCode::Internal);

@@ -52,7 +52,7 @@ mod tests {
     use super::WakeFlag;
 
     #[tokio::test]
-    async fn what_is_pending_is_asked_again_only_once_it_has_rung_and_what_was_ready_at_once() {
+    async fn pending_future_is_polled_only_after_wake() {
         let wake_flag = WakeFlag::for_current_task().await;
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let mut polls = 0;
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_ring_wakes_the_task() {
+    async fn flag_wakes_task() {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
             let wake_flag = WakeFlag::for_current_task().await;

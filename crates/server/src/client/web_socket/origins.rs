@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_browser_ever_sends_is_no_origin() {
+    fn invalid_origins_are_rejected() {
         for bad in ["loopback", "[\"shop.example\"]", "[\"https://shop.example/\"]", "[\"*\"]", "[1]", "{}"] {
             assert_eq!(Origins::read(bad), None, "{bad}");
         }

@@ -68,7 +68,7 @@ fn frames_come_out_the_same_however_messages_are_cut() {
 }
 
 #[test]
-fn what_is_no_frame_in_a_message_is_found_and_nothing_behind_it_is_taken() {
+fn invalid_frame_stops_decoding() {
     let good = frame(9);
     let with = |make: &dyn Fn(&mut BytesMut)| {
         let mut stream = BytesMut::new();

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_card_comes_as_it_was_sent_and_nothing_else_is_taken_for_one() {
+    fn metadata_round_trips_and_rejects_garbage() {
         let dir = tempfile::tempdir().expect("a folder");
         let metadata = NodeMetadata { version: "9".repeat(40), ..NodeMetadata::own(&peers("a:2", None), dir.path()) };
         let mut out = BytesMut::new();
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-    fn lists_of_nodes_differ_by_any_address_and_devices_by_folder() {
+    fn digests_distinguish_peers_and_devices() {
         let dir = tempfile::tempdir().expect("a folder");
         let own = |peers: &[PeerAddress]| NodeMetadata::own(peers, dir.path());
         let metadata = own(&peers("a:2", None));

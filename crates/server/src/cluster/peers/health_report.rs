@@ -40,7 +40,7 @@ mod tests {
     use crate::cluster::peers::card::NodeMetadata;
 
     #[test]
-    fn a_report_is_read_back_and_never_taken_for_metadata() {
+    fn report_round_trips_and_differs_from_metadata() {
         let health = NodeHealth { disk_free_bytes: 2, disk_total_bytes: 1 << 40, disk_low: true, corrupt_ranges: 3 };
         let mut frame = BytesMut::new();
         put(health, &mut frame);

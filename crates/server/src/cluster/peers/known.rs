@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_says_of_itself_is_compared_and_one_device_is_told_once() {
+    fn metadata_is_compared_and_shared_device_warns_once() {
         let node = NodeId::new(1);
         let statuses = statuses_of(&[node]);
         let status = || statuses.status(node).expect("it is known");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_is_counted_for_each_node_and_goes_on_when_a_link_breaks() {
+    fn sent_bytes_survive_reconnect() {
         let [one, other] = [NodeId::new(1), NodeId::new(2)];
         let statuses = statuses_of(&[one, other]);
         statuses.connected(one);

@@ -334,7 +334,7 @@ mod tests {
     use crate::runtime::inbox::inbox;
 
     #[tokio::test]
-    async fn p12_a_node_that_is_back_is_dialled_as_soon_as_it_dials() {
+    async fn p12_inbound_connection_triggers_redial() {
         // Node 0 has failed to dial node 1 and would back off for an hour.
         let ((here, statuses), (there, _)) = (listening(0, None).await, listening(1, None).await);
         let (to_here, dial, lane) = (dial_to(0, &here.listener), dial_to(1, &there.listener), Lane::Control);

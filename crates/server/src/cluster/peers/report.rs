@@ -62,7 +62,7 @@ mod tests {
     use super::{Bytes, BytesMut, DataState, NodeTable, PeerReport, put_report, read_report};
 
     #[test]
-    fn what_a_node_is_told_comes_back_as_it_was_and_nothing_else_does() {
+    fn report_round_trips_and_rejects_garbage() {
         let cluster = [7; 16];
         let states = [
             (DataState::Empty, 0, 0),

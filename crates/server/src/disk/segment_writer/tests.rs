@@ -125,7 +125,7 @@ enum Events {
 }
 
 #[test]
-fn rule_8_a_full_disk_pauses_the_writer_until_there_is_room() {
+fn rule_8_full_disk_pauses_writer() {
     let mut fixture = Fixture::new(0);
     fixture.leave_free(0);
     fixture.send(7, work(1, 1, 100));
@@ -139,7 +139,7 @@ fn rule_8_a_full_disk_pauses_the_writer_until_there_is_room() {
 }
 
 #[test]
-fn rule_8_segments_take_from_the_reserve_but_for_its_last_quarter() {
+fn rule_8_segments_leave_last_quarter_of_reserve() {
     let mut fixture = Fixture::new(16 * MIB);
     fixture.leave_free(0);
     let mut written = 0;
@@ -160,7 +160,7 @@ fn rule_8_segments_take_from_the_reserve_but_for_its_last_quarter() {
 }
 
 #[test]
-fn rule_8_a_checkpoint_without_room_is_put_off_and_the_one_before_stays_good() {
+fn rule_8_full_disk_defers_checkpoint() {
     let mut fixture = Fixture::new(0);
     fixture.checkpoint(3);
     assert_eq!(fixture.next(LONG), Some(Events::Checkpoint(3)));
@@ -175,7 +175,7 @@ fn rule_8_a_checkpoint_without_room_is_put_off_and_the_one_before_stays_good() {
 }
 
 #[test]
-fn rule_8_a_deleted_topic_makes_room_although_its_own_records_wait_for_some() {
+fn rule_8_topic_deletion_frees_space_while_blocked() {
     let mut fixture = Fixture::new(0);
     fixture.send(1, work(1, 1, 8 * MIB));
     assert_eq!(fixture.next(LONG), Some(Events::Written(1)));
@@ -232,7 +232,7 @@ fn appends_do_not_wait_for_the_syncs_of_a_checkpoint() {
 }
 
 #[test]
-fn work_lets_the_writer_rest_and_a_checkpoint_does_not() {
+fn only_checkpoint_interrupts_pause() {
     let (sender, _jobs, hurried) = super::channel();
     sender.send(SegmentJob::Work { ticket: 1, work: work(1, 1, 10) });
     assert!(hurried.try_recv().is_err());

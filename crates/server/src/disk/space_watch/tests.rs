@@ -54,7 +54,7 @@ impl Fixture {
 }
 
 #[test]
-fn rule_8_the_loop_is_told_when_room_is_short_and_when_there_is_plenty_again() {
+fn rule_8_low_and_recovered_space_are_reported() {
     let mut fixture = Fixture::new();
     assert_eq!((fixture.check(), fixture.disk_space.is_low()), (vec![(false, 48)], false));
     fixture.leave_free(4 * MIB);
@@ -69,7 +69,7 @@ fn rule_8_the_loop_is_told_when_room_is_short_and_when_there_is_plenty_again() {
 }
 
 #[test]
-fn rule_8_the_loop_is_told_at_once_when_the_reserve_is_touched() {
+fn rule_8_reserve_use_is_reported_immediately() {
     let mut fixture = Fixture::new();
     fixture.check();
     fixture.leave_free(0);
@@ -92,7 +92,7 @@ fn rule_8_the_loop_is_told_at_once_when_the_reserve_is_touched() {
 }
 
 #[test]
-fn rule_8_the_last_quarter_is_for_what_is_confirmed_and_for_what_frees_room() {
+fn rule_8_last_quarter_is_for_journal_and_checkpoint() {
     let fixture = Fixture::new();
     fixture.leave_free(0);
     while fixture.disk_space.release_reserve(WriteKind::Segments, 0) {}
@@ -111,7 +111,7 @@ fn rule_8_the_last_quarter_is_for_what_is_confirmed_and_for_what_frees_room() {
 }
 
 #[test]
-fn who_waits_for_room_shows() {
+fn waiting_writers_are_visible() {
     let fixture = Fixture::new();
     assert!(!fixture.disk_space.is_full());
     let waiting =

@@ -192,7 +192,7 @@ fn with_byte(mut frame: BytesMut, at: usize, byte: u8) -> BytesMut {
 }
 
 #[test]
-fn every_refusal_has_its_code_says_what_to_do_and_stores_nothing() {
+fn rejections_have_code_and_remedy() {
     let node = Node::open();
     let tables = [early::ROWS, topics::ROWS, publish::ROWS, consume::ROWS, settle::ROWS];
     for row in tables.into_iter().flatten() {
@@ -202,7 +202,7 @@ fn every_refusal_has_its_code_says_what_to_do_and_stores_nothing() {
 }
 
 #[test]
-fn every_refusal_of_a_guarded_node_has_its_code_says_what_to_do_and_stores_nothing() {
+fn auth_rejections_have_code_and_remedy() {
     let node = Node::with_tokens();
     node.client().declare("orders", "");
     for row in early::AUTH_ROWS {
@@ -212,7 +212,7 @@ fn every_refusal_of_a_guarded_node_has_its_code_says_what_to_do_and_stores_nothi
 }
 
 #[test]
-fn whoever_does_not_send_connect_in_time_is_told_so_and_closed() {
+fn late_connect_is_rejected() {
     let node = Node::open();
     let mut silent = node.before_connect();
     let mut chatty = node.before_connect();

@@ -103,7 +103,7 @@ fn sweep(
 }
 
 #[test]
-fn the_folder_holds_everything_that_a_node_keeps() {
+fn directory_covers_every_unit_kind() {
     let intact = Intact::new();
     let mut bytes: BTreeMap<Kind, u64> = BTreeMap::new();
     for unit in &intact.units {
@@ -126,7 +126,7 @@ fn the_folder_holds_everything_that_a_node_keeps() {
 }
 
 #[test]
-fn p11_verify_names_a_flipped_bit_in_every_byte_that_counts() {
+fn p11_verify_locates_flipped_bits() {
     let intact = Intact::new();
     let counts = sweep(
         &intact,
@@ -162,7 +162,7 @@ fn p11_verify_names_a_flipped_bit_in_every_byte_that_counts() {
 }
 
 #[test]
-fn p11_a_start_refuses_a_flipped_bit_in_journal_and_checkpoint_and_no_unused_byte_changes_what_is_served() {
+fn p11_startup_rejects_flips_in_used_bytes_only() {
     let intact = Intact::new();
     let counts = sweep(
         &intact,
@@ -198,7 +198,7 @@ fn p11_a_start_refuses_a_flipped_bit_in_journal_and_checkpoint_and_no_unused_byt
 }
 
 #[test]
-fn p11_a_read_names_a_flipped_bit_in_segment_index_and_ledger_and_never_serves_it() {
+fn p11_read_reports_flipped_bits() {
     let intact = Intact::new();
     let counts = sweep(
         &intact,

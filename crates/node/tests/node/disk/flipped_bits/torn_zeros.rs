@@ -106,7 +106,7 @@ impl LastBatch {
 }
 
 #[test]
-fn rule_3_a_last_batch_of_zeros_is_cut_whatever_subset_of_it_is_lost_and_never_half_there() {
+fn rule_3_torn_zero_batch_is_truncated() {
     for over_zeros in [true, false] {
         let last = last_batch(over_zeros);
         for arrived in 0..8_u32 {
@@ -129,7 +129,7 @@ fn rule_3_a_last_batch_of_zeros_is_cut_whatever_subset_of_it_is_lost_and_never_h
 }
 
 #[test]
-fn rule_3_damage_in_a_last_batch_of_zeros_that_was_written_whole_is_rotten() {
+fn rule_3_damaged_complete_zero_batch_is_corrupt() {
     let last = last_batch(true);
     for byte in last.bytes.clone().step_by(61) {
         let disk = last.after.after_process_kill();

@@ -144,13 +144,13 @@ mod tests {
     }
 
     #[test]
-    fn p3_records_of_a_batch_are_numbered_on_and_without_a_producer_all_are_0() {
+    fn p3_batch_sequences_are_consecutive_or_zero() {
         assert_eq!(first_three(7, 5), [5, 6, 7]);
         assert_eq!(first_three(0, 0), [0, 0, 0]);
     }
 
     #[test]
-    fn what_is_out_of_range_is_refused_by_name() {
+    fn out_of_range_values_are_rejected() {
         let of = |delay_ms, ttl_ms| PublishOptions { delay_ms, ttl_ms, idempotency_key: None };
         let asked_of = |op, options: &PublishOptions<'_>| check_times(op, options).map(|()| extras(options, 0));
         let text = |options| asked_of("PUB", &options).expect_err("it is refused").message;

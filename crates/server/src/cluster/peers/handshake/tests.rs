@@ -41,7 +41,7 @@ fn handshake(dialer: &LocalNode, to: u16, listener: &LocalNode, lane: Lane, is_o
 }
 
 #[test]
-fn nodes_of_one_cluster_make_a_link_and_others_are_told_why_not() {
+fn handshake_accepts_only_same_cluster() {
     assert_eq!(handshake(&node(0), 1, &node(1), Lane::Log, true), Ok(()));
     assert_eq!(handshake(&node(0), 1, &node(1), Lane::Control, false), Err(Refusal::NotOpen));
     assert_eq!(handshake(&node(0), 1, &node(1), Lane::Query, false), Ok(()), "a node that starts can be asked");
@@ -57,7 +57,7 @@ fn nodes_of_one_cluster_make_a_link_and_others_are_told_why_not() {
 }
 
 #[test]
-fn rule_4_an_earlier_life_makes_no_link_in_either_direction() {
+fn rule_4_old_incarnation_is_rejected_both_ways() {
     let knows = |node: LocalNode, incarnation: u32| {
         node.incarnations.update(&[Peer { node_id: NodeId::new(2), data_incarnation: incarnation }]);
         node
@@ -74,7 +74,7 @@ fn rule_4_an_earlier_life_makes_no_link_in_either_direction() {
 }
 
 #[test]
-fn links_follow_the_node_table() {
+fn handshake_follows_node_table() {
     let (added, listener) = (LocalNode { nodes: Vec::new(), incarnation: 9, ..node(3) }, node(1));
     let verdicts = |dialer: &LocalNode| {
         [Lane::Query, Lane::Control, Lane::Log].map(|lane| handshake(dialer, 1, &listener, lane, true))
@@ -93,7 +93,7 @@ fn links_follow_the_node_table() {
 }
 
 #[test]
-fn a_handshake_of_which_one_bit_was_changed_makes_no_link() {
+fn flipped_bit_fails_handshake() {
     let (dialer, listener) = (node(0), node(1));
     let bytes = Hello::new(&dialer, NodeId::new(1), Lane::Log, [1; 32]).encode();
     let hello = Hello::decode(&bytes).expect("sound");
@@ -123,7 +123,7 @@ fn a_handshake_of_which_one_bit_was_changed_makes_no_link() {
 }
 
 #[test]
-fn a_short_secret_is_none_and_none_is_shown() {
+fn secret_has_minimum_length_and_is_redacted() {
     assert_eq!(Secret::new("fifteen letters"), None);
     let secret = Secret::new("sixteen letters!").expect("long enough");
     assert!(!format!("{secret:?}").contains("letters"));

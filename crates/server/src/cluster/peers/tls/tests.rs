@@ -60,7 +60,7 @@ fn refused((dialed, met): (Result<(Stream, Keys), DialError>, Option<InboundConn
 }
 
 #[tokio::test]
-async fn a_link_is_encrypted_if_both_have_the_files_and_its_proofs_are_of_this_session() {
+async fn proofs_are_bound_to_tls_session() {
     let ca = Ca::new();
     let (dialed, met) = dial(ca.node("localhost"), ca.node("127.0.0.1")).await;
     let (stream, keys) = dialed.expect("they are of one cluster");
@@ -81,14 +81,14 @@ async fn a_link_is_encrypted_if_both_have_the_files_and_its_proofs_are_of_this_s
 }
 
 #[tokio::test]
-async fn a_node_with_tls_and_one_without_make_no_link_and_each_is_told_what_to_set_where() {
+async fn tls_mismatch_is_reported_on_both_sides() {
     let ca = Ca::new();
     assert_eq!(refused(dial(None, ca.node("127.0.0.1")).await), TlsRefusal::Required);
     assert_eq!(refused(dial(ca.node("localhost"), None).await), TlsRefusal::NotConfigured);
 }
 
 #[tokio::test]
-async fn a_certificate_that_names_no_host_of_the_claimed_node_makes_no_link_in_either_direction() {
+async fn wrong_host_certificate_is_rejected_both_ways() {
     let (ca, other) = (Ca::new(), Ca::new());
     assert_eq!(refused(dial(ca.node("another"), ca.node("127.0.0.1")).await), TlsRefusal::NameMismatch);
     let refusal = refused(dial(ca.node("localhost"), ca.node("another")).await);
@@ -98,7 +98,7 @@ async fn a_certificate_that_names_no_host_of_the_claimed_node_makes_no_link_in_e
 }
 
 #[test]
-fn a_notice_is_one_and_nothing_else_is() {
+fn only_notices_decode() {
     for refusal in TlsRefusal::NOTICES {
         assert_eq!(TlsRefusal::from_notice(&refusal.notice()), Some(refusal));
     }
