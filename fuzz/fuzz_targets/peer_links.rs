@@ -3,8 +3,6 @@
 #![no_main]
 #![allow(dead_code, reason = "the server and the node use more of the included modules")]
 
-#[path = "../../crates/server/src/cluster/peers/card.rs"]
-mod card;
 #[path = "../../crates/node/src/calls/channel.rs"]
 mod channel;
 #[path = "../../crates/server/src/cluster/peers/handshake.rs"]
@@ -13,6 +11,8 @@ mod handshake;
 mod incarnations;
 #[path = "../../crates/server/src/cluster/peers/messages.rs"]
 mod messages;
+#[path = "../../crates/server/src/cluster/peers/metadata.rs"]
+mod metadata;
 mod parsers;
 #[path = "../../crates/server/src/cluster/peers/report.rs"]
 mod report;
@@ -205,14 +205,14 @@ fn replies() -> Vec<Vec<u8>> {
 }
 
 fn card(input: &[u8]) -> bool {
-    let Some((card, now_ms)) = card::NodeMetadata::read(input) else { return false };
+    let Some((card, now_ms)) = metadata::NodeMetadata::read(input) else { return false };
     let mut again = BytesMut::new();
     card.put(now_ms, &mut again);
     assert_eq!(again, input);
     true
 }
 
-/// Stands in for the server's clock, which `card` imports.
+/// Stands in for the server's clock, which `metadata` imports.
 mod runtime {
     pub mod clock {
         pub fn boot_id() -> std::io::Result<[u8; 16]> {

@@ -1,23 +1,23 @@
 //! Calls: the requests of the queue service, which belong to no connection and may arrive at any node.
 //!
 //! `origin` routes each call to the leader and decides what a failed attempt means. `serve` runs it there, through the same
-//! admission, scheduling and read paths as a connection's request. `links`, `channel` and `frame` carry it between the two nodes.
+//! admission, scheduling and read paths as a connection's request. `remote`, `channel` and `frame` carry it between the two nodes.
 
 mod channel;
 pub(crate) mod frame;
-pub(crate) mod links;
 mod origin;
+pub(crate) mod remote;
 pub(crate) mod serve;
 
 use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
-use crate::calls::links::LeaderChannel;
 use crate::calls::origin::Origin;
+use crate::calls::remote::LeaderChannel;
 use crate::calls::serve::ServedCalls;
 use crate::node::{Node, TICK_MS};
 
-/// The state of calls that outlives a leadership. The leader's own is in [`links::FollowerChannels`] and in `consume`.
+/// The state of calls that outlives a leadership. The leader's own is in [`remote::FollowerChannels`] and in `consume`.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     origin: Origin,

@@ -12,7 +12,7 @@ use mortarmq_shard::Refusal;
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use super::links::ToLeader;
+use super::remote::ToLeader;
 use super::serve::Caller;
 use crate::api::admin::{AdminOperation, Query};
 use crate::api::call::{Call, CallReply, CallResponse, Received, Settlement};

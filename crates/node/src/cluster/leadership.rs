@@ -10,7 +10,7 @@ use crate::admin::queries::ReadIndexQueue;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::not_leader;
-use crate::calls::links::FollowerChannels;
+use crate::calls::remote::FollowerChannels;
 use crate::cluster::forward::streams::Streams;
 use crate::cluster::membership::MembershipChange;
 use crate::cluster::transfer::OutgoingTransfer;

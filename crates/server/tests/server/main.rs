@@ -3,12 +3,12 @@
 mod dead_letters;
 mod limits;
 mod loopback;
+mod misbehaving;
 mod pulls;
 mod refusals;
 mod resume;
 mod rules;
-mod strangers;
 mod support;
-mod time_outs;
+mod timeouts;
 mod tls;
 mod web_socket;

@@ -5,17 +5,17 @@
 //! 2. A delivery with no byte written yet is released if it is too late for its lease, or if the connection is closed as a slow
 //!    consumer. Any other delivery stays with its member and is resent when the member resumes.
 //! 3. Memory per connection is bounded: input by one read and one frame, output by the limit in [`outbox`], in-flight requests by
-//!    [`expected`], and messages in its channel by [`crate::runtime::sender`].
+//!    [`outstanding`], and messages in its channel by [`crate::runtime::sender`].
 
 mod ack_latency;
 pub(crate) mod closing;
 pub(crate) mod deadlines;
 mod deliveries;
-mod expected;
 pub(crate) mod frame_stream;
 pub(crate) mod intake;
 mod memory;
 mod outbox;
+mod outstanding;
 pub(crate) mod receive_budget;
 mod requests;
 mod responses;

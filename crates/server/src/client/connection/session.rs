@@ -12,7 +12,7 @@ use mortarmq_shard::PublishRunBuilder;
 use mortarmq_types::{MemberId, NodeId, TopicIncarnation};
 
 use super::ack_latency::AckLatency;
-use super::expected::Outstanding;
+use super::outstanding::Outstanding;
 use super::validation::Validation;
 use crate::cluster::peers::Directory;
 use crate::cluster::relay::Moving;

@@ -37,7 +37,7 @@ const BYTES: usize = 22;
 #[cfg(test)]
 mod tests {
     use super::{BytesMut, NodeHealth, put, read};
-    use crate::cluster::peers::card::NodeMetadata;
+    use crate::cluster::peers::metadata::NodeMetadata;
 
     #[test]
     fn report_round_trips_and_differs_from_metadata() {

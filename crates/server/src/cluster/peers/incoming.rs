@@ -17,12 +17,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::card::wall_ms;
 use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Welcome, nonce, verify_proof};
 use super::health_report;
-use super::known::PeerStatuses;
 use super::messages::{read_message, write_message};
+use super::metadata::wall_ms;
 use super::report::{REPORT_BYTES_MAX, put_report, read_table};
+use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, proxied_stream, verify_host};
 use crate::client::listener::pause_after;
 use crate::cluster::relay::{Handlers, ProxySlots};

@@ -6,34 +6,34 @@
 //! configured, all traffic is encrypted and both ends present a certificate before anything else.
 //! Links do not retransmit: the layers above resend whatever they still need after a link breaks.
 //!
-//! Reading order: `entry.rs` (startup), `tls.rs` (encryption), `handshake.rs` (authentication, keys), `mortarmq_transport::mac`
+//! Reading order: `endpoint.rs` (startup), `tls.rs` (encryption), `handshake.rs` (authentication, keys), `mortarmq_transport::mac`
 //! (frames), `outgoing.rs` and `incoming.rs` (the links), `directory.rs` and `nodes_file.rs` (whom to dial),
-//! `assembly.rs` and `report.rs` (cluster bootstrap), `incarnations.rs` (fencing), `card.rs` and `known.rs` (peer metadata and
-//! link status for operators), `startup_admin.rs` (admin responses during startup).
+//! `bootstrap.rs` and `report.rs` (cluster bootstrap), `incarnations.rs` (fencing), `metadata.rs` and `status.rs` (peer
+//! metadata and link status for operators), `startup_admin.rs` (admin responses during startup).
 
-mod assembly;
-mod card;
+mod bootstrap;
 mod directory;
-mod entry;
+mod endpoint;
 mod handshake;
 mod health_report;
 mod incarnations;
 mod incoming;
-mod known;
 mod messages;
+mod metadata;
 pub(crate) mod nodes_file;
 mod outgoing;
 mod report;
 #[cfg(test)]
 mod rig;
 mod startup_admin;
+mod status;
 mod tls;
 
-pub use assembly::BootstrapError;
+pub use bootstrap::BootstrapError;
 pub(crate) use directory::Directory;
-pub(crate) use entry::{PeerEndpoint, Peers};
+pub(crate) use endpoint::{PeerEndpoint, Peers};
 pub(crate) use handshake::{Lane, LocalNode, Secret};
-pub(crate) use known::PeerStatuses;
 pub(crate) use outgoing::{DialError, PeerSender, connect_to};
 pub(crate) use startup_admin::{StartupAdmin, WaitReason};
+pub(crate) use status::PeerStatuses;
 pub(crate) use tls::proxied_stream;

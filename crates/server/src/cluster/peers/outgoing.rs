@@ -18,12 +18,12 @@ use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::card::{HEARTBEAT_BYTES_MAX, wall_ms};
-use super::entry::Peers;
+use super::endpoint::Peers;
 use super::handshake::{Hello, Keys, Lane, LocalNode, Refusal, nonce, verify_welcome};
 use super::health_report;
-use super::known::PeerStatuses;
 use super::messages::{read_message, write_message};
+use super::metadata::{HEARTBEAT_BYTES_MAX, wall_ms};
+use super::status::PeerStatuses;
 use super::tls::{self, TlsRefusal};
 use crate::runtime::threads::AbortOnPanic;
 use address::{Address, DnsError};

@@ -10,8 +10,8 @@ use super::directory::Directory;
 use super::handshake::{LocalNode, Secret};
 use super::incarnations::Incarnations;
 use super::incoming::{InboundState, PeerListener};
-use super::known::PeerStatuses;
 use super::outgoing::Dial;
+use super::status::PeerStatuses;
 use super::tls::TlsGuard;
 use crate::config::PeerAddress;
 

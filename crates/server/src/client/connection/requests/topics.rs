@@ -5,8 +5,8 @@ use mortarmq_service::access::Action;
 use mortarmq_wire::ops::{Declare, Metadata};
 use mortarmq_wire::{DecodeError, ErrorCode, Op};
 
-use crate::client::connection::expected::LARGE_RESPONSE_BYTES;
 use crate::client::connection::intake::failure_of;
+use crate::client::connection::outstanding::LARGE_RESPONSE_BYTES;
 use crate::client::connection::session::Session;
 
 /// Handles DECLARE, which creates or deletes a topic.

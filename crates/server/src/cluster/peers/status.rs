@@ -9,8 +9,8 @@ use mortarmq_admin_api::{LinkStatus, NodeHealth};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
 
-use super::card::NodeMetadata;
 use super::health_report;
+use super::metadata::NodeMetadata;
 
 /// The status of all links, shared by the link tasks and the admin API.
 #[derive(Default)]

@@ -11,15 +11,15 @@ use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use super::assembly::{BootstrapError, bootstrap};
-use super::card::NodeMetadata;
+use super::bootstrap::{BootstrapError, bootstrap};
 use super::directory::Directory;
 use super::handshake::LocalNode;
 use super::incarnations::Incarnations;
 use super::incoming::{InboundState, PeerListener};
-use super::known::PeerStatuses;
+use super::metadata::NodeMetadata;
 use super::outgoing::{PeerSender, Queues};
 use super::startup_admin::WaitReason;
+use super::status::PeerStatuses;
 use super::tls::TlsGuard;
 use crate::cluster::relay::{Handlers, ProxySlots, Relay};
 use crate::config::Cluster;
