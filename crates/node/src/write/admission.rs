@@ -87,6 +87,7 @@ impl Node {
             Request::Publish(run) => match self.refusal_for_space() {
                 // Disk space may have run low while the request was parked.
                 Some(failure) => self.respond_all(connection, slot, u64::from(run.count), &failure),
+                #[cfg(feature = "mutants")]
                 None if Mutant::DedupBeforeCommit.is_on() && self.respond_from_staged(connection, slot, &run) => {}
                 None => self.proposer_mut().open.add_run(&run, WaiterKind::Connection { connection, slot }),
             },

@@ -13,6 +13,7 @@ pub(crate) mod proposer;
 pub(crate) mod returning_producers;
 pub(crate) mod segment_queue;
 pub(crate) mod segment_work;
+#[cfg(feature = "mutants")]
 pub(crate) mod staged;
 
 use crate::write::journal_queue::JournalQueue;

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use mortarmq_shard::{Command, Shard};
-use mortarmq_types::{ClusterTime, ConnectionId, Epoch, MonotonicTime, Mutant, TopicIncarnation};
+use mortarmq_shard::Command;
+use mortarmq_types::{ClusterTime, ConnectionId, Epoch, MonotonicTime, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::api::refusal::back_pressure;
@@ -25,8 +25,9 @@ pub(crate) struct Proposer {
     pub(super) last_proposed_at: MonotonicTime,
     /// Whether the next batch is proposed at once, even if it is empty.
     is_forced: bool,
-    /// The state as it will be if all proposed batches commit. Only [`Mutant::DedupBeforeCommit`] uses it.
-    pub(super) staged: Option<Box<Shard>>,
+    /// The state as it will be if all proposed batches commit. Only [`super::staged`] uses it.
+    #[cfg(feature = "mutants")]
+    pub(super) staged: Option<Box<mortarmq_shard::Shard>>,
 }
 
 /// A request that waits for space in a batch.
@@ -177,7 +178,8 @@ impl Node {
         (proposer.is_forced, proposer.last_proposed_at) = (false, now.monotonic);
         let bytes = proposer.open.len() as u64;
         let (data, waiters) = proposer.open.close(timestamp);
-        if Mutant::DedupBeforeCommit.is_on() {
+        #[cfg(feature = "mutants")]
+        if mortarmq_types::Mutant::DedupBeforeCommit.is_on() {
             self.stage(&data);
         }
         match self.replica.propose(data) {

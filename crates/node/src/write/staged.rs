@@ -1,5 +1,5 @@
 //! The planted bug [`Mutant::DedupBeforeCommit`]: deduplicates against the state that the proposed batches would produce, so
-//! a retry of an uncommitted publish is reported as stored. Builds without planted bugs never call this code.
+//! a retry of an uncommitted publish is reported as stored. Only the `mutants` feature compiles this code.
 //!
 //! [`Mutant::DedupBeforeCommit`]: mortarmq_types::Mutant::DedupBeforeCommit
 
