@@ -1,7 +1,7 @@
 //! Deliveries that end without an ack: lease expiry, nack, release or loss of the member. A message that has used up its attempts
 //! is dead-lettered.
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, MemberId, Mutant, Seq};
+use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, MemberId, Mutant, Seq, mutant};
 
 use crate::{
     backoff::backoff_ms,
@@ -180,7 +180,9 @@ impl PathPartition {
         ended: &mut Vec<Ended>,
     ) -> u32 {
         let key = self.entry(seq).key_hash;
-        let followers = if Mutant::KeyOrderLost.is_on() { Vec::new() } else { self.followers(key, seq) };
+        let mut followers = self.followers(key, seq);
+        mutant!(KeyOrderLost, followers.clear());
+
         self.end_one(seq, failure, rules, now, ended);
         let mut count = 1_u32;
         // After a release or a hold, nobody is working on the followers.
@@ -235,7 +237,9 @@ impl PathPartition {
             panic!("P5: message {seq} has no live delivery to end");
         };
         let death = failure.death(entry.attempt, rules);
-        let is_trimmed = seq < self.kept_from || (Mutant::RetryDropped.is_on() && seq == self.kept_from);
+        let mut is_trimmed = seq < self.kept_from;
+        mutant!(RetryDropped, is_trimmed |= seq == self.kept_from);
+
         let end = match death {
             Some(death) => End::Dead(death),
             None if is_trimmed && self.source_of(seq).is_none() => End::Trimmed(failure.cause()),

@@ -1,6 +1,6 @@
 //! An entry: the state of one unsettled message that the path's position has passed.
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, Mutant};
+use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, mutant};
 
 use crate::ending::Failure;
 use crate::message_index::MessageMeta;
@@ -147,10 +147,13 @@ impl Entry {
 
     /// Updates the entry to describe the next delivery instead of the one that ended (P7).
     pub(crate) fn follow(&mut self, ended: DeliveryId, failure: Failure) {
-        self.cause = if Mutant::CauseAlwaysExpired.is_on() { Cause::LeaseExpired } else { failure.cause() };
+        self.cause = failure.cause();
+        mutant!(CauseAlwaysExpired, self.cause = Cause::LeaseExpired);
         self.previous = ended;
-        let is_forgiven = Mutant::NackCountsNoAttempt.is_on() && self.cause == Cause::Nacked;
-        if self.cause.counts() && !is_forgiven {
+
+        let mut counts = self.cause.counts();
+        mutant!(NackCountsNoAttempt, counts &= self.cause != Cause::Nacked);
+        if counts {
             self.attempt = Attempt::new(self.attempt.get().saturating_add(1));
             self.given_back = 0;
         } else if failure == Failure::GivenBack {

@@ -1,7 +1,7 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
 use mortarmq_types::{
-    Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Mutant, Position, Seq,
+    Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq, mutant,
 };
 
 use crate::entry::{Entry, Lease, State};
@@ -288,7 +288,9 @@ impl PathPartition {
         let entry = self.entry(seq);
         let (key, previous) = (entry.key_hash, entry.previous);
         let size_bytes = entry.size_bytes;
-        let has_expired = entry.is_expired(call.request.now.cluster) && !Mutant::TtlIgnored.is_on();
+        let mut has_expired = entry.is_expired(call.request.now.cluster);
+        mutant!(TtlIgnored, has_expired = false);
+
         if !has_expired && !call.has_room_for(size_bytes) {
             return Err(LeaseStop::TooLarge { size_bytes });
         }
@@ -377,7 +379,8 @@ impl PathPartition {
     /// Counts and reports a message dropped because its TTL ended.
     fn expire(&mut self, seq: Seq, previous: DeliveryId, handed: &mut LeaseOutcome) {
         let reason = DropReason::Ttl;
-        self.dropped_by[usize::from(reason.number())] += u64::from(!Mutant::DropNotCounted.is_on());
+        self.dropped_by[usize::from(reason.number())] += 1;
+        mutant!(DropNotCounted, self.dropped_by[usize::from(reason.number())] -= 1);
         handed.dropped.push(Dropped { seq, reason, previous });
     }
 

@@ -1,7 +1,7 @@
 //! Settling a delivery: a consumer acks, nacks, dead-letters, releases or extends it. The broker itself holds a message that it
 //! cannot read, and resumes it later.
 
-use mortarmq_types::{DeliveryId, LeaseTime, Mutant, Seq};
+use mortarmq_types::{DeliveryId, LeaseTime, Mutant, Seq, mutant};
 
 use crate::{
     ending::{End, Ended, Failure},
@@ -99,7 +99,8 @@ impl PathPartition {
         let lease = self.entries.get(&seq).and_then(Entry::lease).copied();
         // A message that a purge has yet to remove already counts as dropped.
         let is_it = |lease: &Lease| {
-            lease.delivery_id == delivery_id || (Mutant::LateAckHonoured.is_on() && lease.delivery_id > delivery_id)
+            mutant!(LateAckHonoured, return lease.delivery_id >= delivery_id);
+            lease.delivery_id == delivery_id
         };
         let is_live = |lease: &Lease| is_it(lease) && !self.is_purged(seq);
         let Some(lease) = lease.filter(is_live) else {
@@ -119,20 +120,20 @@ impl PathPartition {
                 self.runs.remember(seq, delivery_id, Kind::Ack, now.cluster);
             }
             Settle::Nack { delay_ms } => {
-                let failure =
-                    if Mutant::NackRecordedAsExpiry.is_on() { Failure::Expired } else { Failure::Nacked { delay_ms } };
+                let mut failure = Failure::Nacked { delay_ms };
+                mutant!(NackRecordedAsExpiry, failure = Failure::Expired);
                 self.fail(seq, failure, rules, now, ended);
                 self.runs.remember(seq, delivery_id, Kind::Nack, now.cluster);
             }
             Settle::DeadLetter => {
-                let failure =
-                    if Mutant::RejectRetried.is_on() { Failure::Nacked { delay_ms: 0 } } else { Failure::Rejected };
+                let mut failure = Failure::Rejected;
+                mutant!(RejectRetried, failure = Failure::Nacked { delay_ms: 0 });
                 self.fail(seq, failure, rules, now, ended);
                 self.runs.remember(seq, delivery_id, Kind::DeadLetter, now.cluster);
             }
             Settle::Release => {
-                let is_nack = Mutant::ReleaseRecordedAsNack.is_on();
-                let failure = if is_nack { Failure::Nacked { delay_ms: 0 } } else { Failure::GivenBack };
+                let mut failure = Failure::GivenBack;
+                mutant!(ReleaseRecordedAsNack, failure = Failure::Nacked { delay_ms: 0 });
                 self.fail(seq, failure, rules, now, ended);
                 self.runs.remember(seq, delivery_id, Kind::Release, now.cluster);
             }

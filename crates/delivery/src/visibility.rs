@@ -9,7 +9,7 @@
 //!
 //! The settles here also work after a lease has ended. P5 and P6 hold, because none of them grants a lease or undoes an ack.
 
-use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Mutant, Seq, WallTime};
+use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Mutant, Seq, WallTime, mutant};
 
 use crate::{
     ending::{End, Ended, Failure},
@@ -90,7 +90,9 @@ impl PathPartition {
                 self.answer_settled(seq, delivery_id, how, now)
             };
         };
-        let is_last = last == delivery_id || Mutant::OldHandleHides.is_on();
+        let mut is_last = last == delivery_id;
+        mutant!(OldHandleHides, is_last = true);
+
         let is_hidden = matches!(state, State::Scheduled { due } if due > now.cluster);
         match (how, state) {
             (Settle::AckMessage, State::Leased(lease)) => self.ack(seq, lease, ended),

@@ -6,6 +6,16 @@
 #[cfg(feature = "mutants")]
 use std::cell::Cell;
 
+/// Runs a statement only if the named [`Mutant`] is selected, which keeps the bug apart from the rule that it breaks.
+#[macro_export]
+macro_rules! mutant {
+    ($name:ident, $statement:expr) => {
+        if $crate::Mutant::$name.is_on() {
+            $statement;
+        }
+    };
+}
+
 /// Declares the mutants.
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident = $word:literal;)+) => {

@@ -22,7 +22,7 @@
 
 use std::ops::Range;
 
-use mortarmq_types::{Cause, DropReason, Mutant, Seq};
+use mortarmq_types::{Cause, DropReason, Seq, mutant};
 
 use crate::counters::end_of;
 use crate::ending::{End, Ended};
@@ -361,7 +361,8 @@ impl PathPartition {
             }
             *steps.left -= 1;
             if self.is_delayed(due, seq) {
-                self.delayed -= u64::from(!Mutant::DepthKeptOnDrop.is_on());
+                self.delayed -= 1;
+                mutant!(DepthKeptOnDrop, self.delayed += 1);
                 self.drop_run(seq, seq.next(), reason, steps);
             }
             self.due_start = seq.next();

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Mutant, Seq};
+use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Seq, mutant};
 
 use crate::{
     ending::Failure,
@@ -49,7 +49,9 @@ impl PathPartition {
     }
 
     pub(crate) fn is_in_flight_full(&self, rules: &PathRules) -> bool {
-        let limit = u64::from(rules.max_in_flight) + u64::from(Mutant::InFlightLimitExceeded.is_on());
+        let mut limit = u64::from(rules.max_in_flight);
+        mutant!(InFlightLimitExceeded, limit += 1);
+
         let is_limit = rules.max_in_flight != 0 && self.in_flight() >= limit;
         is_limit || self.entries.tenures().is_full()
     }

@@ -12,7 +12,7 @@ use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, Pulled, State, topic_of};
 use mortarmq_delivery::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Visibility};
 use mortarmq_types::{
-    Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Position, Seq, TopicIncarnation, WallTime, mutants,
+    Attempt, DeliveryId, MemberId, Partition, PathId, Position, Seq, TopicIncarnation, WallTime, mutant, mutants,
 };
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
@@ -98,7 +98,9 @@ pub(super) struct Budget {
 impl Budget {
     pub(super) fn of(deliver: &Deliver, member: &Member) -> Self {
         let messages = deliver.max_messages.min(STEPS_MAX);
-        let held = if Mutant::CreditExceeded.is_on() { 0 } else { member.held_messages };
+        let mut held = member.held_messages;
+        mutant!(CreditExceeded, held = 0);
+
         let (messages, bytes, empty_window) = match deliver.grant {
             Grant::Push { window_messages, window_bytes } => (
                 messages.min(window_messages.saturating_sub(held)),
@@ -109,8 +111,9 @@ impl Budget {
             Grant::Pull { max_bytes, .. } => (messages, max_bytes, false),
             Grant::Take(take) => (messages, take.max_bytes, true),
         };
-        let cached = if Mutant::ConfigInApply.is_on() { mutants::leaked_config() } else { u64::MAX };
-        let bytes = bytes.min(DELIVER_MAX_BYTES).min(cached);
+        let mut bytes = bytes.min(DELIVER_MAX_BYTES);
+        mutant!(ConfigInApply, bytes = bytes.min(mutants::leaked_config()));
+
         Self { messages, bytes, steps: STEPS_MAX, empty_window, is_isolated: false, too_large: None }
     }
 

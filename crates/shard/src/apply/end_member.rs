@@ -5,7 +5,7 @@ use crate::command::{EndMember, STEPS_MAX};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use mortarmq_types::{Cause, Mutant};
+use mortarmq_types::{Cause, mutant};
 
 pub(super) fn apply(state: &mut State, end: EndMember, effects: &mut Vec<Effect>) -> Outcome {
     let Some(path) = state.path_mut(end.path) else {
@@ -16,7 +16,10 @@ pub(super) fn apply(state: &mut State, end: EndMember, effects: &mut Vec<Effect>
     }
     path.reserved = path.reserved.filter(|reserved| reserved.member != end.member);
     state.retime_idle(end.path);
-    let cause = if end.lost || Mutant::LeaveCountsAttempt.is_on() { Cause::ConsumerLost } else { Cause::Released };
+
+    let mut cause = if end.lost { Cause::ConsumerLost } else { Cause::Released };
+    mutant!(LeaveCountsAttempt, cause = Cause::ConsumerLost);
+
     // Later batches end the leases that exceed this command's step budget.
     state.ending.push_back((end.path, end.member, cause));
     effects.push(Effect::MemberEnded { path: end.path, member: end.member });

@@ -6,7 +6,7 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::state::State;
 use mortarmq_delivery::{Death, End, Ended, Grant};
-use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, MemberId, Mutant, Partition, PathId};
+use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, MemberId, Mutant, Partition, PathId, mutant};
 use std::borrow::Cow;
 
 /// Records the deliveries of one group and partition that ended in one step. `detail` is the error text, if any.
@@ -47,9 +47,8 @@ pub(super) fn book(
         .collect();
     let happened = ended.iter().zip(&details).flat_map(|(end, detail)| happened(end, detail));
     record(state, id, partition, happened, effects);
-    if !Mutant::EndWakesNobody.is_on() {
-        effects.push(Effect::PathMoved(id));
-    }
+    effects.push(Effect::PathMoved(id));
+    mutant!(EndWakesNobody, effects.pop());
     trim::lease_ended(state, id, partition, ended, effects);
 }
 

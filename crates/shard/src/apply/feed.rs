@@ -9,7 +9,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::state::index_window::IndexView;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DuePosition, MessageIndex as _, MessageMeta};
-use mortarmq_types::{ClusterTime, KeyHash, Mutant, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{ClusterTime, KeyHash, Partition, PathId, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -42,8 +42,10 @@ pub(super) fn apply(state: &mut State, feed: &Feed, batch_bytes_left: &mut u64, 
     let mut moves = Vec::new();
     for number in order.filter(|number| only.is_none_or(|only| only == *number)) {
         let Some(run) = copy_run(state, feed.link, number, feed.range.as_ref(), &mut progress) else { continue };
-        let is_behind = Mutant::LinkPositionBehind.is_on() && run.copies.len() > 1;
-        moves.push((number, run.copies.len() as u64 - u64::from(is_behind)));
+        let mut copied = run.copies.len() as u64;
+        mutant!(LinkPositionBehind, copied -= u64::from(copied > 1));
+        moves.push((number, copied));
+
         let events = events(state, &run);
         effects.push(Effect::Feed(Box::new(run)));
         effects.extend(events);

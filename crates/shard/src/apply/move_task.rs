@@ -11,7 +11,7 @@ use crate::queue::QUEUE_GROUP;
 use crate::settings::SettingsPatch;
 use crate::state::State;
 use mortarmq_delivery::Refused;
-use mortarmq_types::{DropReason, Mutant, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
+use mortarmq_types::{DropReason, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 
 pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
     let StartMove { topic: id, destination, rate } = start;
@@ -136,9 +136,8 @@ fn move_one(
         Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveFault::DestinationGone),
         _ => return Step::Failed(MoveFault::Rejected),
     };
-    if Mutant::MoveKeepsSource.is_on() {
-        return Step::Moved;
-    }
+    mutant!(MoveKeepsSource, return Step::Moved);
+
     let found = &state.topics[&source].partitions[number];
     let own = state.paths.get_mut(&id).expect("looked up above").partitions.make(number);
     let previous = own.drop_single(seq, DropReason::Redriven, found.last_seq, &found.facts()).expect("checked above");

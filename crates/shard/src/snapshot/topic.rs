@@ -59,7 +59,7 @@ use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
 use mortarmq_delivery::{Delayed, DuePosition, MessageMeta};
 use mortarmq_types::{
-    ClusterTime, CommitIndex, Epoch, KeyHash, Mutant, Partition, ProducerId, ProducerSeq, Seq, WallTime,
+    ClusterTime, CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, WallTime, mutant,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -197,7 +197,9 @@ pub(super) fn take_partition(body: &mut Body, head: &Head) -> Result<PartitionSt
 }
 
 pub(super) fn put_producers(out: &mut BytesMut, producers: &Producers) {
-    let lines = if Mutant::DedupNotInImage.is_on() { Vec::new() } else { producers.lines() };
+    let mut lines = producers.lines();
+    mutant!(DedupNotInImage, lines.clear());
+
     out.put_u64(lines.len() as u64);
     for ((partition, producer), line) in lines {
         out.put_u16(partition.get());
