@@ -291,22 +291,6 @@ impl State {
         )
     }
 
-    /// Whether a `Deliver` for this group could lease anything.
-    #[must_use]
-    pub fn has_deliverable(&self, path: &Path) -> bool {
-        let topic = &self.topics[&path.topic];
-        let rules = path.settings.rules();
-        path.partitions_of(topic).any(|(partition, state)| {
-            !partition.is_moving()
-                && (partition.ready_messages() > 0
-                    || state
-                        .schedule
-                        .next_after(partition.due_position())
-                        .is_some_and(|next| next.at.due <= self.now().delay)
-                    || (partition.position() <= state.last_seq && partition.may_offer(&rules)))
-        })
-    }
-
     /// Mutable access to a group.
     pub(crate) fn path_mut(&mut self, id: PathId) -> Option<&mut Path> {
         self.paths.get_mut(&id)
