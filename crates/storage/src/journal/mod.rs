@@ -42,7 +42,7 @@ pub(crate) use newest::remove_marker;
 pub use recover::Scanned;
 pub use release::Released;
 use roll::{JournalFile, OlderFile};
-use spare::{Spare, Unfilled};
+use spare::Spare;
 pub(crate) use verify::verify;
 
 /// Journal configuration.
@@ -152,7 +152,6 @@ pub struct Journal {
     marked: u64,
     /// Spare files for the next rollovers.
     spares: Vec<Spare>,
-    unfilled: Option<Unfilled>,
     next_batch: u64,
     /// The hash of the last batch; 0 before the first.
     previous_hash: u64,

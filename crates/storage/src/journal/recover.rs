@@ -79,7 +79,6 @@ impl Journal {
             hard_state: recovered.hard_state,
             older,
             spares: find_spares(&*disk, &dir, &options, file.generations.present)?,
-            unfilled: None,
             marked: 0,
             file,
             next_batch,

@@ -1,4 +1,4 @@
-//! Spare files for the next rollover: recycled journal files, or new ones zero-filled in advance.
+//! Spare files for the next rollover: released journal files that are kept for reuse.
 //!
 //! Spares are named `spare-NNNN`, from 1, and have exactly the maximum journal file size. They hold no live data; an invalid
 //! one is removed at the next startup. A spare becomes a journal file in this order: write the header with the new generation
@@ -7,7 +7,6 @@
 //! journal file could carry an older number and generation, and recovery would have to distinguish it from a misplaced file.)
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use mortarmq_types::Mutant;
 
@@ -15,7 +14,7 @@ use super::layout::{BLOCK_BYTES, FileHeader, Parsed};
 use super::name::file_path;
 use super::roll::{JournalFile, filled_bytes};
 use super::{Journal, JournalError, JournalOptions};
-use crate::disk::{Disk, DiskFile, is_full};
+use crate::disk::Disk;
 
 /// A file that is ready for the next rollover.
 pub(super) struct Spare {
@@ -24,60 +23,8 @@ pub(super) struct Spare {
     pub(super) generation: u64,
 }
 
-/// A spare that is being filled with zeros.
-pub(super) struct Unfilled {
-    file: Arc<dyn DiskFile>,
-    path: PathBuf,
-    filled_bytes: u64,
-}
-
 impl Journal {
-    /// Prepares a spare file, one zero-fill step per call, and returns whether it did any work. Call it while there is nothing to
-    /// append, until it returns `false`. With a spare, a rollover only has to write the header.
-    ///
-    /// A full disk is not an error: the partial spare is removed and the call returns `false`.
-    ///
-    /// # Durability
-    /// None that anything relies on.
-    /// # Errors
-    /// Disk errors, which poison the journal (failure rule 2).
-    pub fn prepare_spare(&mut self) -> Result<bool, JournalError> {
-        if self.poisoned {
-            return Err(JournalError::Poisoned);
-        }
-        if !self.spares.is_empty() || self.options.spare_files == 0 {
-            return Ok(false);
-        }
-        self.poisoned = true;
-        let prepared = match self.fill_spare() {
-            Err(JournalError::Io { source, .. }) if is_full(&source) => self.drop_unfilled().map(|()| false),
-            other => other,
-        };
-        self.poisoned = prepared.is_err();
-        prepared
-    }
-
-    fn fill_spare(&mut self) -> Result<bool, JournalError> {
-        let (file, path, from) = match &self.unfilled {
-            Some(spare) => (spare.file.clone(), spare.path.clone(), spare.filled_bytes),
-            None => {
-                let Some(path) = self.free_spare_path() else { return Ok(false) };
-                let file = self.disk.create_new(&path).map_err(JournalError::io("create", &path))?;
-                (file, path, 0)
-            }
-        };
-        let to = (from + self.options.zero_step_bytes).min(self.options.file_bytes);
-        self.unfilled = Some(Unfilled { file: file.clone(), path: path.clone(), filled_bytes: to });
-        file.write_zeros(from..to).map_err(JournalError::io("write", &path))?;
-        file.sync_data().map_err(JournalError::io("sync", &path))?;
-        if to == self.options.file_bytes {
-            self.unfilled = None;
-            self.spares.push(Spare { path, generation: NEVER_USED });
-        }
-        Ok(true)
-    }
-
-    /// Frees disk space by removing spares until `keep` are left, starting with the one being filled.
+    /// Frees disk space by removing spares until `keep` are left.
     ///
     /// # Durability
     /// None is needed: a spare that reappears after a crash is still a spare.
@@ -88,7 +35,6 @@ impl Journal {
             return Err(JournalError::Poisoned);
         }
         self.poisoned = true;
-        self.drop_unfilled()?;
         while self.spares.len() > keep
             && let Some(spare) = self.spares.pop()
         {
@@ -98,18 +44,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Removes the spare that is being filled, to free its space.
-    fn drop_unfilled(&mut self) -> Result<(), JournalError> {
-        let Some(spare) = self.unfilled.take() else { return Ok(()) };
-        self.disk.remove(&spare.path).map_err(JournalError::io("remove", &spare.path))
-    }
-
     /// An unused path for another spare, or `None` if there are enough spares.
     pub(super) fn free_spare_path(&self) -> Option<PathBuf> {
-        let taken = |path: &PathBuf| {
-            self.spares.iter().any(|spare| spare.path == *path)
-                || self.unfilled.as_ref().is_some_and(|spare| spare.path == *path)
-        };
+        let taken = |path: &PathBuf| self.spares.iter().any(|spare| spare.path == *path);
         (1..=self.options.spare_files).map(|slot| spare_path(&self.dir, slot)).find(|path| !taken(path))
     }
 }
@@ -142,7 +79,7 @@ impl JournalFile {
 }
 
 /// Finds the spares of a journal whose newest file has generation `present`. Removes any other file with a spare's name: it was
-/// being filled or recycled when the process exited, or has a different size.
+/// being recycled when the process exited, or has a different size.
 pub(super) fn find_spares(
     disk: &dyn Disk,
     dir: &Path,

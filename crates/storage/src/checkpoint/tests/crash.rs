@@ -20,7 +20,7 @@ fn script() -> Vec<Step> {
     take(&mut steps, &[publish(1, 0, 700), publish(1, 0, 800), publish(2, 1, 40), settle(2, 90)]);
     steps.push(Step::Checkpoint);
     take(&mut steps, &[publish(1, 0, 5000), publish(3, 0, 20), settle(1, 900)]);
-    steps.push(Step::PrepareSpare);
+    steps.push(Step::Release);
     take(&mut steps, &[Op::Drop { topic: 2 }, publish(1, 1, 4000), settle(1, 900)]);
     take(&mut steps, &[publish(3, 0, 3000)]);
     steps.push(Step::Release);

@@ -78,7 +78,7 @@ fn play(disk: &MemoryDisk, steps: &[Step], hits: &mut BTreeMap<u64, Hit>) -> (Pr
                     Step::Release => Hit::Release,
                     Step::Batch(_) if rolled && names().len() == files.len() => Hit::Recycling,
                     Step::Batch(_) if rolled => Hit::RollOver,
-                    Step::Batch(_) | Step::PrepareSpare => Hit::Batch,
+                    Step::Batch(_) => Hit::Batch,
                 },
             );
             taken?;

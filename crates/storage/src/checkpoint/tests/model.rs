@@ -28,7 +28,6 @@ pub(super) enum Step {
     Checkpoint,
     /// Frees journal files below the newest checkpoint.
     Release,
-    PrepareSpare,
 }
 
 /// The state after applying the entries up to `applied`.
@@ -171,7 +170,7 @@ impl Node {
     pub(super) fn run(&mut self, steps: &[Step], promised: &mut Promised) -> Result<(), String> {
         let held = |step: &Step| match step {
             Step::Batch(batch) => batch.entries.last().is_none_or(|entry| entry.index <= self.state.applied),
-            Step::Checkpoint | Step::Release | Step::PrepareSpare => true,
+            Step::Checkpoint | Step::Release => true,
         };
         let from = steps.iter().position(|step| !held(step)).unwrap_or(steps.len());
         for step in &steps[from..] {
@@ -184,7 +183,7 @@ impl Node {
     pub(super) fn next_batch<'a>(&self, steps: &'a [Step]) -> Option<&'a Step> {
         steps.iter().find(|step| match step {
             Step::Batch(batch) => batch.entries.last().is_some_and(|entry| entry.index > self.state.applied),
-            Step::Checkpoint | Step::Release | Step::PrepareSpare => false,
+            Step::Checkpoint | Step::Release => false,
         })
     }
 
@@ -205,10 +204,6 @@ impl Node {
                 Ok(())
             }
             Step::Release => self.journal.release(self.checkpoint, 0).map(drop).map_err(|error| error.to_string()),
-            Step::PrepareSpare => {
-                while self.journal.prepare_spare().map_err(|error| error.to_string())? {}
-                Ok(())
-            }
         }
     }
 
@@ -264,7 +259,7 @@ impl Copies {
         let none = JournalBatch::default();
         let batches = steps.iter().filter_map(|step| match step {
             Step::Batch(batch) => Some(batch),
-            Step::Checkpoint | Step::Release | Step::PrepareSpare => None,
+            Step::Checkpoint | Step::Release => None,
         });
         for batch in std::iter::once(&none).chain(batches) {
             batch.entries.iter().for_each(|entry| state.apply(&mut writer, entry));

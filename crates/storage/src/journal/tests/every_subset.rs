@@ -1,6 +1,6 @@
 //! Goal: whichever in-flight writes and name changes survive a power loss, no acknowledged batch is lost, none is invented,
 //! and startup succeeds. Method: use files small enough to enumerate all subsets, at every operation of appending, rolling
-//! over, releasing, recycling, preparing spares and recovering, and then at every operation of the recovery from each outcome.
+//! over, releasing, recycling and recovering, and then at every operation of the recovery from each outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -29,7 +29,6 @@ enum Step {
     Append(u64),
     /// A checkpoint covers all batches up to this one.
     Release(u64),
-    PrepareSpare,
     Restart,
 }
 
@@ -40,7 +39,6 @@ enum Hit {
     RollOver,
     Recycling,
     Release,
-    Preparation,
     Recovery,
     SecondRecovery,
 }
@@ -58,7 +56,7 @@ const SCRIPT: [Step; 17] = [
     Step::Append(7),
     Step::Restart,
     Step::Append(8),
-    Step::PrepareSpare,
+    Step::Release(4),
     Step::Append(9),
     Step::Release(6),
     Step::Append(10),
@@ -122,10 +120,6 @@ fn play(disk: &MemoryDisk, promised: &mut Promised, hits: &mut BTreeMap<u64, Hit
                 let released = journal.release(number * 100, 0);
                 note(before, Hit::Release);
                 released.map_err(drop)?;
-            }
-            Step::PrepareSpare => {
-                while journal.prepare_spare().map_err(drop)? {}
-                note(before, Hit::Preparation);
             }
             Step::Restart => {
                 let opened = recover(disk, promised.released);
@@ -271,7 +265,6 @@ fn p1_no_subset_of_what_was_under_way_at_a_power_loss_loses_or_invents_a_batch()
         (Hit::RollOver, 10),
         (Hit::Recycling, 8),
         (Hit::Release, 4),
-        (Hit::Preparation, 3),
         (Hit::Recovery, 10),
         (Hit::SecondRecovery, 200),
     ];

@@ -145,12 +145,12 @@ fn rule_3_a_write_that_ends_within_a_sector_is_torn_unless_it_is_the_last() {
 
 #[test]
 fn p11_a_place_in_a_spare_that_cannot_be_read_is_named() {
-    let disk = written(&script());
+    let disk = written(&[batch(1, &[25_000]), batch(2, &[25_000])]);
     let (mut journal, ..) = recover(&disk).expect("recovered");
-    while journal.prepare_spare().expect("prepared") {}
+    journal.release(u64::MAX, 0).expect("released");
     let spare = Path::new("data/journal/spare-0001");
     assert!(disk.exists(spare).expect("looked"));
     disk.fail_reads(spare, 100..101).expect("there");
-    let error = recover(&disk).err().expect("unreadable");
+    let error = recover_covered(&disk).err().expect("unreadable");
     assert!(matches!(&error, JournalError::Unreadable { path, offset: 0, .. } if path == spare), "{error}");
 }

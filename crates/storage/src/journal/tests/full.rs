@@ -135,10 +135,7 @@ fn spares_go_when_their_room_is_needed() {
     journal.drop_spares(1).expect("dropped");
     assert_eq!(spares(&disk), 1);
     journal.drop_spares(0).expect("dropped");
-    assert!(journal.prepare_spare().expect("begun"));
-    assert_eq!(spares(&disk), 1, "one is being filled");
-    journal.drop_spares(1).expect("dropped");
-    assert_eq!(spares(&disk), 0, "what is being filled goes first");
+    assert_eq!(spares(&disk), 0);
     journal.append(&small(23)).expect("the journal goes on");
 }
 

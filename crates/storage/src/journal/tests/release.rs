@@ -231,45 +231,6 @@ fn rule_3_damage_behind_the_tail_of_a_recycled_file_is_rotten() {
 }
 
 #[test]
-fn a_spare_prepared_ahead_is_filled_step_by_step_and_spares_the_hot_path_the_zeros() {
-    let disk = written(&[full(1)]);
-    let (mut journal, ..) = recover(&disk).expect("recovered");
-    let mut steps = 0;
-    while journal.prepare_spare().expect("prepared") {
-        steps += 1;
-    }
-    assert_eq!(steps, 4, "32 KiB in steps of 8 KiB");
-    assert_eq!(names(&disk), ["00000001.journal", "spare-0001"]);
-    assert_eq!(journal.bytes(), FILE_BYTES, "a spare holds no journal");
-    let operations = disk.operations();
-    journal.append(&full(2)).expect("appended");
-    assert_eq!(disk.operations() - operations, 6);
-    assert_eq!(header(&disk, 2).reused_generation, 0, "it was never used");
-    assert_eq!(recover(&disk.after_power_loss(5)).expect("recovered").2, [full(1), full(2)]);
-    // An unfinished spare is not used, and the next startup removes it.
-    assert!(journal.prepare_spare().expect("prepared"));
-    journal.append(&full(3)).expect("appended");
-    assert_eq!(names(&disk), ["00000001.journal", "00000002.journal", "00000003.journal", "spare-0001"]);
-    assert_eq!(recover(&disk).expect("recovered").2.len(), 3);
-    assert_eq!(names(&disk).len(), 3);
-}
-
-#[test]
-fn rule_8_a_full_disk_gives_no_spare_and_no_error() {
-    let disk = written(&[full(1)]);
-    let (mut journal, ..) = recover(&disk).expect("recovered");
-    assert!(journal.prepare_spare().expect("prepared"));
-    disk.set_full(true);
-    for _ in 0..2 {
-        assert!(!journal.prepare_spare().expect("no room is no error"));
-        assert_eq!(names(&disk), ["00000001.journal"], "what was prepared gives its room back");
-    }
-    disk.set_full(false);
-    while journal.prepare_spare().expect("prepared") {}
-    journal.append(&full(2)).expect("appended");
-}
-
-#[test]
 fn a_file_of_another_size_is_removed_and_none_is_kept_if_none_is_wanted() {
     let disk = written(&[batch(1, &[60_000]), full(2), full(3)]);
     let (mut journal, ..) = recover(&disk).expect("recovered");
@@ -285,7 +246,6 @@ fn a_file_of_another_size_is_removed_and_none_is_kept_if_none_is_wanted() {
     let (mut journal, _) =
         Journal::recover(disk_again, Path::new(DATA_DIR), none, membership(), covered, &mut |_| Ok(()))
             .expect("opened");
-    assert!(!journal.prepare_spare().expect("asked"));
     journal.release(u64::MAX, 0).expect("released");
     assert_eq!(names(&disk), ["00000005.journal"]);
 }
@@ -332,11 +292,10 @@ fn a_spare_that_is_not_as_it_should_be_is_removed_at_a_start() {
     assert_eq!(names(&disk), ["00000003.journal", "spare-0001", "spare-0002"]);
 }
 
-/// A step on a journal of 32 KiB files: append a batch, release up to a batch, or prepare a spare.
+/// A step on a journal of 32 KiB files: append a batch, or release up to a batch.
 enum Step {
     Append(JournalBatch),
     Release(u64),
-    PrepareSpare,
 }
 
 fn script() -> Vec<Step> {
@@ -348,7 +307,7 @@ fn script() -> Vec<Step> {
             steps.push(Step::Release((number - 2) * 100));
         }
         if number == 5 || number == 9 {
-            steps.push(Step::PrepareSpare);
+            steps.push(Step::Release((number - 1) * 100));
         }
     }
     steps
@@ -369,7 +328,6 @@ fn play(journal: &mut Journal, steps: &[Step], from: u64) -> (u64, u64, Result<(
                     released = log_index / 100;
                     journal.release(*log_index, 0)?;
                 }
-                Step::PrepareSpare => while journal.prepare_spare()? {},
             }
         }
         Ok(())
@@ -393,7 +351,7 @@ fn check(disk: &MemoryDisk, steps: &[Step], (acknowledged, released): (u64, u64)
 }
 
 #[test]
-fn p1_a_power_loss_at_any_operation_of_release_reuse_and_preparation_loses_no_batch() {
+fn p1_a_power_loss_at_any_operation_of_release_and_reuse_loses_no_batch() {
     let steps = script();
     let whole = MemoryDisk::new();
     let (mut journal, ..) = recover(&whole).expect("a new journal");
@@ -448,7 +406,7 @@ fn rule_2_a_failure_in_release_or_reuse_poisons_the_journal() {
         assert!(played.is_err(), "operation {operation} fails and nobody notices");
         assert!(matches!(journal.append(&full(99)), Err(JournalError::Poisoned)));
         assert!(matches!(journal.release(0, 0), Err(JournalError::Poisoned)));
-        assert!(matches!(journal.prepare_spare(), Err(JournalError::Poisoned)));
+        assert!(matches!(journal.drop_spares(0), Err(JournalError::Poisoned)));
         let story = format!("operation {operation} failed");
         let restarted = disk.after_process_kill();
         let (_, there) = check(&restarted, &steps, (acknowledged, released), &story);
