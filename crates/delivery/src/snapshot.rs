@@ -85,7 +85,7 @@ mod packed;
 mod restore;
 mod sources;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, Seq};
 
@@ -120,6 +120,12 @@ pub enum SnapshotError {
         /// The value found.
         found: u64,
     },
+}
+
+impl From<TryGetError> for SnapshotError {
+    fn from(_: TryGetError) -> Self {
+        Self::TooShort
+    }
 }
 
 /// A point-in-time snapshot of a group in a partition. It shares entries and runs with the live state.
@@ -219,18 +225,17 @@ impl PathPartition {
         }
     }
 
-    /// Decodes a state from the front of `bytes` and rebuilds its indexes. The result passes [`Self::check`] for any last
+    /// Decodes a state from the front of `fields` and rebuilds its indexes. The result passes [`Self::check`] for any last
     /// sequence at or above the one that it has [reached](Self::reached).
     ///
     /// # Errors
-    /// If [`PathPartitionSnapshot::encode`] could not have written the bytes. The remainder of `bytes` is then unspecified.
-    pub fn decode(bytes: &mut Bytes) -> Result<Self, SnapshotError> {
-        let mut fields = Fields { bytes };
-        let version = fields.u8()?;
+    /// If [`PathPartitionSnapshot::encode`] could not have written the bytes. The remainder of `fields` is then unspecified.
+    pub fn decode(fields: &mut Bytes) -> Result<Self, SnapshotError> {
+        let version = fields.try_get_u8()?;
         if version != SNAPSHOT_VERSION {
             return Err(SnapshotError::UnknownVersion { found: version });
         }
-        let (order, is_reordering) = match fields.u8()? {
+        let (order, is_reordering) = match fields.try_get_u8()? {
             0 => (Order::None, false),
             1 => (Order::Key, false),
             2 => (Order::None, true),
@@ -240,7 +245,7 @@ impl PathPartition {
         let start = Seq::new(fields.u64_in("start", Seq::FIRST.get(), NUMBER_MAX)?);
         let position = Seq::new(fields.u64_in("position", start.get(), NUMBER_MAX)?);
         let replay_end = Seq::new(fields.u64_in("replay_end", position.get(), NUMBER_MAX)?);
-        let due_position = take_due_position(&mut fields)?;
+        let due_position = take_due_position(fields)?;
         let due_start = Seq::new(fields.u64_in("due_start", start.get(), position.get())?);
         let delayed = fields.u64_in("delayed", 0, position.above(due_start))?;
         let delivered = fields.u64_in("delivered", 0, NUMBER_MAX)?;
@@ -256,11 +261,11 @@ impl PathPartition {
             let most = if *cause == Cause::First { 0 } else { NUMBER_MAX };
             *retries = fields.u64_in("retries", 0, most)?;
         }
-        let (entries, tenures) = self::entries::take(&mut fields, start..replay_end, due_position.due)?;
-        let packed = packed::take(&mut fields, start..replay_end, due_position.due)?;
-        let runs = Runs::restore(take_runs(&mut fields, start, replay_end)?);
-        let settled_ahead = moves::take_marks(&mut fields, position)?;
-        let moving = moves::take_moving(&mut fields, position)?;
+        let (entries, tenures) = self::entries::take(fields, start..replay_end, due_position.due)?;
+        let packed = packed::take(fields, start..replay_end, due_position.due)?;
+        let runs = Runs::restore(take_runs(fields, start, replay_end)?);
+        let settled_ahead = moves::take_marks(fields, position)?;
+        let moving = moves::take_moving(fields, position)?;
         let mut path = Self { position, replay_end, moving, order, packed, runs, delivered, ..Self::new(start) };
         if is_reordering {
             path.reordering = Some(Seq::new(fields.u64_in("reordering", 0, NUMBER_MAX)?));
@@ -268,8 +273,8 @@ impl PathPartition {
         (path.due_position, path.due_start, path.delayed) = (due_position, due_start, delayed);
         (path.dropped_by, path.dlq, path.again, path.retries_by) = (dropped_by, dlq, again, retries_by);
         path.restore(entries, tenures, settled_ahead)?;
-        path.sources = sources::take(&mut fields, &path.entries)?;
-        path.kept_from = take_kept_from(&mut fields, &path)?;
+        path.sources = sources::take(fields, &path.entries)?;
+        path.kept_from = take_kept_from(fields, &path)?;
         Ok(path)
     }
 }
@@ -288,8 +293,8 @@ fn put_run(out: &mut BytesMut, first: DeliveryId, run: &Run) {
 }
 
 /// Reads the due position. Its fields are both 0 or both nonzero, because no message has sequence 0.
-fn take_due_position(fields: &mut Fields<'_>) -> Result<DuePosition, SnapshotError> {
-    let due = ClusterTime::new(fields.u64()?);
+fn take_due_position(fields: &mut Bytes) -> Result<DuePosition, SnapshotError> {
+    let due = ClusterTime::new(fields.try_get_u64()?);
     let seq = Seq::new(fields.u64_in("due_seq", 0, NUMBER_MAX)?);
     if (due == ClusterTime::ZERO) != (seq == Seq::ZERO) {
         return Err(SnapshotError::Field { field: "due_seq", found: seq.get() });
@@ -298,7 +303,7 @@ fn take_due_position(fields: &mut Fields<'_>) -> Result<DuePosition, SnapshotErr
 }
 
 /// Reads the retention bound, below which only leased and redriven messages are unsettled.
-fn take_kept_from(fields: &mut Fields<'_>, path: &PathPartition) -> Result<Seq, SnapshotError> {
+fn take_kept_from(fields: &mut Bytes, path: &PathPartition) -> Result<Seq, SnapshotError> {
     let kept_from = Seq::new(fields.u64_in("kept_from", Seq::FIRST.get(), path.due_start.get())?);
     match path.owed_below(kept_from) {
         Some(seq) => Err(SnapshotError::Field { field: "state", found: seq.get() }),
@@ -306,7 +311,7 @@ fn take_kept_from(fields: &mut Fields<'_>, path: &PathPartition) -> Result<Seq, 
     }
 }
 
-fn take_runs(fields: &mut Fields<'_>, start: Seq, position: Seq) -> Result<Vec<(DeliveryId, Run)>, SnapshotError> {
+fn take_runs(fields: &mut Bytes, start: Seq, position: Seq) -> Result<Vec<(DeliveryId, Run)>, SnapshotError> {
     let count = fields.count("runs", RUN_BYTES)?;
     let mut runs = Vec::with_capacity(count);
     let mut lowest = 1;
@@ -318,54 +323,36 @@ fn take_runs(fields: &mut Fields<'_>, start: Seq, position: Seq) -> Result<Vec<(
         if lowest > NUMBER_MAX + 1 {
             return Err(SnapshotError::Field { field: "count", found: run_count });
         }
-        let kind = match fields.u8()? {
+        let kind = match fields.try_get_u8()? {
             0 => Kind::Ack,
             1 => Kind::Nack,
             2 => Kind::Release,
             3 => Kind::DeadLetter,
             found => return Err(SnapshotError::Field { field: "kind", found: u64::from(found) }),
         };
-        let opened = ClusterTime::new(fields.u64()?);
+        let opened = ClusterTime::new(fields.try_get_u64()?);
         runs.push((DeliveryId::new(first), Run { first_seq, count: run_count, kind, opened }));
     }
     Ok(runs)
 }
 
-/// Checked reading of fields.
-struct Fields<'a> {
-    bytes: &'a mut Bytes,
-}
-
-impl Fields<'_> {
-    fn u8(&mut self) -> Result<u8, SnapshotError> {
-        self.bytes.try_get_u8().map_err(|_| SnapshotError::TooShort)
-    }
-
-    fn u16(&mut self) -> Result<u16, SnapshotError> {
-        self.bytes.try_get_u16().map_err(|_| SnapshotError::TooShort)
-    }
-
-    fn u32(&mut self) -> Result<u32, SnapshotError> {
-        self.bytes.try_get_u32().map_err(|_| SnapshotError::TooShort)
-    }
-
-    fn u64(&mut self) -> Result<u64, SnapshotError> {
-        self.bytes.try_get_u64().map_err(|_| SnapshotError::TooShort)
-    }
-
+/// Reads numbers that must lie within bounds.
+trait Fields: Buf {
     /// Reads a number in `least..=most`.
     fn u64_in(&mut self, field: &'static str, least: u64, most: u64) -> Result<u64, SnapshotError> {
-        let found = self.u64()?;
+        let found = self.try_get_u64()?;
         if found < least || found > most { Err(SnapshotError::Field { field, found }) } else { Ok(found) }
     }
 
     /// Reads a count of items of at least `least_bytes` each. Rejects a count that the remaining bytes cannot hold.
     fn count(&mut self, field: &'static str, least_bytes: usize) -> Result<usize, SnapshotError> {
-        let found = self.u64()?;
-        let most = self.bytes.len() / least_bytes;
+        let found = self.try_get_u64()?;
+        let most = self.remaining() / least_bytes;
         usize::try_from(found).ok().filter(|count| *count <= most).ok_or(SnapshotError::Field { field, found })
     }
 }
+
+impl Fields for Bytes {}
 
 /// No counter ever reaches this, so a larger value is corruption. The limit keeps the state's arithmetic from overflowing.
 const NUMBER_MAX: u64 = 1 << 62;

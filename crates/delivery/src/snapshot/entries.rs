@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{
     Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Position, Seq,
 };
@@ -53,7 +53,7 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
 }
 
 pub(super) fn take(
-    fields: &mut Fields<'_>,
+    fields: &mut Bytes,
     range: Range<Seq>,
     last_due: ClusterTime,
 ) -> Result<(Vec<(Seq, Entry)>, Tenures), SnapshotError> {
@@ -69,13 +69,13 @@ pub(super) fn take(
     Ok((entries, tenures))
 }
 
-fn take_entry(fields: &mut Fields<'_>, last_due: ClusterTime, tenures: &mut Tenures) -> Result<Entry, SnapshotError> {
-    let key_hash = KeyHash::new(fields.u64()?);
-    let size_bytes = fields.u32()?;
-    let expires_at_ms = fields.u64()?;
+fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) -> Result<Entry, SnapshotError> {
+    let key_hash = KeyHash::new(fields.try_get_u64()?);
+    let size_bytes = fields.try_get_u32()?;
+    let expires_at_ms = fields.try_get_u64()?;
     let due = ClusterTime::new(fields.u64_in("fell_due", 0, last_due.get())?);
-    let attempt = Attempt::new(fields.u32()?);
-    let number = fields.u8()?;
+    let attempt = Attempt::new(fields.try_get_u32()?);
+    let number = fields.try_get_u8()?;
     let cause = Cause::from_number(number).ok_or(SnapshotError::Field { field: "cause", found: u64::from(number) })?;
     // A counted cause implies a used attempt. A message that was never delivered is on attempt 1.
     let least = if cause.counts() { Attempt::new(2) } else { Attempt::FIRST };
@@ -89,14 +89,14 @@ fn take_entry(fields: &mut Fields<'_>, last_due: ClusterTime, tenures: &mut Tenu
     if due != ClusterTime::ZERO && previous != DeliveryId::ZERO {
         return Err(SnapshotError::Field { field: "fell_due", found: due.get() });
     }
-    let given_back = fields.u16()?;
+    let given_back = fields.try_get_u16()?;
     if given_back > 0 && cause != Cause::Released {
         return Err(SnapshotError::Field { field: "given_back", found: u64::from(given_back) });
     }
     let (alone, first_received) = take_flags(fields, attempt, cause)?;
-    let state = match fields.u8()? {
+    let state = match fields.try_get_u8()? {
         0 => State::Waiting { fell_due: due },
-        1 => State::Scheduled { due: ClusterTime::new(fields.u64()?) },
+        1 => State::Scheduled { due: ClusterTime::new(fields.try_get_u64()?) },
         2 => State::Leased(take_lease(fields, previous, tenures)?),
         // Only a delivery can find a message unreadable.
         3 if previous != DeliveryId::ZERO => State::Held,
@@ -121,21 +121,21 @@ fn take_entry(fields: &mut Fields<'_>, last_due: ClusterTime, tenures: &mut Tenu
 
 /// Reads the isolation flag and the time of the first receive. The cause and attempt determine the flag, except after a release or
 /// a visibility timeout.
-fn take_flags(fields: &mut Fields<'_>, attempt: Attempt, cause: Cause) -> Result<(bool, u32), SnapshotError> {
+fn take_flags(fields: &mut Bytes, attempt: Attempt, cause: Cause) -> Result<(bool, u32), SnapshotError> {
     let may_be = Entry::may_be_alone(attempt);
     let (least, most) = match cause {
         Cause::LeaseExpired | Cause::ConsumerLost => (may_be, may_be),
         Cause::Released => (false, may_be),
         Cause::First | Cause::Nacked | Cause::Redriven | Cause::Replayed => (false, false),
     };
-    let flags = fields.u8()?;
+    let flags = fields.try_get_u8()?;
     let is_received = flags & FLAG_RECEIVED != 0;
     let alone = match flags & !FLAG_RECEIVED {
         0 if !least || is_received => false,
         1 if most => true,
         _ => return Err(SnapshotError::Field { field: "alone", found: u64::from(flags) }),
     };
-    match if is_received { fields.u32()? } else { 0 } {
+    match if is_received { fields.try_get_u32()? } else { 0 } {
         0 if is_received => Err(SnapshotError::Field { field: "first_received", found: 0 }),
         first_received => Ok((alone, first_received)),
     }
@@ -146,20 +146,21 @@ const fn previous_is_none(cause: Cause) -> bool {
     matches!(cause, Cause::First | Cause::Replayed)
 }
 
-fn take_lease(fields: &mut Fields<'_>, previous: DeliveryId, tenures: &mut Tenures) -> Result<Lease, SnapshotError> {
+fn take_lease(fields: &mut Bytes, previous: DeliveryId, tenures: &mut Tenures) -> Result<Lease, SnapshotError> {
     let delivery_id = DeliveryId::new(fields.u64_in("delivery_id", previous.get() + 1, NUMBER_MAX)?);
-    let member = MemberId::new(fields.u64()?);
-    let grant = match fields.u8()? {
+    let member = MemberId::new(fields.try_get_u64()?);
+    let grant = match fields.try_get_u8()? {
         0 => Grant::Push,
         1 => Grant::Pull,
         found => return Err(SnapshotError::Field { field: "grant", found: u64::from(found) }),
     };
-    let deadline = LeaseTime::new(fields.u64()?);
-    let (ordered, is_repeatable) = match fields.u8()? {
+    let deadline = LeaseTime::new(fields.try_get_u64()?);
+    let (ordered, is_repeatable) = match fields.try_get_u8()? {
         flags if flags & !(1 | FLAG_REPEATABLE) == 0 => (flags & 1 != 0, flags & FLAG_REPEATABLE != 0),
         found => return Err(SnapshotError::Field { field: "ordered", found: u64::from(found) }),
     };
-    let granted_at = Position { epoch: Epoch::new(fields.u64()?), commit_index: CommitIndex::new(fields.u64()?) };
+    let granted_at =
+        Position { epoch: Epoch::new(fields.try_get_u64()?), commit_index: CommitIndex::new(fields.try_get_u64()?) };
     if tenures.is_full() {
         return Err(SnapshotError::Field { field: "member", found: member.get() });
     }

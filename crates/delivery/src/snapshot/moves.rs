@@ -1,6 +1,6 @@
 //! Snapshot encoding of admin operation state: the messages that the position skips, and a purge or seek in progress.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use imbl::OrdSet;
 use mortarmq_types::Seq;
 
@@ -24,7 +24,7 @@ pub(super) fn put(out: &mut BytesMut, marks: &OrdSet<Seq>, moving: Option<Moving
     }
 }
 
-pub(super) fn take_marks(fields: &mut Fields<'_>, position: Seq) -> Result<Vec<Seq>, SnapshotError> {
+pub(super) fn take_marks(fields: &mut Bytes, position: Seq) -> Result<Vec<Seq>, SnapshotError> {
     let count = fields.count("marks", 8)?;
     let mut marks = Vec::with_capacity(count);
     let mut lowest = position.get();
@@ -36,8 +36,8 @@ pub(super) fn take_marks(fields: &mut Fields<'_>, position: Seq) -> Result<Vec<S
     Ok(marks)
 }
 
-pub(super) fn take_moving(fields: &mut Fields<'_>, position: Seq) -> Result<Option<Moving>, SnapshotError> {
-    let kind = match fields.u8()? {
+pub(super) fn take_moving(fields: &mut Bytes, position: Seq) -> Result<Option<Moving>, SnapshotError> {
+    let kind = match fields.try_get_u8()? {
         0 => return Ok(None),
         1 => MoveKind::Purge,
         2 => MoveKind::Forwards,

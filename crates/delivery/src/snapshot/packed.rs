@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{ClusterTime, KeyHash, Seq};
 
 use super::{Fields, SnapshotError};
@@ -29,7 +29,7 @@ pub(super) fn put(out: &mut BytesMut, packed: &Packed) {
     }
 }
 
-pub(super) fn take(fields: &mut Fields<'_>, range: Range<Seq>, last_due: ClusterTime) -> Result<Packed, SnapshotError> {
+pub(super) fn take(fields: &mut Bytes, range: Range<Seq>, last_due: ClusterTime) -> Result<Packed, SnapshotError> {
     let mut packed = Packed::default();
     let mut lowest_key = 1;
     for _ in 0..fields.count("packed keys", 8 + 8 + WAITING_LEAST_BYTES)? {
@@ -54,13 +54,13 @@ pub(super) fn take(fields: &mut Fields<'_>, range: Range<Seq>, last_due: Cluster
 }
 
 fn take_waiting(
-    fields: &mut Fields<'_>,
+    fields: &mut Bytes,
     key_hash: KeyHash,
     seq: Seq,
     last_due: ClusterTime,
 ) -> Result<Waiting, SnapshotError> {
-    let size_bytes = fields.u32()?;
-    let flags = fields.u8()?;
+    let size_bytes = fields.try_get_u32()?;
+    let flags = fields.try_get_u8()?;
     let is_replay = flags & 4 != 0;
     if flags > 7 || (is_replay && flags & 2 != 0) {
         return Err(SnapshotError::Field { field: "flags", found: u64::from(flags) });

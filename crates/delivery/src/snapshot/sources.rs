@@ -1,6 +1,6 @@
 //! Snapshot encoding of sources: the dead letters that hold the payloads of redriven messages.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use imbl::OrdMap;
 use mortarmq_types::Seq;
 
@@ -15,7 +15,7 @@ pub(super) fn put(out: &mut BytesMut, sources: &OrdMap<Seq, Seq>) {
     }
 }
 
-pub(super) fn take(fields: &mut Fields<'_>, entries: &Entries) -> Result<OrdMap<Seq, Seq>, SnapshotError> {
+pub(super) fn take(fields: &mut Bytes, entries: &Entries) -> Result<OrdMap<Seq, Seq>, SnapshotError> {
     let count = fields.count("sources", 16)?;
     let mut sources = Vec::with_capacity(count);
     let mut lowest = Seq::FIRST.get();
