@@ -4,4 +4,5 @@ mod cluster;
 mod follower;
 mod membership;
 mod one_voter;
+mod stale_rejection;
 mod three_voters;
