@@ -3,6 +3,4 @@
 #[cfg(feature = "mutants")]
 mod mutants;
 mod schedules;
-// The build without planted bugs already runs these.
-#[cfg(not(feature = "mutants"))]
 mod seeds;

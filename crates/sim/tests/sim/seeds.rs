@@ -3,21 +3,27 @@
 //!
 //! `MORTARMQ_SIM_SEEDS=100..200` selects other seeds.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 
 use mortarmq_sim::{Keep, Tally, draw, draw_without_calls, play};
 
 #[test]
-fn every_promise_holds_in_simulated_lives() {
-    let mut tally = Tally::default();
+fn guarantees_hold_in_every_seed() {
     let seeds = seeds();
-    for seed in seeds.clone() {
-        let outcome = play(&draw(seed), Keep::default());
-        if let Some(failure) = outcome.failure {
-            panic!("seed {seed} (play it again: MORTARMQ_SIM_SEEDS={seed}..{}): {failure}", seed + 1);
+    let next = AtomicU64::new(seeds.start);
+    let threads = thread::available_parallelism().map_or(1, usize::from);
+
+    let mut tally = Tally::default();
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(|| play_seeds(&next, seeds.end))).collect();
+        for worker in workers {
+            tally.add(&worker.join().expect("no seed fails"));
         }
-        tally.add(&outcome.tally);
-    }
+    });
+
     let played = seeds.end - seeds.start;
     println!("{played} lives: {tally:#?}");
     assert!(tally.operations > 2000 * played, "too little work: {} operations", tally.operations);
@@ -54,24 +60,23 @@ fn a_reply_may_lack_the_leases_of_an_abandoned_repeat() {
     assert_eq!(play(&draw(11_206), Keep::default()).failure, None);
 }
 
-#[test]
-fn one_seed_always_does_the_same() {
-    for seed in [2, 3] {
-        let [one, other] = [(); 2].map(|()| play(&draw(seed), Keep::default()));
-        assert_eq!((one.digest, one.events), (other.digest, other.events), "seed {seed}");
-        assert_ne!(one.digest, play(&draw(seed + 1), Keep::default()).digest);
-    }
-}
-
-/// Goal: a seed behaves the same in every build, so that anyone can replay a failure. Method: `digests.txt` holds the
+/// Goal: a seed behaves the same in every run and build, so that anyone can replay a failure. Method: `digests.txt` holds the
 /// digests of some seeds, and every build must reproduce them, with and without optimization and on any machine.
 ///
 /// Any change to simulated behavior changes them. Regenerate them with `MORTARMQ_RENEW_DIGESTS=1 cargo test -p
 /// mortarmq-sim --test sim every_build`, then run the same test with `--release`.
 #[test]
 fn one_seed_does_the_same_in_every_build() {
+    let outcomes = BTreeMap::from(PINNED.map(|seed| (seed, play(&draw(seed), Keep::default()))));
+    for seed in [2, 3] {
+        let first = &outcomes[&seed];
+        let again = play(&draw(seed), Keep::default());
+        assert_eq!((first.digest, first.events), (again.digest, again.events), "seed {seed}");
+        assert_ne!(first.digest, outcomes[&(seed + 1)].digest);
+    }
+
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/digests.txt");
-    let digest = |seed: u64| format!("{seed} {:016x}\n", play(&draw(seed), Keep::default()).digest);
+    let digest = |seed: u64| format!("{seed} {:016x}\n", outcomes[&seed].digest);
     let found: String = PINNED.into_iter().map(digest).collect();
     if std::env::var_os("MORTARMQ_RENEW_DIGESTS").is_some() {
         std::fs::write(&file, &found).expect("the source is there");
@@ -80,8 +85,26 @@ fn one_seed_does_the_same_in_every_build() {
     assert_eq!(found, expected, "if more than the build has changed: MORTARMQ_RENEW_DIGESTS=1 renews them");
 }
 
+/// Takes seeds from a counter that all threads share, until it reaches `end` or a seed fails.
+fn play_seeds(next: &AtomicU64, end: u64) -> Tally {
+    let mut tally = Tally::default();
+    loop {
+        let seed = next.fetch_add(1, Ordering::Relaxed);
+        if seed >= end {
+            return tally;
+        }
+
+        let outcome = play(&draw(seed), Keep::default());
+        if let Some(failure) = outcome.failure {
+            next.store(end, Ordering::Relaxed);
+            panic!("seed {seed} (play it again: MORTARMQ_SIM_SEEDS={seed}..{}): {failure}", seed + 1);
+        }
+        tally.add(&outcome.tally);
+    }
+}
+
 fn seeds() -> std::ops::Range<u64> {
-    let text = std::env::var("MORTARMQ_SIM_SEEDS").unwrap_or_else(|_| "1..25".to_owned());
+    let text = std::env::var("MORTARMQ_SIM_SEEDS").unwrap_or_else(|_| "1..61".to_owned());
     let (first, end) = text.split_once("..").expect("MORTARMQ_SIM_SEEDS is FIRST..END");
     first.parse().expect("a number")..end.parse().expect("a number")
 }

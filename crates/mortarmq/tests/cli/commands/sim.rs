@@ -41,6 +41,7 @@ fn a_trace_is_written_and_explained_and_a_schedule_is_read() {
 }
 
 #[test]
+#[cfg(not(feature = "mutants"))]
 fn a_build_that_is_not_made_for_it_holds_no_planted_bug() {
     let done = run(&["sim", "--mutant", "ack-before-fsync"]);
     assert_eq!(done.code, Some(2), "{}", done.stderr);
