@@ -326,6 +326,7 @@ impl World {
                 } else if !consumer.is_joined && consumer.expects.iter().all(Expect::is_of_a_member) {
                     // Retry here, because responses to a former member do not trigger another lookup.
                     self.find_later(number);
+                    self.tally.reach("session ended with settles in flight");
                 }
             }
             PULL if self.consumers[number].calls.is_some() => self.poll(number),

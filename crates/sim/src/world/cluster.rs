@@ -57,8 +57,12 @@ impl World {
     /// Returns the serving leader with the highest epoch.
     pub(crate) fn leader(&self) -> Option<usize> {
         // Do not compare positions: they carry the last batch's epoch, which a paused former leader may share.
-        let serves = |node: &usize| self.nodes[*node].process.as_ref().is_some_and(|process| process.node.is_ready());
-        self.cluster.leaders.values().rev().copied().find(serves)
+        self.cluster.leaders.values().rev().copied().find(|node| self.serves(*node))
+    }
+
+    /// Whether a node believes that it leads and can serve requests.
+    fn serves(&self, node: usize) -> bool {
+        self.nodes[node].process.as_ref().is_some_and(|process| process.node.is_ready())
     }
 
     /// Returns the leader of the latest known epoch.
@@ -155,6 +159,10 @@ impl World {
         if !self.has_peers() {
             return;
         }
+        if (0..self.nodes.len()).any(|node| self.serves(node) && self.last_leader() != Some(node)) {
+            self.tally.reach("replaced leader appeared to lead");
+        }
+
         self.forget_loss();
         let epoch = self.cluster.leaders.keys().next_back().copied().unwrap_or_default();
         // If the next leader is lost before it confirms anything, time that loss instead.
@@ -175,7 +183,10 @@ impl World {
         let Some(loss) = self.cluster.loss else { return };
         let is_back = !self.is_lost(loss.node) && self.leader() == Some(loss.node);
         let is_next_lost = self.last_leader().is_some_and(|next| next != loss.node && self.is_lost(next));
-        if is_back || is_next_lost || !self.can_go_on_without(loss.node, loss.since_us) {
+        let is_majority_lost = !self.can_go_on_without(loss.node, loss.since_us);
+        self.tally.reach_times("majority lost during a failover", u64::from(is_majority_lost));
+
+        if is_back || is_next_lost || is_majority_lost {
             self.cluster.loss = None;
         }
     }

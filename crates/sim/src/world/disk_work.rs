@@ -339,6 +339,7 @@ impl World {
             self.record_taken_back(&job);
         }
         self.tally.reach("read from disk");
+        self.tally.reach_times("lease expired during a read", u64::from(self.has_outlasted_lease(&job)));
         self.give(node, Input::ReadDone { ticket, result });
     }
 

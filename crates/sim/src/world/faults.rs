@@ -174,7 +174,11 @@ impl World {
         let machine = &mut self.nodes[node];
         if let Some(process) = machine.process.take() {
             // The crash may interrupt a turn that has already applied commands and responded.
-            self.samples.note(self.now_us, process.node.position().commit_index);
+            let applied = process.node.position().commit_index;
+            if process.led && self.samples.newest() < applied {
+                self.tally.reach("leader crashed in mid-turn");
+            }
+            self.samples.note(self.now_us, applied);
         }
         machine.down_since_us.get_or_insert(self.now_us);
         machine.life += 1;
@@ -182,6 +186,7 @@ impl World {
         machine.paused_until_us = 0;
         machine.slow_until_us = 0;
         let kept = if down.loses_power {
+            self.tally.reach_times("power lost after a short overwrite", u64::from(machine.disk.has_short_overwrite()));
             machine.disk.after_power_loss(self.loss.next_u64())
         } else {
             machine.disk.after_process_kill()
@@ -260,6 +265,7 @@ impl World {
             Err(_) if lacks_room => {
                 // The node reports the error and exits, and a supervisor restarts it.
                 self.tally.reach("start failed for disk space");
+                self.tally.reach_times("rebuild failed for disk space", u64::from(self.is_rebuilding(node)));
                 let disk = self.nodes[node].disk.after_process_kill();
                 self.nodes[node].disk = disk;
                 self.nodes[node].disk.set_capacity(None);

@@ -24,6 +24,11 @@ impl Samples {
         }
     }
 
+    /// The highest commit index that was sampled.
+    pub(crate) fn newest(&self) -> CommitIndex {
+        self.seen.back().map_or(CommitIndex::ZERO, |(_, commit)| *commit)
+    }
+
     /// Returns the last sampled time at which the command at `commit` was not yet applied.
     pub(crate) fn before(&self, commit: CommitIndex) -> u64 {
         let behind = self.seen.partition_point(|(_, seen)| *seen < commit);

@@ -48,12 +48,16 @@ impl FileContents {
     }
 
     /// Applies a short write. Its last sector reaches the device whole, including the currently visible bytes after the write. It
-    /// is never combined with older bytes, because the sector never held that combination.
-    pub(super) fn write_short(&mut self, offset: usize, bytes: &[u8]) {
+    /// is never combined with older bytes, because the sector never held that combination. Returns whether those
+    /// visible bytes were unsynced.
+    pub(super) fn write_short(&mut self, offset: usize, bytes: &[u8]) -> bool {
         let end = offset + bytes.len();
         let sector_end = if bytes.is_empty() { end } else { end.next_multiple_of(SECTOR_BYTES) };
         let behind = self.current.get(end..sector_end.min(self.current.len())).unwrap_or_default();
+        let is_unsynced = !self.synced.get(end..).unwrap_or_default().starts_with(behind);
+
         self.change(Change::Write { offset, bytes: [bytes, behind].concat() });
+        is_unsynced
     }
 
     /// Records the change in flight at the power loss.

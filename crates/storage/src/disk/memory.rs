@@ -40,6 +40,7 @@ struct State {
     fail_at: BTreeSet<u64>,
     /// Operations that write only some bytes and then fail.
     short_at: BTreeMap<u64, ShortWrite>,
+    has_short_overwrite: bool,
     sync_latency: Duration,
     full: bool,
     capacity_bytes: Option<u64>,
@@ -115,6 +116,12 @@ impl MemoryDisk {
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.lock().operations
+    }
+
+    /// Whether a short write has ended inside unsynced data.
+    #[must_use]
+    pub fn has_short_overwrite(&self) -> bool {
+        self.lock().has_short_overwrite
     }
 
     /// The number of file and directory syncs requested.
@@ -381,7 +388,8 @@ impl DiskFile for MemoryFile {
             }
             Fate::Failed => Err(failed_once()),
             Fate::Short(written) => {
-                lock(&self.image).write_short(offset, &bytes[..written.of(offset, bytes.len())]);
+                state.has_short_overwrite |=
+                    lock(&self.image).write_short(offset, &bytes[..written.of(offset, bytes.len())]);
                 Err(failed_once())
             }
             Fate::PowerLost(mut random) => {

@@ -1,9 +1,9 @@
 //! Checks of calls that a history cannot express: time limits, the terms of a receive, and leases that a reply leaves
 //! out.
 
-use mortarmq_node::{CallReply, CallResponse, Delivery, Now, Receive, TICK_MS};
+use mortarmq_node::{CallReply, CallResponse, Delivery, Now, ReadJob, Receive, TICK_MS};
 use mortarmq_shard::{LeaseStyle, Path, State};
-use mortarmq_types::{Position, Seq};
+use mortarmq_types::{Cause, Position, Seq};
 
 use super::Open;
 use crate::world::World;
@@ -61,15 +61,32 @@ impl World {
                 || granted_at.commit_index <= open.began_commit
                 || messages.iter().any(|found| found.position == granted_at)
         };
-        let mut leases = path.partitions.made().flat_map(|(_, partition)| {
+        let leases = path.partitions.made().flat_map(|(_, partition)| {
             let leases = partition.held_by(receive.holder).filter_map(|(_, entry)| entry.lease());
-            leases.filter(|lease| is_own(partition.granted(lease).granted_at)).map(|lease| lease.delivery_id)
+            leases.map(|lease| (lease.delivery_id, is_own(partition.granted(lease).granted_at)))
         });
-        if let Some(id) = leases.find(|id| messages.iter().all(|found| found.delivery_id != *id)) {
+        let missing: Vec<_> = leases.filter(|(id, _)| messages.iter().all(|found| found.delivery_id != *id)).collect();
+        if let Some((id, _)) = missing.iter().find(|(_, is_own)| *is_own) {
             return Some(format!("P5: delivery {id} is leased to a receive, but is missing from its reply"));
         }
+        self.tally.reach_times("abandoned repeat leased a message", missing.len() as u64);
+
         let ignored = self.ignored(open, receive).filter(|_| messages.is_empty())?;
         Some(format!("a receive came back empty although a message was available throughout: {ignored:?}"))
+    }
+
+    /// Whether a read is for a message that was new when an open receive began, and whose lease has expired since.
+    pub(in crate::world) fn has_outlasted_lease(&self, job: &ReadJob) -> bool {
+        let ReadJob::Records { topic, partition, from, .. } = *job else { return false };
+        let message = Available { partition: partition.index(), seq: from };
+
+        let calls = self.calls.open.values().filter(|open| open.available.contains(&message));
+        calls
+            .filter_map(|open| open.receive.as_ref())
+            .filter(|receive| receive.group.topic == topic && receive.lease_ms != Some(0))
+            .filter_map(|receive| path_of(self.newest_state()?, receive)?.partitions.get(message.partition))
+            .filter_map(|partition| partition.lease_of(from))
+            .any(|entry| entry.cause == Cause::LeaseExpired)
     }
 
     /// Whether any of these deliveries is leased to another holder than that of its receive.

@@ -45,9 +45,17 @@ impl World {
         let struck = Damage { kind, path, harm };
         // More damage could not be distinguished from later writes to the file.
         let before = self.nodes[node].damages.iter().filter(|damage| damage.path == struck.path).count();
-        if before >= STRUCK_MAX || struck.is_in_hole(&disk) || !self.is_within_budget(node, &struck) {
+        let is_in_hole = struck.is_in_hole(&disk);
+        self.tally.reach_times("bit flip in a hole undone", u64::from(is_in_hole));
+        if before >= STRUCK_MAX || is_in_hole || !self.is_within_budget(node, &struck) {
             struck.mend(&disk);
             return;
+        }
+
+        let is_old =
+            |damage: &Damage| damage.path == struck.path && matches!(damage.kind, FaultKind::Rot { way: Way::Old, .. });
+        if way == Way::Flip && self.nodes[node].damages.iter().any(is_old) {
+            self.tally.reach("bit flipped in an old file");
         }
         if self.damages_beside(node).next().is_some() {
             self.tally.reach("corruption on several nodes at once");
