@@ -27,6 +27,6 @@ mod world;
 
 pub use plan::Plan;
 pub use shrink::{Shrunk, shrink};
-pub use swarm::{draw, draw_without_calls};
+pub use swarm::draw;
 pub use tally::{RARE_STATES, RARE_STATES_OF_ONE, RARE_STATES_OF_SEVERAL, Tally};
 pub use verdict::{Keep, Outcome, play};

@@ -28,8 +28,7 @@ pub fn draw(seed: u64) -> Plan {
 }
 
 /// Generates the part of a seed's plan that runs under apply version 1.
-#[must_use]
-pub fn draw_without_calls(seed: u64) -> Plan {
+fn draw_without_calls(seed: u64) -> Plan {
     let mut rng = Rng::stream(seed, 0);
     let mut settings = settings(seed, &mut rng);
     let is_long = Rng::stream(seed, 46).one_in(LONG_ONE_IN);

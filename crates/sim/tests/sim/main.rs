@@ -2,5 +2,6 @@
 
 #[cfg(feature = "mutants")]
 mod mutants;
+mod regressions;
 mod schedules;
 mod seeds;

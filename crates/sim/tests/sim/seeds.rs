@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use mortarmq_sim::{Keep, Tally, draw, draw_without_calls, play};
+use mortarmq_sim::{Keep, Tally, draw, play};
 
 #[test]
 fn guarantees_hold_in_every_seed() {
@@ -31,33 +31,6 @@ fn guarantees_hold_in_every_seed() {
         let missed = tally.missed();
         assert!(missed.is_empty(), "no life met {missed:?}");
     }
-}
-
-#[test]
-fn what_the_world_once_took_for_a_broken_promise_is_none() {
-    // The cases: a rebuilding node has no space for its journal; a leader dies in the turn in which it responded; a majority
-    // crashes during failover; a paused leader still appears to lead; a bit flips in an old file; a short write overwrites
-    // an unsynced one; a session ends with settles in flight; a bit flips in a region that a power loss left empty.
-    for seed in [700_713, 711_082, 909_336, 910_136, 2_000_599, 3_002_210, 4_013_750, 4_017_690, 4_017_903] {
-        assert_eq!(play(&draw_without_calls(seed), Keep::default()).failure, None, "seed {seed}");
-    }
-}
-
-#[test]
-fn a_receive_whose_lease_expires_during_a_read_does_not_end_its_wait_early() {
-    assert_eq!(play(&draw(900_003), Keep::default()).failure, None);
-}
-
-#[test]
-fn the_checker_accepts_a_repeated_ack_and_a_lease_released_behind_its_key() {
-    for seed in [931_493, 931_195] {
-        assert_eq!(play(&draw(seed), Keep::default()).failure, None, "seed {seed}");
-    }
-}
-
-#[test]
-fn a_reply_may_lack_the_leases_of_an_abandoned_repeat() {
-    assert_eq!(play(&draw(11_206), Keep::default()).failure, None);
 }
 
 /// Goal: a seed behaves the same in every run and build, so that anyone can replay a failure. Method: `digests.txt` holds the
