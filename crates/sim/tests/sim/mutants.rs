@@ -4,34 +4,37 @@
 use mortarmq_sim::{Keep, draw, play};
 use mortarmq_types::{Mutant, mutants};
 
-/// Each bug, and a part of the failure that it must cause.
-const BUGS: &[(Mutant, &str)] = &[
-    (Mutant::NackRecordedAsExpiry, "found: false-cause"),
-    (Mutant::ExtendIgnored, "after a confirmed extend"),
-    (Mutant::NackDelayIgnored, "a nacked message came back after"),
-    (Mutant::BackoffSkipped, "a nacked message came back after"),
-    (Mutant::InFlightLimitExceeded, "max_in_flight is"),
-    (Mutant::CreditExceeded, "more than its credit"),
-    (Mutant::TtlIgnored, "after its TTL"),
-    (Mutant::RetryDropped, "retention dropped"),
-    (Mutant::LeaveCountsAttempt, "was reported as lost"),
-    (Mutant::RejectRetried, "dead-letter, "),
-    (Mutant::ReleaseRecordedAsNack, "found: false-cause"),
-    (Mutant::EndWakesNobody, "is idle while"),
-    (Mutant::LateDeleteIgnored, "found: redelivered-after-ack"),
-    (Mutant::OldHandleHides, "changed a later delivery"),
-    (Mutant::MoveKeepsSource, "P4: job"),
-    (Mutant::LeaderRemovesItself, "goes on leading after its removal"),
-    (Mutant::PinnedFileDeleted, "a file that a backup has pinned"),
-    (Mutant::AckWithoutPublish, "sequence, torn-transaction"),
-    (Mutant::AssignedBeforeRevoked, "P5: two members hold leases in partition"),
+/// Each bug, the seed to try first because it is known to detect it, and a part of the failure that it must cause.
+const BUGS: &[(Mutant, u64, &str)] = &[
+    (Mutant::NackRecordedAsExpiry, 2, "found: false-cause"),
+    (Mutant::ExtendIgnored, 1, "after a confirmed extend"),
+    (Mutant::NackDelayIgnored, 2, "a nacked message came back after"),
+    (Mutant::BackoffSkipped, 2, "a nacked message came back after"),
+    (Mutant::InFlightLimitExceeded, 2, "max_in_flight is"),
+    (Mutant::CreditExceeded, 2, "more than its credit"),
+    (Mutant::TtlIgnored, 7, "after its TTL"),
+    (Mutant::RetryDropped, 2, "retention dropped"),
+    (Mutant::LeaveCountsAttempt, 7, "was reported as lost"),
+    (Mutant::RejectRetried, 2, "dead-letter, "),
+    (Mutant::ReleaseRecordedAsNack, 2, "found: false-cause"),
+    (Mutant::EndWakesNobody, 2, "is idle while"),
+    (Mutant::LateDeleteIgnored, 7, "found: redelivered-after-ack"),
+    (Mutant::OldHandleHides, 7, "changed a later delivery"),
+    (Mutant::MoveKeepsSource, 14, "P4: job"),
+    (Mutant::LeaderRemovesItself, 4, "goes on leading after its removal"),
+    (Mutant::PinnedFileDeleted, 1, "a file that a backup has pinned"),
+    (Mutant::AckWithoutPublish, 4, "sequence, torn-transaction"),
+    (Mutant::AssignedBeforeRevoked, 16, "P5: two members hold leases in partition"),
 ];
 
 #[test]
 fn twenty_ordinary_seeds_detect_each_bug_in_the_delivery_rules() {
-    for (mutant, expected) in BUGS {
+    for (mutant, known, expected) in BUGS {
         mutants::choose(Some(*mutant));
-        let mut failures = (1..=20).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
+        let mut seeds: Vec<u64> = (1..=20).collect();
+        seeds.sort_by_key(|seed| seed != known);
+
+        let mut failures = seeds.into_iter().filter_map(|seed| play(&draw(seed), Keep::default()).failure);
         assert!(failures.any(|text| text.contains(expected)), "no seed detects {}", mutant.name());
     }
 }
