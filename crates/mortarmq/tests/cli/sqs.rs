@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use crate::support::{Broker, Done, mortarmq, run, run_with};
 
-const LISTEN: [&str; 2] = ["--listen-sqs", "127.0.0.1:0"];
+pub(crate) const LISTEN: [&str; 2] = ["--listen-sqs", "127.0.0.1:0"];
 const SECRET: &str = "ssssssssssssssssssssssssssssssss";
 /// The token is `token-of-the-shop`.
-const TOKENS: &str = r#"[{"name": "shop", "grants": [{"action": "admin"}],
+pub(crate) const TOKENS: &str = r#"[{"name": "shop", "grants": [{"action": "admin"}],
     "sha256": "b6e83809fc052f90087cfab90e6a73067d1192d631b2e31ce2588a3bac569705"}]"#;
 
 fn post(url: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> (u16, String) {
@@ -22,7 +22,7 @@ fn post(url: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> (u16, St
 }
 
 /// Runs an action in the JSON protocol, and asserts that it succeeds.
-fn call(broker: &Broker, action: &str, input: Value) -> Value {
+pub(crate) fn call(broker: &Broker, action: &str, input: Value) -> Value {
     let (status, body) = post(&broker.sqs_addr, &[("x-amz-target", &format!("AmazonSQS.{action}"))], input.to_string());
     assert_eq!(status, 200, "{action}: {body}");
     serde_json::from_str(&body).expect("JSON")

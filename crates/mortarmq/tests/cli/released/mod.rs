@@ -1,6 +1,6 @@
 //! Goal: data stored by a release opens, whole, in this build. Method: start on a copy of a data directory that the release wrote.
 //!
-//! Each archive holds a directory `data`, written with `--disk-reserve-bytes 0 --journal-file-bytes 1MiB` by these commands:
+//! The archive of 0.1.0 holds a directory `data`, written with `--disk-reserve-bytes 0 --journal-file-bytes 1MiB` by these commands:
 //!
 //! ```sh
 //! mortarmq topics create orders --partitions 1 --set retention_ms=0 --set max_attempts=7
@@ -13,6 +13,8 @@
 //! # Kill the node with SIGKILL, so that this message is only in the journal.
 //! ```
 
+mod v0_2_0;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -20,7 +22,12 @@ use crate::support::{Broker, run};
 
 /// Unpacks the data directory of release 0.1.0 into `directory`, and returns its path.
 pub(crate) fn unpack(directory: &Path) -> PathBuf {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/released/0.1.0.tar.gz");
+    unpack_release("0.1.0", directory)
+}
+
+/// Unpacks the archive of a release into `directory`, and returns the path of its data directory.
+fn unpack_release(version: &str, directory: &Path) -> PathBuf {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cli/released/{version}.tar.gz"));
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(directory).status();
     assert!(unpacked.expect("tar runs").success());
     directory.join("data")
