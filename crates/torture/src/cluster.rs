@@ -72,7 +72,9 @@ impl Cluster {
                 && let Some(old_binary) = &options.old_binary
             {
                 node.program = cluster.network.command_line(id, old_binary.into());
-                node.environment.remove("MORTARMQ_LISTEN_HTTP");
+                if !tools::has_http_listener(old_binary) {
+                    node.environment.remove("MORTARMQ_LISTEN_HTTP");
+                }
             }
             cluster.nodes.push(node);
             cluster.spawn(id)?;

@@ -111,6 +111,11 @@ impl AdminClient {
             .any(|member| usize::from(member.id) == node && member.role == "voter" && member.status == "alive")
     }
 
+    /// Returns a node's metrics in the Prometheus text format.
+    pub(crate) fn metrics(&self, admin: &str) -> Option<String> {
+        self.body(admin, "/metrics")?.read_to_string().ok()
+    }
+
     /// Sends a POST request and returns whether it succeeded.
     fn post(&self, admin: &str, route: &str, body: serde_json::Value) -> bool {
         let request = self.agent.post(format!("http://{admin}{route}"));
@@ -119,9 +124,14 @@ impl AdminClient {
     }
 
     fn get<T: DeserializeOwned>(&self, admin: &str, route: &str) -> Option<T> {
+        self.body(admin, route)?.read_json().ok()
+    }
+
+    /// Sends a GET request and returns the body if it succeeded.
+    fn body(&self, admin: &str, route: &str) -> Option<ureq::Body> {
         let request = self.agent.get(format!("http://{admin}{route}"));
-        let mut answer = request.header("authorization", format!("Bearer {TOKEN}")).call().ok()?;
-        if answer.status() != 200 { None } else { answer.body_mut().read_json().ok() }
+        let response = request.header("authorization", format!("Bearer {TOKEN}")).call().ok()?;
+        if response.status() == 200 { Some(response.into_body()) } else { None }
     }
 }
 
