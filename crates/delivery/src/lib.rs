@@ -14,6 +14,8 @@
 //! `admin` (purge, seek, redrive, retention), `ordering` (key order, hot keys, poison messages), `collections` (compact maps and
 //! sets) and `snapshot` (the checkpoint encoding).
 
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 mod backoff;
 mod entries;
 mod ordering;

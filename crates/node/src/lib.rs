@@ -16,6 +16,8 @@
 //! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
 //! - [`drive`]: the steps that a driver uses to execute the disk outputs.
 
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 mod admin;
 mod api;
 mod calls;

@@ -13,6 +13,8 @@
 //! `election` (deterministic timeouts), [`membership`] (voters, learners and changes), [`catch_up`] (snapshot and repair
 //! messages), [`peer_message`] (Raft messages and their encoding) and `config` (startup settings and limits).
 
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 mod election;
 mod log_tail;
 mod reads;

@@ -50,6 +50,7 @@ fn apply(shard: &mut Shard, batch: &mut BatchBuilder, time: u64) {
 }
 
 /// Resident memory of this process.
+#[expect(clippy::disallowed_methods, reason = "the kernel reports memory in a file")]
 fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
     let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number of pages");

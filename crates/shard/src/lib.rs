@@ -8,6 +8,8 @@
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
 //! (the parts of a queue that SQS clients need), [`nodes`] (the node table).
 
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod apply;
 pub mod catalog;
 pub mod command;

@@ -22,6 +22,7 @@
 pub mod backup;
 pub mod checkpoint;
 mod damaged_range;
+#[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the only module that does I/O")]
 pub mod disk;
 mod identity;
 pub mod journal;

@@ -256,6 +256,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "only a real file has holes")]
     fn what_it_holds_is_on_real_blocks_also_after_somebody_copied_it_with_holes() {
         use std::os::unix::fs::MetadataExt;
         let folder = tempfile::tempdir().expect("a temporary folder");

@@ -1,4 +1,4 @@
-//! Layering rule: a crate may depend only on crates below it.
+//! Layering rule: a crate may depend only on crates below it, and the core on no library for I/O, time or randomness.
 
 use std::io;
 
@@ -102,6 +102,13 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("workspace-tests", &[]),
 ];
 
+/// The crates that take inputs and return outputs. They share one `clippy.toml`.
+pub const PURE_CRATES: &[&str] = &["delivery", "shard", "replica", "node"];
+
+/// Libraries that a pure crate may use only in tests. Clippy can ban an item, but not a whole crate.
+const IMPURE_LIBRARIES: &[&str] =
+    &["chrono", "fastrand", "getrandom", "hashbrown", "libc", "rand", "rayon", "rustix", "tokio"];
+
 /// Checks every crate's manifest, and that `ARCHITECTURE.md` mentions the crate.
 ///
 /// # Errors
@@ -129,14 +136,24 @@ pub fn check_manifest(crate_name: &str, file: &str, manifest: &str) -> Vec<Findi
         Ok(table) => table,
         Err(error) => return vec![Finding::in_file(file, format!("invalid TOML: {error}"))],
     };
+
     let mut findings = Vec::new();
-    for (section, dependency) in our_dependencies(&table) {
-        let Some(rank) = rank(&dependency) else {
+    for (section, package) in dependencies(&table) {
+        if section == "dependencies" && is_impure(crate_name, package) {
+            findings.push(Finding::in_file(
+                file,
+                format!("{crate_name} must not use {package}, which the simulator cannot control"),
+            ));
+        }
+
+        let Some(dependency) = our_crate(package) else { continue };
+        let Some(rank) = rank(dependency) else {
             findings.push(Finding::in_file(file, format!("{section}: crate {dependency} is unknown: {ADD_IT}")));
             continue;
         };
+
         let points_up = Some(rank) >= self::rank(crate_name);
-        let is_listed = allowed.contains(&dependency.as_str()) || section == "dev-dependencies";
+        let is_listed = allowed.contains(&dependency) || section == "dev-dependencies";
         if points_up {
             findings.push(Finding::in_file(
                 file,
@@ -153,6 +170,14 @@ pub fn check_manifest(crate_name: &str, file: &str, manifest: &str) -> Vec<Findi
     findings
 }
 
+fn is_impure(crate_name: &str, package: &str) -> bool {
+    // `storage` calls the system only through `std` and `rustix`, which its `clippy.toml` confines to `Disk`.
+    if crate_name == "storage" {
+        return package == "libc";
+    }
+    PURE_CRATES.contains(&crate_name) && IMPURE_LIBRARIES.contains(&package)
+}
+
 fn allowed(crate_name: &str) -> Option<&'static [&'static str]> {
     ARROWS.iter().find(|(name, _)| *name == crate_name).map(|(_, allowed)| *allowed)
 }
@@ -161,30 +186,32 @@ fn rank(crate_name: &str) -> Option<usize> {
     ORDER.iter().position(|name| *name == crate_name)
 }
 
-/// Each dependency on a workspace crate, with its manifest section. Includes target tables.
-fn our_dependencies(manifest: &toml::Table) -> Vec<(&'static str, String)> {
+/// The manifest section and package name of each dependency, even if it is renamed. Includes target tables.
+fn dependencies(manifest: &toml::Table) -> Vec<(&'static str, &str)> {
     let mut tables = vec![manifest];
     if let Some(targets) = manifest.get("target").and_then(toml::Value::as_table) {
         tables.extend(targets.values().filter_map(toml::Value::as_table));
     }
+
     let mut found = Vec::new();
     for table in tables {
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(dependencies) = table.get(section).and_then(toml::Value::as_table) else { continue };
-            let names = dependencies.iter().filter_map(|(key, value)| our_crate(key, value));
-            found.extend(names.map(|name| (section, name)));
+            for (key, value) in dependencies {
+                let package = value.get("package").and_then(toml::Value::as_str).unwrap_or(key);
+                found.push((section, package));
+            }
         }
     }
     found
 }
 
-/// The directory name of the workspace crate that a dependency refers to, if any. Matches by package name, even if renamed.
-fn our_crate(key: &str, value: &toml::Value) -> Option<String> {
-    let package = value.get("package").and_then(toml::Value::as_str).unwrap_or(key);
+/// The directory name of a package, if it is a workspace crate.
+fn our_crate(package: &str) -> Option<&str> {
     if package == "mortarmq" {
-        return Some(package.to_owned());
+        return Some(package);
     }
-    package.strip_prefix("mortarmq-").map(str::to_owned)
+    package.strip_prefix("mortarmq-")
 }
 
 const ADD_IT: &str = "add it to ARCHITECTURE.md and crates/workspace-tests/src/boundaries.rs";

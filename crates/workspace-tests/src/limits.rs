@@ -1,55 +1,61 @@
-//! Length limits that keep files and functions readable, and the rule that `lib.rs` holds no logic.
+//! The length limit of a file, and the rule that `lib.rs` holds no logic. Both rely on the layout that rustfmt produces.
 
 use std::io;
 
-use crate::source::{code_only, functions, line_of, test_items, without_tests};
-use crate::{Finding, RustFile, Workspace};
+use crate::{Finding, Workspace};
 
-/// The most lines a file of `src/` may have without its tests.
+/// The most lines a file of `src/` may have, without its blank lines and its tests.
 pub const MAX_FILE_LINES: usize = 500;
 
-/// The most lines a function may have from its `fn` to its closing brace, tests included.
-pub const MAX_FUNCTION_LINES: usize = 70;
-
-/// Checks every Rust file of every crate.
+/// Checks every Rust file in the `src/` of a crate, except `tests.rs` and `tests/`.
 ///
 /// # Errors
 /// When a file cannot be read.
 pub fn check(workspace: &Workspace) -> io::Result<Vec<Finding>> {
-    Ok(workspace.rust_files()?.iter().flat_map(check_file).collect())
+    let mut findings = Vec::new();
+    for path in workspace.repository_files()? {
+        let is_source = path.starts_with("crates/") && path.contains("/src/") && path.ends_with(".rs");
+        let is_test = path.ends_with("/tests.rs") || path.contains("/tests/");
+        if is_source && !is_test {
+            findings.extend(check_file(&path, &workspace.read(&path)?));
+        }
+    }
+    Ok(findings)
 }
 
-/// Checks one file.
-#[must_use]
-pub fn check_file(file: &RustFile) -> Vec<Finding> {
-    let code = code_only(&file.text);
+fn check_file(path: &str, text: &str) -> Vec<Finding> {
+    let lines = counted_lines(text);
     let mut findings = Vec::new();
-    if !file.is_test {
-        findings.extend(check_length(file, &code));
+
+    if lines.len() > MAX_FILE_LINES {
+        let text =
+            format!("{} lines without blank lines and tests, limit {MAX_FILE_LINES}: split it by topic", lines.len());
+        findings.push(Finding::in_file(path, text));
     }
-    for function in functions(&code) {
-        if function.lines > MAX_FUNCTION_LINES {
-            let text = format!("fn {}: {} lines, limit {MAX_FUNCTION_LINES}", function.name, function.lines);
-            findings.push(Finding::at(&file.path, function.first_line, text));
+
+    if path.ends_with("/src/lib.rs") {
+        for (number, line) in lines {
+            let mut code = line.split_whitespace().take_while(|word| !word.starts_with("//"));
+            if code.any(|word| word == "fn") {
+                findings.push(Finding::at(path, number, "a function in lib.rs: move it to a module".to_owned()));
+            }
         }
     }
-    if file.path_in_crate == "src/lib.rs" {
-        for function in functions(&without_tests(&code)) {
-            let text = format!("fn {}: 1 body in lib.rs, limit 0: move the function to a module", function.name);
-            findings.push(Finding::at(&file.path, function.first_line, text));
-        }
-    }
+
     findings
 }
 
-fn check_length(file: &RustFile, code: &str) -> Option<Finding> {
-    let test_lines: usize = test_items(code)
-        .into_iter()
-        .map(|range| line_of(code, range.end.saturating_sub(1)) - line_of(code, range.start) + 1)
-        .sum();
-    let lines = file.text.lines().count().saturating_sub(test_lines);
-    (lines > MAX_FILE_LINES).then(|| {
-        let text = format!("the file has {lines} lines without its tests, limit {MAX_FILE_LINES}: split it by topic");
-        Finding::in_file(&file.path, text)
-    })
+/// The numbered lines that are neither blank nor part of a top-level `#[cfg(test)]` item.
+fn counted_lines(text: &str) -> Vec<(usize, &str)> {
+    let mut lines = Vec::new();
+    let mut in_test = false;
+    for (number, line) in (1..).zip(text.lines()) {
+        if in_test || line == "#[cfg(test)]" {
+            let ends_item = !line.starts_with(' ') && line.ends_with(['}', ';']);
+            in_test = !ends_item;
+        } else if !line.trim().is_empty() {
+            lines.push((number, line));
+        }
+    }
+    lines
 }

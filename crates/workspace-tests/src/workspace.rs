@@ -6,27 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::source;
-
 /// A repository, identified by its root directory.
 #[derive(Clone, Debug)]
 pub struct Workspace {
     root: PathBuf,
-}
-
-/// A Rust source file of a crate.
-#[derive(Clone, Debug)]
-pub struct RustFile {
-    /// The directory name of its crate.
-    pub crate_name: String,
-    /// The path relative to the root, with `/`.
-    pub path: String,
-    /// The path relative to the crate's directory, with `/`.
-    pub path_in_crate: String,
-    /// The file's unmodified contents.
-    pub text: String,
-    /// Whether the whole file is test code: in `tests/`, or declared by a module that only tests compile.
-    pub is_test: bool,
 }
 
 impl Workspace {
@@ -72,30 +55,6 @@ impl Workspace {
         Ok(names)
     }
 
-    /// Every Rust file below `src/` and `tests/` of every crate, sorted by path.
-    ///
-    /// # Errors
-    /// When a file or directory cannot be read.
-    pub fn rust_files(&self) -> io::Result<Vec<RustFile>> {
-        let mut files = Vec::new();
-        for crate_name in self.crate_names()? {
-            let folder = format!("crates/{crate_name}");
-            let mut paths = Vec::new();
-            for part in ["src", "tests"] {
-                list_files(&self.path(&format!("{folder}/{part}")), &format!("{folder}/{part}"), &mut paths)?;
-            }
-            for path in paths.into_iter().filter(|path| path.ends_with(".rs")) {
-                let path_in_crate = path[folder.len() + 1..].to_owned();
-                let is_test = path_in_crate.starts_with("tests/");
-                let text = self.read(&path)?;
-                files.push(RustFile { crate_name: crate_name.clone(), path, path_in_crate, text, is_test });
-            }
-        }
-        mark_test_modules(&mut files);
-        files.sort_by(|one, other| one.path.cmp(&other.path));
-        Ok(files)
-    }
-
     /// Every file of the repository that is tracked, or neither tracked nor ignored. Without git (an unpacked
     /// archive) every file outside `target`.
     ///
@@ -139,30 +98,4 @@ fn list_files(folder: &Path, prefix: &str, files: &mut Vec<String>) -> io::Resul
         }
     }
     Ok(())
-}
-
-/// Marks the files of modules declared as `#[cfg(test)] mod name;`.
-fn mark_test_modules(files: &mut [RustFile]) {
-    let mut test_stems = BTreeSet::new();
-    for file in files.iter() {
-        let folder = module_folder(&file.path);
-        for name in source::test_module_files(&source::code_only(&file.text)) {
-            test_stems.insert(format!("{folder}/{name}"));
-        }
-    }
-    for file in files.iter_mut() {
-        let declared = test_stems
-            .iter()
-            .any(|stem| file.path == format!("{stem}.rs") || file.path.starts_with(&format!("{stem}/")));
-        file.is_test = file.is_test || declared;
-    }
-}
-
-/// The directory of a file's submodules: its own for a crate root or `mod.rs`, otherwise one named after the file.
-fn module_folder(path: &str) -> String {
-    let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-    match name {
-        "lib.rs" | "main.rs" | "mod.rs" => folder.to_owned(),
-        name => format!("{folder}/{}", name.trim_end_matches(".rs")),
-    }
 }

@@ -26,6 +26,7 @@ fn p1_p10_p12_one_history_survives_drops_crashes_partitions_and_slow_disks() {
 
 /// Runs the seed in `MORTARMQ_SEED`, or an arbitrary default, to debug a failure.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the seed of a test comes from outside")]
 fn a_chosen_seed_runs_alone() {
     let seed = std::env::var("MORTARMQ_SEED").map_or(13, |text| text.parse().expect("MORTARMQ_SEED is a number"));
     let cluster = Cluster::run(options(seed));

@@ -209,6 +209,7 @@ fn spread_over_a_delay(has_link: bool) -> u64 {
 }
 
 /// Measures a case of a test in a child process.
+#[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "each case needs a fresh heap")]
 fn measured(test: &str, case: usize) -> u64 {
     let this = std::env::current_exe().expect("a running program has a file");
     let mut run = std::process::Command::new(this);
@@ -335,6 +336,7 @@ fn no_kind_of_state_entry_costs_more_than_is_documented() {
 }
 
 /// Resident memory of this process.
+#[expect(clippy::disallowed_methods, reason = "the kernel reports memory in a file")]
 fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
     let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number of pages");

@@ -1,6 +1,6 @@
 //! Tests that crates depend only on crates below them, as shown in `ARCHITECTURE.md`.
 
-use mortarmq_workspace_tests::boundaries::{ARROWS, ORDER, check, check_manifest};
+use mortarmq_workspace_tests::boundaries::{ARROWS, ORDER, PURE_CRATES, check, check_manifest};
 use mortarmq_workspace_tests::{Workspace, report};
 
 #[test]
@@ -61,4 +61,24 @@ fn an_unknown_crate_is_found() {
     assert!(findings.contains("add it to ARCHITECTURE.md and crates/workspace-tests/src/boundaries.rs"), "{findings}");
     let findings = report(check_manifest("node", "Cargo.toml", "[dependencies]\nmortarmq-gossip = \"1\""));
     assert!(findings.contains("add it to ARCHITECTURE.md and crates/workspace-tests/src/boundaries.rs"), "{findings}");
+}
+
+#[test]
+fn impure_library_is_found() {
+    for (name, library) in [("node", "tokio"), ("shard", "rand"), ("storage", "libc")] {
+        let manifest = format!("[dependencies]\n{library} = \"1\"");
+        let findings = report(check_manifest(name, "Cargo.toml", &manifest));
+        assert!(findings.contains(&format!("{name} must not use {library}")), "{findings}");
+
+        assert_eq!(check_manifest("server", "Cargo.toml", &manifest), []);
+        assert_eq!(check_manifest(name, "Cargo.toml", &manifest.replace('[', "[dev-")), []);
+    }
+}
+
+#[test]
+fn pure_crates_share_bans() {
+    let bans = |name| Workspace::here().read(&format!("crates/{name}/clippy.toml")).expect("a pure crate has bans");
+    for name in PURE_CRATES {
+        assert!(bans(*name) == bans("node"), "the clippy.toml of {name} must link to that of node");
+    }
 }

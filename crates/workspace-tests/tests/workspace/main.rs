@@ -4,4 +4,3 @@ mod boundaries;
 mod deployment;
 mod docs;
 mod limits;
-mod purity;

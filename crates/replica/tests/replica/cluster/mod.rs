@@ -7,7 +7,7 @@
 mod node;
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 use mortarmq_replica::{Output, PeerMessage};
@@ -298,8 +298,9 @@ impl Cluster {
 }
 
 /// A hash that is the same in every process.
+#[expect(clippy::disallowed_types, reason = "hashes are compared only within one build")]
 pub(crate) fn hash(value: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = std::hash::DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
 }

@@ -76,6 +76,7 @@ fn text_locates(unit: &Unit, byte: u64, text: &str) -> bool {
 
 /// Calls `check` for every sampled byte of the units, on both cores, with a bit flipped on a copy of the disk. Counts the bytes
 /// by unit kind and by the result of `check`.
+#[expect(clippy::disallowed_methods, reason = "each thread runs its own nodes")]
 fn sweep(
     intact: &Intact,
     wanted: fn(Kind) -> bool,
