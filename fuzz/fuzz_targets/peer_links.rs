@@ -25,25 +25,19 @@ use std::sync::LazyLock;
 use bytes::{Bytes, BytesMut};
 use channel::{Channel, Segment};
 use handshake::{Hello, Lane, LocalNode, Secret, Welcome, verify_proof, verify_welcome};
-use mortarmq_node::{
-    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, GroupName, Query, QueryResponse, Receipt,
-    SeekTarget, Settlement,
-};
+use mortarmq_calls::{Item, ToFollower, ToLeader};
 use mortarmq_replica::{Change, Membership};
 use mortarmq_server::config;
-use mortarmq_shard::{PublishRun, SettleKind};
 use mortarmq_transport::Stream;
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
-use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use mortarmq_types::NodeId;
 use tokio::runtime::{Builder, Runtime};
 
 parsers::fuzz_parsers!(
     (hello, hellos),
     (sealed, || vec![b"\x03\0\0\0\0first\nsecond\nthird".to_vec()]),
-    (items::<Call>, calls),
-    (items::<CallReply>, replies),
+    (items::<ToLeader>, || streams(include_str!("../../crates/calls/tests/golden/to_leader.txt"))),
+    (items::<ToFollower>, || streams(include_str!("../../crates/calls/tests/golden/to_follower.txt"))),
     (card, || vec![[&[7; 24][..], b"0.1.0"].concat()]),
     (report, || vec![vec![1; 17], vec![3; 21]]),
     (membership, memberships),
@@ -153,7 +147,7 @@ async fn read_stream(bytes: &[u8], piece_bytes: usize) -> (BytesMut, bool) {
 }
 
 /// A stream of calls or replies gives the same items in any chunks, also if they are reordered, and the items round-trip.
-fn items<T: Serialize + DeserializeOwned>(input: &[u8]) -> bool {
+fn items<T: Item>(input: &[u8]) -> bool {
     let Some((piece_bytes, stream)) = input.split_first() else { return false };
     let whole = reencode::<T>(stream, usize::MAX);
     assert_eq!(reencode::<T>(stream, usize::from(*piece_bytes).max(1)), whole);
@@ -162,7 +156,7 @@ fn items<T: Serialize + DeserializeOwned>(input: &[u8]) -> bool {
 }
 
 /// Decodes items up to the first invalid one, and encodes them again.
-fn reencode<T: Serialize + DeserializeOwned>(stream: &[u8], piece_bytes: usize) -> Vec<u8> {
+fn reencode<T: Item>(stream: &[u8], piece_bytes: usize) -> Vec<u8> {
     let (mut channel, mut items) = (Channel::default(), Vec::<T>::new());
     let chunks: Vec<(u64, &[u8])> = (0..).zip(stream.chunks(piece_bytes)).collect();
     for &(number, data) in chunks.chunks(2).flat_map(|pair| pair.iter().rev()) {
@@ -175,33 +169,20 @@ fn reencode<T: Serialize + DeserializeOwned>(stream: &[u8], piece_bytes: usize) 
     encode(&items)
 }
 
-fn encode(items: &[impl Serialize]) -> Vec<u8> {
+fn encode(items: &[impl Item]) -> Vec<u8> {
     let mut channel = Channel::default();
     items.iter().for_each(|item| channel.send(item));
     std::iter::from_fn(|| channel.poll()).map(|segment| segment.data).collect::<Vec<_>>().concat()
 }
 
-fn calls() -> Vec<Vec<u8>> {
-    let (topic, name) = (TopicIncarnation::new(1), || "orders".to_owned());
-    let (partition, seq) = (Partition::new(1), Seq::new(2));
-    let nack = (Receipt { partition, seq, nonce: 3 }, SettleKind::Nack { delay_ms: 5, error: name() });
-    let calls = [
-        Call::Publish(PublishRun { topic, count: 1, commands: Bytes::from_static(b"command") }),
-        Call::Settle { group: GroupName { topic, name: name() }, items: vec![nack] },
-        Call::Query(Query::Peek { topic: name(), partition, from: seq, max: 1 }),
-        Call::Admin(AdminOperation::Seek { topic: name(), group: name(), to: SeekTarget::At(vec![(partition, seq)]) }),
-    ];
-    calls.map(|call| [vec![5], encode(&[call, Call::Sync])].concat()).into()
-}
-
-fn replies() -> Vec<Vec<u8>> {
-    let results = [
-        Ok(CallResponse::Settled(vec![Settlement::Done, Settlement::Gone])),
-        Ok(CallResponse::Query(Box::new(QueryResponse::Done))),
-        Err(Failure::new(ErrorCode::UnknownTopic, "no such topic")),
-    ];
-    let reply = |result| CallReply { position: Position::default(), is_stale: false, result };
-    results.map(|result| [vec![5], encode(&[reply(result)])].concat()).into()
+/// For each golden item, an input that holds it twice and is read in chunks of 5 bytes.
+fn streams(golden: &str) -> Vec<Vec<u8>> {
+    let stream = |line| {
+        let item: Vec<u8> = percent_encoding::percent_decode_str(line).collect();
+        let length = (item.len() as u32).to_be_bytes();
+        [&[5][..], &length, &item, &length, &item].concat()
+    };
+    golden.lines().map(stream).collect()
 }
 
 fn card(input: &[u8]) -> bool {

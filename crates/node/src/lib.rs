@@ -33,19 +33,13 @@ mod recovery;
 mod tasks;
 mod write;
 
-pub use api::admin::{AdminOperation, CatalogChange, DeadLetterOperation, Query};
-pub use api::backups::{BackupId, BackupOperation, PinnedBackup};
-pub use api::call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement};
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError};
 pub use api::handles::Handles;
-pub use api::nodes::{NodeChange, NodeEdit, SizeRule};
-pub use api::options::Settings;
-pub use api::output::{Delivery, Output, ReadJob, ReadResult, SegmentWork};
+pub use api::output::{Output, ReadJob, ReadResult, SegmentWork};
 pub use api::refusal::settle_code;
-pub use api::reply::{CreditGranted, Failure, QueryReply, QueryResponse, Reply, Response};
+pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::request::{Request, Source, Subscribe, Unsent};
 pub use api::views;
-pub use api::views::QueueView;
 pub use calls::CallCounts;
 pub use calls::frame::{CallFrame, CallFrameError};
 pub use cluster::catch_up::{CatchUpDone, CatchUpWork};
@@ -54,6 +48,11 @@ pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
 pub use cluster::peer_frame::{PeerFrame, PeerFrameError};
 pub use cluster::peers::{PeerState, PeerView};
 pub use inspect::Gauges;
+pub use mortarmq_calls::{
+    AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
+    Delivery, Failure, GroupName, NodeChange, NodeEdit, PinnedBackup, Query, QueryResponse, QueueView, Receipt,
+    Receive, Received, Settings, Settlement, SizeRule,
+};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};
 pub use mortarmq_wire::{ErrorCode, Outcome};

@@ -17,6 +17,7 @@ pub const ORDER: &[&str] = &[
     "client",
     "delivery",
     "shard",
+    "calls",
     "replica",
     "storage",
     "node",
@@ -47,9 +48,10 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("client", &["util", "types", "wire", "transport", "history"]),
     ("delivery", &["types"]),
     ("shard", &["types", "delivery"]),
+    ("calls", &["types", "admin-api", "wire", "shard"]),
     ("replica", &["types"]),
     ("storage", &["util", "types"]),
-    ("node", &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage"]),
+    ("node", &["util", "types", "admin-api", "wire", "delivery", "shard", "calls", "replica", "storage"]),
     ("schema", &[]),
     ("service", &["types", "admin-api", "wire", "shard", "node", "schema"]),
     ("http", &["types", "admin-api", "delivery", "shard", "node", "service"]),
@@ -103,7 +105,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that take inputs and return outputs. They share one `clippy.toml`.
-pub const PURE_CRATES: &[&str] = &["delivery", "shard", "replica", "node"];
+pub const PURE_CRATES: &[&str] = &["delivery", "shard", "calls", "replica", "node"];
 
 /// Libraries that a pure crate may use only in tests. Clippy can ban an item, but not a whole crate.
 const IMPURE_LIBRARIES: &[&str] =

@@ -7,15 +7,14 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_calls::{BackupId, BackupOperation, Failure, PinnedBackup, QueryResponse};
 use mortarmq_storage::backup::PIECE_BYTES;
 use mortarmq_types::{MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use crate::api::backups::{BackupId, BackupOperation, PinnedBackup};
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::back_pressure;
-use crate::api::reply::{Failure, QueryResponse};
 use crate::node::Node;
 
 /// The backups that this leader serves.

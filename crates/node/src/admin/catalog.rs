@@ -1,15 +1,14 @@
 //! Admin operations on the catalog: builds the commands that create and change queues, links, move tasks and users.
 
 use crate::{ErrorCode, Settings};
+use mortarmq_calls::{CatalogChange, Failure};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
 
 use crate::admin::changes::Change;
-use crate::api::admin::CatalogChange;
 use crate::api::options;
 use crate::api::refusal::failure;
-use crate::api::reply::Failure;
 use crate::node::Node;
 
 impl Node {

@@ -1,6 +1,7 @@
 //! Settings changes and topic deletion: proposed once a read index is confirmed, and answered with the state after apply.
 
 use mortarmq_admin_api::Moved;
+use mortarmq_calls::{AdminOperation, Failure, QueryResponse, Settings};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Command, DefaultsPatch, Outcome, Refusal};
@@ -8,10 +9,8 @@ use mortarmq_types::{NodeId, PathId, Position, TopicIncarnation};
 
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::unknown_topic;
-use crate::api::admin::AdminOperation;
 use crate::api::options;
 use crate::api::refusal::{failure, unknown};
-use crate::api::reply::{Failure, QueryResponse};
 use crate::api::views::{defaults, groups, topics};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
@@ -70,18 +69,13 @@ impl Node {
         true
     }
 
-    fn topic_change(&self, name: &str, settings: &options::Settings) -> Result<(Command, Change), Failure> {
+    fn topic_change(&self, name: &str, settings: &Settings) -> Result<(Command, Change), Failure> {
         let settings = options::change(settings, Scope::Topic)?;
         let (topic, _) = self.shard.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         Ok((Command::ChangeTopic(ChangeTopic { topic, settings }), Change::Topic { topic }))
     }
 
-    fn group_change(
-        &self,
-        name: &str,
-        group: &str,
-        settings: &options::Settings,
-    ) -> Result<(Command, Change), Failure> {
+    fn group_change(&self, name: &str, group: &str, settings: &Settings) -> Result<(Command, Change), Failure> {
         let settings = options::change(settings, Scope::Group)?;
         let (_, topic) = self.shard.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group))?;

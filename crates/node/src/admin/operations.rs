@@ -1,16 +1,15 @@
 //! Admin operations: each is resolved once a read index is confirmed, then proposed, and answered when it is applied.
 
 use mortarmq_admin_api::Moved;
+use mortarmq_calls::{AdminOperation, Failure, QueryResponse};
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget};
 use mortarmq_types::{Partition, Position, WallTime};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{PendingQuery, unknown_topic};
-use crate::api::admin::AdminOperation;
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{failure, not_leader};
-use crate::api::reply::{Failure, QueryResponse};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 

@@ -2,6 +2,7 @@
 
 use crate::views;
 use mortarmq_admin_api::{LeaderView, StatsView};
+use mortarmq_calls::{AdminOperation, Failure, PeekView, PeekedMessage, Query, QueryResponse};
 use mortarmq_shard::Topic;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
@@ -9,13 +10,10 @@ use mortarmq_types::{ClusterTime, ConnectionId, Mutant, NodeId, Partition, Posit
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::ages::lease_scan_limit;
-use crate::api::admin::{AdminOperation, Query};
 use crate::api::config::Now;
 use crate::api::output::{Output, ReadJob, ReadResult};
-use crate::api::reply::{Failure, QueryReply, QueryResponse, Response};
-use crate::api::views::{
-    PeekView, PeekedMessage, balance, dead_letters, defaults, groups, links, metadata, stats, summary, topics,
-};
+use crate::api::reply::{QueryReply, Response};
+use crate::api::views::{balance, dead_letters, defaults, groups, links, metadata, stats, summary, topics};
 use crate::cluster::leadership::LeaderState;
 use crate::node::Node;
 use crate::read::recent::Stored;

@@ -1,6 +1,7 @@
 //! Traces: the history of one message, read from its record and the ledger.
 
 use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView, link_name};
+use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{LedgerEvent, LedgerKind};
 use mortarmq_shard::link_event::{LinkEvent, LinkEventKind};
@@ -11,7 +12,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{Freshness, PendingRead, ResponseKind};
 use crate::api::output::ReadJob;
-use crate::api::reply::{Failure, QueryResponse};
 use crate::api::views::trace;
 use crate::node::Node;
 use crate::read::recent::Stored;

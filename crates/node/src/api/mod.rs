@@ -1,12 +1,7 @@
 //! The types that a driver exchanges with a node: configuration, requests, replies and outputs.
 
-pub(crate) mod admin;
-pub(crate) mod backups;
-pub(crate) mod call;
 pub(crate) mod config;
 pub(crate) mod handles;
-pub(crate) mod nodes;
-mod numbered;
 pub(crate) mod options;
 pub(crate) mod output;
 pub(crate) mod refusal;

@@ -2,16 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use mortarmq_calls::{Failure, Settings};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Setting, SettingError, SettingsPatch, StartPolicy};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Seq};
 use mortarmq_wire::ErrorCode;
 use serde_json::{Map, Value};
-
-use crate::api::reply::Failure;
-
-/// Unvalidated settings. The node checks the keys and ranges.
-pub type Settings = Map<String, Value>;
 
 /// The parsed options of a SUB.
 #[derive(Debug)]

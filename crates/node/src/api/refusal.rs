@@ -1,10 +1,9 @@
 //! Maps state machine refusals to client errors: a code from the error registry and a message that says what to do.
 
+use mortarmq_calls::Failure;
 use mortarmq_shard::{LinkError, Refusal, SettleCode};
 use mortarmq_types::NodeId;
 use mortarmq_wire::{ErrorCode, Outcome};
-
-use crate::api::reply::Failure;
 
 /// The client error for a rejected command.
 pub(crate) fn failure(refusal: &Refusal) -> Failure {

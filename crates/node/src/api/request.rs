@@ -1,9 +1,8 @@
 //! The requests of client connections.
 
+use mortarmq_calls::Failure;
 use mortarmq_shard::{NoticeKind, PublishRun, SettleItem, StartPolicy};
 use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
-
-use crate::api::reply::Failure;
 
 /// One request of a connection. Each takes a slot in the connection's reply order, except [`Request::Pull`].
 #[derive(Clone, Debug)]

@@ -10,8 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use mortarmq_calls::{DecodeError, Item};
 
 /// The sending and receiving state of one end.
 #[derive(Debug, Default)]
@@ -50,11 +49,12 @@ pub(super) struct Segment {
 }
 
 impl Channel {
-    /// Queues an item: a u32 length, then MessagePack with named fields, so that a later version can add some.
-    pub(super) fn send(&mut self, item: &impl Serialize) {
+    /// Queues an item: a u32 length, then its encoding.
+    pub(super) fn send(&mut self, item: &impl Item) {
         let start = self.unsent.len();
         self.unsent.put_u32(0);
-        rmp_serde::encode::write_named(&mut (&mut self.unsent).writer(), item).expect("calls and replies serialize");
+        item.encode(&mut self.unsent);
+
         let length = u32::try_from(self.unsent.len() - start - 4).expect("an item is far smaller than 4 GiB");
         self.unsent[start..start + 4].copy_from_slice(&length.to_be_bytes());
     }
@@ -109,9 +109,9 @@ impl Channel {
     }
 
     /// The next complete item. After an error, the channel must be closed.
-    pub(super) fn next_item<T: DeserializeOwned>(&mut self) -> Option<Result<T, rmp_serde::decode::Error>> {
+    pub(super) fn next_item<T: Item>(&mut self) -> Option<Result<T, DecodeError>> {
         let length = (&self.partial[..]).try_get_u32().ok()? as usize;
-        let item = rmp_serde::from_slice(self.partial.get(4..4 + length)?);
+        let item = T::decode(self.partial.get(4..4 + length)?);
         self.partial.advance(4 + length);
         Some(item)
     }
@@ -138,17 +138,31 @@ const RESEND_TICKS: u32 = 4;
 #[cfg(test)]
 mod tests {
     use super::{CHUNK_BYTES, Channel, Segment, WINDOW_BYTES};
-    use bytes::Bytes;
+    use bytes::BytesMut;
+    use mortarmq_calls::{DecodeError, Item};
     use mortarmq_util::Rng;
+
+    #[derive(PartialEq)]
+    struct Blob(Vec<u8>);
+
+    impl Item for Blob {
+        fn encode(&self, output: &mut BytesMut) {
+            output.extend_from_slice(&self.0);
+        }
+
+        fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+            Ok(Self(bytes.to_vec()))
+        }
+    }
 
     #[test]
     fn items_arrive_once_and_in_order_although_segments_are_lost_repeated_and_reordered() {
         for seed in 0..20 {
             let mut random = Rng::new(seed);
             let size = |number: usize| if number.is_multiple_of(50) { 3 * CHUNK_BYTES } else { number };
-            let items: Vec<Bytes> = (0..200).map(|number| vec![number as u8; size(number)].into()).collect();
+            let items: Vec<Blob> = (0..200).map(|number| Blob(vec![number as u8; size(number)])).collect();
             let (mut ends, mut network) = ([Channel::default(), Channel::default()], Vec::<(usize, Segment)>::new());
-            let (mut unsent, mut arrived) = (items.iter(), Vec::<Bytes>::new());
+            let (mut unsent, mut arrived) = (items.iter(), Vec::<Blob>::new());
             for _ in 0..5000 {
                 unsent.next().into_iter().for_each(|item| ends[0].send(item));
                 for (from, end) in ends.iter_mut().enumerate() {
@@ -161,7 +175,7 @@ mod tests {
                     let (to, segment) = network.remove(usize::from(network.len() > 1 && random.below(10) == 0));
                     (0..[0, 2, 1, 1, 1, 1][random.below(6) as usize]).for_each(|_| ends[to].handle(&segment));
                 }
-                arrived.extend(std::iter::from_fn(|| ends[1].next_item::<Bytes>()).map(Result::unwrap));
+                arrived.extend(std::iter::from_fn(|| ends[1].next_item::<Blob>()).map(Result::unwrap));
             }
             assert!(arrived == items, "seed {seed}: {} of {} items", arrived.len(), items.len());
             assert_eq!(ends[0].backlog(), 0, "seed {seed}");
@@ -171,19 +185,19 @@ mod tests {
     #[test]
     fn reordered_chunks_need_no_retransmission() {
         let (mut sender, mut receiver) = (Channel::default(), Channel::default());
-        let send = |item: u32| {
-            sender.send(&item);
+        let send = |item: u8| {
+            sender.send(&Blob(vec![item]));
             sender.poll().expect("the window has room")
         };
         let segments: Vec<Segment> = (0..10).map(send).collect();
         segments.iter().rev().for_each(|segment| receiver.handle(segment));
-        assert!(std::iter::from_fn(|| receiver.next_item::<u32>()).map(Result::unwrap).eq(0..10));
+        assert!(std::iter::from_fn(|| receiver.next_item::<Blob>()).flat_map(|item| item.unwrap().0).eq(0..10));
     }
 
     #[test]
     fn a_silent_receiver_is_sent_one_window() {
         let mut channel = Channel::default();
-        channel.send(&Bytes::from(vec![0; 3 * WINDOW_BYTES]));
+        channel.send(&Blob(vec![0; 3 * WINDOW_BYTES]));
         let sent: usize = std::iter::from_fn(|| channel.poll()).map(|segment| segment.data.len()).sum();
         assert_eq!(sent, WINDOW_BYTES);
     }

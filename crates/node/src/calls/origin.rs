@@ -8,18 +8,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, Received, Settlement, ToLeader};
 use mortarmq_shard::Refusal;
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use super::remote::ToLeader;
 use super::serve::Caller;
-use crate::api::admin::{AdminOperation, Query};
-use crate::api::call::{Call, CallReply, CallResponse, Received, Settlement};
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::{back_pressure, failure, not_leader, unknown};
-use crate::api::reply::Failure;
 use crate::node::Node;
 
 /// The calls that this node has accepted and not finished.

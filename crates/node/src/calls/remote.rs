@@ -5,24 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use mortarmq_calls::{CallReply, ToFollower, ToLeader};
 
 use super::channel::{Channel, Segment};
 use super::frame::{CallFrame, ChannelId, FrameKind};
 use super::serve::Caller;
-use crate::api::call::{Call, CallReply};
 use crate::api::config::{Now, node_of};
 use crate::api::output::Output;
 use crate::node::Node;
-
-/// An item that a follower sends. The leader sends pairs of a call's id and its reply.
-#[derive(Debug, Deserialize, Serialize)]
-pub(super) enum ToLeader {
-    /// A call, and whether an earlier attempt may have taken effect.
-    Call { id: u64, call: Call, is_retry: bool },
-    /// The caller has gone. The call still gets a reply.
-    Abandon { id: u64 },
-}
 
 /// A follower's link to the leader.
 #[derive(Debug)]
@@ -49,12 +39,12 @@ struct FollowerChannel {
 
 impl FollowerChannels {
     /// Queues a reply, unless its link has ended.
-    pub(super) fn reply(&mut self, (from, channel_id): (u64, ChannelId), id: u64, reply: &CallReply) {
+    pub(super) fn reply(&mut self, (from, channel_id): (u64, ChannelId), id: u64, reply: CallReply) {
         if let Some(found) = self.0.get_mut(&(from, channel_id.incarnation)).filter(|found| found.id == channel_id)
             && let Some(channel) = &mut found.channel
         {
             found.open_calls -= 1;
-            channel.send(&(id, reply));
+            channel.send(&ToFollower(id, reply));
         }
     }
 }
@@ -113,8 +103,8 @@ impl Node {
     fn receive_replies(&mut self, now: Now, segment: &Segment) {
         let Some(LeaderChannel { channel, .. }) = &mut self.calls.leader_channel else { return };
         channel.handle(segment);
-        match std::iter::from_fn(|| channel.next_item::<(u64, CallReply)>()).collect::<Result<Vec<_>, _>>() {
-            Ok(replies) => replies.into_iter().for_each(|(id, reply)| self.attempt_ended(now, id, reply)),
+        match std::iter::from_fn(|| channel.next_item::<ToFollower>()).collect::<Result<Vec<_>, _>>() {
+            Ok(replies) => replies.into_iter().for_each(|ToFollower(id, reply)| self.attempt_ended(now, id, reply)),
             Err(_) => self.close_leader_channel(now),
         }
     }

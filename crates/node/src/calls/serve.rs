@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use mortarmq_calls::{Call, CallReply, CallResponse, Failure, GroupName, Receipt, Received, Settlement};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::{LeaseStyle, Refusal, SettleCode, SettleItem, SettleKind};
@@ -13,11 +14,10 @@ use mortarmq_wire::ErrorCode;
 
 use super::frame::ChannelId;
 use crate::admin::queries::PendingQuery;
-use crate::api::call::{Call, CallReply, CallResponse, GroupName, Receipt, Received, Settlement};
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::{failure, not_leader};
-use crate::api::reply::{Failure, Reply, Response};
+use crate::api::reply::{Reply, Response};
 use crate::api::request::{Request, Source};
 use crate::consume::sends::Destination;
 use crate::node::Node;
@@ -211,7 +211,7 @@ impl Node {
         }
         match (caller.channel, &mut self.leading) {
             (None, _) => self.attempt_ended(now, caller.id, reply),
-            (Some(channel), Some(leader)) => leader.follower_channels.reply(channel, caller.id, &reply),
+            (Some(channel), Some(leader)) => leader.follower_channels.reply(channel, caller.id, reply),
             (Some(_), None) => {}
         }
         true

@@ -7,11 +7,11 @@
 //! # Source
 //! P1, P10; failure rule 4; docs/internals/repair.md.
 
+use mortarmq_calls::Failure;
 use mortarmq_replica::Conflict;
 use mortarmq_shard::Shard;
 use mortarmq_wire::ErrorCode;
 
-use crate::api::reply::Failure;
 use crate::node::Node;
 
 impl Node {

@@ -1,5 +1,6 @@
 //! Peers: incoming Raft messages, follower and quorum health, and the driver's entry points for leadership transfer.
 
+use mortarmq_calls::Failure;
 use mortarmq_replica::{Entry, Follower, PeerMessage, TransferError};
 use mortarmq_shard::command::Batch;
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
@@ -7,7 +8,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, node_of};
 use crate::api::refusal::not_leader;
-use crate::api::reply::Failure;
 use crate::node::{Node, TICK_MS};
 use crate::write::clock::STALL_MS;
 

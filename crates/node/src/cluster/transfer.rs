@@ -4,13 +4,13 @@
 //! transfer once that is applied. Requests that arrive meanwhile are parked, then forwarded to the next leader as any follower
 //! would. Producers on this node see a pause of a few milliseconds and no error.
 
+use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_replica::TransferError;
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
 use crate::api::refusal::not_leader;
-use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::forward::is_streams;
 use crate::cluster::forward::message::forwardable;
 use crate::cluster::peers::{NO_MAJORITY_TICKS, PeerState, PeerView};

@@ -1,11 +1,11 @@
 //! Prepares a queued batch of leased messages for sending: adds their records, and removes those that must not be sent.
 
+use mortarmq_calls::Delivery;
 use mortarmq_delivery::PathPartition;
 use mortarmq_shard::Path;
 use mortarmq_shard::record::open_record;
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
-use crate::api::output::Delivery;
 use crate::api::request::Unsent;
 use crate::consume::sends::{Batch, Slot, Unread};
 use crate::dead_letters::envelope::unwrapped;

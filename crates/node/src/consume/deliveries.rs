@@ -1,5 +1,6 @@
 //! Sends leased messages, in order per subscription: immediately if the record is in memory, otherwise after a segment read.
 
+use mortarmq_calls::{Delivery, Failure};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::{DeliverEffect, Gone, Grant};
 use mortarmq_storage::DamagedRange;
@@ -7,8 +8,7 @@ use mortarmq_types::{ConnectionId, Epoch, Mutant, Partition, PathId, TopicIncarn
 use std::collections::VecDeque;
 
 use crate::api::config::Now;
-use crate::api::output::{Delivery, Output, ReadJob, ReadResult};
-use crate::api::reply::Failure;
+use crate::api::output::{Output, ReadJob, ReadResult};
 use crate::api::request::Unsent;
 use crate::calls::serve::is_call;
 use crate::cluster::repair::Held;

@@ -1,5 +1,6 @@
 //! Joining a group: a subscribe request becomes a command, and its outcome opens a session.
 
+use mortarmq_calls::Failure;
 use mortarmq_shard::{Command, JoinGroup, Outcome, Setting, StartPolicy};
 use mortarmq_types::{ConnectionId, Mutant};
 use mortarmq_wire::ErrorCode;
@@ -8,7 +9,7 @@ use crate::api::config::Now;
 use crate::api::options;
 use crate::api::options::GroupOptions;
 use crate::api::refusal::failure;
-use crate::api::reply::{Failure, Response};
+use crate::api::reply::Response;
 use crate::api::request::Subscribe;
 use crate::consume::resume::secret_hash;
 use crate::consume::sessions::Session;

@@ -16,10 +16,10 @@ pub(crate) mod takes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_calls::Failure;
 use mortarmq_types::{ConnectionId, MonotonicTime, PathId, TopicIncarnation};
 
 use crate::api::config::Now;
-use crate::api::reply::Failure;
 use crate::consume::in_flight::InFlight;
 use crate::consume::pulls::Pulls;
 use crate::consume::sends::Sends;

@@ -6,6 +6,7 @@
 //! A pull counts a message when it is sent, not when it is leased, because its record may turn out to be unreadable or its
 //! lease may end first. The pull stays parked until then, and goes on waiting if it is not filled.
 
+use mortarmq_calls::Failure;
 use mortarmq_shard::{DeliverEffect, Outcome};
 use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, PathId};
 use mortarmq_wire::ErrorCode;
@@ -13,7 +14,6 @@ use std::collections::BTreeMap;
 
 use crate::admin::queries::PendingQuery;
 use crate::api::config::Now;
-use crate::api::reply::Failure;
 use crate::consume::sends::Destination;
 use crate::node::Node;
 

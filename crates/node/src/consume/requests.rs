@@ -1,5 +1,6 @@
 //! Requests of existing members: heartbeats, credit, pulls, and leases that could not be sent.
 
+use mortarmq_calls::Failure;
 use mortarmq_shard::command::{EndMember, ITEMS_MAX, Settle};
 use mortarmq_shard::{Command, Setting, SettleItem, SettleKind};
 use mortarmq_types::{ConnectionId, MemberId, Mutant, PathId};
@@ -8,7 +9,7 @@ use mortarmq_wire::ErrorCode;
 use crate::admin::queries::PendingQuery;
 use crate::api::config::Now;
 use crate::api::refusal::failure;
-use crate::api::reply::{CreditGranted, Failure, Response};
+use crate::api::reply::{CreditGranted, Response};
 use crate::api::request::Unsent;
 use crate::consume::pulls::Pull;
 use crate::node::Node;

@@ -1,11 +1,10 @@
 //! Per-subscription send queues for leased messages, in lease order. A message whose record is in memory is sent
 //! immediately; the others wait for a read.
 
+use mortarmq_calls::{Delivery, Failure};
 use mortarmq_types::{ConnectionId, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::api::output::Delivery;
-use crate::api::reply::Failure;
 use crate::api::request::Unsent;
 use crate::read::unreadable::HeldBack;
 

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_calls::{Failure, Receive};
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
 use mortarmq_shard::{
@@ -18,10 +19,8 @@ use mortarmq_shard::{
 use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, TopicIncarnation};
 
 use crate::admin::queries::{PendingQuery, check_partition};
-use crate::api::call::Receive;
 use crate::api::config::Now;
 use crate::api::refusal::failure;
-use crate::api::reply::Failure;
 use crate::calls::serve::destination;
 use crate::consume::pulls::CHECK_GRACE_MS;
 use crate::node::Node;

@@ -12,17 +12,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::{DeadLetterCounts, DeadLetterProgress};
+use mortarmq_calls::{DeadLetterOperation, Failure, QueryResponse};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{DeadLetterCode, Outcome};
 use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{check_partition, unknown_topic};
-use crate::api::admin::DeadLetterOperation;
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{back_pressure, failure, unknown};
-use crate::api::reply::{Failure, QueryResponse};
 use crate::dead_letters::envelope::parse_dead_letter;
 use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Run, SeqRange, count, refuse};
 use crate::node::Node;

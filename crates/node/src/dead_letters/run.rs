@@ -3,13 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRun};
+use mortarmq_calls::{DeadLetterOperation, Failure};
 use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
 use mortarmq_shard::{Command, DeadLetterCode, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::api::admin::DeadLetterOperation;
-use crate::api::reply::Failure;
 use crate::dead_letters::envelope::ParsedDeadLetter;
 
 /// One redrive or purge.

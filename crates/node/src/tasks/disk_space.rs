@@ -3,12 +3,12 @@
 //!
 //! The driver measures free space; this module holds the policy.
 
+use mortarmq_calls::Failure;
 use mortarmq_types::MonotonicTime;
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::api::reply::Failure;
 use crate::cluster::peers::NO_MAJORITY_TICKS;
 use crate::node::Node;
 

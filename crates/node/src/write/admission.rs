@@ -1,5 +1,6 @@
 //! Admission control: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
 
+use mortarmq_calls::Failure;
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, Settle};
 use mortarmq_shard::{Command, PublishRun, Refusal, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{ConnectionId, Mutant, PathId, Seq};
@@ -9,7 +10,7 @@ use crate::admin::queries::PendingQuery;
 use crate::api::config::Now;
 use crate::api::options;
 use crate::api::refusal::{back_pressure, failure, unknown};
-use crate::api::reply::{Failure, Reply, Response};
+use crate::api::reply::{Reply, Response};
 use crate::api::request::{Request, Source};
 use crate::calls::serve::CALLS;
 use crate::cluster::leadership::LeaderState;

@@ -1,5 +1,6 @@
 //! Handling of a committed batch: applies it, executes its effects, and responds to its waiters.
 
+use mortarmq_calls::Failure;
 use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, Effect, Outcome, Refusal, SettleCode, State};
 use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Position, WallTime};
@@ -7,7 +8,7 @@ use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Position, WallTime};
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::{back_pressure, failure};
-use crate::api::reply::{Failure, Reply, Response};
+use crate::api::reply::{Reply, Response};
 use crate::calls::serve::CALLS;
 use crate::node::Node;
 use crate::tasks::apply_version::assert_supported;

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
+use mortarmq_calls::Failure;
 use mortarmq_shard::Command;
 use mortarmq_types::{ClusterTime, ConnectionId, Epoch, MonotonicTime, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::api::refusal::back_pressure;
-use crate::api::reply::Failure;
 use crate::api::request::Request;
 use crate::links::feeds::FEED_COMMAND_BYTES;
 use crate::node::Node;

@@ -1,32 +1,12 @@
 //! Builds the result of `GET /v1/topics/{topic}/dlq`: dead letters and their details.
 
 use mortarmq_admin_api::{DeadLetterInfo, Origin};
+use mortarmq_calls::{DeadLetterView, DeadLettersView, PeekedMessage};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{Seq, TopicIncarnation};
-use serde::{Deserialize, Serialize};
 
-use super::peek::PeekedMessage;
 use super::trace::group_status;
-
-/// The dead letters of one partition, starting at the requested sequence.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct DeadLettersView {
-    /// The dead-letter topic's name.
-    pub topic: String,
-    /// The dead letters, ascending.
-    #[serde(rename = "letters")]
-    pub dead_letters: Vec<DeadLetterView>,
-}
-
-/// One dead letter.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct DeadLetterView {
-    /// Why and where it failed.
-    pub info: DeadLetterInfo,
-    /// The message in the dead-letter topic.
-    pub message: PeekedMessage,
-}
 
 /// Builds the view of the dead letters that were read, with their current status.
 pub(crate) fn view(

@@ -1,29 +1,14 @@
 //! Builds `GET /v1/summary` from the state. One pass sums all selected topics, and only the requested page leaves the event loop.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{SummaryView, TopicOrder, TopicRow, TopicTotals};
+use mortarmq_calls::TopicSelection;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::{is_reserved, source_name};
 use mortarmq_shard::{State, Topic};
-use mortarmq_types::{Cause, ClusterTime, TopicIncarnation};
-use serde::{Deserialize, Serialize};
-
-/// The topics that a summary covers, and the page that it lists.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct TopicSelection {
-    /// The topics that the caller may see; `None` for all.
-    pub visible: Option<BTreeSet<TopicIncarnation>>,
-    /// Text that a name must contain, in any case.
-    pub search: String,
-    /// The order of the list.
-    pub order: TopicOrder,
-    /// The number of topics before the page.
-    pub offset: usize,
-    /// The most topics on the page.
-    pub limit: usize,
-}
+use mortarmq_types::{Cause, ClusterTime};
 
 pub(crate) fn view(state: &State, selection: &TopicSelection, now: ClusterTime) -> SummaryView {
     let search = selection.search.to_ascii_lowercase();

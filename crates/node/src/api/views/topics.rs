@@ -1,18 +1,11 @@
 //! Builds `GET /v1/topics` and `GET /v1/topics/{topic}` from the state.
 
 use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView};
+use mortarmq_calls::TopicsView;
 use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{GroupSettings, Setting, SettingsPatch, State, Topic};
 use mortarmq_types::TopicIncarnation;
-use serde::{Deserialize, Serialize};
-
-/// All topics.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct TopicsView {
-    /// The topics, in creation order.
-    pub topics: Vec<TopicSummary>,
-}
 
 /// Messages ever stored in a topic.
 pub(crate) fn messages(topic: &Topic) -> u64 {

@@ -26,13 +26,14 @@
 //! partition u16, sequence u64, deduplicated u8; (5) count u32, publish results.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use mortarmq_calls::Failure;
 use mortarmq_shard::{CommandError, PublishRun, Published};
 use mortarmq_types::{CommitIndex, Epoch, NodeId, Partition, Position, Seq, ShardId, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 use thiserror::Error;
 
 use super::message::{ForwardBody, ForwardMessage, StreamId};
-use crate::api::reply::{Failure, Reply, Response};
+use crate::api::reply::{Reply, Response};
 use crate::api::request::Request;
 use crate::api::views::metadata::{MetadataView, TopicMetadata};
 

@@ -16,6 +16,7 @@ mod requests;
 mod steps;
 mod view;
 
+use mortarmq_calls::Failure;
 use mortarmq_replica::Change;
 use mortarmq_shard::{Command, NodeTable};
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
@@ -24,7 +25,6 @@ use mortarmq_wire::ErrorCode;
 use crate::api::config::{Now, peer_of};
 use crate::api::output::{Output, SegmentWork};
 use crate::api::refusal::{not_leader, unknown};
-use crate::api::reply::Failure;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 pub(crate) use readmission::Readmissions;

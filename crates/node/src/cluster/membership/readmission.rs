@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_calls::Failure;
 use mortarmq_replica::{Change, Follower};
 use mortarmq_shard::NodeStatus;
 use mortarmq_types::{MonotonicTime, NodeId};
@@ -13,7 +14,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, Peer, node_of};
 use crate::api::refusal::not_leader;
-use crate::api::reply::Failure;
 use crate::cluster::peers::NO_MAJORITY_TICKS;
 use crate::node::Node;
 

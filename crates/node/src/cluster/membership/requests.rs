@@ -1,6 +1,7 @@
 //! An operator's requests to add, remove or move nodes. Each is validated by the leader and becomes a new node table.
 
 use mortarmq_admin_api::{AddressRequest, Objection};
+use mortarmq_calls::{Failure, NodeChange, NodeEdit, QueryResponse, SizeRule};
 use mortarmq_replica::NodeRole;
 use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
 use mortarmq_shard::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
@@ -9,8 +10,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::admin::changes::Change;
 use crate::api::config::{PEERS_MAX, node_of, peer_of};
-use crate::api::nodes::{NodeChange, NodeEdit, SizeRule};
-use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::peers::PeerState;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;

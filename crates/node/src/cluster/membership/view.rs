@@ -1,12 +1,12 @@
 //! The membership and the progress of its changes, as operators and drivers see them.
 
 use mortarmq_admin_api::{ClusterView, NodeView, PendingChange, PendingReadmission};
+use mortarmq_calls::QueryResponse;
 use mortarmq_replica::NodeRole;
 use mortarmq_shard::NodeStatus;
 use mortarmq_types::NodeId;
 
 use crate::api::config::{Peer, peer_of};
-use crate::api::reply::QueryResponse;
 use crate::cluster::peers::{PeerState, PeerView};
 use crate::node::Node;
 

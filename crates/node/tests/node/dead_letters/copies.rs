@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use mortarmq_node::views::peek::PeekedMessage;
+use mortarmq_node::views::PeekedMessage;
 use mortarmq_node::{Delivery, Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};

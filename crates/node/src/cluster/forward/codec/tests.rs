@@ -1,6 +1,7 @@
 //! Golden bytes of version 1, and rejection of all other input.
 
 use bytes::{Bytes, BytesMut};
+use mortarmq_calls::Failure;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{PublishRunBuilder, Published};
 use mortarmq_types::{
@@ -10,7 +11,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 use proptest::prelude::*;
 
 use super::{ForwardBody, ForwardBytesError, ForwardMessage};
-use crate::api::reply::{Failure, Reply, Response};
+use crate::api::reply::{Reply, Response};
 use crate::api::request::Request;
 use crate::api::views::metadata::{MetadataView, TopicMetadata};
 use crate::cluster::forward::message::StreamId;

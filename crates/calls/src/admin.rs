@@ -1,14 +1,14 @@
 //! The queries and operations of administrators.
 
-use mortarmq_admin_api::DeadLetterAction;
+use std::collections::BTreeSet;
+
+use mortarmq_admin_api::{DeadLetterAction, TopicOrder};
 use mortarmq_shard::{ChangeUser, EndMove, NewLink, NextSchema, Profile, SeekTarget, StartMove};
 use mortarmq_types::{NodeId, Partition, Seq, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use crate::api::backups::{BackupId, BackupOperation};
-use crate::api::nodes::NodeChange;
-use crate::api::options::Settings;
-use crate::api::views::TopicSelection;
+use crate::{BackupId, BackupOperation, NodeChange};
 
 /// An operator's query. The response is based on a read index of the current epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -303,3 +303,21 @@ pub struct DeadLetterOperation {
     /// Whether to only count them.
     pub dry_run: bool,
 }
+
+/// The topics that a summary covers, and the page that it lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TopicSelection {
+    /// The topics that the caller may see; `None` for all.
+    pub visible: Option<BTreeSet<TopicIncarnation>>,
+    /// Text that a name must contain, in any case.
+    pub search: String,
+    /// The order of the list.
+    pub order: TopicOrder,
+    /// The number of topics before the page.
+    pub offset: usize,
+    /// The most topics on the page.
+    pub limit: usize,
+}
+
+/// Unvalidated settings. The node checks the keys and ranges.
+pub type Settings = Map<String, Value>;

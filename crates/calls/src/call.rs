@@ -4,9 +4,7 @@ use mortarmq_shard::{LeaseStyle, PublishRun, Published, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
-use crate::api::admin::{AdminOperation, Query};
-use crate::api::output::Delivery;
-use crate::api::reply::{Failure, QueryResponse};
+use crate::{AdminOperation, Delivery, Failure, Query, QueryResponse};
 
 /// A request with exactly one reply.
 #[derive(Clone, Debug, Deserialize, Serialize)]

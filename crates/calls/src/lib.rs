@@ -1,0 +1,25 @@
+//! The [`Call`]s that a node routes to the leader, their [`CallReply`]s, and their encoding between peers ([`Item`]).
+//!
+//! The names of fields and variants are the peer protocol, both here and in the types of other crates that these contain. To rename
+//! one, keep its encoded name with `#[serde(rename)]`. The golden bytes in `tests/golden` fail otherwise.
+
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+mod admin;
+mod backups;
+mod call;
+mod delivery;
+mod item;
+mod nodes;
+mod numbered;
+mod reply;
+mod views;
+
+pub use admin::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Settings, TopicSelection};
+pub use backups::{BackupId, BackupOperation, PinnedBackup};
+pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement};
+pub use delivery::Delivery;
+pub use item::{DecodeError, Item, ToFollower, ToLeader};
+pub use nodes::{NodeChange, NodeEdit, SizeRule};
+pub use reply::{Failure, QueryResponse};
+pub use views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView};

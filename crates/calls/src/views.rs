@@ -1,0 +1,93 @@
+//! The query results that are not bodies of the admin API, because each protocol presents them in its own way.
+
+use bytes::Bytes;
+use mortarmq_admin_api::{DeadLetterInfo, TopicSummary};
+use mortarmq_shard::record::Record;
+#[cfg(doc)]
+use mortarmq_shard::state::queues::QueueCounts;
+use mortarmq_shard::{MoveTask, Profile};
+use mortarmq_types::WallTime;
+use serde::{Deserialize, Serialize};
+
+/// All topics.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TopicsView {
+    /// The topics, in creation order.
+    pub topics: Vec<TopicSummary>,
+}
+
+/// A topic's queue. If the group does not exist yet, this is how its first receive will find it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct QueueView {
+    /// When the topic was created.
+    pub created_at: WallTime,
+    /// The topic's profile.
+    pub profile: Profile,
+    /// The queue's `lease_ms`.
+    pub lease_ms: u64,
+    /// The queue's `max_attempts`.
+    pub max_attempts: u64,
+    /// The topic's `retention_ms`.
+    pub retention_ms: u64,
+    /// The topic's `max_message_bytes`.
+    pub max_message_bytes: u64,
+    /// See [`QueueCounts::visible`].
+    pub visible: u64,
+    /// See [`QueueCounts::hidden`].
+    pub hidden: u64,
+    /// See [`QueueCounts::delayed`].
+    pub delayed: u64,
+    /// The recent move tasks from this queue, newest first.
+    pub moves: Vec<MoveTask>,
+}
+
+/// The messages found, starting at the requested sequence.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct PeekView {
+    /// The topic's name.
+    pub topic: String,
+    /// The messages, ascending.
+    pub messages: Vec<PeekedMessage>,
+}
+
+/// One stored message.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct PeekedMessage {
+    /// The partition.
+    pub partition: u16,
+    /// The sequence.
+    pub sequence: u64,
+    /// When it was published, for display.
+    pub published_at_ms: u64,
+    /// The command that stored it.
+    pub commit_index: u64,
+    /// The leader's term when it was stored.
+    pub epoch: u64,
+    /// Producer, key, headers and value, verified.
+    pub record: Record,
+    /// The key; empty for none.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// Names and values of the headers.
+    pub headers: Vec<(Bytes, Bytes)>,
+}
+
+/// The dead letters of one partition, starting at the requested sequence.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct DeadLettersView {
+    /// The dead-letter topic's name.
+    pub topic: String,
+    /// The dead letters, ascending.
+    #[serde(rename = "letters")]
+    pub dead_letters: Vec<DeadLetterView>,
+}
+
+/// One dead letter.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct DeadLetterView {
+    /// Why and where it failed.
+    pub info: DeadLetterInfo,
+    /// The message in the dead-letter topic.
+    pub message: PeekedMessage,
+}
