@@ -9,12 +9,12 @@ mod random;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_util::Rng;
 use libfuzzer_sys::fuzz_target;
 use mortarmq_shard::Shard;
 use mortarmq_shard::snapshot::SnapshotError;
 use mortarmq_storage::{Disk, MemoryDisk, load_checkpoint};
 use mortarmq_types::Epoch;
+use mortarmq_util::Rng;
 use random::batch;
 
 fuzz_target!(|input: &[u8]| {

@@ -9,10 +9,10 @@
 mod random;
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_util::Rng;
 use libfuzzer_sys::fuzz_target;
 use mortarmq_shard::Shard;
 use mortarmq_types::Epoch;
+use mortarmq_util::Rng;
 use random::batch;
 
 fuzz_target!(|input: &[u8]| {

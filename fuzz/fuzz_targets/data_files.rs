@@ -194,6 +194,7 @@ fn envelope() -> Envelope {
         error: "no such customer".to_owned(),
         delivery: DeliveryId::new(4),
         path_id: PathId::new(5),
+        forwarded_from: None,
     }
 }
 

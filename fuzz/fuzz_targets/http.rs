@@ -15,16 +15,17 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use mortarmq_admin_api::BrokerStatus;
+use mortarmq_calls::{Item, ToLeader};
 use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
-use mortarmq_node::{Call, CallReply, CallResponse, Delivery, ErrorCode, Failure, Received, Settlement};
+use mortarmq_node::{Call, CallReply, CallResponse, Delivery, ErrorCode, Failure, NodeAddresses, Received, Settlement};
 use mortarmq_service::access::Access;
 use mortarmq_service::{Backend, Limits, Queue, Responder};
 use mortarmq_shard::command::CreateTopic;
 use mortarmq_shard::record::{Record, open_record};
 use mortarmq_shard::{BatchBuilder, BatchTime, Catalog, Command, Effect, Outcome, PublishRun, Shard};
-use mortarmq_types::{Cause, Epoch, MonotonicTime, Position, Seq};
+use mortarmq_types::{Cause, Epoch, MonotonicTime, NodeId, Position, Seq};
 use serde_json::value::RawValue;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
@@ -150,13 +151,18 @@ impl Node {
 
 impl Backend for Node {
     fn submit(&self, call: Call, responder: Responder) -> u64 {
-        let forwarded = rmp_serde::to_vec_named(&call).expect("a call serializes");
-        let result = match rmp_serde::from_slice(&forwarded).expect("the leader reads what a follower forwards") {
-            Call::Publish(run) => self.publish(&run),
+        let mut forwarded = BytesMut::new();
+        ToLeader::Call { id: 0, call, is_retry: false }.encode(&mut forwarded);
+        let Ok(ToLeader::Call { call, .. }) = ToLeader::decode(&forwarded) else {
+            panic!("the leader cannot read the call")
+        };
+
+        let result = match call {
+            Call::Publish(run) | Call::Transaction { run, .. } => self.publish(&run),
             Call::Receive(receive) => {
                 let record = self.last.lock().expect("not poisoned").take();
                 let messages = record.into_iter().map(delivery).collect();
-                Ok(CallResponse::Received(Received { group: receive.group, messages }))
+                Ok(CallResponse::Received(Received { group: receive.group, messages, is_repeatable: false }))
             }
             Call::Settle { items, .. } => Ok(CallResponse::Settled(vec![Settlement::Done; items.len()])),
             Call::Sync => Ok(CallResponse::Synced),
@@ -196,8 +202,16 @@ impl Process for Node {
         Readiness::default()
     }
 
-    fn http_address(&self, _node: u16) -> Option<String> {
-        None
+    fn addresses(&self) -> Vec<(NodeId, NodeAddresses)> {
+        Vec::new()
+    }
+
+    fn cluster_id(&self) -> [u8; 16] {
+        [0; 16]
+    }
+
+    fn is_draining(&self) -> bool {
+        false
     }
 
     fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
@@ -223,6 +237,7 @@ fn delivery(record: Record) -> Delivery {
         send_before: deadline,
         published_at: 0.into(),
         position: Position::default(),
+        first_received: 0,
         record,
     }
 }

@@ -79,6 +79,30 @@ fn side(node: u16) -> LocalNode {
         nodes: [0, 1, 2].map(NodeId::new).into(),
         secret: Secret::new("sixteen bytes or more").expect("long enough"),
         incarnations: incarnations::Incarnations::default(),
+        directory: directory::Directory,
+    }
+}
+
+/// Stands in for the server's directory, which would bring its sockets along: three founders, of which none was removed.
+mod directory {
+    use mortarmq_node::NodeTable;
+    use mortarmq_types::NodeId;
+
+    #[derive(Clone, Debug)]
+    pub struct Directory;
+
+    impl Directory {
+        pub fn is_removed(&self, _node: NodeId, _incarnation: u32) -> bool {
+            false
+        }
+
+        pub fn table(&self) -> NodeTable {
+            NodeTable::default()
+        }
+
+        pub fn dials(&self, node: NodeId) -> &[()] {
+            if node.get() < 3 { &[()] } else { &[] }
+        }
     }
 }
 
@@ -203,10 +227,10 @@ mod runtime {
 }
 
 fn report(input: &[u8]) -> bool {
-    let Some(report) = report::read_report(&Bytes::copy_from_slice(input)) else { return false };
+    let Some((report, table)) = report::read_report(&Bytes::copy_from_slice(input)) else { return false };
     let mut again = BytesMut::new();
-    report::put_report(&mut again, report);
-    assert_eq!(report::read_report(&again.freeze()), Some(report));
+    report::put_report(&mut again, report, &table);
+    assert_eq!(report::read_report(&again.freeze()), Some((report, table)));
     true
 }
 

@@ -48,7 +48,8 @@ fn configuration(text: &str) -> bool {
             return false;
         }
     };
-    let is_summarized = |kind| matches!(kind, Kind::Tokens | Kind::Users | Kind::Peers | Kind::Secret | Kind::Password);
+    let is_summarized =
+        |kind| matches!(kind, Kind::Tokens | Kind::Users | Kind::Peers | Kind::Secret(_) | Kind::Password);
     let is_complete = |name| KEYS.iter().any(|key| key.name == name && !is_summarized(key.kind));
     let given = shown.iter().filter(|origin| origin.source != mortarmq_server::Source::Default);
     flags

@@ -3,7 +3,6 @@
 //! The broker's headers follow the message's own, in a fixed number and order. A message may already carry headers with the same
 //! names from an earlier dead-lettering, so only the last ones count.
 
-use crate::read::unreadable::key_and_size;
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::command::DeadLetter;
 use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES, Header};
@@ -120,6 +119,13 @@ pub(crate) fn classify(
     let is_empty = own.is_empty() && body.key().is_empty() && body.value().is_empty();
     let reported = Envelope { error: error.to_owned(), delivery: DeliveryId::ZERO, ..envelope.clone() };
     (is_empty && is_of(&reported)).then_some(DeadLetterContent::Damage(reported.error))
+}
+
+/// The key hash and the payload size of a record; `None` if it cannot be decoded.
+pub(crate) fn key_and_size(record: &Bytes) -> Option<(KeyHash, u32)> {
+    let record = open_record(record).ok()?;
+    let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
+    Some((key_hash(body.key()), u32::try_from(body.payload_len()).ok()?))
 }
 
 /// Whether a record has this key hash and payload size. The size of a forwarded dead letter may be an upper bound.

@@ -3,16 +3,14 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::command::ITEMS_MAX;
-use mortarmq_shard::record::{key_hash, open_record};
 use mortarmq_storage::{DamagedRange, IndexEntry, StoredRecord};
-use mortarmq_types::{KeyHash, Partition, PathId};
-use mortarmq_wire::RecordBody;
+use mortarmq_types::{Partition, PathId};
 
 use crate::api::output::ReadJob;
 use crate::api::request::Unsent;
+use crate::dead_letters::envelope::key_and_size;
 use crate::node::Node;
 use crate::read::index_ranges::PathPartitionId;
 
@@ -98,13 +96,6 @@ pub(crate) fn index_of(records: &[StoredRecord]) -> Vec<IndexEntry> {
         Some(IndexEntry { seq: stored.seq, key_hash, payload_bytes, expires_at_ms: 0 })
     };
     records.iter().map_while(entry).collect()
-}
-
-/// The key hash and the payload size of a record; `None` if it cannot be decoded.
-pub(crate) fn key_and_size(record: &Bytes) -> Option<(KeyHash, u32)> {
-    let record = open_record(record).ok()?;
-    let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
-    Some((key_hash(body.key()), u32::try_from(body.payload_len()).ok()?))
 }
 
 /// The limits of one fallback read, which is likely to extend a few entries past the damaged part of the index.

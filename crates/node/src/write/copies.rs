@@ -253,7 +253,7 @@ mod tests {
 
     /// The job that dead-letters `source` again, into an ordinary topic if `from` is given.
     fn second_dead_letter_job(source: &Bytes, from: Option<u64>) -> CopyWork {
-        let (_, size_bytes) = crate::read::unreadable::key_and_size(source).expect("a record");
+        let (_, size_bytes) = crate::dead_letters::envelope::key_and_size(source).expect("a record");
         let mut copy = dead_letter_job(b"key", None, b"", "orders/default").1;
         let envelope = copy.envelope.as_mut().expect("a dead letter");
         envelope.forwarded_from = from.map(TopicIncarnation::new);
