@@ -34,6 +34,8 @@ struct State {
     sent: u64,
     /// The time from call to confirmation, by message id.
     confirmed: BTreeMap<String, Range<Instant>>,
+    /// Each message id with the partition and sequence that a confirmation or a delivery over the wire protocol gave it.
+    positions: BTreeSet<(String, (u16, u64))>,
     latest_call: Option<Instant>,
     publishing_ended: Option<Instant>,
     /// By path.
@@ -85,6 +87,10 @@ impl Tally {
         if !group.acked.insert(id.to_owned()) {
             group.acked_twice += 1;
         }
+    }
+
+    fn record_position(&self, id: &str, position: (u16, u64)) {
+        self.lock().positions.insert((id.to_owned(), position));
     }
 
     /// Marks the end of publishing. Later gaps do not count as silence.
@@ -172,6 +178,12 @@ impl Tally {
         let unconfirmed = state.sent.saturating_sub(confirmed);
         check(unconfirmed == 0, format!("{unconfirmed} messages were sent and never confirmed (P12)"));
 
+        let (ids, positions): (BTreeSet<_>, BTreeSet<_>) = state.positions.iter().cloned().unzip();
+        let moved = state.positions.len() - ids.len();
+        let shared = state.positions.len() - positions.len();
+        check(moved == 0, format!("{moved} messages changed their partition or sequence (P3)"));
+        check(shared == 0, format!("{shared} messages have the sequence of another (P10)"));
+
         for (path, dead) in groups {
             let Group { delivered, acked, acked_twice, delivered_after_ack: late, .. } =
                 state.groups.entry(path.clone()).or_default();
@@ -212,13 +224,19 @@ impl Observer for Tally {
         self.lock().sent += 1;
     }
 
-    fn on_confirm(&self, id: &str, called: Instant, _published: &Published) {
+    fn on_confirm(&self, id: &str, called: Instant, published: &Published) {
+        self.record_position(id, (published.partition.get(), published.seq.get()));
         self.record_confirm(id, called);
     }
 
     fn on_delivery(&self, path: &str, delivery: &Delivery) {
         // A value without an id counts as a message that was never confirmed.
         let id = id_of(&delivery.value).unwrap_or_default();
+        let position = (delivery.partition.get(), delivery.seq.get());
+        if !path.starts_with("$dlq.") {
+            self.record_position(&id, position);
+        }
+
         let path = match delivery.headers.iter().rfind(|(name, _)| name == "mortarmq-dlq-path".as_bytes()) {
             // A dead letter counts for the group in which it failed.
             Some((_, origin)) if path.starts_with("$dlq.") => String::from_utf8_lossy(origin),
@@ -227,7 +245,7 @@ impl Observer for Tally {
 
         self.record_delivery(&path, &id, delivery.cause.word(), delivery.published_at.get());
         if delivery.attempt.get() > 1 {
-            self.lock().redelivered.entry(id).or_insert((delivery.partition.get(), delivery.seq.get()));
+            self.lock().redelivered.entry(id).or_insert(position);
         }
     }
 
@@ -260,6 +278,7 @@ mod tests {
             tally.record_confirm(id, Instant::now());
             tally.record_delivery(PATH, id, "first", 0);
         }
+        tally.record_position("a", (0, 1));
         tally.record_ack(PATH, "a");
         tally
     }
@@ -285,6 +304,8 @@ mod tests {
             (violations(|tally| tally.record_confirm("c", Instant::now()), [3, 2, 1, 0]), "acked 1 of 3"),
             (violations(|tally| tally.record_delivery(PATH, "c", "first", 0), good), "1 unconfirmed"),
             (violations(|tally| tally.record_ack(PATH, "a"), good), "twice"),
+            (violations(|tally| tally.record_position("a", (0, 2)), good), "changed their partition"),
+            (violations(|tally| tally.record_position("b", (0, 1)), good), "sequence of another"),
             (violations(|tally| tally.record_delivery(PATH, "a", "nacked", 0), good), "after their ack"),
             (violations(|_| {}, [2, 2, 0, 0]), "differ from the clients' counts"),
         ] {
