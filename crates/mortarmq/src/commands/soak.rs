@@ -155,7 +155,14 @@ impl Soak {
         let call_ns = Recording::now_ns();
         node.kill();
         tokio::time::sleep(downtime).await;
-        node.start()?;
+
+        // Do not block while the node recovers, so that a signal still stops the soak.
+        node.spawn()?;
+        while node.process().is_starting() {
+            tokio::time::sleep(TICK).await;
+        }
+        node.wait_until_ready()?;
+
         self.history.record_fault("kill", Some(0), call_ns);
         Ok(())
     }

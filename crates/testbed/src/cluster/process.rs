@@ -18,6 +18,7 @@ pub struct Process {
     log: PathBuf,
     /// The length of the log when the process started.
     log_begin: u64,
+    ready_deadline: Instant,
     grace_period: Duration,
 }
 
@@ -47,7 +48,16 @@ impl Process {
 
         let mut child = command.stdout(Stdio::piped()).stderr(file).spawn().map_err(StartError::Spawn)?;
         let banner = read_banner(child.stdout.take().expect("stdout is piped"));
-        Ok(Self { pid: Pid::from_child(&child), child: Mutex::new(child), banner, log, log_begin, grace_period })
+        let ready_deadline = Instant::now() + READY_LIMIT;
+        Ok(Self {
+            pid: Pid::from_child(&child),
+            child: Mutex::new(child),
+            banner,
+            log,
+            log_begin,
+            ready_deadline,
+            grace_period,
+        })
     }
 
     /// The process id.
@@ -73,12 +83,17 @@ impl Process {
         self.banner().last().is_some_and(|line| line == READY)
     }
 
+    /// Whether [`Self::wait_until_ready`] would still wait.
+    pub fn is_starting(&self) -> bool {
+        self.banner.get().is_none() && Instant::now() < self.ready_deadline
+    }
+
     /// Waits until the process has printed `ready`.
     ///
     /// # Errors
     /// If it exits first or takes too long.
     pub fn wait_until_ready(&self) -> Result<(), StartError> {
-        poll(READY_LIMIT, || self.banner.get());
+        poll(self.ready_deadline.saturating_duration_since(Instant::now()), || self.banner.get());
         if self.is_ready() { Ok(()) } else { Err(StartError::NotReady(self.log_tail(2))) }
     }
 

@@ -148,18 +148,20 @@ impl Mix {
         Ok(())
     }
 
-    /// For about a second, acks some deliveries and holds the others. Returns `None` if subscribing took all that time.
+    /// For about a second, acks some deliveries and holds the others. Returns `None` if subscribing took as long.
     async fn collect_leases(
         &self,
         group: &'static str,
         rng: &mut Rng,
     ) -> Result<Option<(Vec<Received>, Subscription)>> {
-        let end = Instant::now() + rng.ms(300, 1_200);
-        let Ok(subscription) = timeout_at(end, self.subscribe("mortal", Style::pushed(group), 0)).await else {
+        let lifetime = rng.ms(300, 1_200);
+        let Ok(subscription) = tokio::time::timeout(lifetime, self.subscribe("mortal", Style::pushed(group), 0)).await
+        else {
             return Ok(None);
         };
         let mut subscription = subscription?;
 
+        let end = Instant::now() + lifetime;
         let mut held = Vec::new();
         while let Ok(batch) = timeout_at(end, subscription.receive()).await {
             for received in batch? {
