@@ -112,8 +112,11 @@ def test_a_problem_links_to_its_runbook(page, node, path, change, runbook):
     page.clock.fast_forward(21_000)
     link = page.get_by_role("list", name="Problems").get_by_role("link")
     expect(link).to_be_visible()
+    url = link.evaluate("link => link.href")
+
+    # The next refresh gets the real response, which removes the link.
     page.unroute_all(behavior="wait")
-    page.goto(link.evaluate("link => link.href"))
+    page.goto(url)
     expect(page.get_by_role("heading", level=1)).to_contain_text(runbook)
 
 
