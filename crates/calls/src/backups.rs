@@ -24,7 +24,7 @@ pub enum BackupOperation {
         file: String,
         /// The first byte.
         offset: u64,
-        /// At most [`mortarmq_storage::backup::PIECE_BYTES`].
+        /// At most `mortarmq_storage::backup::PIECE_BYTES`.
         bytes: u32,
     },
     /// Releases the files.
