@@ -7,7 +7,7 @@ use crate::settings::{AGE_MAX_MS, Range, Setting, SettingError, TopicSettings, n
 use serde_json::{Map, Value};
 
 /// The highest apply version that this build supports. A cluster starts at version 1, whatever its builds.
-pub const APPLY_VERSION_MAX: u32 = 2;
+pub const APPLY_VERSION_MAX: u32 = 3;
 
 /// The cluster defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
