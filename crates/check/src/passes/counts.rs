@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 
 use crate::finding::Found;
 use crate::model::context::{Context, PathInfo};
@@ -14,7 +14,7 @@ use crate::model::operation::{MsgId, Name, OperateKind, Settle, is_brought_back}
 use crate::model::pair::{Case, Pair};
 use crate::model::span::{NEVER, Span};
 use crate::passes::copies::{Copies, Original};
-use crate::rules::dead_letter::{DeadLetter, exhausted, is_of, letters, places};
+use crate::rules::dead_letter::{DeadLetter, exhausted, is_certainly_of, is_of, letters, places};
 use crate::rules::{Rule, loss};
 
 /// The pair counts of all groups.
@@ -32,7 +32,9 @@ pub(crate) struct PathCounts {
     /// Ack times of the pairs that may have been acked.
     pub acks: Acks,
     /// Dead letters seen, and pairs certainly dead-lettered. After an unanswered dead-letter nack, a pair may still be acked.
-    pub dead: u64,
+    dead: u64,
+    /// Each message's share of `dead`. A message is counted again for each stored copy, and when a late record reopens it.
+    dead_by_message: HashMap<MsgId, u64>,
     /// Unfinished pairs.
     pub open: Vec<Open>,
     pub copies: Copies,
@@ -158,8 +160,7 @@ impl PairCounts {
         book.copies.add(case, pair);
         let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair.path)).collect();
         let is_dead = !mine.is_empty();
-        book.dead +=
-            (places(&mine).len() as u64).max(u64::from(is_dead || pair.settles.iter().any(|s| s.is_ok_kill())));
+        book.set_dead(case.msg, times_dead(case, pair, mine));
         if !pair.is_finished() && !is_dead && !is_taken_back(case, pair) {
             let found = match exhausted(pair) {
                 Some(last) if can_tell(pair.context, pair.path, pair.info) => {
@@ -186,12 +187,18 @@ impl PairCounts {
             return;
         }
         book.pairs += 1;
-        book.dead += u64::from(is_dead);
+        book.set_dead(case.msg, u64::from(is_dead));
         book.open.extend(is_open.then(open));
     }
 }
 
 impl PathCounts {
+    fn set_dead(&mut self, msg: MsgId, times: u64) {
+        let before =
+            if times == 0 { self.dead_by_message.remove(&msg) } else { self.dead_by_message.insert(msg, times) };
+        self.dead = self.dead + times - before.unwrap_or(0);
+    }
+
     /// Adds one entry for the pair, and one more for each ack after a redrive or replay.
     fn add_acks(&mut self, case: &Case<'_>, pair: &Pair<'_>) {
         // A redriven or replayed delivery may be granted but never arrive; the next one then has a different cause.
@@ -231,6 +238,33 @@ impl PathCounts {
         let Some(counters) = context.end_counters(path) else { return 0 };
         counters.dlq.saturating_add(counters.dropped).saturating_sub(self.dead)
     }
+}
+
+/// How much of a group's `dlq` and `dropped` the stored copies of a message certainly account for. `letters` may be the group's.
+fn times_dead(case: &Case<'_>, pair: &Pair<'_>, mut letters: Vec<&DeadLetter<'_>>) -> u64 {
+    let copies = || case.pairs.iter().filter(|copy| copy.path == pair.path);
+
+    // A nack that names no delivery is listed in every copy.
+    let has_own_nack = |copy: &&Pair<'_>| {
+        copy.settles
+            .iter()
+            .any(|settle| settle.is_ok_kill() && settle.delivery_id.is_some_and(|id| copy.find(id).is_some()))
+    };
+    let is_nacked = copies().flat_map(|copy| &copy.settles).any(|settle| settle.is_ok_kill());
+    let nacked = copies().filter(has_own_nack).count().max(usize::from(is_nacked));
+    if letters.is_empty() {
+        return nacked as u64;
+    }
+
+    // These are not counted as open, so the counters must account for them here, whichever group the dead letters are from.
+    let is_unacked = |copy: &Pair<'_>| !copy.settles.iter().any(|settle| settle.may_ack());
+    let unacked =
+        copies().filter(|copy| copy.is_one && is_unacked(copy)).count().max(usize::from(copies().all(is_unacked)));
+
+    letters.retain(|letter| is_certainly_of(letter, pair));
+    let seen = places(&letters).len().max(usize::from(!letters.is_empty()));
+
+    nacked.max(unacked).max(seen) as u64
 }
 
 /// Adds an ack without a delivery id when several deliveries can be acked. Each such ack may be distinct, and one

@@ -25,8 +25,7 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
     for pair in case.pairs.iter().filter(|pair| !is_letter_path(pair)) {
         let mut mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair.path)).collect();
         let count = mine.len();
-        // A dead letter without an origin could belong to any group with that DLQ.
-        mine.retain(|letter| letter.delivery.origin.is_some() || has_own_dlq(pair));
+        mine.retain(|letter| is_certainly_of(letter, pair));
         // A dead letter does not say which stored copy of a message it came from.
         if case.is_ambiguous || !pair.is_one {
             mine.clear();
@@ -61,6 +60,12 @@ pub(crate) fn is_of(case: &Case<'_>, letter: &DeadLetter<'_>, path: Name) -> boo
         Some(origin) => origin == path,
         None => case.context.path(path).dlq == Some(letter.topic),
     }
+}
+
+/// Whether a dead letter that may belong to a pair's group can belong to no other. Without an origin, it could be from any group
+/// with that DLQ.
+pub(crate) fn is_certainly_of(letter: &DeadLetter<'_>, pair: &Pair<'_>) -> bool {
+    letter.delivery.origin.is_some() || has_own_dlq(pair)
 }
 
 fn is_letter_path(pair: &Pair<'_>) -> bool {
