@@ -130,7 +130,8 @@ impl Consumer {
 
     /// Leaves the group and waits for the broker to confirm.
     ///
-    /// Pending settles complete first. All other messages are released, including those that are still being processed.
+    /// Pending settles and transactions complete first. All other messages are released, including those that are still being
+    /// processed.
     ///
     /// # Errors
     /// Fails if the consumer or the client stops before the broker confirms.

@@ -112,8 +112,8 @@ impl Producer {
     /// Publishes messages and acks deliveries in one commit, so that a crash can neither lose nor duplicate the messages.
     ///
     /// The deliveries must come from one consumer of this producer's client. There must be at least one of each, and at most 1024
-    /// together. Their leases are renewed until the transaction has a result or the consumer is closed. Dropping the future after
-    /// its first poll may not cancel it. In a handler of [`Consumer::run`](crate::Consumer::run), return the result with
+    /// together. Their leases are renewed until the transaction has a result, even if the consumer is closed. Dropping the future
+    /// after its first poll may not cancel it. In a handler of [`Consumer::run`](crate::Consumer::run), return the result with
     /// `.map(drop)`: `Ok` needs no further ack, and `Err` nacks.
     ///
     /// # Durability

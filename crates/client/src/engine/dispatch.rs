@@ -269,17 +269,22 @@ impl Dispatcher {
         std::mem::take(&mut self.releases)
     }
 
-    /// Removes all deliveries and returns a release for each one that has no pending settle.
+    /// Removes the deliveries and returns a release for each one that has no pending settle. Those in a transaction stay, so that
+    /// their leases are renewed until it ends.
     pub(crate) fn release_all(&mut self) -> Vec<Item> {
         let mut items = self.take_releases();
-        for (id, held) in self.held.drain().filter(|(_, held)| !held.is_settling && !held.is_in_transaction) {
+        let removed = self.held.extract_if(|_, held| !held.is_in_transaction);
+        for (id, held) in removed.filter(|(_, held)| !held.is_settling) {
             held.lease.lose();
             items.push(held.item(id, SettleKind::Release));
         }
         items.sort_by_key(|item| item.message);
+
         self.keys.clear();
         self.ready.clear();
-        self.next_renewal = None;
+        if self.held.is_empty() {
+            self.next_renewal = None;
+        }
         items
     }
 
@@ -388,4 +393,4 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(100);
 const MAX_ENDED_RUNS: usize = 256;
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

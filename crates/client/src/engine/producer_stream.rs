@@ -258,6 +258,9 @@ impl ProducerStream {
         }
         let is_open = error.outcome == Outcome::Unknown && code != Some(ErrorCode::SeqExpired);
         self.entries[at].may_be_stored |= is_open;
+        if code == Some(ErrorCode::StaleOwner) && !is_open {
+            self.entries[at].handle_lost_lease(now);
+        }
         if (is_retried || error.retry_helps()) && !self.is_time_up(now) {
             if is_open {
                 self.entries[at].record(self.scribe.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);

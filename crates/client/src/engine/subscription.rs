@@ -310,9 +310,7 @@ impl Subscription {
             }
             return;
         }
-        for item in self.hand_over.release_all() {
-            self.settles.push(item);
-        }
+        self.release_held();
         self.pull = None;
         let closing = self.closing.get_or_insert_with(|| Closing {
             call_ns: self.scribe.as_ref().map_or(0, Scribe::now_ns),
@@ -320,6 +318,12 @@ impl Subscription {
         });
         closing.reply = reply;
         effects.wake(&self.ready);
+    }
+
+    fn release_held(&mut self) {
+        for item in self.hand_over.release_all() {
+            self.settles.push(item);
+        }
     }
 
     pub(crate) fn disconnected(&mut self, effects: &mut Effects) {

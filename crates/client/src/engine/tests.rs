@@ -1,5 +1,7 @@
 //! Tests of the engine: keepalive PINGs and malformed responses from the broker.
 
+mod consumer;
+
 use std::sync::Weak;
 
 use bytes::{BufMut, BytesMut};
@@ -66,12 +68,8 @@ fn a_reconnect_looks_up_many_topics_in_requests_that_the_broker_accepts() {
     assert_eq!(engine.link.sent.iter().map(names).collect::<Vec<_>>(), [1024, 1]);
 }
 
-/// An engine with a PUB, a SUB and a METADATA in flight.
-fn busy() -> (Engine, Instant) {
-    let (mut engine, now) = connected();
-    let (line, _) = engine.open_line("orders", &ProducerOptions::default(), oneshot::channel().0).unwrap();
-    let settings = Settings::new("billing", ConsumerOptions::default());
-    engine.open_subscription("orders", settings, Weak::new(), oneshot::channel().0).unwrap();
+/// Answers the lookups of the topic `orders`.
+fn resolve(engine: &mut Engine, now: Instant) {
     let topic = MetadataTopic {
         topic_id: 1,
         incarnation: TopicIncarnation::new(1),
@@ -84,9 +82,21 @@ fn busy() -> (Engine, Instant) {
     };
     let topics = [topic];
     let ok = MetadataOk { nodes: List::default(), topics: List::from(&topics[..]), position: Position::default() };
+
     let mut answers = BytesMut::new();
-    (0..2).for_each(|_| ok.encode(&mut answers).unwrap());
-    engine.on_bytes(&mut answers, now).expect("both were asked");
+    for _ in &engine.link.sent {
+        ok.encode(&mut answers).unwrap();
+    }
+    engine.on_bytes(&mut answers, now).expect("only lookups are in flight");
+}
+
+/// An engine with a PUB, a SUB and a METADATA in flight.
+fn busy() -> (Engine, Instant) {
+    let (mut engine, now) = connected();
+    let (line, _) = engine.open_line("orders", &ProducerOptions::default(), oneshot::channel().0).unwrap();
+    let settings = Settings::new("billing", ConsumerOptions::default());
+    engine.open_subscription("orders", settings, Weak::new(), oneshot::channel().0).unwrap();
+    resolve(&mut engine, now);
     for _ in 0..3 {
         engine.publish(line, &Message::of(b"value"), Weight::default(), oneshot::channel().0).unwrap();
     }

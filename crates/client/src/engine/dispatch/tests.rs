@@ -14,11 +14,20 @@ use super::{Dispatcher, MessageId};
 use crate::delivery::Delivery;
 use crate::settle::Home;
 
-/// A delivery of message `seq` with this key, leased by the command `commit_index` for 8 s.
 fn delivery(seq: u64, delivery_id: u64, key: &str, commit_index: u64) -> Delivery {
-    let mut body = BytesMut::new();
-    write_body(&mut body, key.as_bytes(), None, b"value").unwrap();
-    let message = Message {
+    Delivery::of(&message(&mut BytesMut::new(), seq, delivery_id, key, commit_index), &Home::default())
+}
+
+/// Message `seq` with this key, leased by the command `commit_index` for 8 s.
+pub(crate) fn message<'a>(
+    body: &'a mut BytesMut,
+    seq: u64,
+    delivery_id: u64,
+    key: &str,
+    commit_index: u64,
+) -> Message<'a> {
+    write_body(body, key.as_bytes(), None, b"value").unwrap();
+    Message {
         subscription_id: 1,
         topic_id: 1,
         partition: Partition::new(0),
@@ -28,14 +37,13 @@ fn delivery(seq: u64, delivery_id: u64, key: &str, commit_index: u64) -> Deliver
         ownership_epoch: 0,
         producer_id: ProducerId::ZERO,
         producer_seq: ProducerSeq::ZERO,
-        body: RecordBody::parse(&body, false).unwrap().0,
+        body: RecordBody::parse(body, false).unwrap().0,
         cause: Cause::First,
         previous_delivery_id: DeliveryId::ZERO,
         lease_ms: 8_000,
         published_at: WallTime::ZERO,
         position: Position { epoch: Epoch::new(1), commit_index: CommitIndex::new(commit_index) },
-    };
-    Delivery::of(&message, &Home::default())
+    }
 }
 
 fn id(seq: u64) -> MessageId {

@@ -1,9 +1,12 @@
 //! One request of a producer stream: a publish, a batch or a transaction.
 
+use std::time::Duration;
+
 use mortarmq_types::Position;
 use mortarmq_wire::ops::{PublishBatchOk, PublishOk, SettleKind, TransactionOk};
 use mortarmq_wire::{DecodeError, Op, Outcome};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::delivery::Delivery;
 use crate::engine::effects::{BatchResult, Effects, PublishResult, Weight};
@@ -41,6 +44,7 @@ pub(crate) struct Acks {
     pub(crate) items: Vec<Item>,
     /// The subscription's recorder.
     scribe: Option<Scribe>,
+    queued_at: Instant,
 }
 
 pub(super) enum Decoded {
@@ -52,7 +56,7 @@ impl Acks {
     pub(crate) fn new(subscription: u32, deliveries: &[&Delivery], scribe: Option<Scribe>) -> Self {
         let call_ns = scribe.as_ref().map_or(0, Scribe::now_ns);
         let items = deliveries.iter().map(|delivery| Item { call_ns, ..Item::of(delivery, SettleKind::Ack) });
-        Self { subscription, items: items.collect(), scribe }
+        Self { subscription, items: items.collect(), scribe, queued_at: Instant::now() }
     }
 }
 
@@ -62,6 +66,14 @@ impl Entry {
             (_, Some(_)) => Op::Transaction,
             (Some(Reply::Batch(_)), None) => Op::PublishBatch,
             (Some(Reply::One(_)) | None, None) => Op::Publish,
+        }
+    }
+
+    /// Handles `STALE_OWNER`. The broker looks for a repeat before it checks the leases, so no earlier attempt of this transaction
+    /// was stored, unless the broker has forgotten the producer. None can be stored later, because a lease never returns.
+    pub(super) fn handle_lost_lease(&mut self, now: Instant) {
+        if self.acks.as_ref().is_some_and(|acks| now.duration_since(acks.queued_at) < PRODUCER_WINDOW_MIN) {
+            self.may_be_stored = false;
         }
     }
 
@@ -100,3 +112,6 @@ impl Entry {
         effects.tell(events);
     }
 }
+
+/// How long every broker remembers an idle producer (P3).
+const PRODUCER_WINDOW_MIN: Duration = Duration::from_mins(10);

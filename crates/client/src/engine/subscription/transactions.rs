@@ -26,7 +26,7 @@ impl Subscription {
         }
     }
 
-    /// Ends a transaction. If it failed, the application still holds its deliveries.
+    /// Ends a transaction. If it failed, the application still holds its deliveries, unless it has closed the consumer.
     pub(crate) fn end_transaction(&mut self, acks: &[Item], is_committed: bool) {
         self.transactions -= 1;
         for item in acks {
@@ -35,6 +35,10 @@ impl Subscription {
             } else {
                 self.hand_over.set_in_transaction(item.message, item.delivery_id, false);
             }
+        }
+
+        if self.closing.is_some() {
+            self.release_held();
         }
     }
 
