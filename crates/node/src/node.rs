@@ -140,10 +140,10 @@ impl Node {
                 }
                 return Some(output);
             }
-            if let Some(output) = self.poll_forward().or_else(|| self.poll_channels()) {
+            if let Some(output) = self.poll_forward(now).or_else(|| self.poll_channels()) {
                 return Some(output);
             }
-            if self.poll_transfer(now) || self.poll_change(now) {
+            if self.poll_transfer(now) || self.poll_drain(now) || self.poll_change(now) {
                 continue;
             }
             // Closing a batch may start a read without proposing a command, so check the outputs again.

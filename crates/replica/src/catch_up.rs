@@ -1,9 +1,9 @@
 //! Out-of-band replica messages and their wire format: snapshot transfer when the log alone cannot catch a follower up,
-//! repair of corrupt data, and announcement of the `apply` version that a build supports.
+//! repair of corrupt data, announcement of the `apply` version that a build supports, and draining before a leadership transfer.
 //!
 //! Integers are big-endian. Like a Raft message (`peer_message/codec.rs`), each states its length and ends with a checksum;
 //! the magic tells the two apart. Kinds: 1 `Offer`, 2 `Fetch`, 3 `Piece`, 4 `Gone`, 5 `Ask`, 6 `Intact`, 7 `None`, 8
-//! `Lost`, 9 `Reaches`, 10 `Stuck`, 11 `Supports`.
+//! `Lost`, 9 `Reaches`, 10 `Stuck`, 11 `Supports`, 12 `Drain`, 13 `Drained`.
 //!
 //! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
@@ -119,6 +119,10 @@ pub enum CatchUpBody {
         /// The latest version that it supports.
         apply_version: u32,
     },
+    /// From the leader: it is about to transfer leadership, so the follower should hold its clients' new writes.
+    Drain,
+    /// Reply to `Drain`: the follower awaits no reply to a write.
+    Drained,
 }
 
 /// The maximum number of bytes in one fetch.
@@ -152,6 +156,8 @@ impl CatchUpMessage {
                 (KIND_NONE, (file.as_str(), *at, u32::from(*is_damaged), &[][..]))
             }
             CatchUpBody::Lost => (KIND_LOST, nothing),
+            CatchUpBody::Drain => (KIND_DRAIN, nothing),
+            CatchUpBody::Drained => (KIND_DRAINED, nothing),
             CatchUpBody::Reaches { log_index } => (KIND_REACHES, ("", *log_index, 0, &[][..])),
             CatchUpBody::Stuck { log_index } => (KIND_STUCK, ("", *log_index, 0, &[][..])),
             CatchUpBody::Supports { apply_version } => (KIND_SUPPORTS, ("", u64::from(*apply_version), 0, &[][..])),
@@ -231,7 +237,9 @@ impl CatchUpMessage {
             KIND_SUPPORTS if is_number => {
                 CatchUpBody::Supports { apply_version: u32::try_from(offset).map_err(|_| PeerBytesError::Pieces)? }
             }
-            KIND_OFFER..=KIND_SUPPORTS => return Err(PeerBytesError::Pieces),
+            KIND_DRAIN if is_bare && snapshot == Snapshot::default() => CatchUpBody::Drain,
+            KIND_DRAINED if is_bare && snapshot == Snapshot::default() => CatchUpBody::Drained,
+            KIND_OFFER..=KIND_DRAINED => return Err(PeerBytesError::Pieces),
             found => return Err(PeerBytesError::Unknown { field: "kind", found }),
         };
         let is_named = from != 0 && to != 0;
@@ -254,6 +262,8 @@ const KIND_LOST: u8 = 8;
 const KIND_REACHES: u8 = 9;
 const KIND_STUCK: u8 = 10;
 const KIND_SUPPORTS: u8 = 11;
+const KIND_DRAIN: u8 = 12;
+const KIND_DRAINED: u8 = 13;
 const HEADER_BYTES: usize = 84;
 const _: () = assert!(HEADER_BYTES == 8 + 2 * 4 + 7 * 8 + 4 + 2 * 2 + 4);
 
@@ -283,6 +293,8 @@ mod tests {
             CatchUpBody::Reaches { log_index: 99 },
             CatchUpBody::Stuck { log_index: 99 },
             CatchUpBody::Supports { apply_version: 2 },
+            CatchUpBody::Drain,
+            CatchUpBody::Drained,
         ];
         let snapshot = Snapshot { log_index: 100, term: 3, bytes: 4096 };
         let (from, to, epoch) = (0x1_0000_0001, 0x2_0000_0001, Epoch::new(9));
@@ -339,7 +351,7 @@ mod tests {
         {
             assert_eq!(sealed_of(message, at, value), Err(PeerBytesError::Pieces), "{message} {at}");
         }
-        assert_eq!(sealed(6, 12), Err(PeerBytesError::Unknown { field: "kind", found: 12 }));
+        assert_eq!(sealed(6, 99), Err(PeerBytesError::Unknown { field: "kind", found: 99 }));
         assert_eq!(sealed(7, 1), Err(PeerBytesError::Unknown { field: "flags", found: 1 }));
         // A wrong kind, a fetch larger than one piece, inconsistent lengths, and invalid UTF-8.
         for (at, value) in

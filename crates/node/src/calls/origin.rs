@@ -81,6 +81,15 @@ impl PendingCall {
         }
     }
 
+    /// Whether its caller might not learn the outcome if an attempt were interrupted. A retried receive finds its leases.
+    fn is_write(&self) -> bool {
+        match self.call {
+            Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. } => true,
+            Call::Admin(_) => !self.is_repeatable(),
+            Call::Receive(_) | Call::Query(_) | Call::Sync => false,
+        }
+    }
+
     const fn is_read_only(&self) -> bool {
         matches!(self.call, Call::Query(_) | Call::Sync)
     }
@@ -172,6 +181,7 @@ impl Node {
             _ if !is_enabled => None,
             Call::Query(_) if self.is_leader() => Some(false),
             _ if self.is_leader() => self.is_ready().then_some(false),
+            _ if self.holds_writes(now) && !open.is_read_only() => None,
             _ => self.leader_channel().map(|_| true),
         };
         let Some(is_remote) = is_remote else { return self.retry_later(id) };
@@ -189,12 +199,10 @@ impl Node {
         self.shard.state().defaults().apply_version >= 2
     }
 
-    /// Whether a publish or settle is in flight, whose caller would not learn its outcome if the node stopped now.
+    /// Whether a write is in flight, whose caller would not learn its outcome if this node or the leader stopped now.
     #[must_use]
     pub fn has_writing_calls(&self) -> bool {
-        let is_write =
-            |open: &PendingCall| matches!(open.call, Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. });
-        self.calls.origin.open.values().any(|open| is_write(open) && open.attempt.is_some())
+        self.calls.origin.open.values().any(|open| open.is_write() && open.attempt.is_some())
     }
 
     fn retry_later(&mut self, id: u64) {

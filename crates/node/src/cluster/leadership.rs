@@ -11,6 +11,7 @@ use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::not_leader;
 use crate::calls::remote::FollowerChannels;
+use crate::cluster::drain::Drain;
 use crate::cluster::forward::streams::Streams;
 use crate::cluster::membership::MembershipChange;
 use crate::cluster::transfer::OutgoingTransfer;
@@ -94,6 +95,7 @@ impl Node {
         if is_new_epoch || leadership.is_leader != before.is_leader {
             self.restart_forwarding(now);
         }
+        self.cluster.drain = Drain::default();
         self.close_leader_channel(now);
         self.retry_calls();
         let Leadership { leader, epoch, is_leader } = leadership;

@@ -2,6 +2,7 @@
 
 pub(crate) mod catch_up;
 mod conflict;
+mod drain;
 pub(crate) mod forward;
 pub(crate) mod leadership;
 pub(crate) mod membership;
@@ -15,6 +16,7 @@ use mortarmq_replica::Conflict;
 use mortarmq_types::MonotonicTime;
 
 use crate::cluster::catch_up::CatchUp;
+use crate::cluster::drain::Drain;
 use crate::cluster::forward::requests::ForwardedRequests;
 use crate::cluster::leadership::Leadership;
 use crate::cluster::membership::Readmissions;
@@ -30,6 +32,7 @@ pub(crate) struct Cluster {
     ticks: Ticks,
     next_raft_tick: MonotonicTime,
     transfers: Transfers,
+    drain: Drain,
     readmissions: Readmissions,
     /// Requests that this node has forwarded to the leader.
     forwarded: ForwardedRequests,

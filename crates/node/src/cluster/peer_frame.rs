@@ -69,6 +69,8 @@ impl PeerFrame {
                         CatchUpBody::Offer
                         | CatchUpBody::Gone
                         | CatchUpBody::Lost
+                        | CatchUpBody::Drain
+                        | CatchUpBody::Drained
                         | CatchUpBody::Reaches { .. }
                         | CatchUpBody::Stuck { .. }
                         | CatchUpBody::Supports { .. } => 0,

@@ -1,15 +1,17 @@
 //! Leadership transfer without losing requests. An operator who requested the transfer receives its result.
 //!
-//! The replica drops proposals during a transfer. The leader therefore first proposes its open batch, and starts the Raft
-//! transfer once that is applied. Requests that arrive meanwhile are parked, then forwarded to the next leader as any follower
-//! would. Producers on this node see a pause of a few milliseconds and no error.
+//! The replica drops proposals during a transfer. The leader therefore first drains its followers (`drain.rs`), then proposes its
+//! open batch, and starts the Raft transfer once that is applied. Requests that arrive meanwhile are parked, then forwarded to the
+//! next leader as any follower would. Producers see a pause of a few milliseconds and no error.
+
+use std::collections::BTreeSet;
 
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_replica::TransferError;
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
-use crate::api::config::Now;
+use crate::api::config::{Now, node_of};
 use crate::api::refusal::not_leader;
 use crate::cluster::forward::is_streams;
 use crate::cluster::forward::message::forwardable;
@@ -34,19 +36,36 @@ struct Waiting {
 }
 
 /// A transfer that this leader is making.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct OutgoingTransfer {
     /// The transferee; `None` keeps trying whichever follower can take over soonest.
     to: Option<NodeId>,
+    stage: Stage,
+    /// When the first stage began or, after it, the second.
     since: MonotonicTime,
-    /// Whether the Raft transfer has been started.
-    is_started: bool,
+    /// The followers that have answered `Drain`.
+    drained: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The leader serves as usual, until the followers have the replies to their writes.
+    DrainingFollowers,
+    /// The leader parks new requests, until its batches are applied.
+    DrainingLeader,
+    /// The transferee was asked to lead.
+    Started,
 }
 
 impl Transfers {
     /// Removes a query whose requester has gone.
     pub(crate) fn forget(&mut self, query: u64) {
         self.waiting.retain(|waiting| waiting.query != query);
+    }
+
+    /// Has requests wait for the next leader while none is known.
+    pub(super) const fn await_transferee(&mut self, now: MonotonicTime) {
+        self.transferee_awaited_until = Some(now.after_ms(AWAIT_TRANSFEREE_MS));
     }
 
     /// Whether a transferee was asked to lead and may be about to.
@@ -68,18 +87,45 @@ impl Node {
         self.start_transfer(now, Some(to));
     }
 
-    /// Starts a transfer: new requests are parked, and once those in flight are applied the transferee is asked to lead.
+    /// Starts a planned transfer: once the requests in flight are answered, the transferee is asked to lead.
     pub(crate) fn start_transfer(&mut self, now: Now, to: Option<NodeId>) {
-        let Some(leader) = self.leading.as_mut().filter(|_| !self.replica.is_only_voter()) else { return };
         // A node that is stopping transfers to any node, which overrides an earlier choice.
-        if leader.transfer.is_none() || to.is_none() {
-            leader.transfer = Some(OutgoingTransfer { to, since: now.monotonic, is_started: false });
+        if !self.is_leader() || self.replica.is_only_voter() || (self.outgoing_transfer().is_some() && to.is_some()) {
+            return;
         }
+
+        let stage = if self.supports_drain() && !self.is_transferring() {
+            self.request_drain();
+            Stage::DrainingFollowers
+        } else {
+            Stage::DrainingLeader
+        };
+        self.leader_state_mut().transfer =
+            Some(OutgoingTransfer { to, stage, since: now.monotonic, drained: BTreeSet::new() });
+    }
+
+    fn outgoing_transfer(&self) -> Option<&OutgoingTransfer> {
+        self.leading.as_ref()?.transfer.as_ref()
+    }
+
+    fn outgoing_transfer_mut(&mut self) -> Option<&mut OutgoingTransfer> {
+        self.leading.as_mut()?.transfer.as_mut()
+    }
+
+    /// Whether this leader has begun a planned transfer that can still succeed.
+    pub(crate) fn has_planned_transfer(&self) -> bool {
+        self.outgoing_transfer().is_some() && self.has_majority()
     }
 
     /// Whether this leader is transferring leadership, and parks new requests for the next leader.
     pub(crate) fn is_transferring(&self) -> bool {
-        self.leading.as_ref().is_some_and(|leader| leader.transfer.is_some())
+        self.outgoing_transfer().is_some_and(|transfer| transfer.stage != Stage::DrainingFollowers)
+    }
+
+    pub(super) fn handle_drained(&mut self, follower: u64) {
+        if let Some(transfer) = self.outgoing_transfer_mut() {
+            transfer.drained.insert(node_of(follower));
+        }
     }
 
     /// A leader whose disk is nearly full transfers leadership to a node that has free space.
@@ -91,22 +137,41 @@ impl Node {
         }
     }
 
-    /// Starts the Raft transfer once requests in flight have drained or `DRAIN_MS` has passed. Returns whether it did.
+    /// Moves the outgoing transfer to its next stage, if the current one is over. Returns whether it did.
     pub(crate) fn poll_transfer(&mut self, now: Now) -> bool {
-        let Some(leader) = &mut self.leading else { return false };
-        let Some(giving) = leader.transfer.filter(|giving| !giving.is_started) else { return false };
-        let is_drained = leader.proposer.batch().is_empty() && !leader.proposer.has_proposed();
-        if !is_drained && now.monotonic.since_ms(giving.since) < DRAIN_MS {
+        if !self.outgoing_transfer().is_some_and(|transfer| self.is_stage_over(now, transfer)) {
             return false;
         }
-        leader.transfer = Some(OutgoingTransfer { is_started: true, ..giving });
-        if giving.to.is_none() {
-            self.replica.stand_aside();
-        } else {
+
+        let transfer = self.outgoing_transfer_mut().expect("checked above");
+        if transfer.stage == Stage::DrainingFollowers {
+            transfer.stage = Stage::DrainingLeader;
+            transfer.since = now.monotonic;
+            return true;
+        }
+
+        transfer.stage = Stage::Started;
+        match transfer.to {
+            None => self.replica.stand_aside(),
             // An error needs no handling: `tick_transfers` soon ends the transfer.
-            let _ = self.transfer_now(giving.to);
+            to => _ = self.transfer_now(to),
         }
         true
+    }
+
+    fn is_stage_over(&self, now: Now, transfer: &OutgoingTransfer) -> bool {
+        let elapsed_ms = now.monotonic.since_ms(transfer.since);
+        match transfer.stage {
+            Stage::DrainingFollowers => {
+                let is_drained =
+                    |peer: &PeerView| peer.state == PeerState::Silent || transfer.drained.contains(&peer.node_id);
+                elapsed_ms >= DRAIN_FOLLOWERS_MS || self.peers().iter().all(is_drained)
+            }
+            Stage::DrainingLeader => {
+                elapsed_ms >= DRAIN_MS || (self.batch().is_empty() && !self.leader_state().proposer.has_proposed())
+            }
+            Stage::Started => false,
+        }
     }
 
     /// Forwards a parked request to the next leader when leadership ends. Returns the request if it cannot be forwarded.
@@ -126,8 +191,8 @@ impl Node {
     /// Ends the outgoing transfer when leadership ends.
     pub(crate) fn end_transfer(&mut self, now: Now) {
         match self.leader_state_mut().transfer.take() {
-            Some(OutgoingTransfer { is_started: true, .. }) => {
-                self.cluster.transfers.transferee_awaited_until = Some(now.monotonic.after_ms(AWAIT_TRANSFEREE_MS));
+            Some(OutgoingTransfer { stage: Stage::Started, .. }) => {
+                self.cluster.transfers.await_transferee(now.monotonic)
             }
             // This stopping node lost leadership before the transfer started, and must not be re-elected.
             Some(OutgoingTransfer { to: None, .. }) => self.replica.stand_aside(),
@@ -139,7 +204,7 @@ impl Node {
     pub(crate) fn transfer_now(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         // An unknown node maps to id 0, which the replica rejects.
         let to = to.map(|node| self.replica.members().life_of(node.get().into()).unwrap_or(0));
-        self.replica.transfer(to).map(crate::api::config::node_of)
+        self.replica.transfer(to).map(node_of)
     }
 
     /// Responds to waiting operators after the leader has changed or become known.
@@ -162,16 +227,22 @@ impl Node {
     /// Advances the outgoing transfer, and times out the transfer and waiting operators.
     pub(crate) fn tick_transfers(&mut self, now: Now) {
         self.poll_transfer(now);
-        let is_over = |giving: &OutgoingTransfer| {
-            let is_given_up = giving.is_started && giving.to.is_some() && !self.replica.is_transferring();
-            is_given_up || now.monotonic.since_ms(giving.since) >= TRANSFER_TIMEOUT_MS
+        let is_over = |transfer: &OutgoingTransfer| {
+            let is_given_up =
+                transfer.stage == Stage::Started && transfer.to.is_some() && !self.replica.is_transferring();
+            is_given_up || now.monotonic.since_ms(transfer.since) >= TRANSFER_TIMEOUT_MS
         };
-        if self.leading.as_ref().and_then(|leader| leader.transfer.as_ref()).is_some_and(is_over) {
+        if self.is_transferring() && self.outgoing_transfer().is_some_and(is_over) {
             // No node took over, so serve the parked requests here.
             self.leader_state_mut().transfer = None;
             self.admit_overflow(now);
         }
-        let is_kept = self.is_leader() && !self.is_transferring();
+
+        if self.outgoing_transfer().is_some() && self.supports_drain() {
+            self.request_drain();
+        }
+
+        let is_kept = self.is_leader() && self.outgoing_transfer().is_none();
         for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
             if is_kept {
                 let text =
@@ -232,9 +303,11 @@ fn transfer_failed(why: &str) -> Failure {
     Failure::new(ErrorCode::MutationFenced, format!("leadership was not transferred: {why}"))
 }
 
+/// Time for the followers' writes to be answered. With a transfer that then fails, writes still pause for less than 2 s (P12).
+const DRAIN_FOLLOWERS_MS: u64 = 800;
 /// Time for a batch in flight to be applied, unless the disk or the peers are slow.
 const DRAIN_MS: u64 = 100;
-/// Timeout of the whole transfer. The replica aborts its part after 500 ms.
+/// Timeout of the transfer, once the followers are drained. The replica aborts its part after 500 ms.
 const TRANSFER_TIMEOUT_MS: u64 = DRAIN_MS + 600;
 /// A transferee announces itself immediately; otherwise an election finishes in about this time.
 const AWAIT_TRANSFEREE_MS: u64 = 1000;

@@ -141,7 +141,7 @@ impl Turns {
     pub fn stop(&mut self, node: &mut Node, now: Now) {
         self.stop_by = Some(now.monotonic.after_ms(STOP_MS));
         // Transfer leadership, so that peers need not wait for an election timeout. Only a leader with peers can.
-        if node.handle_transfer(now, None).is_ok() {
+        if !node.has_planned_transfer() && node.handle_transfer(now, None).is_ok() {
             self.transferring_until = Some(now.monotonic.after_ms(TRANSFER_MS));
         }
         // Take a checkpoint, so that the next start need not replay the applied entries.
@@ -154,7 +154,7 @@ impl Turns {
         let is_written =
             !self.is_journal_busy() && !node.is_collecting() && (self.stop_by.is_none() || !node.has_writing_calls());
         let transfers = self.transferring_until.is_some_and(|until| now.monotonic < until) && node.is_ready();
-        let is_idle = is_written && !node.is_writing_checkpoint() && !transfers;
+        let is_idle = is_written && !node.is_writing_checkpoint() && !transfers && !node.has_planned_transfer();
         self.stop_by.is_some_and(|stop_by| is_idle || now.monotonic >= stop_by)
     }
 }

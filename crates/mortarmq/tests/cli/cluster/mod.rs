@@ -6,6 +6,7 @@ mod connections;
 mod consume;
 mod corruption;
 mod exclusive;
+mod graceful_stop;
 mod load;
 mod machines;
 mod operations;
@@ -114,7 +115,7 @@ fn assert_stays_out(cluster: &mut Cluster, node: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p2_a_graceful_stop_hands_the_office_over() {
+async fn p2_sigterm_transfers_leadership() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
     client.declare_topic("orders", Default::default()).await.expect("a majority is up");

@@ -170,6 +170,7 @@ impl Node {
             CatchUpBody::Supports { apply_version } => {
                 return self.tasks.handle_apply_version(now, from, apply_version);
             }
+            CatchUpBody::Drained => return self.handle_drained(from),
             CatchUpBody::Gone if self.is_leader() => return self.renew_offer(snapshot),
             _ => {}
         }
@@ -181,7 +182,9 @@ impl Node {
             CatchUpBody::Reaches { log_index } => self.handle_lost_reply(from, log_index),
             CatchUpBody::Piece { file, offset, data } => self.handle_piece(now, snapshot, &file, offset, data),
             CatchUpBody::Gone => self.forget_snapshot(snapshot),
+            CatchUpBody::Drain => self.handle_drain(now, from),
             CatchUpBody::Offer
+            | CatchUpBody::Drained
             | CatchUpBody::Fetch { .. }
             | CatchUpBody::Lost
             | CatchUpBody::Stuck { .. }

@@ -93,14 +93,18 @@ impl Node {
     }
 
     /// The next forwarding message to send.
-    pub(crate) fn poll_forward(&mut self) -> Option<Output> {
+    pub(crate) fn poll_forward(&mut self, now: Now) -> Option<Output> {
         let (to, stream, body) = if let Some(leader) = &mut self.leading {
             let ((to, incarnation), body) = leader.streams.poll()?;
             (to, StreamId { incarnation, epoch: self.cluster.leadership.epoch }, body)
         } else {
             let leader = self.cluster.leadership.leader?;
             let to = self.replica.leader().filter(|id| crate::api::config::node_of(*id) == leader)?;
-            let body = self.cluster.forwarded.poll()?;
+            let body = if self.holds_writes(now) {
+                self.cluster.forwarded.poll_resend()
+            } else {
+                self.cluster.forwarded.poll()
+            }?;
             (to, StreamId { incarnation: self.config.node_incarnation, epoch: self.cluster.leadership.epoch }, body)
         };
         let message = ForwardMessage { from: self.config.raft_id(), to, stream, body };

@@ -116,14 +116,28 @@ impl ForwardedRequests {
         });
     }
 
+    /// Whether a request was sent and the leader has not answered it.
+    pub(crate) const fn has_in_flight(&self) -> bool {
+        self.front <= self.left
+    }
+
     /// The next message to the leader.
     pub(crate) fn poll(&mut self) -> Option<ForwardBody> {
+        self.poll_up_to(u64::MAX)
+    }
+
+    /// As [`Self::poll`], but holds the requests that were never sent.
+    pub(crate) fn poll_resend(&mut self) -> Option<ForwardBody> {
+        self.poll_up_to(self.left)
+    }
+
+    fn poll_up_to(&mut self, last: u64) -> Option<ForwardBody> {
         let answered = self.front - 1;
         let first = self.sent + 1;
         let from = usize::try_from(first - self.front).expect("invariant 2: unsent requests are pending");
         let mut requests = Vec::new();
         let mut bytes = 0;
-        for pending in self.pending.range(from..) {
+        for (_, pending) in (first..=last).zip(self.pending.range(from..)) {
             let more = held_bytes(&pending.request);
             if !requests.is_empty() && bytes + more > MESSAGE_BYTES {
                 break;

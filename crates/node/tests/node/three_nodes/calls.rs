@@ -168,9 +168,12 @@ fn p12_a_transfer_of_leadership_fails_no_publish() {
     let mut cluster = Cluster::new();
     let (leader, now) = (cluster.leader, cluster.world.now(cluster.leader));
     cluster.world.node_mut(leader).unwrap().handle_begin_shutdown(now);
-    let ids: Vec<u64> = (0..3).map(|node| cluster.publish(node, 1 + node as u64)).collect();
-    for id in ids {
-        assert!(cluster.reply(id).result.is_ok());
+    // The first round is in flight when the transfer begins, and the second waits for the next leader.
+    for _ in 0..2 {
+        let ids: Vec<u64> = (0..3).map(|node| cluster.publish(node, 0)).collect();
+        for id in ids {
+            assert!(cluster.reply(id).result.is_ok());
+        }
     }
     assert_ne!(cluster.world.leader(), Some(leader));
 }

@@ -61,6 +61,52 @@ fn p2_transfer_rejects_no_publish() {
 }
 
 #[test]
+fn p2_transfer_interrupts_no_write_of_a_follower() {
+    let mut world = World::new(67, OPTIONS);
+    let [streamed, called] = ["orders", "calls"].map(|name| world.declare(name, 1));
+    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().supports_calls())));
+    for home in 0..3 {
+        world.add_client(|me| Client::Producer(Producer::new(me, home, streamed, 0, 1000)));
+    }
+
+    let mut calls = Vec::new();
+    for _ in 0..4 {
+        let leader = world.wait_for_leader();
+        for ms in 0..60 {
+            if ms == 10 {
+                world.act(leader, AdminOperation::Transfer { to: node((leader + 1) % 3) });
+            }
+            calls.extend((0..3).map(|origin| world.call(origin, Call::Publish(run_of(called, 0, 0, b"7", b"")))));
+            world.run_for(1);
+        }
+        world.run_for(300);
+        assert_eq!(world.leader(), Some((leader + 1) % 3));
+    }
+
+    for call in calls {
+        assert_eq!(world.replies[&call].result.as_ref().err(), None);
+    }
+    assert_eq!(world.record.reached.get("publish unknown"), None);
+}
+
+#[test]
+fn p12_followers_resume_after_a_failed_transfer() {
+    let mut world = World::new(68, OPTIONS);
+    let topic = world.declare("orders", 1);
+    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().supports_calls())));
+    let leader = world.wait_for_leader();
+    world.net.cut(Shape::Alone((leader + 1) % 3));
+    world.act(leader, AdminOperation::Transfer { to: node((leader + 1) % 3) });
+    world.run_for(20);
+
+    let call = world.call((leader + 2) % 3, Call::Publish(run_of(topic, 0, 0, b"7", b"")));
+
+    assert!(world.run_until(2000, |world| world.replies.contains_key(&call)));
+    assert_eq!(world.replies[&call].result.as_ref().err(), None);
+    assert_eq!(world.leader(), Some(leader));
+}
+
+#[test]
 fn ineligible_transferee_is_rejected() {
     let (mut world, leader) = loaded(70);
     let (silent, other) = ((leader + 1) % 3, (leader + 2) % 3);
