@@ -15,6 +15,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, ge
 import httpx
 
 from . import _operations as operations
+from ._fork import ProcessId, process_id
 from ._nodes import Nodes
 from ._operations import Operation
 from ._retry import Attempts, Request
@@ -28,7 +29,6 @@ H = TypeVar("H", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
 
 class _BaseClient(Generic[H]):
     _transport: type[H]
-    _http: H
 
     def __init__(
         self,
@@ -51,8 +51,19 @@ class _BaseClient(Generic[H]):
             timeout: Seconds for which a request is retried. A node has a third of that time to respond.
         """
         self._nodes = Nodes(urls, token, auth, tls_ca, timeout)
+        # A child keeps its parent's transport untouched. Closing it could wait for a lock that no thread will release,
+        # end the parent's TLS sessions, or remove sockets from the parent's event loop.
+        self._transports: dict[ProcessId, H] = {process_id(): self._new_transport()}
+
+    @property
+    def _http(self) -> H:
+        """This process's transport. Processes that shared a connection would read each other's responses."""
+        process = process_id()
+        return self._transports.get(process) or self._transports.setdefault(process, self._new_transport())
+
+    def _new_transport(self) -> H:
         limits = httpx.Limits(max_connections=None, max_keepalive_connections=100)
-        self._http = self._transport(verify=self._nodes.tls, limits=limits)
+        return self._transport(verify=self._nodes.tls, limits=limits)
 
 
 def _as_method(operation: Callable[..., object], method: F) -> F:
@@ -102,7 +113,7 @@ def _awaitable(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["As
 
 
 class Client(_BaseClient[httpx.HTTPTransport]):
-    """A blocking client. Threads can share one, but each process needs its own."""
+    """A blocking client. Threads can share one, and a forked child opens its own connections."""
 
     _transport = httpx.HTTPTransport
 
@@ -128,7 +139,7 @@ class Client(_BaseClient[httpx.HTTPTransport]):
     balance = _blocking(operations.balance)
 
     def close(self) -> None:
-        """Closes the connections."""
+        """Closes this process's connections."""
         self._http.close()
 
     def __enter__(self) -> Self:
@@ -152,7 +163,7 @@ class Client(_BaseClient[httpx.HTTPTransport]):
 
 
 class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
-    """A client for asyncio. Tasks of one event loop can share it."""
+    """A client for asyncio. Tasks of one event loop can share it, and a forked child opens its own connections."""
 
     _transport = httpx.AsyncHTTPTransport
 
@@ -178,7 +189,7 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
     balance = _awaitable(operations.balance)
 
     async def aclose(self) -> None:
-        """Closes the connections."""
+        """Closes this process's connections."""
         await self._http.aclose()
 
     async def __aenter__(self) -> Self:

@@ -10,6 +10,8 @@ import time
 from pathlib import Path
 from typing import Self
 
+from ._fork import process_id
+
 _START_TIMEOUT = 60
 
 
@@ -32,8 +34,10 @@ class Broker:
         listeners = dict.fromkeys(("listen_client", "listen_admin", "listen_http"), "127.0.0.1:0")
         self._config: dict[str, object] = {**listeners, "data_dir": "data", "disk_reserve_bytes": 0, **config}
         self._process: subprocess.Popen[bytes] | None = None
+        self._owner = process_id()
 
     def __enter__(self) -> Self:
+        self._owner = process_id()
         self._directory = Path(tempfile.mkdtemp(prefix="mortarmq-")).absolute()
         try:
             self.restart()
@@ -43,11 +47,15 @@ class Broker:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self.kill()
-        shutil.rmtree(self._directory)
+        if self._owner == process_id():
+            self.kill()
+            shutil.rmtree(self._directory)
 
     def kill(self) -> None:
         """Ends the node with SIGKILL, and keeps its data."""
+        if self._owner != process_id():
+            raise RuntimeError("only the process that started the broker can kill or restart it")
+
         if self._process:
             self._process.kill()
             self._process.wait()

@@ -4,7 +4,6 @@ import asyncio
 import inspect
 import queue
 import random
-import signal
 import threading
 import time
 from collections import deque
@@ -14,9 +13,11 @@ from contextvars import Context, copy_context
 from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options, log
+from ._fork import ExitInChild, ProcessId, process_id
 from ._idempotent import is_unfinished
 from ._leases import ACK, RELEASE, Lease, Settlement
 from ._runtime import Tasks, Threads
+from ._signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from .client import AsyncClient, Client
 from .errors import Reject, Retry
 from .message import Delivery, Publish, handled, milliseconds
@@ -65,7 +66,8 @@ class _BaseWorker(Generic[C, R]):
         self._handler, self._duplicates = handler, duplicates
         self._options = Options(topic, group, concurrency, prefetch, lease, grace, client._nodes.timeout)
         self._is_stopped = False
-        self._stop_consumer: Callable[[BaseException | None], object] | None = None
+        # A forked child has none of the threads or tasks of its parent's run.
+        self._stop_consumer: dict[ProcessId, Callable[[BaseException | None], object]] = {}
         self._check_types()
 
     def stop(self) -> None:
@@ -80,20 +82,26 @@ class _BaseWorker(Generic[C, R]):
 
     def _stop(self, failure: BaseException | None) -> None:
         self._is_stopped = True
-        if stop := self._stop_consumer:
+        if stop := self._stop_consumer.get(process_id()):
             stop(failure)
 
     @contextmanager
     def _running(self, consumer: Consumer, stop: Callable[[BaseException | None], object]) -> Iterator[None]:
-        if self._stop_consumer:
+        process = process_id()
+        if process in self._stop_consumer:
             raise RuntimeError("the worker is already running")
-        self._stop_consumer = stop
+
+        self._stop_consumer[process] = stop
         if self._is_stopped:
             consumer.stop()
+
         try:
-            yield
+            with reset_in_children(remove_event_loop_handlers):
+                yield
         finally:
-            self._stop_consumer, self._is_stopped = None, False
+            del self._stop_consumer[process]
+            self._is_stopped = False
+
         if consumer.failure:
             raise consumer.failure
 
@@ -134,7 +142,7 @@ class Worker(_BaseWorker[Client, object]):
         ready: queue.SimpleQueue[Lease | None] = queue.SimpleQueue()
         runtime = Threads(self._client)
         consumer = Consumer(runtime, self._options, ready.put)
-        with self._running(consumer, consumer.stop), _stop_on_signals(self.stop):
+        with self._running(consumer, consumer.stop), stop_on_signals(self.stop):
             try:
                 for _ in range(self._options.concurrency):
                     arguments = (consumer, ready, copy_context())
@@ -159,11 +167,15 @@ class Worker(_BaseWorker[Client, object]):
     def _handle(self, consumer: Consumer, lease: Lease) -> Settlement:
         handled.set(message := lease.message)
         try:
-            result = self._handler(message)
+            with ExitInChild():
+                result = self._handler(message)
             if result is not None and (inspect.isawaitable(result) or is_unfinished(result)):
                 return self._stop_for_unfinished(result)
+
             if self._is_duplicated(message):
-                result = self._handler(message)
+                with ExitInChild():
+                    result = self._handler(message)
+
             if isinstance(result, Publish):
                 return Threads.run(consumer.commit(lease, result))
         except BaseException as error:
@@ -224,10 +236,16 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             if not inspect.isawaitable(result):
                 self._stop(TypeError("AsyncWorker needs an `async def` handler; for a plain function, use Worker"))
                 return RELEASE
-            if is_unfinished(returned := await result):
+
+            with ExitInChild():
+                returned = await result
+            if is_unfinished(returned):
                 return self._stop_for_unfinished(returned)
+
             if self._is_duplicated(message):
-                returned = await self._handler(message)
+                with ExitInChild():
+                    returned = await self._handler(message)
+
             if isinstance(returned, Publish):
                 return await consumer.commit(lease, returned)
         except BaseException as error:
@@ -241,25 +259,3 @@ def _reason(error: BaseException) -> str:
     except Exception:
         text = "(the exception cannot be printed)"
     return text[:_REASON_MAX].encode(errors="replace").decode()
-
-
-@contextmanager
-def _stop_on_signals(stop: Callable[[], None]) -> Iterator[None]:
-    """The first SIGINT or SIGTERM calls `stop`. A second one has its usual effect."""
-    numbers = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
-    previous = {number: signal.getsignal(number) for number in numbers}
-
-    def restore() -> None:
-        for number, handler in previous.items():
-            signal.signal(number, signal.SIG_DFL if handler is None else handler)
-
-    def on_signal(*_: object) -> None:
-        restore()
-        stop()
-
-    for number in numbers:
-        signal.signal(number, on_signal)
-    try:
-        yield
-    finally:
-        restore()
