@@ -167,3 +167,52 @@ def test_child_leaves_the_test_broker_alone(run):
             print(Client(broker.url).get_topic("kept")["name"])
     """
     assert run(program) == ["refused", "kept"]
+
+
+def test_p4_inherited_pool_stops_the_worker(run, style):
+    program = """
+        from mortarmq import postgres
+        from psycopg_pool import AsyncConnectionPool, ConnectionPool
+
+        def child():
+            try:
+                if style == "asyncio":
+                    handler = postgres.async_idempotent(pool, key=Delivery.json)(lambda *_: asyncio.sleep(0))
+                    asyncio.run(AsyncWorker(AsyncClient(), topic, handler).run(until_empty=True))
+                else:
+                    work(postgres.idempotent(pool, key=Delivery.json)(lambda *_: None))
+            except RuntimeError as error:
+                print("another process" in str(error))
+
+        if style == "asyncio":
+            pool = AsyncConnectionPool(open=False)
+            asyncio.new_event_loop().run_until_complete(pool.open(wait=True))
+        else:
+            pool = ConnectionPool(open=True)
+            pool.wait()
+
+        Client().publish(topic, 1)
+        in_child(child)
+        work(lambda message: print(message.attempt))
+        os._exit(0)
+    """
+    assert run(program, style) == ["True", "1"]
+
+
+@pytest.mark.parametrize("adapter", ["sqlite.idempotent(file", "postgres.idempotent(pool"], ids=["sqlite", "postgres"])
+def test_child_leaves_the_transaction_alone(run, adapter, tmp_path):
+    program = f"""
+        from mortarmq import postgres, sqlite
+        from psycopg_pool import ConnectionPool
+
+        file = {str(tmp_path / "db")!r}
+        with ConnectionPool(open=True) as pool:
+            @{adapter}, key=lambda _: file)
+            def handler(message, db):
+                os.waitpid(os.fork() or sys.exit(), 0)
+                print("applied")
+
+            handler(Delivery(b""))
+            handler(Delivery(b""))
+    """
+    assert run(program) == ["applied"]

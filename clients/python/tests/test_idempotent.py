@@ -1,19 +1,25 @@
 """The idempotent handlers, with SQLite and with the PostgreSQL server that `PGHOST` names."""
 
 import asyncio
+import json
 import sqlite3
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 
 import psycopg
 import pytest
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
-from mortarmq import Delivery, LeaseLostError, postgres, sqlite
+from harness import until
+from mortarmq import Client, Delivery, LeaseLostError, Worker, postgres, sqlite
 
 ERRORS = (sqlite3.Error, psycopg.Error)
+SHARED = Path(__file__).parents[3] / "tests/clients"
+STATEMENTS = json.loads((SHARED / "statements.json").read_text())
+only_postgres = pytest.mark.parametrize("database", ["postgres", "postgres-asyncio"], indirect=True)
 
 
 class Database:
@@ -61,17 +67,18 @@ def database(request, tmp_path, loop):
             yield Database(lambda **options: sqlite.idempotent(file, **options), db.execute)
         return
     schema = f"s{uuid.uuid4().hex}"
-    dsn = f"options=-csearch_path={schema}"
+    dsn = f"options=-csearch_path={schema} application_name={schema}"
     with psycopg.connect(dsn, autocommit=True) as db:
         db.execute(f"CREATE SCHEMA {schema}")
         if request.param == "postgres":
             with ConnectionPool(dsn, open=True) as pool:
+                pool.wait()
                 yield Database(lambda **options: postgres.idempotent(pool, **options), db.execute)
             return
         pool = AsyncConnectionPool(dsn, open=False)
         database = AsyncDatabase(lambda **options: postgres.async_idempotent(pool, **options), db.execute)
         database.run = lambda coroutine: asyncio.run_coroutine_threadsafe(coroutine, loop).result()
-        database.run(pool.open())
+        database.run(pool.open(wait=True))
         yield database
         database.run(pool.close())
 
@@ -228,3 +235,122 @@ def test_with_sqlite_a_rollback_on_closing_does_not_hide_the_handlers_exception(
 
     with pytest.raises(ValueError, match="declined"):
         handler(Delivery(b""))
+
+
+@only_postgres
+def test_dead_connections_are_replaced(database):
+    handler = database.handler(insert)
+    for value in (b"1", b"2"):
+        database.query(
+            "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity"
+            " WHERE application_name = current_setting('application_name') AND pid <> pg_backend_pid()"
+        )
+        handler(Delivery(value))
+
+    assert database.effects() == ["default"] * 2
+
+
+@only_postgres
+def test_disconnect_inside_the_function_spends_an_attempt(database, broker, topic):
+    def disconnecting(_):
+        calls.append(1)
+        yield "SELECT pg_terminate_backend(pg_backend_pid())"
+
+    calls = []
+    with Client(broker.url) as client:
+        client.update_group(topic, max_attempts=1)
+        client.publish(topic, 1)
+        Worker(client, topic, database.handler(disconnecting)).run(until_empty=True)
+        assert (len(calls), client.get_group(topic)["dlq"]) == (1, 1)
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgres"])
+def test_outage_spends_no_attempt(kind, client, topic, start, tmp_path, caplog):
+    client.publish(topic, 1)
+    seen = []
+
+    with ConnectionPool(min_size=1, timeout=0.05, open=True) as pool, ExitStack() as outage:
+        if kind == "sqlite":
+            once = sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db", timeout=0), key=Delivery.json)
+            outage.enter_context(closing(sqlite3.connect(tmp_path / "db"))).execute("BEGIN IMMEDIATE")
+        else:
+            once = postgres.idempotent(pool, key=lambda _: uuid.uuid4())
+            outage.enter_context(pool.connection(timeout=30))
+
+        run = start(topic, once(lambda message, _: seen.append((message.attempt, message.cause))), until_empty=True)
+        until(lambda: topic in caplog.text)
+        outage.close()
+        run.result()
+
+    assert seen == [(1, "released")]
+    assert "cannot use the database" in caplog.text
+
+
+@only_postgres
+def test_postgres_commit_is_synchronous(database):
+    database.query((SHARED / "commit_level.sql").read_text())
+    handler = database.handler(lambda it: [f"SET synchronous_commit = {it.text}", "INSERT INTO commits VALUES (1)"])
+    for level in (b'"off"', b'"remote_apply"'):
+        handler(Delivery(level))
+
+    assert database.effects() == ["on", "remote_apply"]
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN"])
+def test_sqlite_commit_is_synchronous(tmp_path, begin):
+    levels = []
+
+    def connect():
+        db = sqlite3.connect(tmp_path / "db")
+        db.execute("ATTACH ? AS other", [str(tmp_path / "other")])
+        db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = 1; PRAGMA other.synchronous = 0; {begin}")
+        db.row_factory = lambda _, row: row[0]
+        return db
+
+    @sqlite.idempotent(connect, key=lambda _: 1)
+    def handler(_, db):
+        levels.extend(db.execute(f"PRAGMA {name}.synchronous").fetchone() for name in ("main", "other"))
+
+    handler(Delivery(b""))
+    assert levels == [3, 3]
+
+
+def insert_then(statement):
+    def statements(message):
+        yield from insert(message)
+        with suppress(*ERRORS):
+            yield statement
+
+    return statements
+
+
+def test_p4_caught_rollback_fails_the_message(database):
+    with pytest.raises(ERRORS, match="must not"):
+        database.handler(insert_then("ROLLBACK"))(Delivery(b"1"))
+    assert database.effects() == []
+
+
+@only_postgres
+def test_p4_transaction_control_is_rejected(database):
+    for statement in [*STATEMENTS["rejected"], b"COMMIT", psycopg.sql.SQL("COMMIT")]:
+        with pytest.raises(psycopg.ProgrammingError, match="must not run"):
+            database.handler(insert_then(statement))(Delivery(b"1"))
+        assert database.effects() == [], statement
+
+    database.handler(lambda message: [*insert(message), *STATEMENTS["allowed"]])(Delivery(b"1"))
+    assert database.effects() == ["default"]
+
+
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+@pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
+def test_p4_own_cursor_cannot_split_the_effect(database, statement):
+    @database.idempotent(key=Delivery.json)
+    def handler(_, db):
+        db.execute("INSERT INTO effects VALUES ('debit')")
+        psycopg.ClientCursor(db).execute(statement)
+        db.execute("INSERT INTO effects VALUES ('credit')")
+
+    with pytest.raises(psycopg.Error, match="must not commit|_mortarmq_guard"):
+        handler(Delivery(b"1"))
+    database.handler(insert)(Delivery(b"1"))
+    assert database.effects() == ["default"]

@@ -4,12 +4,15 @@
  * @module
  */
 
+import { setImmediate } from "node:timers/promises";
 import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
 import { checkNames } from "./checks.js";
+import { markOutage } from "./handler.js";
 import { Publish, type Delivery } from "./message.js";
+import { findTransactionControl } from "./sql.js";
 
 export interface IdempotentOptions {
   /** Returns the business key of a message, such as its payment id. */
@@ -33,19 +36,18 @@ export function idempotent(
 ): (message: Delivery) => Promise<void> {
   checkNames(options, ["key", "scope"]);
   const { key, scope } = options;
+
+  // Without a listener, an idle connection that breaks would end the process. The pool replaces it.
+  if (pool.listenerCount("error") === 0) pool.on("error", ignore);
+
   let hasTable = false;
   return async (message) => {
     const record = [scope ?? `${message.topic}/${message.group}`, checked(key(message))];
-    const db = await pool.connect();
-    // Without a listener, a broken connection would end the process. The next query reports it.
-    const ignore = (): void => undefined;
-    db.on("error", ignore);
-    let isBroken = false;
+    const { db, isNew } = await begin(pool, record, hasTable);
+    hasTable = true;
+
     try {
-      if (!hasTable) await db.query(CREATE);
-      hasTable = true;
-      await db.query("BEGIN");
-      const result = (await db.query(RECORD, record)).rowCount && (await apply(message, db));
+      const result = isNew && (await confineToTransaction(db, (confined) => apply(message, confined)));
       if (types.isGeneratorObject(result))
         throw new TypeError("the handler returned a generator instead of doing its work");
       // After a crash between the two commits, the function would be skipped and its output lost.
@@ -57,14 +59,100 @@ export function idempotent(
       message.signal.throwIfAborted();
       await db.query(COMMIT).catch(explainFailedCommit);
     } catch (error) {
-      await db.query("ROLLBACK").catch(() => (isBroken = true));
+      await rollBack(db);
       throw error;
-    } finally {
-      db.off("error", ignore);
-      db.release(isBroken);
     }
+    release(db);
   };
 }
+
+/** Begins a transaction and records the key. It passes every connection that a restart of the server has ended. */
+async function begin(pool: Pool, record: string[], hasTable: boolean): Promise<{ db: PoolClient; isNew: boolean }> {
+  for (let remaining = pool.totalCount; ; remaining--) {
+    const db = await pool.connect().catch((error: unknown) => {
+      if (!pool.ending) markOutage(error);
+      throw error;
+    });
+    // The next query reports a broken connection.
+    db.on("error", ignore);
+
+    try {
+      if (!hasTable) await db.query(CREATE);
+      await db.query("BEGIN");
+      return { db, isNew: (await db.query(RECORD, record)).rowCount === 1 };
+    } catch (error) {
+      const { isBroken } = await rollBack(db);
+      if (isBroken && remaining > 0) continue;
+      if (isBroken) markOutage(error);
+      throw error;
+    }
+  }
+}
+
+/** Also returns the connection to its pool. */
+async function rollBack(db: PoolClient): Promise<{ isBroken: boolean }> {
+  let isBroken = false;
+  await db.query("ROLLBACK").catch(() => (isBroken = true));
+  release(db, { isBroken });
+  return { isBroken };
+}
+
+function release(db: PoolClient, { isBroken = false } = {}): void {
+  db.off("error", ignore);
+  db.release(isBroken);
+}
+
+type Query = string | { text?: string; submit?: unknown; callback?: unknown };
+
+/** Gives the function a connection on which it can write only in the current transaction. */
+async function confineToTransaction(db: PoolClient, apply: (db: PoolClient) => unknown): Promise<unknown> {
+  const send = db.query.bind(db) as (...parameters: unknown[]) => unknown;
+  let hasReturned = false;
+  let lastQuery: unknown;
+  let rejection: Error | undefined;
+  const reject = (action: string): Error => (rejection ??= new Error(`an idempotent function must not ${action}`));
+
+  const overrides = {
+    query(query: Query, ...rest: unknown[]): unknown {
+      const { text = "", submit, callback = rest.at(-1) } = typeof query === "string" ? { text: query } : query;
+      const statement = findTransactionControl(text);
+      if (!statement && !hasReturned) return (lastQuery = send(query, ...rest));
+
+      const error = statement
+        ? reject(`run ${statement}; after its transaction has failed or ended, writes would not commit with the key`)
+        : reject("use its connection after it has returned; is an `await` missing?");
+      if (submit) throw error;
+      if (typeof callback !== "function") return Promise.reject(error);
+      process.nextTick(callback, error);
+      return undefined;
+    },
+    release(): never {
+      throw reject("release its connection");
+    },
+  };
+  const confined = new Proxy(db, {
+    get: (_, name): unknown => Reflect.get(Object.hasOwn(overrides, name) ? overrides : db, name),
+  });
+
+  try {
+    const result = await apply(confined);
+
+    // If an `await` is missing, a query that is still running can be followed by others. They belong to the effect.
+    for (let awaited; awaited !== lastQuery;) {
+      awaited = lastQuery;
+      await Promise.allSettled([awaited]);
+      await setImmediate();
+    }
+
+    // The function has caught the error, and may take its writes for undone.
+    if (rejection) throw rejection;
+    return result;
+  } finally {
+    hasReturned = true;
+  }
+}
+
+const ignore = (): void => undefined;
 
 /** Different messages with the same invalid key would count as repeats, and be acked without their effect. */
 function checked(key: unknown): string {
@@ -96,5 +184,11 @@ DO $$ BEGIN
 END $$`;
 /** If a concurrent transaction has inserted the key, this waits for its result. */
 const RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES ($1, $2) ON CONFLICT DO NOTHING";
-/** A plain `COMMIT` of a failed or ended transaction reports no error. The savepoint does. */
-const COMMIT = "SAVEPOINT mortarmq; COMMIT";
+/**
+ * A plain `COMMIT` of a failed or ended transaction reports no error. The savepoint does. The commit must be durable,
+ * because the ack after it is.
+ */
+const COMMIT = `
+SAVEPOINT mortarmq;
+SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off';
+COMMIT`;

@@ -1,12 +1,14 @@
 /** The worker, which runs a handler for each message. */
 
 import { AsyncResource } from "node:async_hooks";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect, types } from "node:util";
 
 import { checkNames } from "./checks.js";
 import { nodesOf, type Client } from "./client.js";
 import { Consumer, LEASE_MIN_MS, type Options } from "./consumer.js";
 import { Reject, Retry } from "./errors.js";
+import { isOutage } from "./handler.js";
 import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
 import { Publish, traced, type Delivery } from "./message.js";
 
@@ -149,6 +151,12 @@ export class Worker {
       const output = result;
       return output instanceof Publish ? await traced.run(context, () => consumer.commit(lease, output)) : ACK;
     } catch (error) {
+      if (isOutage(error)) {
+        const text = `mortarmq ${message.topic}/${message.group}: cannot use the database, and will keep trying`;
+        this.#options.logger.error(text, error);
+        await sleep(OUTAGE_PAUSE_MS);
+        return RELEASE;
+      }
       return lease.isLost ? RELEASE : this.#settlementOf(message, error);
     }
   }
@@ -176,3 +184,5 @@ function cut(reason: string): string {
 
 const REASON_MAX = 1024;
 const BUSY_MAX_MS = 10;
+/** A released message returns at once, so the worker holds it this long while the database is unavailable. */
+const OUTAGE_PAUSE_MS = 1000;

@@ -1,7 +1,9 @@
 // The idempotent handler, with the PostgreSQL server that `PGHOST` names.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -9,7 +11,7 @@ import { Publish } from "mortarmq";
 import { idempotent } from "mortarmq/postgres";
 import pg from "pg";
 
-import { batchOf, client, drain, newTopic } from "./support.js";
+import { batchOf, client, downUrl, drain, newTopic, start, until } from "./support.js";
 
 /** A schema of its own, with a table for effects. */
 async function database(t) {
@@ -24,6 +26,7 @@ async function database(t) {
   };
 }
 
+const shared = (name) => readFileSync(new URL(`../../../tests/clients/${name}`, import.meta.url), "utf8");
 const delivery = (id, fields) => ({ id, topic: "t", group: "g", signal: new AbortController().signal, ...fields });
 const insert = ({ group }, db) => db.query("INSERT INTO effects VALUES ($1)", [group]);
 
@@ -53,6 +56,7 @@ for (const [name, expected, misbehave] of [
   ["throws", /declined/, () => Promise.reject(new Error("declined"))],
   ["hides an SQL error", /transaction has failed or ended/, (db) => db.query("SELECT 1/0").catch(() => {})],
   ["rolls back", /transaction has failed or ended/, (db) => db.query("ROLLBACK")],
+  ["releases its connection", /must not release/, (db) => db.release()],
   ["returns a generator", /instead of doing its work/, function* () {}],
   ["returns an async generator", /instead of doing its work/, async function* () {}],
   ["returns output", /must not return Publish/, () => new Publish("next", batchOf(1))],
@@ -87,4 +91,77 @@ test("P4: a missing or imprecise key is an error, and not a repeat", async (t) =
 test("an unknown option is named", async (t) => {
   const { handler } = await database(t);
   assert.throws(() => handler(insert, { scopes: "shared" }), /unknown name "scopes"/);
+});
+
+test("dead connections are replaced", async (t) => {
+  const { handler, effects, pool } = await database(t);
+  const connections = await Promise.all([1, 2, 3].map(() => pool.connect()));
+  for (const db of connections) db.release();
+
+  // This blocks the event loop, so the pool does not notice.
+  const kill = connections.map(({ processID }) => `SELECT pg_terminate_backend(${processID}, 10000)`).join(";");
+  execFileSync(process.execPath, ["-e", `new (require("pg").Pool)({ allowExitOnIdle: true }).query("${kill}")`]);
+
+  await handler(insert)(delivery(1));
+  assert.deepEqual(await effects(), ["g"]);
+});
+
+test("an outage spends no attempt", async (t) => {
+  const { handler } = await database(t);
+  const topic = await newTopic();
+  const down = new pg.Pool({ host: "127.0.0.1", port: new URL(await downUrl(t)).port });
+  const seen = [];
+  await client.publish(topic, 1);
+
+  let current = idempotent(down, { key: () => 1 }, insert);
+  const { log, done } = start(t, topic, (message) => current(message), { untilEmpty: true });
+  await until(() => log.length > 0);
+  current = handler(({ attempt, cause }) => seen.push([attempt, cause]), { key: () => 1 });
+  await done;
+
+  assert.deepEqual(seen, [[1, "released"]]);
+  assert.match(log[0], /cannot use the database/);
+});
+
+test("the commit is synchronous", async (t) => {
+  const { handler, effects, pool } = await database(t);
+  await pool.query(shared("commit_level.sql"));
+
+  const commit = handler(({ id }, db) => db.query(`SET synchronous_commit = ${id}; INSERT INTO commits VALUES (1)`));
+  for (const level of ["off", "remote_apply"]) await commit(delivery(level));
+  assert.deepEqual(await effects(), ["on", "remote_apply"]);
+});
+
+test("P4: transaction control is rejected", async (t) => {
+  const { handler, effects } = await database(t);
+  const { rejected, allowed } = JSON.parse(shared("statements.json"));
+  const insertThen = (run) => handler((message, db) => insert(message, db).then(() => run(db)))(delivery(1));
+
+  for (const text of rejected) {
+    for (const run of [
+      (db) => db.query(text),
+      (db) => db.query({ text }).catch(() => {}),
+      (db) => db.query(new pg.Query(text)),
+      (db) => new Promise((resolve) => db.query(text, resolve)),
+    ]) {
+      await assert.rejects(insertThen(run), /must not run/, text);
+    }
+  }
+  assert.deepEqual(await effects(), []);
+
+  await insertThen((db) => db.query(allowed.join("\n;")));
+  assert.deepEqual(await effects(), ["g"]);
+});
+
+test("P4: no query runs outside the transaction", async (t) => {
+  const { handler, effects, pool } = await database(t);
+  let kept;
+  await handler((message, db) => {
+    kept = db;
+    insert(message, db).then(() => insert(message, db));
+  })(delivery(1));
+
+  await assert.rejects(insert(delivery(1), kept), /after it has returned/);
+  assert.deepEqual(await effects(), ["g", "g"]);
+  assert.equal((await pool.query("SELECT DISTINCT xmin::text FROM effects")).rowCount, 1);
 });

@@ -1,14 +1,22 @@
 """Applies the effect of each message once, in a PostgreSQL database. Needs the extra `mortarmq[postgres]`."""
 
+import asyncio
+import functools
+import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
+from weakref import WeakKeyDictionary
 
-from psycopg import AsyncConnection, Connection, Rollback
+from psycopg import AsyncConnection, Connection, Error, ProgrammingError, Rollback, sql
 from psycopg.pq import TransactionStatus
-from psycopg_pool import AsyncConnectionPool, ConnectionPool
+from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool, PoolTimeout, TooManyRequests
 
+from ._fork import ExitInChild
+from ._handler import InheritedPoolError, mark_outage
 from ._idempotent import BusinessKey, check_finished, record_of
+from ._sql import find_transaction_control
 from .message import Delivery
 
 # `IF NOT EXISTS` alone fails in concurrent transactions, and for a role that may use the table but not create one.
@@ -27,6 +35,18 @@ END $$
 """
 # If a concurrent transaction has inserted the key, this waits for its result.
 _RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (%s, %s) ON CONFLICT DO NOTHING"
+# A commit evaluates this cursor and fails, and a rollback removes it. That covers what bypasses `_CheckedCursor`.
+_GUARD = "DECLARE _mortarmq_guard CURSOR WITH HOLD FOR SELECT concat('an idempotent function must not commit')::int"
+# The ack is durable, so the commit before it must be too.
+_FINISH = """
+CLOSE _mortarmq_guard;
+SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'
+"""
+
+_AnyConnection = Connection[Any] | AsyncConnection[Any]
+_AnyPool = ConnectionPool[Any] | AsyncConnectionPool[Any]
+_rejections: WeakKeyDictionary[_AnyConnection, list[ProgrammingError]] = WeakKeyDictionary()
+"""The connections that a function is using, with the errors of its rejected statements."""
 
 
 def idempotent(
@@ -38,7 +58,7 @@ def idempotent(
     whose key is recorded is skipped. The function must not commit or roll back; it raises an exception to undo.
 
     Args:
-        pool: It should have as many connections as the worker's concurrency.
+        pool: It should have as many connections as the worker's concurrency. Open it after any `fork`.
         key: Returns the business key of a message, such as its payment id.
         scope: Handlers with the same scope share their keys. Defaults to `topic/group`.
     """
@@ -49,14 +69,24 @@ def idempotent(
         def handler(message: Delivery) -> None:
             nonlocal has_table
             record = record_of(message, key, scope)
-            if not has_table:
-                with pool.connection() as db:
-                    db.execute(_CREATE)
-                has_table = True
-            with pool.connection() as db, db.transaction():
-                if db.execute(_RECORD, record).rowcount:
-                    with _checked_transaction(db):
-                        check_finished(message, apply(message, db))
+
+            for checkout in _checkouts(pool):
+                with checkout:
+                    with pool.connection() as db:
+                        checkout.db = db
+                        if not has_table:
+                            db.execute(_CREATE)
+                            db.commit()
+                            has_table = True
+
+                        with db.transaction():
+                            if db.execute(_RECORD, record).rowcount:
+                                db.execute(_GUARD)
+                                checkout.has_started = True
+                                with _confined_to_transaction(db), ExitInChild():
+                                    check_finished(message, apply(message, db))
+                                db.execute(_FINISH, prepare=False)
+                    return
 
         return handler
 
@@ -76,28 +106,120 @@ def async_idempotent(
         async def handler(message: Delivery) -> None:
             nonlocal has_table
             record = record_of(message, key, scope)
-            if not has_table:
-                async with pool.connection() as db:
-                    await db.execute(_CREATE)
-                has_table = True
-            async with pool.connection() as db, db.transaction():
-                if (await db.execute(_RECORD, record)).rowcount:
-                    with _checked_transaction(db):
-                        check_finished(message, await apply(message, db))
+
+            for checkout in _checkouts(pool):
+                with checkout:
+                    async with pool.connection() as db:
+                        checkout.db = db
+                        if not has_table:
+                            await db.execute(_CREATE)
+                            await db.commit()
+                            has_table = True
+
+                        async with db.transaction():
+                            if (await db.execute(_RECORD, record)).rowcount:
+                                await db.execute(_GUARD)
+                                checkout.has_started = True
+                                with _confined_to_transaction(db), ExitInChild():
+                                    check_finished(message, await apply(message, db))
+                                await db.execute(_FINISH, prepare=False)
+                    return
 
         return handler
 
     return decorate
 
 
+@dataclass
+class _Checkout:
+    """One use of a pooled connection. Unless it is the last, it suppresses the error of a connection that was dead."""
+
+    is_last: bool
+    db: _AnyConnection | None = None
+    has_started: bool = False
+    """Whether the function has started. It may have had other effects then, so a failure counts as an attempt."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if self.has_started or not isinstance(error, Error):
+            return False
+
+        is_dead = self.db is not None and self.db.closed
+        if is_dead or isinstance(error, PoolTimeout | TooManyRequests):
+            mark_outage(error)
+        return is_dead and not self.is_last
+
+
+def _checkouts(pool: _AnyPool) -> Iterator[_Checkout]:
+    """Enough to pass every connection that a restart of the server has ended."""
+    if _is_inherited(pool):
+        raise InheritedPoolError("the pool was opened in another process or event loop; open it where it is used")
+
+    for remaining in range(pool.max_size, -1, -1):
+        yield _Checkout(is_last=remaining == 0)
+
+
+def _is_inherited(pool: _AnyPool) -> bool:
+    """A pool does not record its process, but its threads or tasks do not run in a child."""
+    workers = getattr(pool, "_workers", None)
+    if not workers or isinstance(pool, NullConnectionPool):
+        return False
+    if isinstance(workers[0], threading.Thread):
+        return not any(thread.is_alive() for thread in workers)
+    return workers[0].get_loop() is not asyncio.get_running_loop()
+
+
+class _CheckedCursor:
+    """A mixin for a blocking or asyncio cursor, which rejects statements that begin or end a transaction."""
+
+    connection: _AnyConnection
+
+    def execute(self, query: Any, *args: Any, **kwargs: Any) -> Any:
+        if isinstance(query, bytes):
+            text = query.decode(self.connection.info.encoding, "replace")
+        elif isinstance(query, sql.Composable):
+            text = query.as_string(self.connection)
+        else:
+            # A template string has its text in `strings`.
+            text = " ".join(getattr(query, "strings", [query]))
+
+        if statement := find_transaction_control(text):
+            error = ProgrammingError(f"an idempotent function must not run {statement}; it is already in a transaction")
+            _rejections.get(self.connection, []).append(error)
+            raise error
+
+        return super().execute(query, *args, **kwargs)  # type: ignore[misc]
+
+
+@functools.cache
+def _checked(cursor_class: Any) -> Any:
+    if not isinstance(cursor_class, type):
+        return cursor_class
+    return type(cursor_class.__name__, (_CheckedCursor, cursor_class), {})
+
+
 @contextmanager
-def _checked_transaction(db: Connection[Any] | AsyncConnection[Any]) -> Iterator[None]:
-    """Fails where the transaction would be rolled back without an error, so that the message is not acked."""
+def _confined_to_transaction(db: _AnyConnection) -> Iterator[None]:
+    """Fails unless all of the function's writes can commit with the key, so that the message is not acked."""
+    cursor_class: Any = db.cursor_factory
+    db.cursor_factory = _checked(cursor_class)
+    _rejections[db] = []
+
     try:
         yield
     except Rollback as error:
         # `db.transaction()` suppresses this exception.
         raise RuntimeError("the handler raised psycopg.Rollback, so its message has not taken effect") from error
+    finally:
+        db.cursor_factory = cursor_class
+        rejections = _rejections.pop(db)
+
+    # The function has caught the error, and may take its writes for undone.
+    if rejections:
+        raise rejections[0]
+
     # PostgreSQL turns the commit of a failed transaction into a rollback.
     if db.info.transaction_status != TransactionStatus.INTRANS:
         raise RuntimeError("the handler returned, but its transaction has failed or ended; did it catch an SQL error?")

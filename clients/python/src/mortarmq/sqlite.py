@@ -6,6 +6,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
+from ._fork import ExitInChild
+from ._handler import mark_outage
 from ._idempotent import BusinessKey, check_finished, record_of
 from .message import Delivery
 
@@ -32,8 +34,8 @@ def idempotent(
     whose key is recorded is skipped. The function must not commit or roll back; it raises an exception to undo.
 
     Args:
-        database: The file, or a function that opens a new connection to it. Its authorizer and trace callback are
-            replaced.
+        database: The file, or a function that opens a new connection to it. Its authorizer, trace callback and
+            `synchronous` setting are replaced.
         key: Returns the business key of a message, such as its payment id.
         scope: Handlers with the same scope share their keys. Defaults to `topic/group`.
     """
@@ -44,11 +46,10 @@ def idempotent(
             record = record_of(message, key, scope)
             # Closing a connection rolls its transaction back.
             with closing(connect()) as db:
-                if not db.in_transaction:
-                    db.execute("BEGIN IMMEDIATE")
+                _begin(db)
                 db.execute(_CREATE)
                 if db.execute(_RECORD, record).rowcount:
-                    with _confined_to_transaction(db):
+                    with _confined_to_transaction(db), ExitInChild():
                         check_finished(message, apply(message, db))
                     # Unlike `commit`, this fails if an error that the function caught has ended the transaction.
                     db.execute("COMMIT")
@@ -58,14 +59,39 @@ def idempotent(
     return decorate
 
 
+def _begin(db: sqlite3.Connection) -> None:
+    """Begins a transaction whose commit survives a power loss, as the ack after it does."""
+    cursor = db.cursor()
+    cursor.row_factory = None
+
+    try:
+        # With `autocommit=False`, a new connection is in a transaction, where `synchronous` cannot change.
+        if db.in_transaction:
+            db.execute("COMMIT")
+
+        # `FULL` does not sync the removal of a rollback journal.
+        for _, name, _ in cursor.execute("PRAGMA database_list").fetchall():
+            quoted = os.fsdecode(name).replace('"', '""')
+            db.execute(f'PRAGMA "{quoted}".synchronous = EXTRA')
+
+        db.execute("BEGIN IMMEDIATE")
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorname.startswith("SQLITE_BUSY"):
+            mark_outage(error)
+        raise
+
+
 @contextmanager
 def _confined_to_transaction(db: sqlite3.Connection) -> Iterator[None]:
     """Denies an early commit, which would record the key with only a part of the effect.
 
     Also denies every statement after an error has rolled the transaction back, because it would commit without the key.
     """
+    has_denied_control = False
 
     def authorize(action: int, *_: str | None) -> int:
+        nonlocal has_denied_control
+        has_denied_control |= db.in_transaction and action == sqlite3.SQLITE_TRANSACTION
         return sqlite3.SQLITE_OK if db.in_transaction and action != sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_DENY
 
     db.set_authorizer(authorize)
@@ -81,3 +107,7 @@ def _confined_to_transaction(db: sqlite3.Connection) -> Iterator[None]:
         # With `autocommit=False`, closing the connection runs a rollback, which must not be denied.
         db.set_authorizer(None)
         db.set_trace_callback(None)
+
+    # The function has caught the error, and may take its writes for undone.
+    if has_denied_control:
+        raise sqlite3.DatabaseError(_NO_COMMIT)

@@ -14,6 +14,7 @@ from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options, log
 from ._fork import ExitInChild, ProcessId, process_id
+from ._handler import InheritedPoolError, is_outage
 from ._idempotent import is_unfinished
 from ._leases import ACK, RELEASE, Lease, Settlement
 from ._runtime import Tasks, Threads
@@ -26,6 +27,8 @@ C = TypeVar("C", Client, AsyncClient)
 R = TypeVar("R")
 
 _REASON_MAX = 1024
+_OUTAGE_PAUSE = 1.0
+"""A released message returns at once, so the worker holds it this long while the database is unavailable."""
 
 
 class _BaseWorker(Generic[C, R]):
@@ -115,6 +118,13 @@ class _BaseWorker(Generic[C, R]):
     def _settlement_of(self, message: Delivery, error: BaseException) -> Settlement:
         if message.lease_lost:
             return RELEASE
+        if is_outage(error):
+            log.warning("%s/%s: cannot use the database, and will keep trying: %s", message.topic, message.group, error)
+            return RELEASE
+        if isinstance(error, InheritedPoolError):
+            self._stop(error)
+            return RELEASE
+
         if isinstance(error, Reject):
             return Settlement("dead", _reason(error))
         if isinstance(error, Retry):
@@ -179,6 +189,8 @@ class Worker(_BaseWorker[Client, object]):
             if isinstance(result, Publish):
                 return Threads.run(consumer.commit(lease, result))
         except BaseException as error:
+            if is_outage(error):
+                time.sleep(_OUTAGE_PAUSE)
             return self._settlement_of(message, error)
         return ACK
 
@@ -249,6 +261,9 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             if isinstance(returned, Publish):
                 return await consumer.commit(lease, returned)
         except BaseException as error:
+            if is_outage(error):
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(_OUTAGE_PAUSE)
             return self._settlement_of(message, error)
         return ACK
 
