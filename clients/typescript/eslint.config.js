@@ -11,6 +11,10 @@ export default defineConfig(
     files: ["src/**/*.ts"],
     extends: [typescript.configs.strictTypeChecked],
     languageOptions: { parserOptions: { projectService: true } },
-    rules: { "@typescript-eslint/restrict-template-expressions": ["error", { allowNumber: true }] },
+    rules: {
+      "@typescript-eslint/restrict-template-expressions": ["error", { allowNumber: true }],
+      // A rest parameter would make the compiler accept the surplus arguments that `checkNoOptions` rejects.
+      "prefer-rest-params": "off",
+    },
   },
 );

@@ -97,3 +97,8 @@ def test_both_clients_have_the_same_documented_methods():
             == "(topic: str, partition: int, sequence: int) -> mortarmq.views.Trace"
         )
         assert "history" in client.trace.__doc__
+
+
+def test_action_is_not_an_option(client, topic):
+    with pytest.raises(TypeError, match="action is not an option"):
+        client.purge_dead_letters(topic, action="redrive")

@@ -354,3 +354,22 @@ def test_p4_own_cursor_cannot_split_the_effect(database, statement):
         handler(Delivery(b"1"))
     database.handler(insert)(Delivery(b"1"))
     assert database.effects() == ["default"]
+
+
+def test_bad_function_fails_at_decoration(database):
+    with pytest.raises(TypeError, match="key must be a function"):
+        database.idempotent(key="id")
+    with pytest.raises(TypeError, match="message, db"):
+        database.idempotent(key=Delivery.json)(lambda message: None)
+
+
+def test_bad_database_fails_at_decoration():
+    with closing(sqlite3.connect(":memory:")) as connection:
+        for idempotent, database in [
+            (sqlite.idempotent, ":memory:"),
+            (sqlite.idempotent, connection),
+            (postgres.idempotent, AsyncConnectionPool(open=False)),
+            (postgres.async_idempotent, ConnectionPool(open=False)),
+        ]:
+            with pytest.raises((TypeError, ValueError), match="a file|Pool, not"):
+                idempotent(database, key=Delivery.json)

@@ -144,3 +144,16 @@ def test_a_purge_whose_outcome_is_unknown_is_not_repeated(connect, stub):
     with pytest.raises(OutcomeUnknownError):
         connect(stub.url).purge("t")
     assert len(stub.requests) == 1
+
+
+def test_likely_mistake_is_stored_with_a_warning(client, topic, caplog):
+    for ttl in (None, 0, 61):
+        client.publish(topic, 1, delay=60, ttl=ttl)
+    assert caplog.messages == []
+
+    client.publish(topic, 1, delay=60, ttl=5)
+    client.publish_batch(topic, [1, *[Outgoing(1, delay=60, ttl=60)] * 2])
+    assert ["dropped before it is due" in text for text in caplog.messages] == [True, True]
+
+    assert client.publish(topic, 1, headers={"Mortar-Delay-Ms": "5"}).sequence == 8
+    assert "only stored" in caplog.messages[-1]

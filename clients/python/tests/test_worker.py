@@ -10,13 +10,14 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import Future
 from contextlib import suppress
 
 import httpx
 import pytest
 
 from harness import until
-from mortarmq import AsyncClient, AsyncWorker, Client, NotFoundError, Outgoing, Reject, Retry, Worker
+from mortarmq import AsyncClient, AsyncWorker, Client, NotFoundError, Outgoing, Publish, Reject, Retry, Worker
 
 TRACE = {"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "tracestate": "a=b"}
 
@@ -387,3 +388,33 @@ mortarmq.Worker(mortarmq.Client(), {topic!r}, handle, prefetch=5).run()
 def test_a_bad_option_is_named(option):
     with Client() as client, pytest.raises(ValueError, match=f"^{next(iter(option))} must"):
         Worker(client, "jobs", print, **option)
+
+
+@pytest.mark.parametrize(
+    ("result", "mistake"),
+    [
+        (Retry(delay=1), "instead of raising"),
+        (Reject, "instead of raising"),
+        ([Publish("next", [1])], "output would be lost"),
+        (Outgoing(1), "output would be lost"),
+        (Future(), "instead of doing its work"),
+        (counters, "instead of doing its work"),
+    ],
+)
+def test_p4_mistaken_result_acks_nothing(client, topic, drain, result, mistake):
+    client.publish(topic, 1)
+    with pytest.raises(TypeError, match=mistake):
+        drain(topic, lambda _: result)
+    assert counters(client, topic) == {"depth": 1}
+
+
+def test_p4_bad_group_or_handler_settles_nothing(client, topic, drain, broker):
+    client.publish(topic, 1)
+    for group in ["", None]:
+        with pytest.raises((TypeError, ValueError), match="group"):
+            drain(topic, print, group=group)
+    assert counters(client, topic) == {"depth": 1}
+
+    for handler in [None, lambda: None, lambda message, ack: None]:
+        with pytest.raises(TypeError, match="handler must be a function"):
+            Worker(Client(broker.url), topic, handler)

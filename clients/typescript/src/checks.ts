@@ -13,6 +13,12 @@ export function checkNames<T extends object>(
   }
 }
 
+/** Throws if an argument after the last parameter has options, such as `dryRun`. `Array.map` passes an index there. */
+export function checkNoOptions(surplus: unknown): void {
+  const [name] = kindOf(surplus) === "Object" ? Object.keys(surplus as object) : [];
+  if (name !== undefined) throw new TypeError(`${JSON.stringify(name)} is in an argument that this call does not take`);
+}
+
 /** Throws if JSON would lose a part of the value: it turns a `Map` into `{}`, and `NaN` into `null`, or "not set". */
 export function checkJson(value: unknown, name: string): void {
   if (typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) return;

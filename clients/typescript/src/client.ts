@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 
-import { checkJson, checkNames } from "./checks.js";
+import { checkJson, checkNames, checkNoOptions } from "./checks.js";
 import { ConflictError, OutcomeUnknownError } from "./errors.js";
 import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS } from "./message.js";
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
@@ -74,6 +74,7 @@ export class Client {
    * @throws {OutcomeUnknownError} It may be stored. Publish it again with the error's `idempotencyKey`.
    */
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
+    checkNoOptions(arguments[3]);
     checkNames(options, PUBLISH_OPTIONS);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
     const [published] = await this.#produce(topic, [{ ...options, value, idempotencyKey }], idempotencyKey, {});
@@ -157,11 +158,13 @@ export class Client {
 
   /** Changes settings of a topic, all or none. Group settings apply only to groups that are created later. */
   async updateTopic(name: string, settings: Settings): Promise<Topic> {
+    checkNoOptions(arguments[2]);
     return this.#send({ method: "PATCH", path: path(name), body: settings });
   }
 
   /** Deletes a topic with its messages, groups and dead letters. */
   async deleteTopic(name: string): Promise<void> {
+    checkNoOptions(arguments[1]);
     await this.#send({ method: "DELETE", path: path(name), isRepeatable: false });
   }
 
@@ -177,22 +180,26 @@ export class Client {
 
   /** Changes settings of a group, all or none. */
   async updateGroup(topic: string, group: string, settings: Settings): Promise<Group> {
+    checkNoOptions(arguments[3]);
     return this.#send({ method: "PATCH", path: path(topic, "groups", group), body: settings });
   }
 
   /** Deletes a group, and drops its unsettled messages. */
   async deleteGroup(topic: string, group: string): Promise<Dropped> {
+    checkNoOptions(arguments[2]);
     return this.#send({ method: "DELETE", path: path(topic, "groups", group), isRepeatable: false });
   }
 
   /** Moves a group. Moving back delivers settled messages again, and moving forward drops messages. */
   async seek(topic: string, group: string, to: "earliest" | "latest" | Date): Promise<Moved> {
+    checkNoOptions(arguments[3]);
     const body = to instanceof Date ? { time_ms: to.getTime() } : { to };
     return this.#send({ method: "POST", path: path(topic, "groups", group, "seek"), body, isRepeatable: false });
   }
 
   /** Drops the unsettled messages of one group, or of all. */
   async purge(topic: string, group?: string): Promise<Dropped> {
+    checkNoOptions(arguments[2]);
     return this.#send({ method: "POST", path: path(topic, "purge"), body: { group }, isRepeatable: false });
   }
 
@@ -206,11 +213,13 @@ export class Client {
 
   /** Returns dead letters to the groups in which they failed. Resolves when all are processed. */
   async redrive(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
+    checkNoOptions(arguments[2]);
     return this.#settleDeadLetters(topic, "redrive", selection);
   }
 
   /** Drops dead letters. */
   async purgeDeadLetters(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
+    checkNoOptions(arguments[2]);
     return this.#settleDeadLetters(topic, "purge", selection);
   }
 

@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { checkJson, checkNames } from "./checks.js";
+import { checkJson, checkNames, checkNoOptions } from "./checks.js";
 
 export interface PublishOptions {
   /** Messages with the same key are handled in order. */
@@ -11,7 +11,7 @@ export interface PublishOptions {
   headers?: Record<string, string> | Headers;
   /** The time until the message is delivered. */
   delayMs?: number;
-  /** The time after which it is dropped if it has not been delivered. */
+  /** The time after which it is dropped if it has not been delivered. It includes the delay. */
   ttlMs?: number;
   /** A repeat of this key stores nothing, by default for 5 minutes. Defaults to a random one. */
   idempotencyKey?: string;
@@ -30,6 +30,7 @@ export class Publish {
   readonly messages: readonly Outgoing[];
 
   constructor(topic: string, messages: readonly Outgoing[]) {
+    checkNoOptions(arguments[2]);
     this.topic = topic;
     this.messages = messages;
   }
@@ -150,8 +151,14 @@ export const traced = new AsyncLocalStorage<Message | undefined>();
 export const PUBLISH_OPTIONS = ["key", "headers", "delayMs", "ttlMs", "idempotencyKey"] as const;
 const MESSAGE_FIELDS = ["value", ...PUBLISH_OPTIONS] as const;
 
+interface Encoded extends Record<string, unknown> {
+  headers?: object;
+  delay_ms?: number;
+  ttl_ms?: number;
+}
+
 /** The message as an element of a batch produce. */
-export function encode(message: Outgoing): object {
+export function encode(message: Outgoing): Encoded {
   const { value, key, delayMs, ttlMs, idempotencyKey } = message;
   if (value === undefined || typeof value === "function" || value instanceof Promise) {
     throw new TypeError("a message needs a value: bytes, a string, or anything that JSON can represent");
@@ -175,7 +182,11 @@ export function encode(message: Outgoing): object {
 
 export function encodeBatch(messages: readonly Outgoing[]): object[] {
   if (!Array.isArray(messages)) throw new TypeError("messages must be an array, such as `[{ value }]`");
-  return messages.map(encode);
+
+  const encoded = messages.map(encode);
+  const warning = encoded.map(warningFor).find(Boolean);
+  if (warning) process.emitWarning(warning, "MortarMQWarning");
+  return encoded;
 }
 
 export function checkIdempotencyKey(key: unknown): void {
@@ -186,6 +197,16 @@ export function checkIdempotencyKey(key: unknown): void {
 export function wholeMs(name: string, ms: number): number {
   if (!Number.isFinite(ms)) throw new RangeError(`${name} must be a finite number, not ${ms}`);
   return Math.ceil(ms);
+}
+
+/** Describes a valid message that its sender is unlikely to have meant. */
+function warningFor({ headers, delay_ms = 0, ttl_ms = 0 }: Encoded): string | undefined {
+  if (ttl_ms > 0 && ttl_ms <= delay_ms) {
+    return "a message will be dropped before it is due: its ttlMs counts from the publish, so it must exceed its delayMs";
+  }
+
+  const name = headers && Object.keys(headers).find((name) => /^mortar-(delay|ttl)/i.test(name));
+  return name && `the message header ${JSON.stringify(name)} is only stored; use the option delayMs or ttlMs`;
 }
 
 function traceContext({ headers: { traceparent, tracestate } }: Message): object {

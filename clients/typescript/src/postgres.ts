@@ -4,13 +4,14 @@
  * @module
  */
 
+import { EventEmitter } from "node:events";
 import { setImmediate } from "node:timers/promises";
-import { inspect, types } from "node:util";
+import { inspect } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
 import { checkNames } from "./checks.js";
-import { markOutage } from "./handler.js";
+import { findMistake, markOutage } from "./handler.js";
 import { Publish, type Delivery } from "./message.js";
 import { findTransactionControl } from "./sql.js";
 
@@ -36,9 +37,13 @@ export function idempotent(
 ): (message: Delivery) => Promise<void> {
   checkNames(options, ["key", "scope"]);
   const { key, scope } = options;
+  if (typeof key !== "function") throw new TypeError("key must be a function of the message");
+  if (typeof apply !== "function") throw new TypeError("the third argument must be a function of (message, db)");
+  if (typeof pool.connect !== "function" || "connectionParameters" in pool)
+    throw new TypeError("idempotent needs a pg.Pool");
 
   // Without a listener, an idle connection that breaks would end the process. The pool replaces it.
-  if (pool.listenerCount("error") === 0) pool.on("error", ignore);
+  if (pool instanceof EventEmitter && pool.listenerCount("error") === 0) pool.on("error", ignore);
 
   let hasTable = false;
   return async (message) => {
@@ -48,8 +53,8 @@ export function idempotent(
 
     try {
       const result = isNew && (await confineToTransaction(db, (confined) => apply(message, confined)));
-      if (types.isGeneratorObject(result))
-        throw new TypeError("the handler returned a generator instead of doing its work");
+      const mistake = findMistake(result);
+      if (mistake) throw mistake;
       // After a crash between the two commits, the function would be skipped and its output lost.
       if (result instanceof Publish)
         throw new TypeError(

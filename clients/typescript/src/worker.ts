@@ -2,15 +2,16 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
-import { inspect, types } from "node:util";
+import { inspect } from "node:util";
 
 import { checkNames } from "./checks.js";
 import { nodesOf, type Client } from "./client.js";
 import { Consumer, LEASE_MIN_MS, type Options } from "./consumer.js";
 import { Reject, Retry } from "./errors.js";
-import { isOutage } from "./handler.js";
+import { findMistake, isOutage } from "./handler.js";
 import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
 import { Publish, traced, type Delivery } from "./message.js";
+import { path } from "./request.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`. */
 export type Handler = (message: Delivery) => unknown;
@@ -65,6 +66,15 @@ export class Worker {
     ] as const) {
       if (!isValid) throw new RangeError(rule);
     }
+
+    // The broker takes an empty group for `default`.
+    path(topic, group);
+    if (handler.length > 1) {
+      logger.warn(
+        `mortarmq ${topic}/${group}: the handler gets only a message, and no callback; its return is the ack`,
+      );
+    }
+
     this.#client = client;
     this.#handler = handler;
     this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, logger };
@@ -143,8 +153,9 @@ export class Worker {
     const context = message.traceparent === undefined ? undefined : message;
     try {
       let result = await traced.run(context, this.#handler, message);
-      if (types.isGeneratorObject(result)) {
-        consumer.stop({ error: new TypeError("the handler returned a generator instead of doing its work") });
+      const mistake = findMistake(result);
+      if (mistake) {
+        consumer.stop({ error: mistake });
         return RELEASE;
       }
       if (Math.random() < this.#duplicates && !lease.isLost) result = await traced.run(context, this.#handler, message);

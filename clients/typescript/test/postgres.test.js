@@ -165,3 +165,10 @@ test("P4: no query runs outside the transaction", async (t) => {
   assert.deepEqual(await effects(), ["g", "g"]);
   assert.equal((await pool.query("SELECT DISTINCT xmin::text FROM effects")).rowCount, 1);
 });
+
+test("a bad argument fails at once", async (t) => {
+  const { handler } = await database(t);
+  assert.throws(() => handler(insert, { key: "id" }), /key must be a function/);
+  assert.throws(() => handler(), /third argument/);
+  assert.throws(() => idempotent(new pg.Client(), { key: () => 1 }, insert), /needs a pg.Pool/);
+});

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Client, InvalidRequestError, OutcomeUnknownError } from "mortarmq";
+import { Client, InvalidRequestError, OutcomeUnknownError, Publish } from "mortarmq";
 
 import { batchOf, broker, client, downUrl, drain, failure, newTopic, serve, stub } from "./support.js";
 
@@ -189,4 +189,32 @@ test("a purge whose outcome is unknown is not repeated", async (t) => {
   const { url, requests } = await stub(t, failure(500, "QUORUM_LOST", "unknown"));
   await assert.rejects(new Client(url).purge("t"), OutcomeUnknownError);
   assert.equal(requests.length, 1);
+});
+
+test("a likely mistake is stored with a warning", async (t) => {
+  const topic = await newTopic();
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  const late = { value: 1, delayMs: 60, ttlMs: 60 };
+
+  for (const ttlMs of [undefined, 0, 61, 5]) await client.publish(topic, 1, { delayMs: 60, ttlMs });
+  await client.publishBatch(topic, [{ value: 1 }, late, late]);
+  assert.equal((await client.publish(topic, 1, { headers: { "Mortar-Delay-Ms": "5" } })).sequence, 8);
+
+  const warnings = mock.calls.map((call) => /dropped|only stored/.exec(call.arguments[0])[0]);
+  assert.deepEqual(warnings, ["dropped", "dropped", "only stored"]);
+});
+
+test("surplus options are rejected", async () => {
+  const topic = await newTopic();
+  for (const call of [
+    () => client.publish(topic, 1, { key: "k" }, { delayMs: 1 }),
+    async () => new Publish(topic, batchOf(1), { delayMs: 1 }),
+    () => client.seek(topic, "default", "latest", { partition: 1 }),
+    () => client.purge(topic, "default", { dryRun: true }),
+    () => client.purgeDeadLetters(topic, {}, { dryRun: true }),
+    () => client.deleteTopic(topic, { dryRun: true }),
+  ]) {
+    await assert.rejects(call, /this call does not take/);
+  }
+  await Promise.all([topic].map(client.deleteTopic, client));
 });

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { LeaseLostError, NotFoundError, Reject, Retry, Worker } from "mortarmq";
+import { LeaseLostError, NotFoundError, Publish, Reject, Retry, Worker } from "mortarmq";
 import { Broker } from "mortarmq/testing";
 
 import { batchOf, broker, client, counters, drain, newTopic, start, until } from "./support.js";
@@ -295,4 +295,28 @@ test("a bad option is named", () => {
 test("an unknown option is named", async () => {
   assert.throws(() => new Worker(client, "jobs", () => {}, { lease_ms: 1000 }), /unknown name "lease_ms".*leaseMs/);
   await assert.rejects(new Worker(client, "jobs", () => {}).run({ until_empty: true }), /unknown name "until_empty"/);
+});
+
+test("P4: a mistaken result or an empty group acks nothing", async (t) => {
+  const topic = await newTopic();
+  await client.publish(topic, 1);
+
+  for (const [result, mistake] of [
+    [new Retry("later", { delayMs: 1 }), /instead of throwing/],
+    [[new Publish(topic, batchOf(1))], /output would be lost/],
+    [[sleep(1)], /Promise.all/],
+    [() => {}, /instead of doing its work/],
+  ]) {
+    await assert.rejects(
+      drain(t, topic, () => result),
+      mistake,
+    );
+  }
+  assert.throws(() => new Worker(client, topic, () => {}, { group: "" }), /not the name/);
+  assert.deepEqual(await counters(topic), { depth: 1 });
+});
+
+test("a handler with a callback gets a warning", async (t) => {
+  const { log } = start(t, await newTopic(), (_message, done) => done());
+  assert.match(log[0], /no callback/);
 });

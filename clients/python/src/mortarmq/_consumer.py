@@ -1,6 +1,5 @@
 """The requests of a worker. Loops poll for messages, renew their leases and settle them."""
 
-import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
@@ -13,9 +12,7 @@ from ._operations import path, transaction
 from ._retry import Request
 from ._runtime import Tasks, Threads
 from .errors import MortarMQError, OutcomeUnknownError, StaleLeaseError, UnavailableError, UnreachableError
-from .message import Delivery, Publish, decode, encode_batch, milliseconds
-
-log = logging.getLogger("mortarmq")
+from .message import Delivery, Publish, decode, encode_batch, log, milliseconds
 
 _TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
 _POLL_WAIT = 1.0

@@ -2,13 +2,12 @@
 
 import inspect
 from collections.abc import Callable
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from uuid import UUID
 
+from ._handler import find_mistake
 from .message import Delivery, Publish
 
 BusinessKey = Callable[[Delivery], str | int | UUID]
-_UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType)
 
 
 def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[str, str]:
@@ -26,12 +25,7 @@ def check_finished(message: Delivery, result: object) -> None:
     # After a crash between the two commits, the function would be skipped and its output lost.
     if isinstance(result, Publish):
         raise TypeError("an idempotent function must not return Publish; return it from a handler that calls this one")
-    if is_unfinished(result):
+    if mistake := find_mistake(result):
         if inspect.iscoroutine(result):
             result.close()
-        raise TypeError(f"the handler returned {result!r} instead of doing its work")
-
-
-def is_unfinished(result: object) -> bool:
-    """Whether a handler's result is code that has yet to run."""
-    return isinstance(result, _UNFINISHED)
+        raise mistake

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from . import views
 from ._retry import Request
 from .errors import ConflictError, OutcomeUnknownError, RefusedError
-from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode, encode_batch
+from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]
@@ -53,7 +53,7 @@ def publish(
         key: Messages with the same key are handled in order.
         headers: Inside a handler, `traceparent` and `tracestate` default to those of its message.
         delay: Seconds until the message is delivered.
-        ttl: Seconds after which it is dropped if it has not been delivered.
+        ttl: Seconds after which it is dropped if it has not been delivered. They include the delay.
         idempotency_key: A repeat of this key stores nothing, by default for 5 minutes. Defaults to a random one.
 
     Raises:
@@ -63,7 +63,7 @@ def publish(
     identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
     message = Outgoing(value, key=key, headers=headers, delay=delay, ttl=ttl, idempotency_key=identity)
     try:
-        (published,) = yield from _produce(topic, [encode(message)], identity, {})
+        (published,) = yield from _produce(topic, encode_batch([message]), identity, {})
     except RefusedError as error:
         error.args = (error.args[0].removeprefix("message 0: "),)
         raise
@@ -269,6 +269,9 @@ def _dead_letter(fields: dict[str, Any]) -> DeadLetter:
 
 
 def _settle_dead_letters(topic: str, action: str, selection: Selection) -> Operation[views.DeadLetterCounts]:
+    if "action" in selection:
+        raise TypeError("action is not an option: call `redrive` or `purge_dead_letters`")
+
     body = {**selection, "action": action}
     request = Request("POST", path(topic, "dlq"), body=body, is_repeatable=False, wait=math.inf)
     return cast(views.DeadLetterCounts, (yield request))

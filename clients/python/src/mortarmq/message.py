@@ -1,6 +1,7 @@
 """Messages, and their JSON form in the HTTP API."""
 
 import json
+import logging
 import math
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable, Mapping
@@ -9,6 +10,8 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple
 
 from .errors import LeaseLostError
+
+log = logging.getLogger("mortarmq")
 
 
 @dataclass(slots=True)
@@ -136,7 +139,11 @@ def encode(message: object) -> dict[str, object]:
 def encode_batch(messages: Iterable[object]) -> list[dict[str, object]]:
     if isinstance(messages, str | bytes | bytearray | Mapping):
         raise TypeError(f"messages must be a list of messages, not a {type(messages).__name__}")
-    return [encode(message) for message in messages]
+
+    encoded = [encode(message) for message in messages]
+    if warning := next(filter(None, map(_warning_for, encoded)), None):
+        log.warning("%s", warning)
+    return encoded
 
 
 def decode(fields: dict[str, Any]) -> tuple[bytes, str | None, dict[str, str], str, int, int, int]:
@@ -161,6 +168,19 @@ def check_str(name: str, value: object) -> None:
 def milliseconds(seconds: float) -> int:
     """Rounds up, because 0 often means "no limit"."""
     return math.ceil(round(seconds * 1000, 6))
+
+
+def _warning_for(fields: dict[str, Any]) -> str | None:
+    """Describes a valid message that its sender is unlikely to have meant."""
+    if 0 < fields.get("ttl_ms", 0) <= fields.get("delay_ms", 0):
+        return (
+            "a message will be dropped before it is due: its ttl counts from the publish, so it must exceed its delay"
+        )
+
+    for name in fields.get("headers", ()):
+        if str(name).lower().startswith(("mortar-delay", "mortar-ttl")):
+            return f"the message header {name!r} is only stored; use the option `delay` or `ttl`"
+    return None
 
 
 def _payload(value: object) -> dict[str, object]:

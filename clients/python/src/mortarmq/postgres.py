@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import inspect
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -14,7 +15,7 @@ from psycopg.pq import TransactionStatus
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool, PoolTimeout, TooManyRequests
 
 from ._fork import ExitInChild
-from ._handler import InheritedPoolError, mark_outage
+from ._handler import InheritedPoolError, check_callable, mark_outage
 from ._idempotent import BusinessKey, check_finished, record_of
 from ._sql import find_transaction_control
 from .message import Delivery
@@ -62,8 +63,15 @@ def idempotent(
         key: Returns the business key of a message, such as its payment id.
         scope: Handlers with the same scope share their keys. Defaults to `topic/group`.
     """
+    check_callable("key", key, "message")
+    if isinstance(pool, str | Connection | AsyncConnection | AsyncConnectionPool):
+        raise TypeError(f"idempotent needs a ConnectionPool, not {type(pool).__name__}")
 
     def decorate(apply: Callable[[Delivery, Connection[Any]], object]) -> Callable[[Delivery], None]:
+        check_callable("the decorated function", apply, "message", "db")
+        if inspect.iscoroutinefunction(apply):
+            raise TypeError("idempotent needs a plain function; for asyncio, use async_idempotent")
+
         has_table = False
 
         def handler(message: Delivery) -> None:
@@ -97,10 +105,14 @@ def async_idempotent(
     pool: AsyncConnectionPool[Any], *, key: BusinessKey, scope: str | None = None
 ) -> Callable[[Callable[[Delivery, AsyncConnection[Any]], Awaitable[object]]], Callable[[Delivery], Awaitable[None]]]:
     """As `idempotent`, for an `AsyncWorker`."""
+    check_callable("key", key, "message")
+    if isinstance(pool, str | Connection | AsyncConnection | ConnectionPool):
+        raise TypeError(f"async_idempotent needs an AsyncConnectionPool, not {type(pool).__name__}")
 
     def decorate(
         apply: Callable[[Delivery, AsyncConnection[Any]], Awaitable[object]],
     ) -> Callable[[Delivery], Awaitable[None]]:
+        check_callable("the decorated function", apply, "message", "db")
         has_table = False
 
         async def handler(message: Delivery) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
 from ._fork import ExitInChild
-from ._handler import mark_outage
+from ._handler import check_callable, mark_outage
 from ._idempotent import BusinessKey, check_finished, record_of
 from .message import Delivery
 
@@ -39,9 +39,17 @@ def idempotent(
         key: Returns the business key of a message, such as its payment id.
         scope: Handlers with the same scope share their keys. Defaults to `topic/group`.
     """
+    check_callable("key", key, "message")
+    if isinstance(database, sqlite3.Connection):
+        raise TypeError("database must be a file or a function that opens a connection, not a Connection")
+    if database in ("", ":memory:"):
+        raise ValueError(f"the database {database!r} would lose each effect when its connection closes; pass a file")
+
     connect = database if callable(database) else functools.partial(sqlite3.connect, database, timeout=_BUSY_TIMEOUT)
 
     def decorate(apply: Callable[[Delivery, sqlite3.Connection], object]) -> Callable[[Delivery], None]:
+        check_callable("the decorated function", apply, "message", "db")
+
         def handler(message: Delivery) -> None:
             record = record_of(message, key, scope)
             # Closing a connection rolls its transaction back.

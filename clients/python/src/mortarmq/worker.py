@@ -12,16 +12,16 @@ from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
 from typing import Generic, TypeVar
 
-from ._consumer import Consumer, Options, log
+from ._consumer import Consumer, Options
 from ._fork import ExitInChild, ProcessId, process_id
-from ._handler import InheritedPoolError, is_outage
-from ._idempotent import is_unfinished
+from ._handler import InheritedPoolError, check_callable, find_mistake, is_outage
 from ._leases import ACK, RELEASE, Lease, Settlement
+from ._operations import path
 from ._runtime import Tasks, Threads
 from ._signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from .client import AsyncClient, Client
 from .errors import Reject, Retry
-from .message import Delivery, Publish, handled, milliseconds
+from .message import Delivery, Publish, check_str, handled, log, milliseconds
 
 C = TypeVar("C", Client, AsyncClient)
 R = TypeVar("R")
@@ -65,6 +65,12 @@ class _BaseWorker(Generic[C, R]):
         ):
             if not is_valid:
                 raise ValueError(rule)
+
+        check_callable("handler", handler, "message")
+        # The broker takes a missing or empty group for `default`.
+        check_str("group", group)
+        path(topic, group)
+
         self._client: C = client
         self._handler, self._duplicates = handler, duplicates
         self._options = Options(topic, group, concurrency, prefetch, lease, grace, client._nodes.timeout)
@@ -111,8 +117,8 @@ class _BaseWorker(Generic[C, R]):
     def _is_duplicated(self, message: Delivery) -> bool:
         return self._duplicates > 0 and random.random() < self._duplicates and not message.lease_lost
 
-    def _stop_for_unfinished(self, result: object) -> Settlement:
-        self._stop(TypeError(f"the handler returned {result!r} instead of doing its work"))
+    def _stop_and_release(self, mistake: Exception) -> Settlement:
+        self._stop(mistake)
         return RELEASE
 
     def _settlement_of(self, message: Delivery, error: BaseException) -> Settlement:
@@ -122,8 +128,7 @@ class _BaseWorker(Generic[C, R]):
             log.warning("%s/%s: cannot use the database, and will keep trying: %s", message.topic, message.group, error)
             return RELEASE
         if isinstance(error, InheritedPoolError):
-            self._stop(error)
-            return RELEASE
+            return self._stop_and_release(error)
 
         if isinstance(error, Reject):
             return Settlement("dead", _reason(error))
@@ -179,8 +184,10 @@ class Worker(_BaseWorker[Client, object]):
         try:
             with ExitInChild():
                 result = self._handler(message)
-            if result is not None and (inspect.isawaitable(result) or is_unfinished(result)):
-                return self._stop_for_unfinished(result)
+            if result is not None and inspect.isawaitable(result):
+                return self._stop_and_release(TypeError(f"the handler returned {result!r} instead of doing its work"))
+            if mistake := find_mistake(result):
+                return self._stop_and_release(mistake)
 
             if self._is_duplicated(message):
                 with ExitInChild():
@@ -251,8 +258,8 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
 
             with ExitInChild():
                 returned = await result
-            if is_unfinished(returned):
-                return self._stop_for_unfinished(returned)
+            if mistake := find_mistake(returned):
+                return self._stop_and_release(mistake)
 
             if self._is_duplicated(message):
                 with ExitInChild():
