@@ -195,4 +195,8 @@ def test_the_copied_snippets_run(page, node):
     assert run("Python", sys.executable, "-c", cwd=clients / "python/src") == '{"id":1}\n'
     assert run("TypeScript", "node", "--input-type=module", "-e", cwd=clients / "typescript") == '{"id":1}\n'
     assert '"payload":{"id":1}' in run("curl", "sh", "-c")
-    assert node.balance("orders") == {"produced": 3, "delivered": 2, "depth": 1}
+
+    groups = node.http("GET", "/v1/topics/orders/groups").json()["groups"]
+    counts = {it["group"]: (it["delivered"], it["in_flight"], it["depth"]) for it in groups}
+    assert counts == {"default": (0, 0, 3), "console-trial": (2, 1, 1)}
+    expect(page.get_by_text("ack?group=console-trial&")).to_be_visible()

@@ -125,6 +125,7 @@ function owners(partitions, page) {
 function joinCommand(topic, group) {
   const text = `mortarmq sub ${topic} --group ${group} --exclusive`;
   const note = muted(
+    "This command acks the messages that it prints, so the group's other consumers never get them. ",
     "Each partition belongs to one consumer at a time. HTTP and SQS consumers cannot read this group.",
   );
   return card(
