@@ -5,6 +5,7 @@ export interface TopicSummary {
   partitions: number;
   created_at: number;
   retention_ms: number;
+  owner?: string;
 }
 
 export interface Topic extends TopicSummary {

@@ -8,6 +8,7 @@ class TopicSummary(TypedDict):
     partitions: int
     created_at: int
     retention_ms: int
+    owner: NotRequired[str]
 
 
 class PartitionStats(TypedDict):
