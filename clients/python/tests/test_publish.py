@@ -157,3 +157,11 @@ def test_likely_mistake_is_stored_with_a_warning(client, topic, caplog):
 
     assert client.publish(topic, 1, headers={"Mortar-Delay-Ms": "5"}).sequence == 8
     assert "only stored" in caplog.messages[-1]
+
+
+def test_long_retry_after_fails_over(connect, stub, broker, topic):
+    stub.responses = [failure(429, "BACKPRESSURE", "refused", **{"Retry-After": 60})]
+    assert connect([stub.url, broker.url]).publish(topic, 1).sequence == 1
+    with pytest.raises(UnavailableError):
+        connect(stub.url).publish(topic, 1)
+    assert len(stub.requests) == 2

@@ -77,10 +77,14 @@ export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
       deadline = Math.min(deadline, sentAt + REPEAT_WINDOW_MS);
     }
     if (!(result.isStale || isTransient(error)) || (unknown && !isRepeatable)) throw final(error, unknown);
-    if (!result.retryAfterMs) nodes.failOver(url);
 
     const errors = [...failures.set(url, error).values()];
-    const pauseMs = Math.max(backoffMs(count / nodes.urls.length, timeoutMs), result.retryAfterMs ?? 0);
+    let { retryAfterMs = 0 } = result;
+    // A password lockout is long, and applies to one node only.
+    if (retryAfterMs > timeoutMs / 3 && errors.length < nodes.urls.length) retryAfterMs = 0;
+    if (!retryAfterMs) nodes.failOver(url);
+
+    const pauseMs = Math.max(backoffMs(count / nodes.urls.length, timeoutMs), retryAfterMs);
     const isHopeless = errors.length === nodes.urls.length && errors.every(({ remedy }) => remedy === TLS_REMEDY);
     if (isHopeless || performance.now() + pauseMs >= deadline) {
       // A response says more about the cluster than a node that is down.

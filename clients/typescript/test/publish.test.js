@@ -218,3 +218,12 @@ test("surplus options are rejected", async () => {
   }
   await Promise.all([topic].map(client.deleteTopic, client));
 });
+
+test("a long Retry-After fails over", async (t) => {
+  const topic = await newTopic();
+  const { url, requests } = await stub(t, [...failure(429, "BACKPRESSURE", "refused"), { "retry-after": 60 }]);
+
+  assert.deepEqual(await new Client([url, broker.url]).publish(topic, 1), at(1, false));
+  await assert.rejects(new Client(url).publish(topic, 1), { name: "UnavailableError" });
+  assert.equal(requests.length, 2);
+});

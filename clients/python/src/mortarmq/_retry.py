@@ -94,6 +94,10 @@ class Attempts:
         self._failures[self._url] = error
         if not is_transient or (self._unknown and not self._request.is_repeatable):
             raise self._final(error)
+
+        # A password lockout is long, and applies to one node only.
+        if self._retry_after > self._timeout / 3 and len(self._failures) < len(self._nodes.urls):
+            self._retry_after = 0.0
         if not self._retry_after:
             self._nodes.fail_over(self._url)
         return False
