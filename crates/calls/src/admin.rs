@@ -259,6 +259,13 @@ pub enum CatalogChange {
         /// Its name, for the error if it is gone.
         name: String,
     },
+    /// Transfers a topic. Needs apply version 3.
+    SetOwner {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// The name of a user or token; empty for none.
+        owner: String,
+    },
     /// Links a child to a parent. The response describes the parent.
     Attach {
         /// The child.

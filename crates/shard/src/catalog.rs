@@ -12,6 +12,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use mortarmq_types::{TopicIncarnation, WallTime};
 
+use crate::names::source_name;
 use crate::outcome::Refusal;
 use crate::profile::{PROFILE_BYTES_MAX, PROFILES_BYTES_MAX, Profile};
 
@@ -29,7 +30,7 @@ pub struct Catalog {
 pub struct Listing {
     /// The topic's incarnation.
     pub id: TopicIncarnation,
-    /// The name of the credential that created it, if there was one. It never changes.
+    /// The name of the credential that created it, or that it was transferred to.
     pub owner: Option<String>,
     /// Its schemas, oldest first. Versions count from 1.
     pub schemas: Vec<Arc<str>>,
@@ -55,6 +56,12 @@ impl Catalog {
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&Arc<Listing>> {
         self.topics.get(name)
+    }
+
+    /// The owner of a topic. A dead-letter topic has that of its source.
+    #[must_use]
+    pub fn owner(&self, name: &str) -> Option<&str> {
+        self.topic(source_name(name).unwrap_or(name))?.owner.as_deref()
     }
 
     /// The user with exactly this name.

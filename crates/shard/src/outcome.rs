@@ -224,6 +224,9 @@ pub enum Refusal {
     /// The move task does not exist or has ended.
     #[error("the move task is not running")]
     UnknownMoveTask,
+    /// The topic has another owner than the command names.
+    #[error("only the topic owner or an admin may modify this topic")]
+    NotOwner,
     /// The catalog has no such user.
     #[error("user not found")]
     UnknownUser,

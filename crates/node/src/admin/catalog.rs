@@ -2,6 +2,7 @@
 
 use crate::{ErrorCode, Settings};
 use mortarmq_calls::{CatalogChange, Failure};
+use mortarmq_shard::command::{OwnerAction, OwnerCommand};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
@@ -38,6 +39,9 @@ impl Node {
             CatalogChange::EndMove(end) => (Command::EndMove(end), Change::Other),
             CatalogChange::DeleteTopic { topic, name } => {
                 (Command::DeleteIncarnation { topic }, Change::Delete { name })
+            }
+            CatalogChange::SetOwner { topic, owner } => {
+                (Command::Owner(OwnerCommand { owner, action: OwnerAction::Transfer(topic) }), Change::Topic { topic })
             }
             CatalogChange::Attach { child, link } => {
                 (Command::Attach { child, link }, Change::Topic { topic: link.parent })

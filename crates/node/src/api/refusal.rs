@@ -15,6 +15,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::UnknownMember | Refusal::HolderInUse => ErrorCode::UnknownMember,
         Refusal::ApplyVersion { .. } => ErrorCode::UpgradeRequired,
         Refusal::SchemaVersion { .. } | Refusal::SchemaQuota { .. } => ErrorCode::SchemaConflict,
+        Refusal::NotOwner => ErrorCode::Forbidden,
         Refusal::UnknownUser => ErrorCode::UnknownUser,
         Refusal::UserExists => ErrorCode::UserExists,
         Refusal::MoveUnderWay | Refusal::ProfileVersion | Refusal::NodeTableVersion => {
@@ -50,6 +51,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     let advice = match refusal {
         Refusal::UnknownTopic => "; create it: mortarmq topics create NAME",
         Refusal::UnknownMember | Refusal::UnknownGroup => "; subscribe again",
+        Refusal::NotOwner => "; nothing was changed",
         Refusal::ApplyVersion { .. } => "; nothing was stored: upgrade every node",
         Refusal::SeqGap { .. } => "; publish the missing sequence number first, or start a new producer",
         Refusal::SeqExpired { .. } => "; start a new producer",

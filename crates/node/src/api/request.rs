@@ -25,6 +25,24 @@ pub enum Request {
         /// The topic's name.
         name: String,
     },
+    /// As [`Self::Declare`], but a new topic has an owner once apply version 3 is in force.
+    DeclareOwned {
+        /// The topic's name.
+        name: String,
+        /// Partitions; 0 is the default.
+        partitions: u16,
+        /// Topic settings: a JSON object, or empty.
+        options: String,
+        /// The name of the client's token.
+        owner: String,
+    },
+    /// Deletes a topic if it has this owner. Needs apply version 3.
+    DeleteOwned {
+        /// The topic's name.
+        name: String,
+        /// The name of the client's token.
+        owner: String,
+    },
     /// Describes topics.
     Metadata {
         /// The topics' names; empty for all topics.
@@ -122,12 +140,13 @@ impl Request {
             Self::Publish(run) => run.commands.len(),
             Self::Settle { items, .. } | Self::SettleGroup { items, .. } => items.len() * size_of::<SettleItem>(),
             Self::Transaction { acks, run, .. } => acks.len() * size_of::<SettleItem>() + run.commands.len(),
-            Self::Declare { options, .. } => options.len(),
+            Self::Declare { options, .. } | Self::DeclareOwned { options, .. } => options.len(),
             Self::Subscribe(subscribe) => subscribe.options.len(),
             Self::Metadata { names } => names.iter().map(String::len).sum(),
             Self::Ping
             | Self::Refused(_)
             | Self::Delete { .. }
+            | Self::DeleteOwned { .. }
             | Self::Credit { .. }
             | Self::Pull { .. }
             | Self::ConfirmNotice { .. }

@@ -8,7 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, Received, Settlement, ToLeader};
+use mortarmq_calls::{
+    AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, Query, Received, Settlement, ToLeader,
+};
 use mortarmq_shard::Refusal;
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -103,6 +105,12 @@ impl Node {
         self.turn(now);
         // A query is answered from the local state, so that an operator can read the messages that only this node has.
         if let Some(failure) = self.divergence().filter(|_| !matches!(call, Call::Query(_))) {
+            return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
+        }
+        // An older leader could not decode it.
+        if matches!(call, Call::Admin(AdminOperation::Catalog(CatalogChange::SetOwner { .. })))
+            && let Some(failure) = self.refusal_for_owners()
+        {
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
         }
         let backlog = self.calls.leader_channel.as_ref().map_or(0, |uplink| uplink.channel.backlog());

@@ -1,7 +1,7 @@
 //! Admission control: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
 
 use mortarmq_calls::Failure;
-use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, Settle};
+use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand, Settle};
 use mortarmq_shard::{Command, PublishRun, Refusal, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{ConnectionId, Mutant, PathId, Seq};
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -29,8 +29,33 @@ impl Node {
         let slots = request.reply_slots();
         let publishes = matches!(request, Request::Publish(_) | Request::Transaction { .. });
         let Some(slot) = self.connections.take_slots(connection, slots, publishes) else { return };
+        let request = self.downgrade(request);
         let Some(request) = self.forward(now, (connection, slot), request) else { return };
         self.admit_at(now, connection, slot, request);
+    }
+
+    /// Replaces a request that an older node of the cluster could not decode.
+    fn downgrade(&self, request: Request) -> Request {
+        match request {
+            Request::DeclareOwned { name, partitions, options, .. } if self.refusal_for_owners().is_some() => {
+                Request::Declare { name, partitions, options }
+            }
+            // Clients would retry `UPGRADE_REQUIRED` until they time out.
+            Request::DeleteOwned { .. } if self.refusal_for_owners().is_some() => {
+                let text =
+                    "until every node is upgraded, a delete needs the admin grant or the HTTP API; nothing was changed";
+                Request::Refused(Failure::new(ErrorCode::Forbidden, text))
+            }
+            other => other,
+        }
+    }
+
+    /// The error for an [`OwnerCommand`] before every node supports it.
+    pub(crate) fn refusal_for_owners(&self) -> Option<Failure> {
+        let needed = OwnerCommand::APPLY_VERSION;
+        let active = self.shard.state().defaults().apply_version;
+
+        (active < needed).then(|| failure(&Refusal::ApplyVersion { needed, active }))
     }
 
     /// Admits a request that already has a slot in its connection's response order.
@@ -101,6 +126,17 @@ impl Node {
             },
             Request::Delete { name } => {
                 self.add_command(&Command::DeleteTopic { name }, WaiterKind::Connection { connection, slot });
+            }
+            Request::DeclareOwned { name, partitions, options, owner } => match options::topic(&options, partitions) {
+                Ok(settings) => {
+                    let command = OwnerCommand { owner, action: OwnerAction::Create(CreateTopic { name, settings }) };
+                    self.add_command(&Command::Owner(command), WaiterKind::Connection { connection, slot });
+                }
+                Err(failure) => self.respond(connection, slot, Err(failure)),
+            },
+            Request::DeleteOwned { name, owner } => {
+                let command = OwnerCommand { owner, action: OwnerAction::Delete(name) };
+                self.add_command(&Command::Owner(command), WaiterKind::Connection { connection, slot });
             }
             Request::Metadata { names } => self.await_read_index(PendingQuery::Metadata { connection, slot, names }),
             Request::Subscribe(subscribe) => self.add_subscribe(now, connection, slot, subscribe),

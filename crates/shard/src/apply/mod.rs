@@ -29,6 +29,7 @@ mod isolation;
 mod join_group;
 mod move_task;
 mod moves;
+mod owner;
 mod publish;
 mod pull_again;
 mod purge_path;
@@ -182,6 +183,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::CreateQueue(create) => queue::create(state, create).unwrap_or_else(Outcome::Refused),
         Command::ChangeQueue(change) => queue::change(state, change, effects).unwrap_or_else(Outcome::Refused),
         Command::DeleteIncarnation { topic } => delete_topic::apply_to(state, topic, effects),
+        Command::Owner(command) => owner::apply(state, command, effects).unwrap_or_else(Outcome::Refused),
         Command::ChangeUser(change) => change_user::apply(state, change).unwrap_or_else(Outcome::Refused),
         Command::Attach { child, link } => attach::apply(state, child, link).unwrap_or_else(Outcome::Refused),
         Command::Detach { parent, child } => detach::apply(state, parent, child, effects),

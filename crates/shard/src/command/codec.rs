@@ -4,7 +4,7 @@ use super::batch::{
     KIND_ATTACH, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC, KIND_CHANGE_USER,
     KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION,
     KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_END_REVOCATION,
-    KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
+    KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
     KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS,
     KIND_SET_NODES, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
 };
@@ -13,7 +13,7 @@ use super::settle::{get_settle, put_settle};
 use super::transaction::get_transaction;
 use super::{
     ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, EndRevocation, ITEMS_MAX, JoinGroup,
-    ResumeMember, SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
+    OwnerCommand, ResumeMember, SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::nodes::NodeTable;
@@ -102,6 +102,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::CreateQueue(create) => framed(out, KIND_CREATE_QUEUE, |out| catalog::put_create_queue(out, create)),
         Command::ChangeQueue(change) => framed(out, KIND_CHANGE_QUEUE, |out| catalog::put_change_queue(out, change)),
         Command::DeleteIncarnation { topic } => framed(out, KIND_DELETE_INCARNATION, |out| out.put_u64(topic.get())),
+        Command::Owner(command) => framed(out, KIND_OWNER, |out| command.encode(out)),
         Command::ChangeUser(change) => framed(out, KIND_CHANGE_USER, |out| catalog::put_change_user(out, change)),
         Command::Attach { child, link } => framed(out, KIND_ATTACH, |out| {
             out.put_u64(child.get());
@@ -176,6 +177,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_CREATE_QUEUE => Command::CreateQueue(catalog::get_create_queue(&mut fields)?),
         KIND_CHANGE_QUEUE => Command::ChangeQueue(catalog::get_change_queue(&mut fields)?),
         KIND_DELETE_INCARNATION => Command::DeleteIncarnation { topic: fields.topic()? },
+        KIND_OWNER => Command::Owner(OwnerCommand::decode(&mut fields)?),
         KIND_CHANGE_USER => Command::ChangeUser(catalog::get_change_user(&mut fields)?),
         KIND_ATTACH => Command::Attach { child: fields.topic()?, link: links::get_new_link(&mut fields)? },
         KIND_DETACH => Command::Detach { parent: fields.topic()?, child: fields.topic()? },

@@ -11,6 +11,7 @@ pub mod dead_letters;
 mod deliver;
 mod links;
 mod move_tasks;
+mod owner;
 pub mod publish;
 mod settle;
 mod transaction;
@@ -29,6 +30,7 @@ pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
+pub use owner::{OwnerAction, OwnerCommand};
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use settle::{Settle, SettleItem, SettleKind};
 pub use transaction::Transaction;
@@ -114,6 +116,8 @@ pub enum Command {
     },
     /// Creates, changes or deletes a user. Needs apply version 2.
     ChangeUser(ChangeUser),
+    /// Creates, deletes or transfers a topic that has an owner. Needs apply version 3.
+    Owner(OwnerCommand),
     /// Links a child to a parent. Needs apply version 2.
     Attach {
         /// The topic to copy into.
@@ -168,6 +172,7 @@ impl Command {
             | Self::Transaction(_)
             | Self::EndRevocation(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
+            Self::Owner(_) => OwnerCommand::APPLY_VERSION,
             Self::JoinGroup(join) if join.settings.is_exclusive() => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
@@ -223,6 +228,7 @@ impl Command {
             | Self::DeleteTopic { .. }
             | Self::DeleteIncarnation { .. }
             | Self::ChangeUser(_)
+            | Self::Owner(_)
             | Self::Detach { .. }
             | Self::EndMove(_)
             | Self::EndMember(_)

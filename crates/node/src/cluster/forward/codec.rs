@@ -216,6 +216,18 @@ fn put_request(out: &mut BytesMut, request: &Request) {
             out.put_u8(REQUEST_DELETE);
             put_text(out, name);
         }
+        Request::DeclareOwned { name, partitions, options, owner } => {
+            out.put_u8(REQUEST_DECLARE_OWNED);
+            put_text(out, name);
+            out.put_u16(*partitions);
+            put_text(out, options);
+            put_text(out, owner);
+        }
+        Request::DeleteOwned { name, owner } => {
+            out.put_u8(REQUEST_DELETE_OWNED);
+            put_text(out, name);
+            put_text(out, owner);
+        }
         Request::Metadata { names } => {
             out.put_u8(REQUEST_METADATA);
             put_count(out, names.len());
@@ -360,6 +372,13 @@ impl Fields {
                 Ok(Request::Declare { name: self.text()?, partitions: self.u16()?, options: self.text()? })
             }
             REQUEST_DELETE => Ok(Request::Delete { name: self.text()? }),
+            REQUEST_DECLARE_OWNED => Ok(Request::DeclareOwned {
+                name: self.text()?,
+                partitions: self.u16()?,
+                options: self.text()?,
+                owner: self.text()?,
+            }),
+            REQUEST_DELETE_OWNED => Ok(Request::DeleteOwned { name: self.text()?, owner: self.text()? }),
             REQUEST_METADATA => Ok(Request::Metadata { names: self.list(Self::text)? }),
             other => Err(ForwardBytesError::Unknown { field: "request", found: u64::from(other) }),
         }
@@ -432,6 +451,8 @@ const REQUEST_PUBLISH: u8 = 1;
 const REQUEST_DECLARE: u8 = 2;
 const REQUEST_DELETE: u8 = 3;
 const REQUEST_METADATA: u8 = 4;
+const REQUEST_DECLARE_OWNED: u8 = 5;
+const REQUEST_DELETE_OWNED: u8 = 6;
 
 const REPLY_FAILURE: u8 = 0;
 const REPLY_DECLARED: u8 = 1;

@@ -54,7 +54,10 @@ pub(crate) fn forwardable(request: &Request) -> Option<bool> {
         // This node encoded the commands itself. Any that fail to decode count as not idempotent.
         Request::Publish(run) => Some(run.check().unwrap_or(false)),
         Request::Metadata { .. } => Some(true),
-        Request::Declare { .. } | Request::Delete { .. } => Some(false),
+        Request::Declare { .. }
+        | Request::Delete { .. }
+        | Request::DeclareOwned { .. }
+        | Request::DeleteOwned { .. } => Some(false),
         Request::Ping
         | Request::Refused(_)
         | Request::Subscribe(_)

@@ -1,6 +1,6 @@
 //! Forwarding of client requests from a follower to the leader.
 
-use mortarmq_node::{ErrorCode, Outcome, Reply, Request, Response};
+use mortarmq_node::{AdminOperation, Call, CatalogChange, ErrorCode, Outcome, Reply, Request, Response};
 use mortarmq_types::{ConnectionId, TopicIncarnation};
 use mortarmq_util::testing::Sample;
 
@@ -71,6 +71,26 @@ fn p3_forwarding_is_exactly_once_under_faults() {
         world.end();
         assert!(world.record.published_us.len() > 200, "{} publishes", world.record.published_us.len());
     }
+}
+
+#[test]
+fn owners_wait_for_version_3() {
+    let mut world = World::with_apply_version(55, OPTIONS, 2);
+    let (follower, connection) = connect_to_follower(&mut world);
+
+    let declare =
+        Request::DeclareOwned { name: "t".into(), partitions: 1, options: String::new(), owner: "ada".into() };
+    world.send(connection, declare);
+    world.send(connection, Request::DeleteOwned { name: "t".into(), owner: "ada".into() });
+    let replies = responses(&mut world, 2);
+    let Ok(Response::Declared { topic, .. }) = replies[0].result else { panic!("{replies:?}") };
+    assert_eq!(replies[1].result.as_ref().expect_err("it is too early").code, ErrorCode::Forbidden);
+
+    let transfer = AdminOperation::Catalog(CatalogChange::SetOwner { topic, owner: "ada".into() });
+    let id = world.call(follower, Call::Admin(transfer));
+    assert!(world.run_until(6000, |world| world.replies.contains_key(&id)));
+    let failure = world.replies[&id].result.as_ref().expect_err("it is too early");
+    assert_eq!((failure.code, world.call_frames), (ErrorCode::UpgradeRequired, 0));
 }
 
 #[test]

@@ -478,7 +478,9 @@ impl Op {
                 settings: settings.clone(),
                 start: start.clone(),
             }),
-            Self::RaiseApplyVersion => Command::RaiseApplyVersion { version: 2 },
+            Self::RaiseApplyVersion => {
+                Command::RaiseApplyVersion { version: (model.defaults().apply_version + 1).clamp(2, 3) }
+            }
             Self::SetNodes { node, is_stale } => {
                 let row = NodeRow { status: NodeStatus::Leaving, incarnation: 3, addresses: Default::default() };
                 let version = model.nodes.version + u64::from(*is_stale);

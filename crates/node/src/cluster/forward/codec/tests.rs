@@ -94,6 +94,20 @@ fn version_1_keeps_its_bytes() {
 }
 
 #[test]
+fn owned_requests_keep_their_bytes() {
+    let requests = vec![
+        Request::DeclareOwned { name: "t".into(), partitions: 4, options: String::new(), owner: "o".into() },
+        Request::DeleteOwned { name: "t".into(), owner: "o".into() },
+    ];
+    let sent = message(ForwardBody::Ask { first: 1, answered: 0, requests });
+    let bytes = bytes_of(&sent);
+
+    let golden = b"\x05\0\0\0\x01t\0\x04\0\0\0\0\0\0\0\x01o\x06\0\0\0\x01t\0\0\0\x01o";
+    assert!(bytes[..bytes.len() - 4].ends_with(golden), "{bytes:?}");
+    assert_eq!(format!("{:?}", ForwardMessage::decode(bytes).expect("just written").1), format!("{sent:?}"));
+}
+
+#[test]
 fn what_is_said_comes_back_as_it_was() {
     for sent in [ask(), answers(), message(ForwardBody::Ask { first: 1, answered: 0, requests: Vec::new() })] {
         let (shard, message) = ForwardMessage::decode(bytes_of(&sent)).expect("just written");

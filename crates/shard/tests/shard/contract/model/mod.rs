@@ -379,6 +379,7 @@ impl Model {
             Command::CreateQueue(create) => self.create_queue(create, seen),
             Command::ChangeQueue(change) => self.change_queue(change, seen),
             Command::DeleteIncarnation { topic } => self.delete_incarnation(*topic, seen),
+            Command::Owner(command) => self.run_as_owner(command, seen),
             Command::ChangeUser(change) => self.change_user(change, seen),
             Command::CreateGroup(create) => self.create_group(create, seen),
             Command::Attach { child, link } => self.attach(*child, *link, seen),

@@ -1,7 +1,7 @@
 //! Model of topic creation and deletion.
 
 use super::{Model, Seen, Topic, Verdict, allowed};
-use mortarmq_shard::command::CreateTopic;
+use mortarmq_shard::command::{CreateTopic, OwnerAction, OwnerCommand};
 use mortarmq_shard::names::NameError;
 use mortarmq_shard::{Outcome, Refusal, TopicSettings};
 use mortarmq_types::TopicIncarnation;
@@ -26,6 +26,45 @@ impl Model {
         let id = found.unwrap_or_else(|| self.add_topic(Topic::new(create.name.clone(), settings)));
         let partitions = u16::try_from(self.topics[&id].partitions.len()).expect("small");
         seen.expect(&Outcome::TopicDeclared { topic: id, partitions, existed })
+    }
+
+    pub(super) fn run_as_owner(&mut self, command: &OwnerCommand, seen: &Seen<'_>) -> Verdict {
+        let active = self.defaults().apply_version;
+        if active < 3 {
+            return seen.expect(&Outcome::Refused(Refusal::ApplyVersion { needed: 3, active }));
+        }
+
+        let owner = (!command.owner.is_empty()).then(|| command.owner.clone());
+        match &command.action {
+            OwnerAction::Create(create) => {
+                let next = self.last_topic.next();
+                self.create_topic(create, seen)?;
+
+                if let Some(topic) = self.topics.get_mut(&next) {
+                    topic.owner = owner;
+                    self.reach("topic declared by an owner");
+                }
+                Ok(())
+            }
+            OwnerAction::Delete(name) => {
+                let source = self.topic_named(name).and(self.topic_named(name.trim_start_matches("$dlq.")));
+                if source.is_some_and(|id| self.topics[&id].owner != owner) {
+                    self.reach("deletion by another owner");
+                    return seen.expect(&Outcome::Refused(Refusal::NotOwner));
+                }
+
+                self.delete_topic(name, seen)
+            }
+            OwnerAction::Transfer(id) => match self.topics.get_mut(id) {
+                None => seen.expect(&Outcome::Refused(Refusal::UnknownTopic)),
+                Some(topic) if topic.holds_dead_letters() => seen.expect(&Outcome::Refused(Refusal::DeadLetterTopic)),
+                Some(topic) => {
+                    topic.owner = owner;
+                    self.reach("topic transferred");
+                    seen.expect(&Outcome::Changed)
+                }
+            },
+        }
     }
 
     /// Why no command may create a topic with this name.

@@ -2,6 +2,7 @@
 
 use super::{NEWEST, Number, Op, changes, pick_topic, records, settings, topic_name};
 use crate::contract::model::{Model, Topic};
+use mortarmq_shard::command::{CreateTopic, OwnerAction, OwnerCommand};
 use mortarmq_shard::{
     ChangeQueue, ChangeUser, Command, CreateQueue, NextSchema, Setting, SettingsPatch, Take, UserChange,
 };
@@ -24,6 +25,7 @@ pub(crate) enum CatalogOp {
         back: u64,
     },
     ChangeUser(ChangeUser),
+    Owner(OwnerCommand),
 }
 
 impl CatalogOp {
@@ -56,6 +58,7 @@ impl CatalogOp {
                 Command::DeleteIncarnation { topic: TopicIncarnation::new(model.last_topic.get().saturating_sub(back)) }
             }
             Self::ChangeUser(change) => Command::ChangeUser(change),
+            Self::Owner(command) => Command::Owner(command),
         }
     }
 }
@@ -83,10 +86,14 @@ impl Op {
         ]
     }
 
-    /// Enough changes of users that some find the user they name.
+    /// Enough changes of users that some find the user they name, and then changes of their topics.
     pub(crate) fn user_changes(seed: u64) -> Vec<Self> {
         let random = &mut Rng::new(seed);
-        (0..6).map(|_| Self::Catalog(change_user(random))).collect()
+        let mut ops: Vec<_> = (0..6).map(|_| Self::Catalog(change_user(random))).collect();
+
+        ops.push(Self::RaiseApplyVersion);
+        ops.extend((0..4).map(|_| Self::Catalog(as_owner(random))));
+        ops
     }
 }
 
@@ -124,6 +131,18 @@ fn change_user(random: &mut Rng) -> CatalogOp {
         _ => UserChange::Delete,
     };
     CatalogOp::ChangeUser(ChangeUser { name: user(random), change })
+}
+
+fn as_owner(random: &mut Rng) -> CatalogOp {
+    let name = topic_name(JOBS);
+    let action = match random.below(3) {
+        0 => OwnerAction::Create(CreateTopic { name, settings: settings(random, true) }),
+        1 => OwnerAction::Delete(name),
+        _ => OwnerAction::Transfer(TopicIncarnation::new(random.below(6))),
+    };
+
+    let owner = (*random.pick(&["ada", "ada", "Ada", ""])).to_owned();
+    CatalogOp::Owner(OwnerCommand { owner, action })
 }
 
 fn user(random: &mut Rng) -> String {
