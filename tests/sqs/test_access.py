@@ -1,7 +1,5 @@
 """Access keys, signatures and grants."""
 
-import hashlib
-import hmac
 import json
 import signal
 from datetime import UTC, datetime, timedelta
@@ -17,25 +15,19 @@ from botocore.exceptions import ClientError
 from harness import until
 from harness.nodes import Node, request, running, token, token_entry
 from support.clients import REGION, Key, client
+from support.keys import SECRET, key
 from support.queues import INVALID, NO_QUEUE, Queue, arn, assert_error, fresh_name, rejected
 
-SECRET = "an SQS secret that is only for tests"
 GRANTS = ["create", "produce", "consume"]
 MISMATCH = "SignatureDoesNotMatch"
 
 
-def key(name, of_token=None):
-    digest = hashlib.sha256((of_token or token(name)).encode()).digest()
-    return Key(
-        name, hmac.new(SECRET.encode(), b"mortarmq-sqs-1\0" + name.encode() + b"\0" + digest, "sha256").hexdigest()
-    )
-
-
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """Has a token named for each grant, on the queues `q*`, and one whose grants are on other queues."""
+    """Has a token named for each grant, on the queues `q*`, one with all three, and one for other queues."""
     tokens = [token_entry("admin", admin=[]), token_entry("stranger", **dict.fromkeys(GRANTS, ["other*"]))]
     tokens += [token_entry(grant, **{grant: ["q*"]}) for grant in GRANTS]
+    tokens += [token_entry("owner", **dict.fromkeys(GRANTS, ["q*"]))]
     node = Node(tmp_path_factory.mktemp("node"), tokens=tokens, sqs_secret=SECRET)
     with running(node):
         yield node
@@ -128,7 +120,9 @@ def test_presigned_gets(node, queue):
     assert queue.counts() == (2, 0, 0)
 
 
-def test_each_action_needs_its_grant(node, admin, queue):
+@pytest.mark.parametrize("manager", ["admin", "owner"])
+def test_each_action_needs_its_grant(node, admin, manager):
+    queue = Queue.create(client(node.endpoint, key("owner")))
     source = Queue.create(admin, RedrivePolicy=queue.redrive_policy())
     queue.fill([str(n) for n in range(60)])
     url, handle = {"QueueUrl": queue.url}, {"ReceiptHandle": queue.take()["ReceiptHandle"]}
@@ -161,10 +155,10 @@ def test_each_action_needs_its_grant(node, admin, queue):
         "delete_queue": ([], url),
     }
     assert actions.keys() == admin.meta.method_to_api_mapping.keys()
-    clients = {name: client(node.endpoint, key(name)) for name in ["stranger", *GRANTS, "admin"]}
+    clients = {name: client(node.endpoint, key(name)) for name in ["stranger", *GRANTS, manager]}
     for action, (allowed, parameters) in actions.items():
         for name, sqs in clients.items():
-            if name in [*allowed, "admin"]:
+            if name in [*allowed, manager]:
                 assert not getattr(sqs, action)(**parameters).get("Failed")
             else:
                 with rejected("AccessDenied"):

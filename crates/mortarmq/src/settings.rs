@@ -23,6 +23,10 @@ pub(crate) fn parse(text: &str) -> Result<Setting, String> {
     if key.is_empty() {
         return Err("missing key before =".to_owned());
     }
+    // The name of a credential keeps its case, and may look like a number.
+    if key == "owner" {
+        return Ok(Setting { key: key.to_owned(), value: value.into() });
+    }
     let value = serde_json::from_str(value).unwrap_or_else(|_| Value::from(value));
     Ok(Setting { key: key.to_owned(), value: normalize(key, value)? })
 }

@@ -2,10 +2,10 @@
 
 use mortarmq_admin_api::{LinkBalance, TraceEvent};
 use mortarmq_node::{
-    AdminOperation, Call, CallReply, CallResponse, Failure, Outcome, Query, QueryReply, QueryResponse,
+    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, Outcome, Query, QueryReply, QueryResponse,
 };
 use mortarmq_types::Position;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::access::Action;
 use crate::login::{Caller, forbidden};
@@ -18,30 +18,37 @@ pub(crate) struct Slots {
     /// Other queries. A response may hold 4 MiB of messages.
     queries: Semaphore,
     operations: Semaphore,
+    /// The share of `operations` that owners can occupy with slow redrives, so that an admin can always act.
+    owners: Semaphore,
 }
 
 impl Slots {
     pub(crate) fn new() -> Self {
-        Self { surveys: Semaphore::new(4), queries: Semaphore::new(32), operations: Semaphore::new(64) }
+        Self {
+            surveys: Semaphore::new(4),
+            queries: Semaphore::new(32),
+            operations: Semaphore::new(64),
+            owners: Semaphore::new(32),
+        }
     }
 }
 
 impl Queue {
     /// Runs a query. Counters of topics that the caller may not see are left out, and so is consumers' error text unless the
-    /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it applies [`Caller::may_see`].
+    /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it filters it.
     pub async fn query(&self, caller: &Caller, mut query: Query) -> QueryReply {
         // Sums cannot be filtered afterwards.
         if let Query::Summary(selection) = &mut query
             && !caller.rights.is_admin()
         {
             let catalog = self.catalog();
-            let visible = catalog.topics().filter(|(name, _)| caller.may_see(&catalog, name));
+            let visible = catalog.topics().filter(|(name, _)| caller.rights.may_see(name));
             selection.visible = Some(visible.map(|(_, listing)| listing.id).collect());
         }
         let allowed = match (&query, query.topic()) {
             (Query::Peek { topic, .. } | Query::DeadLetters { topic, .. }, _) => caller.require(Action::Consume, topic),
             (Query::Defaults, _) => caller.require_admin(),
-            (_, Some(topic)) => self.require_visible(caller, topic),
+            (_, Some(topic)) => caller.require_visible(topic),
             (_, None) => Ok(()),
         };
         let may_consume = query.topic().is_some_and(|topic| caller.rights.may(Action::Consume, topic));
@@ -49,19 +56,17 @@ impl Queue {
             Ok(()) => self.run_query(query).await,
             Err(failure) => QueryReply { position: Position::default(), is_stale: false, result: Err(failure) },
         };
-        let catalog = self.catalog();
         // A link is part of the description of both its topics.
-        let is_visible =
-            |link: &LinkBalance| [&link.parent, &link.child].iter().any(|end| caller.may_see(&catalog, end));
+        let is_visible = |link: &LinkBalance| [&link.parent, &link.child].iter().any(|end| caller.rights.may_see(end));
         match &mut reply.result {
             Ok(QueryResponse::Stats(view)) => {
-                view.topics.retain(|topic| caller.may_see(&catalog, &topic.topic));
+                view.topics.retain(|topic| caller.rights.may_see(&topic.topic));
                 view.links.retain(is_visible);
             }
             Ok(QueryResponse::Balance(view)) => {
-                view.paths.retain(|path| caller.may_see(&catalog, &path.topic));
+                view.paths.retain(|path| caller.rights.may_see(&path.topic));
                 view.links.retain(is_visible);
-                view.without_group.retain(|topic| caller.may_see(&catalog, &topic.topic));
+                view.without_group.retain(|topic| caller.rights.may_see(&topic.topic));
             }
             Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
             Ok(_) | Err(_) => {}
@@ -69,7 +74,8 @@ impl Queue {
         reply
     }
 
-    /// Runs an operation that needs the `admin` grant, and returns its log position and response once it is applied.
+    /// Runs an operation, and returns its log position and response once it is applied. It needs the `admin` grant, unless it
+    /// names a topic that the caller manages.
     ///
     /// # Errors
     /// With the outcome `unknown`, it may have been applied.
@@ -78,12 +84,27 @@ impl Queue {
         caller: &Caller,
         operation: AdminOperation,
     ) -> Result<(Position, QueryResponse), Failure> {
-        caller.require_admin()?;
+        let _slot = self.authorize(caller, operation.topic()).await?;
+
         self.run_operation(operation).await
     }
 
-    pub(crate) fn require_visible(&self, caller: &Caller, topic: &str) -> Result<(), Failure> {
-        if caller.may_see(&self.catalog(), topic) { Ok(()) } else { Err(forbidden("no grant on this topic")) }
+    /// Checks that the caller may run an operation, and takes a slot if it does so as an owner.
+    async fn authorize(&self, caller: &Caller, topic: Option<&str>) -> Result<Option<SemaphorePermit<'_>>, Failure> {
+        let topic = match topic {
+            Some(topic) if !caller.rights.is_admin() => topic,
+            Some(_) | None => return caller.require_admin().map(|()| None),
+        };
+
+        // The wait comes first, so that the check is recent when the operation runs.
+        let slot = self.slots.owners.acquire().await.ok();
+        match self.managed_listing(&self.refresh(caller).await?, topic).await {
+            Ok(_) => Ok(slot),
+            Err(failure) if failure.code == ErrorCode::Forbidden => {
+                Err(forbidden("admin privileges required, or ownership of this topic and a grant on it"))
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     pub(crate) async fn run_query(&self, query: Query) -> QueryReply {

@@ -5,6 +5,7 @@
 //! to the leader. The wire protocol keeps its own sessions, but uses the same [`access`] rules and schema validation.
 //!
 //! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links` and `users`.
+//! `ownership` decides who may manage a topic.
 
 pub mod access;
 mod admin;
@@ -13,6 +14,7 @@ mod limits;
 mod links;
 mod login;
 mod messages;
+mod ownership;
 mod profiles;
 mod queue;
 mod schemas;

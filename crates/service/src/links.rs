@@ -10,9 +10,10 @@ use mortarmq_shard::{LinkError, Listing, NewLink, Refusal};
 use mortarmq_types::Position;
 
 use crate::login::Caller;
+use crate::ownership::not_owner;
 use crate::queue::{Queue, mismatch, unknown_topic};
 use crate::schemas::refused;
-use crate::topics::{described, not_owner};
+use crate::topics::described;
 
 /// The topic that a child is to be attached to.
 #[derive(Clone, Debug)]
@@ -24,7 +25,8 @@ pub struct Parent {
 }
 
 impl Queue {
-    /// Attaches a child, and describes the parent. The caller must own both topics or be an admin.
+    /// Attaches a child, and describes the parent. The caller must manage both topics, and have `consume` on the parent and
+    /// `produce` on the child.
     ///
     /// # Errors
     /// `LINK_CONFLICT` if the topics' links, schemas or retention do not allow the link.
@@ -35,9 +37,11 @@ impl Queue {
         child: &str,
     ) -> Result<(Position, TopicView), Failure> {
         let source = self.managed_parent(caller, parent, child).await?;
-        let child = self.managed_listing(caller, child).await?;
-        let link = self.new_link(source, parent.delay_ms, child.schemas.clone()).await?;
-        described(self.run_operation(AdminOperation::Catalog(CatalogChange::Attach { child: child.id, link })).await?)
+        let target = self.managed_listing(caller, child).await?;
+        caller.require_move(&parent.name, child)?;
+
+        let link = self.new_link(source, parent.delay_ms, target.schemas.clone()).await?;
+        described(self.run_operation(AdminOperation::Catalog(CatalogChange::Attach { child: target.id, link })).await?)
     }
 
     /// Detaches a child, and returns the number of messages that were not copied yet. The caller must own one of the topics or be

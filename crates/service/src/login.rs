@@ -1,11 +1,9 @@
-//! Authentication of a request, and the checks of a caller's grants and ownership.
+//! Authentication of a request, and the checks of a caller's grants.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use mortarmq_node::{ErrorCode, Failure};
-use mortarmq_shard::Catalog;
-use mortarmq_shard::names::source_name;
 
 use crate::access::{Action, Rights, WRONG_TOKEN_DELAY};
 use crate::queue::Queue;
@@ -123,29 +121,20 @@ impl Caller {
         }
     }
 
+    /// Checks for any grant on a topic.
+    ///
+    /// # Errors
+    /// `FORBIDDEN`.
+    pub fn require_visible(&self, topic: &str) -> Result<(), Failure> {
+        if self.rights.may_see(topic) { Ok(()) } else { Err(forbidden("no grant on this topic")) }
+    }
+
     /// Checks for the `admin` grant.
     ///
     /// # Errors
     /// `FORBIDDEN`.
     pub fn require_admin(&self) -> Result<(), Failure> {
         self.require(Action::Admin, "")
-    }
-
-    /// Whether the caller may read about a topic: it has any grant on it, or owns it.
-    #[must_use]
-    pub fn may_see(&self, catalog: &Catalog, topic: &str) -> bool {
-        self.rights.may_see(topic) || self.owns(catalog, topic)
-    }
-
-    /// Whether the caller may change a topic. An owner may read the topic's dead letters, but their settings are the operator's.
-    pub(crate) fn manages(&self, catalog: &Catalog, topic: &str) -> bool {
-        self.rights.is_admin() || (source_name(topic).is_none() && self.owns(catalog, topic))
-    }
-
-    /// Whether the caller created the topic, or the source of a dead-letter topic.
-    fn owns(&self, catalog: &Catalog, topic: &str) -> bool {
-        let owner = catalog.topic(source_name(topic).unwrap_or(topic)).and_then(|listing| listing.owner.as_deref());
-        owner.is_some() && owner == self.rights.name()
     }
 }
 

@@ -9,8 +9,8 @@ use mortarmq_node::{
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Catalog, EndMove, Listing, MoveStatus, Profile, Setting, StartMove};
 
-use crate::login::Caller;
-use crate::queue::{Queue, SYNC_TURN_MAX, mismatch, unknown_topic};
+use crate::login::{Caller, forbidden};
+use crate::queue::{Queue, SYNC_TURN_MAX, mismatch};
 
 /// A change of a topic, its queue and its profile, which is applied entirely or not at all.
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ impl Queue {
     }
 
     /// Lets `edit` change the topic's current profile and add settings, and stores the result. If another change comes first,
-    /// `edit` runs again. The caller must be an admin.
+    /// `edit` runs again. The caller must manage the topic.
     ///
     /// # Errors
     /// Those of `edit`; `UNKNOWN_TOPIC`; `QUOTA_EXCEEDED` if the catalog cannot hold the profile.
@@ -65,12 +65,13 @@ impl Queue {
         name: &str,
         edit: impl Fn(&Catalog, &mut QueueEdit) -> Result<(), E>,
     ) -> Result<(), E> {
-        caller.require_admin()?;
+        caller.require_visible(name)?;
+
         let _turn = tokio::time::timeout(SYNC_TURN_MAX, self.editing.lock()).await;
         let mut attempts = 0;
         loop {
             let catalog = self.current_catalog().await?;
-            let listing = catalog.topic(name).ok_or_else(|| unknown_topic(name))?;
+            let listing = caller.managed_listing(&catalog, name)?;
             let mut next =
                 QueueEdit { settings: Settings::new(), queue: Settings::new(), profile: (*listing.profile).clone() };
             edit(&catalog, &mut next)?;
@@ -85,7 +86,7 @@ impl Queue {
         }
     }
 
-    /// Drops all unsettled messages of a topic's queue, also if nothing has received from it yet. The caller must be an admin.
+    /// Drops all unsettled messages of a topic's queue, also if nothing has received from it yet. The caller must manage the topic.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if it does not exist.
@@ -99,14 +100,15 @@ impl Queue {
         }
         // A change creates a missing queue, and this is the value that it would have anyway.
         let queue = Settings::from_iter([(Setting::ExpireIdleMs.key().to_owned(), 0.into())]);
-        let topic = self.current_listing(name).await?.id;
+        let topic = self.managed_listing(caller, name).await?.id;
         let create =
             CatalogChange::ChangeTopic { topic, settings: Settings::new(), queue, schema: None, profile: None };
         self.run_operation(AdminOperation::Catalog(create)).await?;
         purge().await.map(drop)
     }
 
-    /// Starts a [move task](mortarmq_shard::move_task), and returns its id. The caller must be an admin.
+    /// Starts a [move task](mortarmq_shard::move_task), and returns its id. The caller must manage the source, and have
+    /// `consume` on it and `produce` on every topic that the task can write to.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if the source does not exist; `MALFORMED_PAYLOAD` if it has a running task.
@@ -117,19 +119,30 @@ impl Queue {
         destination: Option<&str>,
         rate: Option<u32>,
     ) -> Result<u64, Failure> {
-        caller.require_admin()?;
-        let topic = self.current_listing(source).await?.id;
+        let topic = self.managed_listing(caller, source).await?.id;
+
+        if let Some(destination) = destination {
+            caller.require_move(source, destination)?;
+        } else if self.catalog().dead_letter_sources(source).any(|origin| caller.require_move(source, origin).is_err())
+        {
+            // The caller may not be allowed to see the name.
+            return Err(forbidden(
+                "a move without a destination needs consume on the queue and produce on all its sources",
+            ));
+        }
+
         let start = CatalogChange::StartMove(StartMove { topic, destination: destination.map(str::to_owned), rate });
         Ok(self.run_operation(AdminOperation::Catalog(start)).await?.0.commit_index.get())
     }
 
-    /// Cancels a move task, and returns how many messages it moved; `None` if it is not running. The caller must be an admin.
+    /// Cancels a move task, and returns how many messages it moved; `None` if it is not running. The caller must manage the topic.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if the source does not exist.
     pub async fn cancel_move(&self, caller: &Caller, source: &str, id: u64) -> Result<Option<u64>, Failure> {
-        caller.require_admin()?;
-        let end = EndMove { topic: self.current_listing(source).await?.id, task: id, status: MoveStatus::Canceled };
+        let topic = self.managed_listing(caller, source).await?.id;
+
+        let end = EndMove { topic, task: id, status: MoveStatus::Canceled };
         match self.run_operation(AdminOperation::Catalog(CatalogChange::EndMove(end))).await {
             Ok((_, QueryResponse::Moved(moved))) => Ok(Some(moved.dropped)),
             Ok(_) => Err(mismatch()),

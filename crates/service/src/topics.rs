@@ -5,13 +5,13 @@ use std::sync::Arc;
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
 use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse, Settings};
 use mortarmq_schema::{Change, Schema, compare};
-use mortarmq_shard::{Catalog, Listing, NextSchema, Profile, Refusal};
+use mortarmq_shard::{Listing, NextSchema, Profile, Refusal};
 use mortarmq_types::Position;
 
 use crate::access::Action;
 use crate::links::Parent;
-use crate::login::{Caller, forbidden};
-use crate::queue::{Queue, mismatch, unknown_topic};
+use crate::login::Caller;
+use crate::queue::{Queue, mismatch};
 use crate::schemas::refused;
 
 /// A topic to create.
@@ -45,7 +45,7 @@ pub struct TopicChange {
 }
 
 impl Queue {
-    /// Creates a topic with its queue, owned by the caller. A parent must be the caller's too, unless the caller is an admin.
+    /// Creates a topic with its queue, owned by the caller. A parent needs the same rights as in [`Self::attach`].
     ///
     /// # Errors
     /// `TOPIC_EXISTS_MISMATCH` if the name is taken, whatever the settings.
@@ -58,6 +58,8 @@ impl Queue {
         let mut link = None;
         if let Some(parent) = parent {
             let listing = self.managed_parent(caller, &parent, &name).await?;
+            caller.require_move(&parent.name, &name)?;
+
             let schemas = schema.as_deref().map(Arc::from).into_iter().collect();
             link = Some(self.new_link(listing, parent.delay_ms, schemas).await?);
         }
@@ -118,7 +120,7 @@ impl Queue {
     /// # Errors
     /// `UNKNOWN_TOPIC` if it does not exist.
     pub async fn schema_history(&self, caller: &Caller, topic: String) -> Result<SchemaHistory, Failure> {
-        self.require_visible(caller, &topic)?;
+        caller.require_visible(&topic)?;
         let listing = self.current_listing(&topic).await?;
         let version = |(version, text): (u32, &Arc<str>)| SchemaVersion { version, schema: (**text).into() };
         Ok(SchemaHistory {
@@ -127,30 +129,6 @@ impl Queue {
             versions: (1..).zip(&listing.schemas).map(version).collect(),
         })
     }
-
-    /// The current listing of a topic that the caller may change. An owner never changes, so the decision holds for as long as
-    /// that incarnation exists.
-    pub(crate) async fn managed_listing(&self, caller: &Caller, name: &str) -> Result<Arc<Listing>, Failure> {
-        let catalog = self.catalog_for_change(caller).await?;
-        match catalog.topic(name) {
-            Some(listing) if caller.manages(&catalog, name) => Ok(Arc::clone(listing)),
-            // A caller without any grant on the name does not learn whether the topic exists.
-            None if caller.rights.may_see(name) => Err(unknown_topic(name)),
-            Some(_) | None => Err(not_owner()),
-        }
-    }
-
-    /// A current catalog, to decide who may change a topic. Topics have no owners until the cluster is upgraded.
-    pub(crate) async fn catalog_for_change(&self, caller: &Caller) -> Result<Arc<Catalog>, Failure> {
-        if !caller.rights.is_admin() && !self.backend.is_upgraded() {
-            return Err(not_owner());
-        }
-        self.current_catalog().await
-    }
-}
-
-pub(crate) fn not_owner() -> Failure {
-    forbidden("only the topic owner or an admin may modify this topic")
 }
 
 /// Checks a document as a topic's next schema. Returns `None` if it means the same as the current one.

@@ -7,7 +7,6 @@ use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{Listing, Published};
 use mortarmq_types::Position;
 
-use crate::access::Action;
 use crate::login::Caller;
 use crate::messages::{Publish, check_group, encode_bodies};
 use crate::queue::{Queue, mismatch};
@@ -36,8 +35,7 @@ impl Queue {
         target: &str,
         publish: &Publish,
     ) -> Result<Option<(Position, Vec<Published>)>, Failure> {
-        caller.require(Action::Consume, acks.topic)?;
-        caller.require(Action::Produce, target)?;
+        caller.require_move(acks.topic, target)?;
         check_group(acks.group)?;
         if acks.receipts.is_empty() || acks.receipts.len() + publish.messages.len() > ITEMS_MAX {
             let text =

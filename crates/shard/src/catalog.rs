@@ -75,6 +75,12 @@ impl Catalog {
         self.topics.iter()
     }
 
+    /// The topics whose profiles send dead letters to `target`, ordered by name.
+    pub fn dead_letter_sources(&self, target: &str) -> impl Iterator<Item = &str> {
+        let sources = self.topics().filter(move |(_, it)| it.profile.dead_letter_topic.as_deref() == Some(target));
+        sources.map(|(name, _)| name.as_str())
+    }
+
     /// All users, ordered by name.
     pub fn users(&self) -> impl ExactSizeIterator<Item = (&String, &Arc<StoredUser>)> {
         self.users.iter()

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use mortarmq_service::{Caller, Queue};
 
 use crate::api::Api;
-use crate::error::{Code, Error};
+use crate::error::Error;
 use crate::input::Fields;
 use crate::names::{self, ACCOUNT};
 
@@ -33,14 +33,6 @@ impl Request<'_> {
             None => self.queue_in_path,
         };
         if names::is_queue(name) { Ok(name) } else { Err(Error::no_queue()) }
-    }
-
-    /// Checks that the caller has any grant on a queue.
-    pub(crate) fn require_visible(&self, queue: &str) -> Result<(), Error> {
-        if self.caller.may_see(&self.service().catalog(), queue) {
-            return Ok(());
-        }
-        Err(Error::new(Code::AccessDenied, "no grant on this queue"))
     }
 
     /// The URL at which this request's client reaches a queue.

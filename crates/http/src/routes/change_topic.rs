@@ -1,4 +1,4 @@
-//! `PATCH /v1/topics/{topic}`: changes a topic's settings, partitions, queue caps and schema.
+//! `PATCH /v1/topics/{topic}`: changes a topic's settings, partitions, queue caps and schema, or its owner.
 
 use mortarmq_admin_api::{Committed, TopicView};
 use mortarmq_service::TopicChange;
@@ -14,18 +14,23 @@ use crate::response::{RouteResult, committed, json};
 documented_body!(
     ChangeTopic,
     topic_schema()
+        .property("owner", Option::<String>::schema())
         .property("schema_base_version", integer(1000, "Rejects `schema` unless this is the current version."))
 );
 
 /// Change a topic
 ///
-/// All fields are applied, or none.
+/// All fields are applied, or none. An admin transfers the topic by sending only `owner`: a user, a token, or `null` for none.
 #[utoipa::path(patch, path = "/v1/topics/{topic}", operation_id = "change_topic", tag = "topics",
     request_body = ChangeTopic,
     responses((status = 200, description = "The topic after the change.", body = Committed<TopicView>)),
 )]
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, body: RawBody) -> RouteResult {
     let mut fields = TopicFields::of(&body)?;
+    if let Some(owner) = fields.raw("owner") {
+        return transfer(&node, &topic, owner, fields).await;
+    }
+
     if fields.raw("visibility_timeout_ms").is_some() {
         return Err(Refusal::parameter(
             "visibility_timeout_ms cannot be changed here; set lease_ms on the group default",
@@ -40,5 +45,16 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, bod
     }
     let change = TopicChange { settings: fields.into_settings()?, queue, schema, schema_base_version };
     let (position, view) = node.queue().change_topic(&node.caller, &topic, change).await?;
+    json(&committed(position, view))
+}
+
+async fn transfer(node: &Context, topic: &str, owner: &str, others: TopicFields<'_>) -> RouteResult {
+    let owner: Option<String> =
+        serde_json::from_str(owner).map_err(|_| Refusal::parameter("owner must be a string or null"))?;
+    if !others.into_settings()?.is_empty() {
+        return Err(Refusal::parameter("owner cannot be changed together with other fields; send it alone"));
+    }
+
+    let (position, view) = node.queue().transfer_topic(&node.caller, topic, owner.unwrap_or_default()).await?;
     json(&committed(position, view))
 }

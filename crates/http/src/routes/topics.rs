@@ -27,8 +27,7 @@ pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult
         return Err(Refusal::other_answer());
     };
     let limit = usize::try_from(limit).expect("at most LIMIT_MAX");
-    let catalog = node.queue().catalog();
-    mark.json(&page(view.topics, &after, limit, |name| node.caller.may_see(&catalog, name)))
+    mark.json(&page(view.topics, &after, limit, |name| node.caller.rights.may_see(name)))
 }
 
 fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, may_see: impl Fn(&str) -> bool) -> TopicPage {

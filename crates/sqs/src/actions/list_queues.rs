@@ -6,7 +6,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use crate::error::Error;
 use crate::names::is_queue;
 use crate::output::{Names, Output};
-use crate::queue::redrive;
 use crate::request::Request;
 
 pub(super) async fn all(request: &Request<'_>, output: &mut Output) -> Result<(), Error> {
@@ -14,7 +13,7 @@ pub(super) async fn all(request: &Request<'_>, output: &mut Output) -> Result<()
     let catalog = request.service().current_catalog().await?;
     let names = catalog.topics().map(|(name, _)| name.as_str());
     let (names, next_token) = page
-        .cut(names.filter(|name| name.starts_with(prefix) && is_queue(name) && request.caller.may_see(&catalog, name)));
+        .cut(names.filter(|name| name.starts_with(prefix) && is_queue(name) && request.caller.rights.may_see(name)));
     if !names.is_empty() {
         write_urls(request, output, "QueueUrls", &names);
     }
@@ -24,11 +23,11 @@ pub(super) async fn all(request: &Request<'_>, output: &mut Output) -> Result<()
 
 pub(super) async fn sources(request: &Request<'_>, output: &mut Output) -> Result<(), Error> {
     let (target, page) = (request.queue_name()?, Page::of(request)?);
-    request.require_visible(target)?;
+    request.caller.require_visible(target)?;
     let catalog = request.service().current_catalog().await?;
     catalog.topic(target).ok_or_else(Error::no_queue)?;
     let (names, next_token) =
-        page.cut(redrive::sources(&catalog, target).filter(|name| request.caller.may_see(&catalog, name)));
+        page.cut(catalog.dead_letter_sources(target).filter(|name| request.caller.rights.may_see(name)));
     write_urls(request, output, "queueUrls", &names);
     output.optional("NextToken", next_token.as_deref());
     Ok(())

@@ -10,7 +10,6 @@ use crate::api::Api;
 use crate::error::{Code, Error};
 use crate::names::{in_arn, is_fifo, is_queue};
 use crate::output::{Names, Output};
-use crate::queue::redrive;
 use crate::request::Request;
 use crate::text::quoted;
 
@@ -27,14 +26,14 @@ pub(super) async fn start(request: &Request<'_>, output: &mut Output) -> Result<
     let source = in_arn(input.required("SourceArn")?)?;
     let destination = input.text("DestinationArn")?.filter(|arn| !arn.is_empty()).map(in_arn).transpose()?;
     let rate = input.number("MaxNumberOfMessagesPerSecond", 1..=500)?;
-    request.caller.require_admin()?;
+    require_source(request, source).await?;
     let catalog = service.current_catalog().await?;
     let require = |name| catalog.topic(name).filter(|_| is_queue(name)).ok_or_else(|| no_queue(name));
-    require(source)?;
-    if redrive::sources(&catalog, source).next().is_none() {
+    if catalog.dead_letter_sources(source).next().is_none() {
         return Err(Error::invalid("the source must be the dead-letter queue of another queue"));
     }
     if let Some(destination) = destination {
+        request.caller.require_visible(destination)?;
         require(destination)?;
         if is_fifo(destination) != is_fifo(source) {
             return Err(Error::invalid("the destination must be a FIFO queue exactly if the source is one"));
@@ -48,7 +47,7 @@ pub(super) async fn start(request: &Request<'_>, output: &mut Output) -> Result<
 pub(super) async fn list(request: &Request<'_>, output: &mut Output) -> Result<(), Error> {
     let source = in_arn(request.input.required("SourceArn")?)?;
     let count = request.input.number("MaxResults", 1..=10)?.unwrap_or(1) as usize;
-    require_source(request, source)?;
+    require_source(request, source).await?;
     let tasks = request.service().describe_queue(&request.caller, source).await.map_err(about(source))?.moves;
     if !tasks.is_empty() {
         let names = Names { json: "Results", xml: "ListMessageMoveTasksResultEntry" };
@@ -64,7 +63,7 @@ pub(super) async fn cancel(request: &Request<'_>, output: &mut Output) -> Result
     let handle = json.and_then(|json| serde_json::from_slice(&json).ok());
     let TaskHandle { task_id, source_arn } = handle.ok_or_else(|| Error::invalid("TaskHandle is malformed"))?;
     let source = in_arn(&source_arn)?;
-    require_source(request, source)?;
+    require_source(request, source).await?;
     let no_task = || Error::new(Code::ResourceNotFoundException, "the task does not exist or is no longer running");
     let id = task_id.parse().map_err(|_| no_task())?;
     let moved = request.service().cancel_move(&request.caller, source, id).await.map_err(about(source))?;
@@ -102,8 +101,8 @@ fn handle(api: &Api, source: &str, id: u64) -> String {
     STANDARD.encode(serde_json::to_vec(&handle).expect("strings always serialize"))
 }
 
-fn require_source(request: &Request<'_>, source: &str) -> Result<(), Error> {
-    request.caller.require_admin()?;
+async fn require_source(request: &Request<'_>, source: &str) -> Result<(), Error> {
+    request.service().managed_listing(&request.caller, source).await.map_err(about(source))?;
     if is_queue(source) { Ok(()) } else { Err(no_queue(source)) }
 }
 

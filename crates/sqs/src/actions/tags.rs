@@ -27,7 +27,7 @@ pub(super) async fn remove(request: &Request<'_>) -> Result<(), Error> {
 
 pub(super) async fn list(request: &Request<'_>, output: &mut Output) -> Result<(), Error> {
     let name = request.queue_name()?;
-    request.require_visible(name)?;
+    request.caller.require_visible(name)?;
     let listing = request.service().current_listing(name).await?;
     let tags = listing.profile.tags.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     output.map(Names { json: "Tags", xml: "Tag" }, tags, Output::string);

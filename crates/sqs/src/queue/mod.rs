@@ -12,7 +12,7 @@ use mortarmq_shard::Catalog;
 use crate::error::Error;
 use crate::request::Request;
 
-/// Changes a queue atomically. The caller must be an admin.
+/// Changes a queue atomically. The caller must manage it.
 pub(crate) async fn edit(
     request: &Request<'_>,
     name: &str,

@@ -1,7 +1,6 @@
 //! Redrive policies: where a queue's dead letters go, and which queues a dead-letter queue accepts them from.
 
 use mortarmq_service::Caller;
-use mortarmq_service::access::Action;
 use mortarmq_shard::Catalog;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -63,7 +62,7 @@ impl RedrivePolicy {
     /// Checks that the caller may give `source` this policy.
     pub(crate) fn check(&self, caller: &Caller, catalog: &Catalog, source: &str) -> Result<(), Error> {
         let target = self.target.as_str();
-        caller.require(Action::Produce, target)?;
+        caller.require_move(source, target)?;
         let reason = match catalog.topic(target).filter(|_| is_queue(target)) {
             None => "does not exist",
             Some(_) if target == source => "is the queue itself",
@@ -98,12 +97,6 @@ impl AllowPolicy {
             Permission::ByQueue => self.source_queue_arns.iter().any(|arn| in_arn(arn) == Ok(source)),
         }
     }
-}
-
-/// The queues whose dead letters go to `target`, ordered by name.
-pub(crate) fn sources<'a>(catalog: &'a Catalog, target: &str) -> impl Iterator<Item = &'a str> {
-    let sources = catalog.topics().filter(move |(_, it)| it.profile.dead_letter_topic.as_deref() == Some(target));
-    sources.map(|(name, _)| name.as_str())
 }
 
 const COUNT_MAX: u64 = 1000;

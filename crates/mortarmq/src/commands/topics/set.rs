@@ -9,7 +9,8 @@ use crate::settings::{self, Setting};
 
 /// Change a topic's settings
 ///
-/// Group settings apply only to groups created later. `partitions` can only increase.
+/// Group settings apply only to groups created later. `partitions` can only increase. An admin transfers the topic with
+/// `owner=NAME` alone, or removes its owner with `owner=`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics set orders retention_ms=1d retention_bytes=1GiB")]
 pub(crate) struct Args {
@@ -28,6 +29,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.name], query: &[] };
     let body = settings::to_object(&args.settings);
-    let changed: TopicView = Admin::new(&args.admin)?.patch_of_topic(&args.name, route, &body)?;
+    let mut changed: TopicView = Admin::new(&args.admin)?.patch_of_topic(&args.name, route, &body)?;
+
+    changed.settings.insert("owner".to_owned(), changed.summary.owner.into());
     settings::print(&changed.settings, &args.settings, args.rows)
 }

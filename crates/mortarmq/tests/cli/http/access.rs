@@ -100,14 +100,13 @@ fn a_deleted_user_cannot_finish_a_waiting_consume_or_a_slow_produce() {
 /// the 403 message. `T` in a path abbreviates `/v1/topics/orders`.
 type Permission = (&'static str, &'static str, u16, &'static [&'static str], &'static str);
 
-const GRANTED: &[&str] = &["producer", "consumer", "creator"];
 const READERS: &[&str] = &["producer", "consumer", "creator", "owner"];
 const EVERYONE: &[&str] = &["producer", "consumer", "creator", "owner", "stranger"];
 const ADMIN_ONLY: &str = "admin privileges required";
 const OWNER_ONLY: &str = "only the topic owner or an admin may modify this topic";
 
 const PERMISSIONS: &[Permission] = &[
-    ("POST /v1/topics", r#"{"name":"orders"}"#, 409, &["creator"], "create not allowed on this topic"),
+    ("POST /v1/topics", r#"{"name":"orders"}"#, 409, &["creator", "owner"], "create not allowed on this topic"),
     ("GET /v1/topics", "", 200, EVERYONE, ""),
     ("GET T", "", 200, READERS, "no grant on this topic"),
     ("GET T/schema", "", 200, READERS, "no grant on this topic"),
@@ -124,12 +123,18 @@ const PERMISSIONS: &[Permission] = &[
     ("POST T/ack?receipt_handle=0:0:1", "", 410, &["consumer"], "consume not allowed on this topic"),
     ("POST T/ack?receipt_handle=0:0:1&extend=true", "", 410, &["consumer"], "consume not allowed on this topic"),
     ("POST T/ack?extend=0", r#"{"receipt_handles":["0:0:1"]}"#, 200, &["consumer"], "consume not allowed"),
-    ("POST T/purge", "{}", 200, &[], ADMIN_ONLY),
+    ("POST T/purge", "{}", 200, &["owner"], ADMIN_ONLY),
+    ("PATCH T/groups/g", r#"{"order":"key"}"#, 200, &["owner"], ADMIN_ONLY),
+    ("POST T/groups/g/seek", r#"{"to":"latest"}"#, 200, &["owner"], ADMIN_ONLY),
+    ("POST T/groups/g/seek", r#"{"time_ms":1}"#, 200, &["owner"], ADMIN_ONLY),
+    ("DELETE T/groups/missing", "", 404, &["owner"], ADMIN_ONLY),
+    ("POST T/dlq", r#"{"action":"purge"}"#, 200, &["owner"], ADMIN_ONLY),
+    ("PATCH T", r#"{"owner":"owner"}"#, 200, &[], ADMIN_ONLY),
     ("POST /v1/topics/orders-missing/produce", "1", 404, &["producer"], "produce not allowed on this topic"),
     ("GET /v1/topics/orders-missing/consume", "", 404, &["consumer"], "consume not allowed on this topic"),
     ("POST /v1/topics/Orders/produce", "1", 404, &[], "produce not allowed on this topic"),
-    ("GET /v1/topics/orders-missing", "", 404, GRANTED, "no grant on this topic"),
-    ("DELETE /v1/topics/orders-missing", "", 404, GRANTED, OWNER_ONLY),
+    ("GET /v1/topics/orders-missing", "", 404, READERS, "no grant on this topic"),
+    ("DELETE /v1/topics/orders-missing", "", 404, READERS, OWNER_ONLY),
     ("GET /v1/users", "", 200, &[], ADMIN_ONLY),
     ("GET /v1/users/stranger", "", 200, &[], ADMIN_ONLY),
     ("POST /v1/users", r#"{"username":"new","password":"p"}"#, 201, &[], ADMIN_ONLY),
@@ -151,13 +156,12 @@ fn each_route_requires_its_grant_or_ownership() {
         ("producer", json!([grant("produce", "orders*")])),
         ("consumer", json!([grant("consume", "orders*")])),
         ("creator", json!([grant("create", "orders*")])),
-        ("owner", json!([grant("create", "*")])),
+        ("owner", json!([grant("create", "orders*")])),
         ("stranger", json!([grant("produce", "order"), grant("consume", "other*"), grant("create", "ORDERS")])),
         ("operator", json!([{"action": "admin"}])),
     ]
     .map(|(name, grants)| (name, root.create_user(name, grants)));
     let owned = root.login("owner", "owner").create("orders", json!({"owner": "stranger"}));
-    root.put("/v1/users/owner/grants", json!({"grants": []})).expect(200);
     for (route, body, status, allowed, cause) in PERMISSIONS {
         let (method, path) = route.split_once(' ').expect("a method and a path");
         let path = path.replace('T', "/v1/topics/orders");
@@ -172,14 +176,54 @@ fn each_route_requires_its_grant_or_ownership() {
     for (_, api) in users.iter().filter(|(name, _)| !["owner", "operator"].contains(name)) {
         api.topic("orders").delete().expect_refused(403, OWNER_ONLY);
     }
-    let dead_letters = root.login("owner", "owner").topic("$dlq.orders");
-    dead_letters.patch(json!({"retention_ms": 1000})).expect_refused(403, OWNER_ONLY);
-    dead_letters.delete().expect_refused(403, OWNER_ONLY);
     owned.delete().expect(204);
     // Ownership ends with the topic.
     root.login("creator", "creator").create("orders", json!({}));
     owned.delete().expect(403);
     root.login("operator", "operator").topic("orders").delete().expect(204);
+}
+
+#[test]
+fn ownership_needs_a_grant() {
+    let node = Cluster::secured(1, &[]);
+    let root = &node.apis[0];
+    let anna = root.create_user("anna", json!([{"action": "create", "patterns": ["*"]}]));
+    let owned = anna.create("orders", json!({}));
+
+    let orders = root.topic("orders");
+    orders.fill(1);
+    orders.settle(&orders.take(""), "settle=dead").expect(204);
+
+    for (pattern, status, deleted) in [("other", 403, 403), ("orders", 200, 204)] {
+        root.put("/v1/users/anna/grants", json!({"grants": [{"action": "produce", "patterns": [pattern]}]}))
+            .expect(200);
+
+        for topic in [&owned, &anna.topic("$dlq.orders")] {
+            topic.get("").expect(status);
+            topic.patch(json!({"retention_ms": 0})).expect(status);
+            topic.post("/purge", "{}").expect(status);
+            topic.get("/peek").expect(403);
+        }
+        owned.delete().expect(deleted);
+    }
+}
+
+#[test]
+fn admin_transfers_ownership() {
+    let node = Cluster::secured(1, &[]);
+    let root = &node.apis[0];
+    let users = ["anna", "bob"].map(|name| root.create_user(name, json!([{"action": "create", "patterns": ["*"]}])));
+    users[0].create("orders", json!({}));
+
+    let orders = root.topic("orders");
+    for invalid in [json!({"owner": "Bob"}), json!({"owner": 7}), json!({"owner": "bob", "retention_ms": 0})] {
+        orders.patch(invalid).expect_refused(400, "owner");
+    }
+
+    for (owner, statuses) in [(json!("bob"), [403, 200]), (json!(null), [403, 403])] {
+        assert_eq!(orders.patch(json!({"owner": owner})).expect(200).json()["owner"], owner);
+        assert_eq!(users.each_ref().map(|user| user.topic("orders").post("/purge", "{}").status), statuses);
+    }
 }
 
 /// Headers, and whether a request with them passes in the modes `strict`, `standard` and `browser`: first without a

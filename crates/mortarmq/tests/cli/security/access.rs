@@ -10,7 +10,7 @@ use mortarmq_wire::ops::Connect;
 use serde_json::json;
 use ureq::tls::TlsConfig;
 
-use crate::support::{Broker, Done, run, run_with, wait_for};
+use crate::support::{Broker, Cluster, Done, run, run_with, wait_for};
 
 /// The config entries of three tokens.
 fn tokens() -> String {
@@ -90,10 +90,11 @@ fn each_action_asks_for_its_grant_and_a_refusal_names_it() {
         (READER, &["pub", "orders", "x"][..], "\"produce\""),
         (SHOP, &["sub", "orders", "--group", "g", "--count", "1"], "\"consume\""),
         (SHOP, &["topics", "create", "billing"], "\"create\""),
-        (SHOP, &["topics", "delete", "orders"], "\"admin\""),
+        (READER, &["topics", "delete", "orders"], "owner or an admin"),
+        (SHOP, &["topics", "delete", "audit"], "owner or an admin"),
         (SHOP, &["peek", "orders"], "consume not allowed"),
         (SHOP, &["balance", "audit"], "no grant on this topic"),
-        (SHOP, &["topics", "purge", "orders"], "admin privileges required"),
+        (READER, &["topics", "purge", "orders"], "admin privileges required"),
         (SHOP, &["topics", "describe", "audit"], "no grant on this topic"),
         (READER, &["groups", "seek", "orders/g", "--to", "earliest"], "admin privileges required"),
         (READER, &["groups", "delete", "orders/g"], "admin privileges required"),
@@ -109,6 +110,38 @@ fn each_action_asks_for_its_grant_and_a_refusal_names_it() {
     let (code, _, stderr) = asker.ask(SHOP, &["pub", "audit", "x"]);
     assert_eq!(code, Some(4), "{stderr}");
     assert!(stderr.contains("UNKNOWN_TOPIC"), "{stderr}");
+}
+
+#[test]
+fn ownership_through_a_follower() {
+    let cluster = Cluster::secured(3, &["--tokens", &tokens()]);
+    let follower = cluster.leader_and_followers()[1];
+    let run = |token: &str, command: &str| {
+        let args: Vec<_> = command.split(' ').chain(["--token", token]).collect();
+        cluster.nodes[follower].run(&args)
+    };
+    cluster.apis[follower].create_user("True", json!([]));
+
+    for (token, command, code, output) in [
+        (SHOP, "topics create orders", 0, "created"),
+        (OPS, "topics create orders", 0, "existed"),
+        (SHOP, "topics describe orders", 0, "owner\tshop"),
+        (SHOP, "topics purge orders", 0, ""),
+        (SHOP, "topics set orders owner=reader", 4, ""),
+        (OPS, "topics set orders owner=True", 0, "owner\tTrue"),
+        (OPS, "topics set orders owner=", 0, "owner"),
+        (SHOP, "topics create orders", 0, "existed"),
+        (SHOP, "topics delete orders", 4, ""),
+        (OPS, "topics set orders owner=reader", 0, "owner\treader"),
+        (READER, "topics delete orders", 0, "deleted"),
+        (READER, "topics delete orders", 0, "not_found"),
+        (OPS, "topics create audit", 0, "created"),
+        (OPS, "topics set audit owner=shop", 0, "owner\tshop"),
+        (SHOP, "topics delete audit", 4, ""),
+    ] {
+        let done = run(token, command);
+        assert!(done.code == Some(code) && done.stdout.contains(output), "{command}: {}{}", done.stdout, done.stderr);
+    }
 }
 
 #[test]
@@ -175,6 +208,8 @@ fn init_writes_a_configuration_that_works_and_is_never_written_over() {
     };
     assert_eq!(ask(&token("app"), &["topics", "create", "orders"]).code, Some(0));
     assert_eq!(ask(&token("app"), &["pub", "orders", "hello"]).code, Some(0));
+    assert_eq!(ask(&token("app"), &["topics", "delete", "orders"]).code, Some(0));
+    assert_eq!(ask(&token("admin"), &["topics", "create", "orders"]).code, Some(0));
     assert_eq!(ask(&token("app"), &["topics", "delete", "orders"]).code, Some(4));
     assert_eq!(ask(&token("admin"), &["topics", "delete", "orders"]).code, Some(0));
 }

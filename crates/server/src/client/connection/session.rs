@@ -150,14 +150,6 @@ impl Session {
         self.permissions.as_ref().is_some_and(|permissions| permissions.may_see(name))
     }
 
-    /// Checks that a grant allows `action` on the named topic.
-    pub(crate) fn check(&self, action: Action, name: &str) -> Result<(), Failure> {
-        match &self.permissions {
-            Some(permissions) if permissions.may(action, name) => Ok(()),
-            Some(_) | None => Err(forbidden(action, name)),
-        }
-    }
-
     /// Checks the cached permission to publish to or consume from a topic. Called for every publish.
     pub(crate) fn check_topic(&self, action: Action, topic: TopicIncarnation) -> Result<(), Failure> {
         if self.queue.access().is_open() {
@@ -224,17 +216,12 @@ impl Session {
 }
 
 /// A `FORBIDDEN` error that names the missing grant.
-fn forbidden(action: Action, name: &str) -> Failure {
-    let text = match action {
-        Action::Admin => {
-            "this operation requires a token with the grant {\"action\": \"admin\"}; nothing was changed".to_owned()
-        }
-        Action::Produce | Action::Consume | Action::Create => format!(
-            "the token may not {word} on topic {name:?}; it needs the grant \
-             {{\"action\": \"{word}\", \"patterns\": [{name:?}]}}",
-            word = action.word()
-        ),
-    };
+pub(super) fn forbidden(action: Action, name: &str) -> Failure {
+    let text = format!(
+        "the token may not {word} on topic {name:?}; it needs the grant \
+         {{\"action\": \"{word}\", \"patterns\": [{name:?}]}}",
+        word = action.word()
+    );
     Failure::new(ErrorCode::Forbidden, text)
 }
 

@@ -8,11 +8,11 @@ use crate::support::Cluster;
 
 const OWNER_ONLY: &str = "only the topic owner or an admin may modify this topic";
 
-/// Creates users that each may create, and produce to, the topics that start with their name.
+/// Creates users that each may create, produce to and consume the topics that start with their name.
 fn users(root: &Api) -> [Api; 3] {
     ["anna", "bob", "eve"].map(|name| {
         let grant = |action: &str| json!({"action": action, "patterns": [format!("{name}*")]});
-        let user = root.create_user(name, json!([grant("create"), grant("produce")]));
+        let user = root.create_user(name, json!([grant("create"), grant("produce"), grant("consume")]));
         user.create(name, json!({}));
         user
     })

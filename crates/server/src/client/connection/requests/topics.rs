@@ -1,31 +1,49 @@
 //! DECLARE and METADATA.
 
 use mortarmq_node::{Failure, Request};
-use mortarmq_service::access::Action;
+use mortarmq_service::access::{Action, Rights};
 use mortarmq_wire::ops::{Declare, Metadata};
 use mortarmq_wire::{DecodeError, ErrorCode, Op};
 
 use crate::client::connection::intake::failure_of;
 use crate::client::connection::outstanding::LARGE_RESPONSE_BYTES;
-use crate::client::connection::session::Session;
+use crate::client::connection::session::{Session, forbidden};
 
 /// Handles DECLARE, which creates or deletes a topic.
 pub(crate) fn declare(session: &mut Session, frame_bytes: usize, declare: &Declare<'_>) {
     let op = Op::Declare.number();
-    let name = declare.topic.to_owned();
-    let action = if declare.delete { Action::Admin } else { Action::Create };
-    if let Err(failure) = session.check(action, &name) {
-        return session.refuse(op, frame_bytes, failure);
-    }
-    if declare.delete {
-        return session.enqueue(op, frame_bytes, Request::Delete { name });
-    }
-    match options_text(declare.options) {
-        Ok(options) => {
-            session.enqueue(op, frame_bytes, Request::Declare { name, partitions: declare.partition_count, options });
-        }
+    let rights = session.permissions.as_ref().expect("only CONNECT is handled before authentication");
+    let request = if declare.delete { deletion(rights, declare.topic) } else { creation(rights, declare) };
+
+    match request {
+        Ok(request) => session.enqueue(op, frame_bytes, request),
         Err(failure) => session.refuse(op, frame_bytes, failure),
     }
+}
+
+fn creation(rights: &Rights, declare: &Declare<'_>) -> Result<Request, Failure> {
+    if !rights.may(Action::Create, declare.topic) {
+        return Err(forbidden(Action::Create, declare.topic));
+    }
+
+    let name = declare.topic.to_owned();
+    let partitions = declare.partition_count;
+    let options = options_text(declare.options)?;
+
+    Ok(match rights.name() {
+        Some(owner) => Request::DeclareOwned { name, partitions, options, owner: owner.to_owned() },
+        None => Request::Declare { name, partitions, options },
+    })
+}
+
+/// Apply compares the owner, because this node's catalog may lag, even behind the connection's own requests.
+fn deletion(rights: &Rights, topic: &str) -> Result<Request, Failure> {
+    let name = topic.to_owned();
+
+    Ok(match rights.required_owner(topic)? {
+        Some(owner) => Request::DeleteOwned { name, owner: owner.to_owned() },
+        None => Request::Delete { name },
+    })
 }
 
 /// METADATA.

@@ -1,0 +1,107 @@
+//! The rules for managing a topic and for moving messages between topics. Every protocol uses them.
+//!
+//! An admin manages every topic. An owner manages its topic, with its groups and dead letters, while it holds some grant on the
+//! name. Ownership never replaces `produce` or `consume`.
+//!
+//! # Source
+//! docs/operating/security.md.
+
+use std::sync::Arc;
+
+use mortarmq_admin_api::TopicView;
+use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure};
+use mortarmq_shard::{Catalog, Listing, Refusal};
+use mortarmq_types::Position;
+
+use crate::access::{Action, Rights};
+use crate::login::{Caller, forbidden};
+use crate::queue::{Queue, unknown_topic};
+use crate::topics::described;
+
+impl Rights {
+    /// The owner that a topic must have for these rights to manage it; `None` if any will do.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` without a grant on the name.
+    pub fn required_owner(&self, topic: &str) -> Result<Option<&str>, Failure> {
+        if !self.may_see(topic) {
+            return Err(not_owner());
+        }
+
+        Ok(if self.is_admin() { None } else { self.name() })
+    }
+}
+
+impl Caller {
+    /// Checks that the caller may make the broker move or copy messages from one topic to another, as it could by itself.
+    ///
+    /// # Errors
+    /// `FORBIDDEN`.
+    pub fn require_move(&self, from: &str, to: &str) -> Result<(), Failure> {
+        for (action, topic) in [(Action::Consume, from), (Action::Produce, to)] {
+            if !self.rights.may(action, topic) {
+                return Err(forbidden(&format!("{} not allowed on this topic: {topic:?}", action.word())));
+            }
+        }
+
+        Ok(())
+    }
+
+    pub(crate) fn manages(&self, catalog: &Catalog, topic: &str) -> bool {
+        self.rights.required_owner(topic).is_ok_and(|owner| owner.is_none() || owner == catalog.owner(topic))
+    }
+
+    /// The listing of a topic that the caller manages.
+    pub(crate) fn managed_listing(&self, catalog: &Catalog, name: &str) -> Result<Arc<Listing>, Failure> {
+        match catalog.topic(name) {
+            Some(listing) if self.manages(catalog, name) => Ok(Arc::clone(listing)),
+            // A caller without any grant on the name does not learn whether the topic exists.
+            None if self.rights.may_see(name) => Err(unknown_topic(name)),
+            Some(_) | None => Err(not_owner()),
+        }
+    }
+}
+
+impl Queue {
+    /// The current listing of a topic that the caller manages.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` or `UNKNOWN_TOPIC`.
+    pub async fn managed_listing(&self, caller: &Caller, name: &str) -> Result<Arc<Listing>, Failure> {
+        caller.managed_listing(&*self.catalog_for_change(caller).await?, name)
+    }
+
+    /// Gives a topic to a user or token, or to nobody if `owner` is empty.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` unless the caller is an admin; `MALFORMED_PAYLOAD` if no credential has that name.
+    pub async fn transfer_topic(
+        &self,
+        caller: &Caller,
+        name: &str,
+        owner: String,
+    ) -> Result<(Position, TopicView), Failure> {
+        caller.require_admin()?;
+        let topic = self.current_listing(name).await?.id;
+
+        if !owner.is_empty() && !self.access.defines(&owner) && self.catalog().user(&owner).is_none() {
+            let text = format!("owner must be the name of a user or token, or empty for none; found {owner:?}");
+            return Err(Failure::new(ErrorCode::MalformedPayload, text));
+        }
+
+        described(self.run_operation(AdminOperation::Catalog(CatalogChange::SetOwner { topic, owner })).await?)
+    }
+
+    /// A current catalog, to decide who may change a topic. Topics have no owners until the cluster is upgraded.
+    pub(crate) async fn catalog_for_change(&self, caller: &Caller) -> Result<Arc<Catalog>, Failure> {
+        if !caller.rights.is_admin() && !self.backend.is_upgraded() {
+            return Err(not_owner());
+        }
+
+        self.current_catalog().await
+    }
+}
+
+pub(crate) fn not_owner() -> Failure {
+    forbidden(&Refusal::NotOwner.to_string())
+}
