@@ -59,6 +59,18 @@ def test_a_producer_sees_its_topics_but_no_payloads_and_changes_nothing(page, no
     assert "secret" not in page.content()
 
 
+def test_an_owner_manages_groups_and_dead_letters(page, node):
+    node.http("PATCH", "/v1/topics/orders", {"owner": "anna"})
+    page.goto(f"{node.console}#/topics/orders/groups/default")
+    page.get_by_role("button", name="Password").click()
+    page.get_by_label("User name").fill("anna")
+    enter(page, "Password", PASSWORD)
+    expect(page.get_by_label("lease_ms")).to_be_enabled()
+
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    expect(page.get_by_role("button", name="Redrive all")).to_be_enabled()
+
+
 def test_a_password_signs_in_until_the_user_is_deleted(page, node):
     page.goto(f"{node.console}#/topics/orders/dead-letters")
     page.get_by_role("button", name="Password").click()

@@ -1,6 +1,6 @@
 // Requests to the node that served the page. Paths are relative, so the console also works below a proxy's prefix.
 
-import { authorization, signOut } from "./session.js";
+import { authorization, owners, signOut } from "./session.js";
 
 /** @import { Reader } from "./live.js" */
 
@@ -86,11 +86,12 @@ function parse(text) {
 const UNKNOWN_OUTCOME = " The change may have been applied.";
 
 /**
- * What tells a topic from an earlier or later one of the same name.
+ * What tells a topic from an earlier or later one of the same name. It also records the owner.
  * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<string>}
  */
 export async function topicId(topic, reader) {
-  /** @type {{ id: string }} */
-  const { id } = await reader.get(topicPath(topic), { partition: 0 });
+  /** @type {{ id: string, owner?: string }} */
+  const { id, owner } = await reader.get(topicPath(topic), { partition: 0 });
+  owners.set(topic, owner);
   return id;
 }

@@ -42,3 +42,13 @@ export function may(action, topic) {
  */
 export const needs = (action, topic) =>
   may(action, topic) ? {} : { disabled: true, title: `Needs the ${action} grant` };
+
+/** The owners of the topics that were looked up. @type {Map<string, string | undefined>} */
+export const owners = new Map();
+
+/**
+ * Why the user cannot manage a topic, or false if it can. Call `topicId` first.
+ * @type {(topic: string) => string | false}
+ */
+export const whyUnmanaged = (topic) =>
+  !identity.admin && owners.get(topic) !== identity.name && "Only the topic's owner or an admin can do this.";

@@ -4,11 +4,11 @@ import { groupFigures } from "../components/group.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { badge, card, code, copyButton, empty, figure, muted, pager, table } from "../components/widgets.js";
-import { topicPath } from "../lib/api.js";
+import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, position, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { identity } from "../lib/session.js";
+import { whyUnmanaged } from "../lib/session.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
@@ -32,11 +32,13 @@ export function groupPage({ signal, topic, group, query }) {
     h("div", { class: "columns" }, consumers(group), backlog(topic, group)),
     group.assignment && [owners(group.assignment.partitions, page), joinCommand(topic, group.group)],
   ]);
-  const forbidden = !identity.admin && "Changing a group needs the admin grant.";
   const settings = live(
     signal,
-    async (reader) => ({ settings: (await load(reader)).settings, schema: (await loadSchemas(reader)).group }),
-    (found) => card("Settings", settingsForm({ signal, path, forbidden, ...found })),
+    async (reader) => {
+      await topicId(topic, reader);
+      return { settings: (await load(reader)).settings, schema: (await loadSchemas(reader)).group };
+    },
+    (found) => card("Settings", settingsForm({ signal, path, forbidden: whyUnmanaged(topic), ...found })),
     { once: true },
   );
   return [detailHeading(`Group ${group}`, topic, "Groups"), figures, settings];
