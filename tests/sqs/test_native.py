@@ -129,6 +129,22 @@ def test_a_dead_letter_has_the_native_headers(node, create_json):
     assert {f"mortarmq-dlq-{name}" for name in ("path", "attempts", "reason", "error", "origin")} <= names
 
 
+def test_a_republished_dead_letter_does_not_move_back(node, create_json):
+    target = create_json()
+    source = create_json(RedrivePolicy=target.redrive_policy())
+    source.send()
+    source.change(source.take(), 0)
+
+    received = consume(node, target)["headers"]
+    headers = {f"Mortar-Header-{it['name']}": it["value"] for it in received if "-dlq-" in it["name"]}
+    node.http("POST", f"/v1/topics/{target.name}/produce", b"forged", headers)
+    target.sqs.start_message_move_task(SourceArn=target.arn)
+
+    assert target.await_move_task().get("FailureReason") == "CouldNotDetermineMessageSource"
+    assert source.counts() == (0, 0, 0)
+    assert target.take()["Body"] == "forged"
+
+
 def test_trace_shows_each_receive(node, create_json):
     queue = create_json()
     message_id = queue.send()["MessageId"]

@@ -18,6 +18,7 @@ use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, P
 use mortarmq_wire::{RecordBody, write_body};
 
 use crate::access::{Action, digest_of};
+use crate::headers::strip_reserved;
 use crate::limits::Permit;
 use crate::login::Caller;
 use crate::queue::{Queue, mismatch, stopping};
@@ -127,7 +128,7 @@ impl Queue {
         caller.require(Action::Produce, topic)?;
         self.refuse_if_stopping()?;
         let _permit = self.produces.admit(caller, publish.messages.len())?;
-        let bodies = &encode_bodies(publish)?;
+        let bodies = &encode_bodies(caller, publish)?;
         let attempt = |listing: Arc<Listing>| async move {
             let call = Call::Publish(self.validated_run(topic, &listing, publish, bodies).await?);
             let reply = self.call(call, Outcome::Unknown).await;
@@ -330,7 +331,7 @@ impl Drop for Unsent<'_> {
 }
 
 /// Checks the limits of each message, and encodes its key, headers and value.
-pub(crate) fn encode_bodies(publish: &Publish) -> Result<Vec<Bytes>, Failure> {
+pub(crate) fn encode_bodies(caller: &Caller, publish: &Publish) -> Result<Vec<Bytes>, Failure> {
     let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
     if !(1..=ITEMS_MAX).contains(&publish.messages.len()) {
         return Err(invalid(format!("a publish has 1 to {ITEMS_MAX} messages")));
@@ -339,9 +340,12 @@ pub(crate) fn encode_bodies(publish: &Publish) -> Result<Vec<Bytes>, Failure> {
         if message.times.delay_ms.max(message.times.ttl_ms) > AGE_MAX_MS {
             return Err(invalid(format!("a delay or TTL may be at most {AGE_MAX_MS} ms (100 years)")));
         }
-        let headers: Vec<(&[u8], &[u8])> = message.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+
+        let given = message.headers.iter().map(|(name, value)| (&**name, &**value));
+        let headers = strip_reserved(&caller.rights, given.clone()).unwrap_or_else(|| given.collect());
+
         let mut body = BytesMut::new();
-        let headers = (!headers.is_empty()).then_some(&*headers);
+        let headers = (!message.headers.is_empty()).then_some(&*headers);
         write_body(&mut body, &message.key, headers, &message.value).map_err(|error| invalid(error.to_string()))?;
         Ok(body.freeze())
     };

@@ -44,7 +44,7 @@ impl Queue {
         }
         self.refuse_if_stopping()?;
         let _permit = self.produces.admit(caller, publish.messages.len())?;
-        let bodies = &encode_bodies(publish)?;
+        let bodies = &encode_bodies(caller, publish)?;
         let attempt = |source: Arc<Listing>, listing: Arc<Listing>| async move {
             let run = self.validated_run(target, &listing, publish, bodies).await?;
             let group = GroupName { topic: source.id, name: acks.group.to_owned() };

@@ -134,12 +134,15 @@ pub struct Forwarded {
 pub type Header<'a> = (&'a [u8], &'a [u8]);
 
 impl Forwarded {
+    /// The last of these headers, which no producer can set.
+    pub const ORIGIN_HEADER: &str = "mortarmq-dlq-origin";
+
     const NAMES: [&str; 5] = [
         "mortarmq-dlq-path",
         "mortarmq-dlq-attempts",
         "mortarmq-dlq-reason",
         "mortarmq-dlq-error",
-        "mortarmq-dlq-origin",
+        Self::ORIGIN_HEADER,
     ];
 
     /// The headers, in order. The origin is `incarnation:partition:sequence`, in decimal.

@@ -182,7 +182,7 @@ fn is_visible(state: &State, source: TopicIncarnation, partition: Partition, seq
     queue.is_some_and(|queue| topic.partitions[number].is_visible(queue, seq))
 }
 
-/// The topic that a message moves to. Any producer can write the headers that name its origin, so they count only if that
+/// The topic that a message moves to. A link also copies the headers that name its origin, so they count only if that
 /// queue does send its dead letters to the source.
 fn destination(
     state: &State,

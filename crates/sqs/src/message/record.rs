@@ -1,7 +1,7 @@
 //! The form of a message as a record, which consumers of the other protocols see too.
 //!
 //! The value is the body, the key is the group id, and each attribute is a header. Headers named `mortarmq-sqs-*` hold the rest.
-//! If headers cannot hold the attributes, they precede the body in the value. Any producer can write any of this, so reading
+//! If headers cannot hold the attributes, they precede the body in the value. Any producer can write most of this, so reading
 //! trusts none of it.
 
 use std::borrow::Cow;
@@ -121,7 +121,7 @@ fn attributes_in<'a>(headers: &[(&'a [u8], &'a [u8])], types: Option<&str>) -> V
 const RESERVED: &str = "mortarmq-";
 /// A JSON object with the type of each attribute that is not a plain `String`.
 const TYPES: &str = "mortarmq-sqs-types";
-const SENDER: &str = "mortarmq-sqs-sender";
+const SENDER: &str = mortarmq_service::headers::SENDER_HEADER;
 const SENT_AT: &str = "mortarmq-sqs-sent-at";
 const DEDUPLICATION_ID: &str = "mortarmq-sqs-deduplication-id";
 const TRACE: &str = "mortarmq-sqs-trace";

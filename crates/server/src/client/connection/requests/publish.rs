@@ -1,13 +1,17 @@
 //! PUB, PUB_BATCH and TXN: the record is encoded here, once, together with its command.
 
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
 use mortarmq_node::{Failure, Request, Source};
 use mortarmq_service::access::Action;
+use mortarmq_service::headers::strip_reserved;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, Times};
 use mortarmq_types::{ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::ops::{Publish, PublishBatch, PublishOptions, Transaction};
-use mortarmq_wire::{ErrorCode, Op, RecordBody};
+use mortarmq_wire::{ErrorCode, Op, RecordBody, write_body};
 
 use super::{settle, topic_of};
 use crate::client::connection::session::Session;
@@ -27,8 +31,12 @@ pub(crate) fn one(session: &mut Session, frame_bytes: usize, publish: &Publish<'
     if publish.producer_id == ProducerId::ZERO && publish.options.idempotency_key.is_none() {
         session.metrics.count_not_idempotent(1);
     }
-    let sizes = sizes(&publish.body);
-    let record = record(publish.producer_id, publish.producer_seq, &publish.body);
+
+    let stripped = stripped_body(session, &publish.body);
+    let body = stripped.as_deref().map_or(publish.body, parse_stripped);
+
+    let sizes = sizes(&body);
+    let record = record(publish.producer_id, publish.producer_seq, &body);
     session.run_of(topic).add_asked(topic, publish.partition, sizes, &record, asked);
     session.outstanding.push(op, frame_bytes);
 }
@@ -40,7 +48,9 @@ pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBa
         let without_key = batch.records.iter().filter(|record| record.options.idempotency_key.is_none());
         session.metrics.count_not_idempotent(without_key.count() as u64);
     }
-    add_batch(session.run_of(topic), (topic, schema_version), frame_bytes, batch);
+
+    let stripped = stripped_bodies(session, batch);
+    add_batch(session.run_of(topic), (topic, schema_version), frame_bytes, batch, &stripped);
     session.outstanding.push(Op::PublishBatch.number(), frame_bytes);
 }
 
@@ -48,7 +58,7 @@ pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBa
 pub(crate) fn transaction(session: &mut Session, frame_bytes: usize, both: &Transaction<'_>) {
     let Some(target) = check_batch(session, Op::Transaction, frame_bytes, &both.batch) else { return };
     let mut run = PublishRunBuilder::default();
-    add_batch(&mut run, target, frame_bytes, &both.batch);
+    add_batch(&mut run, target, frame_bytes, &both.batch, &stripped_bodies(session, &both.batch));
     let acks = settle::items_of(session, both.acks.items.iter().map(|item| settle::single(&item)).collect());
     let (source, run) = (Source::Subscription(both.acks.subscription_id), run.take().expect("one batch was added"));
     session.enqueue(Op::Transaction.number(), frame_bytes, Request::Transaction { source, acks, run });
@@ -78,14 +88,35 @@ fn add_batch(
     (topic, schema_version): (TopicIncarnation, u32),
     frame_bytes: usize,
     batch: &PublishBatch<'_>,
+    stripped: &BTreeMap<usize, BytesMut>,
 ) {
     let mut numbers = numbers(batch.producer_id, batch.first_producer_seq);
-    let records = batch.records.iter().map(|item| {
+    let records = batch.records.iter().enumerate().map(|(index, item)| {
+        let body = stripped.get(&index).map_or(item.body, |bytes| parse_stripped(bytes));
         let producer_seq = numbers.next().expect("decoding has ruled out an overflow");
-        (sizes(&item.body), record(batch.producer_id, producer_seq, &item.body), extras(&item.options, schema_version))
+        (sizes(&body), record(batch.producer_id, producer_seq, &body), extras(&item.options, schema_version))
     });
     run.reserve(records.len() + 1, frame_bytes);
     run.add_asked_batch(topic, batch.partition, batch.producer_id, records);
+}
+
+/// Encodes a body without the headers that its producer may not set; `None` if it has none of them.
+fn stripped_body(session: &Session, body: &RecordBody<'_>) -> Option<BytesMut> {
+    let headers = strip_reserved(session.permissions.as_ref()?, body.headers()?)?;
+
+    let mut bytes = BytesMut::new();
+    write_body(&mut bytes, body.key(), Some(&headers), body.value()).expect("it is smaller than a valid body");
+    Some(bytes)
+}
+
+/// The results of [`stripped_body`], by index in the batch.
+fn stripped_bodies(session: &Session, batch: &PublishBatch<'_>) -> BTreeMap<usize, BytesMut> {
+    let records = batch.records.iter().enumerate();
+    records.filter_map(|(index, item)| Some((index, stripped_body(session, &item.body)?))).collect()
+}
+
+fn parse_stripped(bytes: &[u8]) -> RecordBody<'_> {
+    RecordBody::parse(bytes, true).expect("it was encoded within the same limits").0
 }
 
 /// Resolves a topic handle and checks that the client may publish to the topic.

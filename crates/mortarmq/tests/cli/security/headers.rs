@@ -1,0 +1,58 @@
+//! The headers that only the broker may set.
+
+use mortarmq_client::{Client, ClientOptions, ConsumerOptions, Message, ProducerOptions};
+use serde_json::{Value, json};
+
+use crate::http::client::{column, handle};
+use crate::support::Cluster;
+
+const HEADERS: [(&str, &str); 8] = [
+    ("color", "red"),
+    ("mortarmq-moved-at", "1"),
+    ("mortarmq-sqs-sender", "admin"),
+    ("mortarmq-dlq-path", "payouts/default"),
+    ("mortarmq-dlq-attempts", "1"),
+    ("mortarmq-dlq-reason", "nacked"),
+    ("mortarmq-dlq-error", "x"),
+    ("mortarmq-dlq-origin", "1:0:1"),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_publish_loses_reserved_headers() {
+    let (cluster, api) = Cluster::single();
+    let [input, parent] = ["input", "parent"].map(|name| api.create(name, json!({"partitions": 1})));
+    let child = api.create("child", json!({"parent": "parent"}));
+    input.fill(2);
+
+    let marked =
+        HEADERS.iter().fold(parent.clone(), |topic, (name, value)| topic.with(&format!("mortar-header-{name}"), value));
+    let messages = json!([{"payload": 7, "headers": Value::from_iter(HEADERS)}]);
+    let transaction = json!({"receipt_handles": [handle(&input.take(""))], "topic": "parent", "messages": messages});
+    marked.produce("", "7").expect(202);
+    parent.produce_batch(messages).expect(202);
+    input.post("/transaction", transaction.to_string()).expect(202);
+
+    let client = Client::connect(ClientOptions::to(&cluster.nodes[0].client_addr)).await.expect("the node runs");
+    let producer = client.producer("parent", ProducerOptions::default()).await.expect("the topic exists");
+    let mut consumer = client.consumer("input", "wire", ConsumerOptions::default()).await.expect("the topic exists");
+    let delivery = consumer.next().await.expect("it is open").expect("a delivery");
+
+    let message = |count: usize| {
+        HEADERS[..count].iter().fold(Message::of(b"7"), |it, (name, value)| it.header(name, value.as_bytes()))
+    };
+    producer.publish(message(8)).await.expect("stored");
+    producer.publish_batch(&[message(1), message(8)]).await.expect("stored");
+    producer.publish_and_ack(&[message(8)], &[&delivery]).await.expect("stored");
+    producer.publish(message(4)).await.expect("stored");
+
+    for topic in [&parent, &child] {
+        for index in 0..7 {
+            let stored = topic.take("wait=10s");
+            assert_eq!(stored["payload"], 7);
+            assert_eq!(stored["headers"], json!([{"name": "color", "value": "red"}]), "message {index}");
+        }
+
+        let without_origin = topic.take("wait=10s");
+        assert_eq!(column(&without_origin["headers"], "name"), json!(["color", "mortarmq-dlq-path"]));
+    }
+}

@@ -1,0 +1,30 @@
+//! The headers that the broker trusts, and that a producer therefore cannot set.
+//!
+//! They are removed instead of rejected, so that a consumer can republish a message with all the headers that it received.
+
+use mortarmq_shard::dead_letter::Header;
+use mortarmq_shard::{Forwarded, MOVED_AT_HEADER};
+
+use crate::access::Rights;
+
+/// The header that names the credential which sent a message.
+pub const SENDER_HEADER: &str = "mortarmq-sqs-sender";
+
+/// Returns the headers to store for a producer, or `None` if it may set them all.
+///
+/// In a topic that producers can write to, the origin makes a message a dead letter. Without it, the other `mortarmq-dlq-` headers
+/// mean nothing to the broker, and stay.
+pub fn strip_reserved<'a>(
+    rights: &Rights,
+    headers: impl Iterator<Item = Header<'a>> + Clone,
+) -> Option<Vec<Header<'a>>> {
+    let has_origin = headers.clone().any(|(name, _)| name == Forwarded::ORIGIN_HEADER.as_bytes());
+    let is_reserved = |&(name, value): &Header<'_>| {
+        (has_origin && name.starts_with(b"mortarmq-dlq-"))
+            || name == MOVED_AT_HEADER.as_bytes()
+            || (name == SENDER_HEADER.as_bytes() && Some(value) != rights.name().map(str::as_bytes))
+    };
+
+    headers.clone().find(is_reserved)?;
+    Some(headers.filter(|header| !is_reserved(header)).collect())
+}
