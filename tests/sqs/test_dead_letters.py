@@ -72,6 +72,19 @@ def test_an_allow_policy_excludes_sources(create):
                     source.configure(RedrivePolicy=target.redrive_policy())
 
 
+def test_an_allow_policy_stops_an_existing_source(create):
+    source, target = with_dead_letters(create, 0)
+    source.send()
+
+    by_queue = {"redrivePermission": "byQueue"}
+    for policy in {"redrivePermission": "denyAll"}, by_queue | {"sourceQueueArns": [arn("other")]}:
+        target.configure(RedriveAllowPolicy=policy)
+        assert [len(source.receive(VisibilityTimeout=0)) for _ in range(3)] == [1, 1, 1]
+
+    target.configure(RedriveAllowPolicy=by_queue | {"sourceQueueArns": [source.arn]})
+    assert source.take(VisibilityTimeout=0)["MessageId"] == target.take()["MessageId"]
+
+
 def test_sources_are_listed_in_pages(create):
     target = create()
     assert target.list_dead_letter_source_queues().get("queueUrls", []) == []

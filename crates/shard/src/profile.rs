@@ -1,11 +1,12 @@
 //! A queue's profile: the properties that a protocol adapter keeps with a topic, in addition to its settings.
 //!
-//! Apply treats attributes and tags as opaque text. The other fields change how the topic's queue, the group `default`, behaves.
+//! Apply reads one attribute, `RedriveAllowPolicy`. The other fields change how the topic's queue, the group `default`, behaves.
 
 use std::collections::BTreeMap;
 
 use mortarmq_types::WallTime;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// The profile of one topic. The default is that of a topic without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -26,6 +27,18 @@ pub struct Profile {
 }
 
 impl Profile {
+    /// The only topics that may send their dead letters here; `None` if all may.
+    #[must_use]
+    pub fn allowed_sources(&self) -> Option<Vec<String>> {
+        let policy: Value = serde_json::from_str(self.attributes.get("RedriveAllowPolicy")?).ok()?;
+        if policy["redrivePermission"] == "allowAll" {
+            return None;
+        }
+
+        let arns = policy["sourceQueueArns"].as_array().into_iter().flatten();
+        Some(arns.filter_map(|arn| Some(arn.as_str()?.rsplit_once(':')?.1.to_owned())).collect())
+    }
+
     /// Its approximate size in memory, which counts toward [`PROFILE_BYTES_MAX`].
     #[must_use]
     pub fn bytes(&self) -> usize {

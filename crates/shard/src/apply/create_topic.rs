@@ -75,6 +75,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         delayed: 0,
         schema_version: 0,
         dead_letter_topic: None,
+        allowed_sources: None,
     };
     Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { id: state.last_topic, ..Listing::default() });
     state.names.insert(topic.name.to_ascii_lowercase(), state.last_topic);

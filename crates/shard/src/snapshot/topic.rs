@@ -96,6 +96,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         delayed: 0,
         schema_version: 0,
         dead_letter_topic: None,
+        allowed_sources: None,
     })
 }
 

@@ -91,6 +91,7 @@ impl State {
         let topic = topic_of(&mut self.topics, id).expect("looked up by the caller");
         change(&mut listing);
         topic.schema_version = listing.schema_version();
+        topic.allowed_sources = listing.profile.allowed_sources();
         topic.dead_letter_topic.clone_from(&listing.profile.dead_letter_topic);
         topic.keys.is_strict = listing.profile.has_strict_keys;
         self.entries.key_ages.set(id, topic.keys.oldest());

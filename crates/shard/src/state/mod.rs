@@ -169,6 +169,8 @@ pub struct Topic {
     pub(crate) schema_version: u32,
     /// A copy of its profile's dead-letter topic, which every settle checks.
     pub(crate) dead_letter_topic: Option<String>,
+    /// A copy of its profile's allowed sources, which every settle in a source checks.
+    pub(crate) allowed_sources: Option<Vec<String>>,
 }
 
 /// One partition of a topic.

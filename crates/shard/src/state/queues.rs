@@ -44,11 +44,14 @@ impl State {
     }
 
     /// The topic that the group's profile sends dead letters to, if it can take them: apply validates no schema, and only their
-    /// source writes to dead-letter topics and delay children.
+    /// source writes to dead-letter topics and delay children. From apply version 3 on, it must also allow the source.
     pub(crate) fn forwards_to(&self, path: &Path) -> Option<TopicIncarnation> {
         let (id, target) = self.topic_by_name(self.dead_letter_name(path)?)?;
         let is_closed = target.holds_dead_letters() || target.is_delay_child || target.schema_version != 0;
-        (id != path.topic && !is_closed).then_some(id)
+        let is_excluded = self.defaults().apply_version >= 3
+            && target.allowed_sources.as_ref().is_some_and(|names| !names.contains(&self.topics[&path.topic].name));
+
+        (id != path.topic && !is_closed && !is_excluded).then_some(id)
     }
 
     fn dead_letter_name(&self, path: &Path) -> Option<&str> {

@@ -5,7 +5,6 @@ use mortarmq_shard::Catalog;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::attributes::Name;
 use super::changes::TEXT_BYTES_MAX;
 use crate::api::Api;
 use crate::error::Error;
@@ -67,8 +66,10 @@ impl RedrivePolicy {
             None => "does not exist",
             Some(_) if target == source => "is the queue itself",
             Some(_) if is_fifo(target) != is_fifo(source) => "must be a FIFO queue exactly if its source is one",
-            Some(listing) => match Name::RedriveAllowPolicy.stored(&listing.profile).and_then(AllowPolicy::parse) {
-                Some(policy) if !policy.allows(source) => "excludes this queue in its RedriveAllowPolicy",
+            Some(listing) => match listing.profile.allowed_sources() {
+                Some(names) if !names.iter().any(|name| name == source) => {
+                    "excludes this queue in its RedriveAllowPolicy"
+                }
                 Some(_) | None => return Ok(()),
             },
         };
@@ -88,14 +89,6 @@ impl AllowPolicy {
         };
         let arns = &policy.source_queue_arns;
         (counts.contains(&arns.len()) && arns.iter().all(|arn| in_arn(arn).is_ok())).then_some(policy)
-    }
-
-    fn allows(&self, source: &str) -> bool {
-        match self.redrive_permission {
-            Permission::AllowAll => true,
-            Permission::DenyAll => false,
-            Permission::ByQueue => self.source_queue_arns.iter().any(|arn| in_arn(arn) == Ok(source)),
-        }
     }
 }
 

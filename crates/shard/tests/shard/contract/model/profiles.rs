@@ -22,6 +22,13 @@ impl Model {
             return Route::Own;
         };
         let target = self.topic_named(name).filter(|target| *target != path.topic && self.takes_copies(*target));
+
+        // The only policy in the histories is `denyAll`.
+        let is_denied = target.is_some_and(|id| self.topics[&id].profile.attributes.contains_key("RedriveAllowPolicy"));
+        if is_denied && self.defaults().apply_version >= 3 {
+            return Route::Missing;
+        }
+
         target.map_or(Route::Missing, Route::Named)
     }
 

@@ -149,7 +149,8 @@ fn move_next(random: &mut Rng, task: u64) -> QueueOp {
 }
 
 fn profile(random: &mut Rng) -> Profile {
-    let mut pairs = || (0..random.below(2)).map(|_| ("name".to_owned(), "value".to_owned())).collect();
+    let pair = ("RedriveAllowPolicy".to_owned(), r#"{"redrivePermission":"denyAll"}"#.to_owned());
+    let mut pairs = || (0..random.below(2)).map(|_| pair.clone()).collect();
     Profile {
         attributes: pairs(),
         tags: pairs(),
