@@ -343,6 +343,14 @@ pub enum Refusal {
         /// The limit.
         limit: usize,
     },
+    /// Consumers have created as many groups as they may.
+    #[error("a new group would exceed the limit of {limit} {what}")]
+    GroupQuota {
+        /// The resource that reached its limit.
+        what: &'static str,
+        /// The limit.
+        limit: usize,
+    },
     /// The shard has reached its limit of partitions, groups or users.
     #[error("the shard has reached its limit of {limit} {what}")]
     CatalogQuota {

@@ -43,6 +43,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::SeqReused { .. } | Refusal::SeqInvalid => ErrorCode::ProducerSeqInvalid,
         Refusal::ProducerQuota { .. }
         | Refusal::CatalogQuota { .. }
+        | Refusal::GroupQuota { .. }
         | Refusal::DelayQuota { .. }
         | Refusal::KeyQuota { .. } => ErrorCode::QuotaExceeded,
         Refusal::DelayedFull { .. } => ErrorCode::Backpressure,
@@ -59,6 +60,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
             "; nothing was stored: retry after some delayed messages are delivered"
         }
         Refusal::KeyQuota { .. } => "; nothing was stored: retry in a minute, or publish without an idempotency key",
+        Refusal::GroupQuota { .. } => "; reuse a group, delete unused ones, or set expire_idle_ms on them",
         Refusal::ProducerQuota { .. } => "; use fewer producers, or publish without sequence numbers",
         _ => "",
     };

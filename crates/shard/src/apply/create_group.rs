@@ -3,6 +3,7 @@
 use crate::command::{CreateGroup, StartPolicy};
 use crate::names::check_name;
 use crate::outcome::{Outcome, Refusal};
+use crate::queue::QUEUE_GROUP;
 use crate::settings::{GroupSettings, Setting};
 use crate::state::assignment::Assignment;
 use crate::state::path_partitions::PathPartitions;
@@ -33,11 +34,34 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
         return Err(Refusal::DeadLetterAttempts);
     }
     check_room(state, 1, topic.partitions.len())?;
+    if state.defaults().apply_version >= 3 && create.group != QUEUE_GROUP {
+        check_quota(state, topic)?;
+    }
+
     let kept = |number: usize| topic.partitions[number].kept.first_seq;
     let partition = |number| PathPartition::kept(start(&create.start, topic, number), kept(number));
     let partitions = PathPartitions::new((0..topic.partitions.len()).map(partition));
     let settings = GroupSettings::new(&topic.settings, &create.settings);
     Ok(insert(state, create.topic, create.group, settings, partitions))
+}
+
+/// Any consumer can create groups. They may take a quarter of the catalog on one topic, and must leave a sixteenth for the queues
+/// and links of new topics.
+fn check_quota(state: &State, topic: &Topic) -> Result<(), Refusal> {
+    let partitions = topic.partitions.len();
+    let per_topic = PATHS_MAX.min(PATH_PARTITIONS_MAX / partitions) / 4;
+    let limits = [
+        (topic.paths.len() + 1, per_topic, "groups on this topic"),
+        (state.paths_total + 1, PATHS_MAX / 16 * 15, "groups in the cluster"),
+        (state.path_partitions_total + partitions, PATH_PARTITIONS_MAX / 16 * 15, "group partitions in the cluster"),
+    ];
+
+    for (needed, limit, what) in limits {
+        if needed > limit {
+            return Err(Refusal::GroupQuota { what, limit });
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the catalog can take this many more groups or links, with this many partitions in total.

@@ -104,6 +104,33 @@ fn p2_nothing_changes_at_the_group_limit() {
 }
 
 #[test]
+fn groups_leave_capacity_for_new_topics() {
+    let group = |topic: u64, number: usize| {
+        Command::CreateGroup(CreateGroup {
+            topic: TopicIncarnation::new(topic),
+            group: format!("g{number}"),
+            settings: SettingsPatch::default(),
+            start: StartPolicy::Earliest,
+        })
+    };
+
+    for (partitions, per_topic, what, limit) in
+        [(1, 4096, "groups in the cluster", 15_360), (256, 256, "group partitions in the cluster", 245_760)]
+    {
+        let mut bench = Bench::upgraded();
+        bench.accepts([Command::RaiseApplyVersion { version: 3 }, Command::DeleteIncarnation { topic: TOPIC }]);
+        bench.accepts(["a", "b", "c", "d"].map(|name| create(name, partitions, 1)));
+
+        bench.accepts((2..5).flat_map(|topic| (1..per_topic).map(move |number| group(topic, number))));
+        bench.rejects(group(2, 0), Refusal::GroupQuota { what: "groups on this topic", limit: per_topic });
+
+        bench.accepts((1..per_topic / 4 * 3).map(|number| group(5, number)));
+        bench.rejects(group(5, 0), Refusal::GroupQuota { what, limit });
+        bench.accepts([group(2, 1), create("new", 1024, 1)]);
+    }
+}
+
+#[test]
 fn p2_nothing_changes_at_the_partition_limit() {
     let mut bench = Bench::upgraded();
     let topic = |number| CreateTopic { name: format!("t{number}"), settings: patch(Setting::Partitions, 1024) };
