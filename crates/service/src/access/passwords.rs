@@ -87,7 +87,7 @@ pub(super) fn is_usable(hash: &str) -> bool {
 
 /// Verifies and hashes passwords, and throttles guesses.
 pub(crate) struct Passwords {
-    attempts: Mutex<Attempts>,
+    attempts: Arc<Mutex<Attempts>>,
     /// A hash to verify against for an unknown user, so that the check takes just as long.
     nobody: String,
     turn: Arc<Semaphore>,
@@ -102,15 +102,49 @@ struct Attempts {
 }
 
 struct WrongAttempts {
+    /// The guesses since the last success.
     count: u32,
     last_at: Instant,
+    /// The digests of the latest passwords that proved wrong, newest first. Repeating one is not another guess.
+    rejected: Vec<[u8; 32]>,
+}
+
+impl Attempts {
+    fn is_rejected(&self, key: &[u8; 32], digest: &[u8; 32]) -> bool {
+        self.wrong.get(key).is_some_and(|wrong| wrong.rejected.contains(digest))
+    }
+
+    fn reset_count(&mut self, key: &[u8; 32]) {
+        if let Some(wrong) = self.wrong.get_mut(key) {
+            wrong.count = 0;
+        }
+    }
+
+    /// Counts a wrong guess, and returns whether the name is now locked out.
+    fn reject(&mut self, key: [u8; 32], digest: [u8; 32]) -> bool {
+        if self.wrong.len() >= NAMES_MAX
+            && !self.wrong.contains_key(&key)
+            && let Some((&oldest, _)) = self.wrong.iter().min_by_key(|(_, attempts)| attempts.last_at)
+        {
+            self.wrong.remove(&oldest);
+        }
+
+        let now = Instant::now();
+        let wrong = self.wrong.entry(key).or_insert(WrongAttempts { count: 0, last_at: now, rejected: Vec::new() });
+        wrong.count = wrong.count.saturating_add(1);
+        wrong.last_at = now;
+        wrong.rejected.truncate(REJECTED_MAX - 1);
+        wrong.rejected.insert(0, digest);
+
+        wrong.count >= WRONG_MAX
+    }
 }
 
 impl Passwords {
     /// Unknown users cost as much as `model`, or as a hash with the default parameters.
     pub(super) fn new(model: Option<&User>) -> Self {
         let nobody = model.map_or(NOBODY, |user| &user.hash).to_owned();
-        Self { attempts: Mutex::default(), nobody, turn: Arc::new(Semaphore::new(1)) }
+        Self { attempts: Arc::default(), nobody, turn: Arc::new(Semaphore::new(1)) }
     }
 
     /// Whether this password was verified against this hash before. The hash is `None` for an unknown user.
@@ -118,19 +152,22 @@ impl Passwords {
     /// # Errors
     /// The name is locked out. Even the correct password is rejected then, or guessing could continue.
     pub(crate) fn is_remembered(&self, name: &str, hash: Option<&str>, password: &[u8]) -> Result<bool, Failure> {
-        let (key, digest) = (account_key(name, hash), digest(hash, password));
+        let key = account_key(name, hash);
+        let digest = digest(hash, password);
         let mut attempts = lock(&self.attempts);
+
         let throttled = attempts.wrong.get(&key).filter(|wrong| wrong.count >= WRONG_MAX);
-        if throttled.is_some_and(|wrong| wrong.last_at.elapsed() < ONE_TRY_IN) {
+        if let Some(wait) = throttled.and_then(|wrong| ONE_TRY_IN.checked_sub(wrong.last_at.elapsed())) {
             let text = "too many failed authentication attempts; one attempt is allowed every 12 s";
-            return Err(Failure::new(ErrorCode::RateLimited, text));
+            return Err(rate_limited(text, wait));
         }
+
         // After a lockout, every attempt has to wait for its turn, so that concurrent guesses cannot share one.
         let is_right =
             throttled.is_none() && attempts.verified.get(name).is_some_and(|right| bool::from(right.ct_eq(&digest)));
         if is_right {
-            attempts.wrong.remove(&key);
-        } else {
+            attempts.reset_count(&key);
+        } else if !attempts.is_rejected(&key, &digest) {
             // Otherwise a client could test guesses against the cache, and hang up before each is counted.
             attempts.verified.remove(name);
         }
@@ -139,45 +176,51 @@ impl Passwords {
 
     /// Verifies a password against a user's hash, which is `None` for an unknown user, and counts the attempt.
     pub(crate) async fn verify(&self, name: &str, hash: Option<&str>, password: &[u8]) -> Result<bool, Failure> {
-        if password.len() > PASSWORD_BYTES_MAX {
+        let key = account_key(name, hash);
+        let digest = digest(hash, password);
+        let is_rejected = || lock(&self.attempts).is_rejected(&key, &digest);
+        if password.len() > PASSWORD_BYTES_MAX || is_rejected() {
             return Ok(false);
         }
+
+        // Concurrent requests with one password cost one verification, and concurrent guesses meet the lockout.
         let turn = self.take_turn().await?;
-        // Concurrent first requests of one client cost one verification, and concurrent guesses meet the lockout.
         if self.is_remembered(name, hash, password)? {
             return Ok(true);
         }
-        let key = account_key(name, hash);
-        self.count_as_wrong(key);
-        let (against, guess) = (hash.unwrap_or(&self.nobody).to_owned(), password.to_vec());
-        let (is_right, _turn) = off_runtime(turn, move || {
-            PasswordHash::new(&against).is_ok_and(|hash| Argon2::default().verify_password(&guess, &hash).is_ok())
-        })
-        .await?;
-        if !is_right || hash.is_none() {
+        if is_rejected() {
             return Ok(false);
         }
-        let mut attempts = lock(&self.attempts);
-        attempts.wrong.remove(&key);
-        attempts.verified.insert(name.to_owned(), digest(hash, password));
-        Ok(true)
-    }
 
-    /// An attempt counts as wrong until it has proved right, so that cancelling it does not evade the lockout.
-    fn count_as_wrong(&self, key: [u8; 32]) {
-        let wrong = &mut lock(&self.attempts).wrong;
-        let count = wrong.remove(&key).map_or(1, |earlier| earlier.count.saturating_add(1));
-        if wrong.len() >= NAMES_MAX
-            && let Some((&oldest, _)) = wrong.iter().min_by_key(|(_, attempts)| attempts.last_at)
-        {
-            wrong.remove(&oldest);
-        }
-        wrong.insert(key, WrongAttempts { count, last_at: Instant::now() });
+        let user = hash.is_some().then(|| name.to_owned());
+        let against = hash.unwrap_or(&self.nobody).to_owned();
+        let guess = password.to_vec();
+        let attempts = Arc::clone(&self.attempts);
+
+        // The task records the result itself, so that canceling the request does not evade the lockout.
+        off_runtime(turn, move || {
+            let is_match =
+                PasswordHash::new(&against).is_ok_and(|hash| Argon2::default().verify_password(&guess, &hash).is_ok());
+            let mut attempts = lock(&attempts);
+
+            if is_match && let Some(user) = &user {
+                attempts.reset_count(&key);
+                attempts.verified.insert(user.clone(), digest);
+                return true;
+            }
+
+            if attempts.reject(key, digest) {
+                // An unknown name may be a secret in the wrong field.
+                tracing::warn!(user = user.as_deref().unwrap_or("(unknown)"), "locked out: too many wrong passwords");
+            }
+            false
+        })
+        .await
     }
 
     /// Runs [`hash_password`] in turn with the verifications.
     pub(crate) async fn hash(&self, password: String) -> Result<Result<String, String>, Failure> {
-        Ok(off_runtime(self.take_turn().await?, move || hash_password(password.as_bytes())).await?.0)
+        off_runtime(self.take_turn().await?, move || hash_password(password.as_bytes())).await
     }
 
     async fn take_turn(&self) -> Result<OwnedSemaphorePermit, Failure> {
@@ -190,12 +233,18 @@ impl Passwords {
 async fn off_runtime<T: Send + 'static>(
     turn: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<(T, OwnedSemaphorePermit), Failure> {
-    tokio::task::spawn_blocking(move || (work(), turn)).await.map_err(|_| busy())
+) -> Result<T, Failure> {
+    let (result, _turn) = tokio::task::spawn_blocking(move || (work(), turn)).await.map_err(|_| busy())?;
+    Ok(result)
 }
 
 fn busy() -> Failure {
-    Failure::new(ErrorCode::RateLimited, "too many concurrent logins; retry shortly")
+    rate_limited("too many concurrent logins; retry shortly", Duration::from_secs(1))
+}
+
+fn rate_limited(text: &str, wait: Duration) -> Failure {
+    let retry_after_ms = u32::try_from(wait.as_micros().div_ceil(1000)).expect("a wait of seconds");
+    Failure { retry_after_ms, ..Failure::new(ErrorCode::RateLimited, text) }
 }
 
 /// The cache digest of a password. Including the hash salts it.
@@ -216,6 +265,8 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const M_COST_MAX_KIB: u32 = 256 * 1024;
 const T_COST_MAX: u32 = 16;
 const WRONG_MAX: u32 = 5;
+/// The wrong passwords that are remembered per name: enough for clients that have missed several changes.
+const REJECTED_MAX: usize = 16;
 /// The most names whose wrong attempts are remembered. Evicting one takes this many verifications, which is slower than waiting
 /// out its lockout.
 const NAMES_MAX: usize = 8192;
@@ -245,8 +296,8 @@ mod tests {
     #[tokio::test]
     async fn five_wrong_passwords_lock_that_user_and_no_other() {
         let (passwords, hash) = (Passwords::new(None), hash_password(b"horse").unwrap());
-        for _ in 0..5 {
-            assert_eq!(passwords.verify("ada", Some(&hash), b"guess").await, Ok(false));
+        for guess in 0..5 {
+            assert_eq!(passwords.verify("ada", Some(&hash), &[guess]).await, Ok(false));
         }
         for password in [b"guess", b"horse"] {
             assert_eq!(passwords.verify("ada", Some(&hash), password).await.unwrap_err().code, ErrorCode::RateLimited);
@@ -257,8 +308,8 @@ mod tests {
     #[tokio::test]
     async fn an_unknown_name_is_locked_like_a_user_until_it_is_created() {
         let (passwords, hash) = (Passwords::new(None), hash_password(b"horse").unwrap());
-        for _ in 0..5 {
-            assert_eq!(passwords.verify("eve", None, b"horse").await, Ok(false));
+        for guess in 0..5 {
+            assert_eq!(passwords.verify("eve", None, &[guess]).await, Ok(false));
         }
         assert_eq!(passwords.is_remembered("eve", None, b"horse").unwrap_err().code, ErrorCode::RateLimited);
         assert_eq!(passwords.verify("eve", Some(&hash), b"horse").await, Ok(true));
@@ -267,7 +318,9 @@ mod tests {
     #[test]
     fn guessed_names_take_bounded_memory_and_the_oldest_is_forgotten() {
         let (passwords, key) = (Passwords::new(None), |number: usize| account_key(&number.to_string(), None));
-        (0..=NAMES_MAX).for_each(|number| passwords.count_as_wrong(key(number)));
+        for number in 0..=NAMES_MAX {
+            lock(&passwords.attempts).reject(key(number), [0; 32]);
+        }
         let wrong = &lock(&passwords.attempts).wrong;
         assert!(wrong.len() == NAMES_MAX && !wrong.contains_key(&key(0)));
     }
@@ -285,14 +338,15 @@ mod tests {
         for password in [b"guess", b"horse"] {
             assert_eq!(passwords.is_remembered("ada", Some(&hash), password), Ok(false), "the cache answers one guess");
         }
-        for _ in 0..5 {
+        for guess in [[0], [1], [2], [3], [4]] {
             drop(passwords.take_turn().await);
             tokio::select! {
                 biased;
-                _ = passwords.verify("ada", Some(&hash), b"guess") => {}
+                _ = passwords.verify("ada", Some(&hash), &guess) => {}
                 () = std::future::ready(()) => {}
             }
         }
+        drop(passwords.take_turn().await);
         assert_eq!(passwords.is_remembered("ada", Some(&hash), b"horse").unwrap_err().code, ErrorCode::RateLimited);
     }
 

@@ -5,8 +5,8 @@ use std::io::Write;
 use serde_json::json;
 
 use super::client::{Api, column, handle, read_response};
-use super::let_requests_park;
-use crate::support::Cluster;
+use super::{LONG, in_parallel, let_requests_park};
+use crate::support::{Cluster, wait_for};
 
 #[test]
 fn only_health_checks_work_without_credentials() {
@@ -36,10 +36,25 @@ fn five_wrong_passwords_throttle_only_that_name_whether_or_not_it_exists() {
         for number in 0..5 {
             attempt(number).expect(401);
         }
-        attempt(5).expect_refused(429, "too many failed authentication attempts");
+        let locked = attempt(5).expect_refused(429, "too many failed authentication attempts");
+        assert!(matches!(locked.header("retry-after").map(str::parse::<u32>), Some(Ok(1..=12))), "{locked}");
     }
+    wait_for(LONG, || node.nodes[0].log_since_start().find("too many wrong passwords user=\"anna\""));
     bob.get("/v1/topics").expect(200);
     admin.get("/v1/topics").expect(200);
+}
+
+#[test]
+fn old_passwords_do_not_lock_out_the_new_one() {
+    let node = Cluster::secured(1, &[]);
+    let admin = &node.apis[0];
+    admin.create_user("shop", json!([]));
+    admin.put("/v1/users/shop/password", json!({"new_password": "new"})).expect(204);
+
+    for _ in 0..2 {
+        in_parallel(12, |index| admin.login("shop", ["shop", "older"][index % 2]).get("/v1/whoami").expect(401));
+        admin.login("shop", "new").get("/v1/whoami").expect(200);
+    }
 }
 
 #[test]

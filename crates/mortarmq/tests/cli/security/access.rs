@@ -277,8 +277,8 @@ fn a_user_is_let_in_over_http_with_the_password_and_locked_after_five_wrong_ones
     assert_eq!(get(&broker, "/v1/broker", &basic("ada", password)).0, 200);
     assert_eq!(get(&broker, "/v1/defaults", &basic("ada", password)).0, 403);
     assert_eq!(get(&broker, "/v1/broker", &format!("Bearer {password}")).0, 401);
-    for _ in 0..5 {
-        assert_eq!(get(&broker, "/v1/broker", &basic("ada", "wrong password")).0, 401);
+    for number in 0..5 {
+        assert_eq!(get(&broker, "/v1/broker", &basic("ada", &format!("wrong {number}"))).0, 401);
     }
     let locked = get(&broker, "/v1/broker", &basic("ada", password));
     assert!(locked.0 == 429 && locked.1.contains("too many failed"), "{locked:?}");
