@@ -30,8 +30,9 @@ pub use mortarmq_storage::{
     DirectoryLock, Disk, Finding, LockError, RealDisk, Summary, VerifyError, backup, make_private,
 };
 
-/// Access control, for the commands that create tokens.
 pub use mortarmq_service::access;
+/// Access control, for the commands that create tokens.
+pub use mortarmq_service::audit::TARGET as AUDIT_TARGET;
 
 /// Schema comparison, so that `topology` sees a change only where the broker does.
 pub use mortarmq_service::schema;

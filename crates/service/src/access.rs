@@ -91,19 +91,31 @@ impl Access {
     pub fn new(tokens: Vec<Token>, users: Vec<User>) -> Self {
         let passwords = Arc::new(Passwords::new(users.first()));
         let access = Self { holders: watch::Sender::default(), is_open: Arc::new(AtomicBool::new(true)), passwords };
-        access.replace(tokens, users);
+        access.store(tokens, users);
         access
     }
 
     /// Replaces the tokens and users. A node that requires credentials keeps doing so even if none are left, because it may
     /// be listening on a public address.
     pub fn replace(&self, tokens: Vec<Token>, users: Vec<User>) {
+        let old = self.store(tokens, users);
+        let new = self.holders.borrow();
+
+        for (holders, others, operation) in [(&old, &*new, "remove credential"), (&*new, &old, "add credential")] {
+            for holder in holders.iter().filter(|holder| !others.contains(holder)) {
+                crate::audit::log_reload(operation, &holder.name, &holder.grants);
+            }
+        }
+    }
+
+    /// Returns the previous tokens and users.
+    fn store(&self, tokens: Vec<Token>, users: Vec<User>) -> Vec<Arc<Holder>> {
         let tokens = tokens.into_iter().map(|token| (token.name, token.grants, Secret::TokenDigest(token.digest)));
         let users = users.into_iter().map(|user| (user.name, user.grants, Secret::PasswordHash(user.hash)));
         let holders: Vec<_> =
             tokens.chain(users).map(|(name, grants, secret)| Arc::new(Holder { name, grants, secret })).collect();
         self.is_open.fetch_and(holders.is_empty(), Ordering::Relaxed);
-        self.holders.send_replace(holders);
+        self.holders.send_replace(holders)
     }
 
     /// Completes at the first [`Self::replace`] after this call.

@@ -2,12 +2,14 @@
 
 use mortarmq_admin_api::{LinkBalance, TraceEvent};
 use mortarmq_node::{
-    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, Outcome, Query, QueryReply, QueryResponse,
+    AdminOperation, Call, CallReply, CallResponse, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryReply,
+    QueryResponse,
 };
 use mortarmq_types::Position;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::access::Action;
+use crate::audit::Audit;
 use crate::login::{Caller, forbidden};
 use crate::queue::{Queue, mismatch};
 
@@ -86,7 +88,8 @@ impl Queue {
     ) -> Result<(Position, QueryResponse), Failure> {
         let _slot = self.authorize(caller, operation.topic()).await?;
 
-        self.run_operation(operation).await
+        let audit = Audit::from_operation(&caller.rights, &operation);
+        self.run_operation(operation, audit).await
     }
 
     /// Checks that the caller may run an operation, and takes a slot if it does so as an owner.
@@ -116,9 +119,25 @@ impl Queue {
         as_query_reply(self.call(Call::Query(query), Outcome::Refused).await)
     }
 
-    pub(crate) async fn run_operation(&self, operation: AdminOperation) -> Result<(Position, QueryResponse), Failure> {
+    pub(crate) async fn change_catalog(
+        &self,
+        change: CatalogChange,
+        audit: Audit,
+    ) -> Result<(Position, QueryResponse), Failure> {
+        self.run_operation(AdminOperation::Catalog(change), Some(audit)).await
+    }
+
+    async fn run_operation(
+        &self,
+        operation: AdminOperation,
+        audit: Option<Audit>,
+    ) -> Result<(Position, QueryResponse), Failure> {
         let _slot = self.slots.operations.acquire().await;
         let reply = as_query_reply(self.call(Call::Admin(operation), Outcome::Unknown).await);
+
+        if let Some(audit) = audit {
+            audit.finish(&reply.result, |response| !matches!(response, QueryResponse::Objections(_)));
+        }
         Ok((reply.position, reply.result?))
     }
 }

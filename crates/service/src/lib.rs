@@ -9,6 +9,7 @@
 
 pub mod access;
 mod admin;
+pub mod audit;
 mod backend;
 pub mod headers;
 mod limits;

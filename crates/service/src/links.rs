@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use mortarmq_admin_api::TopicView;
-use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse};
+use mortarmq_node::{CatalogChange, ErrorCode, Failure, Outcome, QueryResponse};
 use mortarmq_schema::is_same_value;
 use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
 use mortarmq_shard::{LinkError, Listing, NewLink, Refusal};
 use mortarmq_types::Position;
+use serde_json::json;
 
+use crate::audit::Audit;
 use crate::login::Caller;
 use crate::ownership::not_owner;
 use crate::queue::{Queue, mismatch, unknown_topic};
@@ -41,7 +43,8 @@ impl Queue {
         caller.require_move(&parent.name, child)?;
 
         let link = self.new_link(source, parent.delay_ms, target.schemas.clone()).await?;
-        described(self.run_operation(AdminOperation::Catalog(CatalogChange::Attach { child: target.id, link })).await?)
+        let audit = Audit::new(&caller.rights, "attach", &parent.name).with(&json!({"child": child}));
+        described(self.change_catalog(CatalogChange::Attach { child: target.id, link }, audit).await?)
     }
 
     /// Detaches a child, and returns the number of messages that were not copied yet. The caller must own one of the topics or be
@@ -61,7 +64,9 @@ impl Queue {
             // The same error as for a topic that exists, because the caller may not see this one.
             return Err(Failure::new(ErrorCode::UnknownLink, Refusal::UnknownLink.to_string()));
         };
-        match self.run_operation(AdminOperation::Catalog(CatalogChange::Detach { parent, child })).await? {
+
+        let audit = Audit::new(&caller.rights, "detach", names[0]).with(&json!({"child": names[1]}));
+        match self.change_catalog(CatalogChange::Detach { parent, child }, audit).await? {
             (_, QueryResponse::Moved(moved)) => Ok(moved.dropped),
             _ => Err(Failure { outcome: Outcome::Unknown, ..mismatch() }),
         }

@@ -9,11 +9,13 @@
 use std::sync::Arc;
 
 use mortarmq_admin_api::TopicView;
-use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure};
+use mortarmq_node::{CatalogChange, ErrorCode, Failure};
 use mortarmq_shard::{Catalog, Listing, Refusal};
 use mortarmq_types::Position;
+use serde_json::json;
 
 use crate::access::{Action, Rights};
+use crate::audit::Audit;
 use crate::login::{Caller, forbidden};
 use crate::queue::{Queue, unknown_topic};
 use crate::topics::described;
@@ -89,7 +91,8 @@ impl Queue {
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
 
-        described(self.run_operation(AdminOperation::Catalog(CatalogChange::SetOwner { topic, owner })).await?)
+        let audit = Audit::new(&caller.rights, "transfer topic", name).with(&json!({"owner": owner}));
+        described(self.change_catalog(CatalogChange::SetOwner { topic, owner }, audit).await?)
     }
 
     /// A current catalog, to decide who may change a topic. Topics have no owners until the cluster is upgraded.

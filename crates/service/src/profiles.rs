@@ -8,7 +8,9 @@ use mortarmq_node::{
 };
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Catalog, EndMove, Listing, MoveStatus, Profile, Setting, StartMove};
+use serde_json::json;
 
+use crate::audit::Audit;
 use crate::login::{Caller, forbidden};
 use crate::queue::{Queue, SYNC_TURN_MAX, mismatch};
 
@@ -75,11 +77,20 @@ impl Queue {
             let mut next =
                 QueueEdit { settings: Settings::new(), queue: Settings::new(), profile: (*listing.profile).clone() };
             edit(&catalog, &mut next)?;
+
             let QueueEdit { settings, queue, profile } = next;
+            let details = json!({
+                "settings": settings,
+                "queue": queue,
+                "dead_letter_topic": profile.dead_letter_topic,
+                "allowed_sources": profile.allowed_sources(),
+            });
+            let audit = Audit::new(&caller.rights, "change topic", name).with(&details);
+
             let profile = Some(Box::new(Profile { version: listing.profile.version, ..profile }));
             let change = CatalogChange::ChangeTopic { topic: listing.id, settings, queue, schema: None, profile };
             attempts += 1;
-            match self.run_operation(AdminOperation::Catalog(change)).await {
+            match self.change_catalog(change, audit).await {
                 Err(failure) if is_conflict(&failure) && attempts < EDIT_ATTEMPTS_MAX => {}
                 result => return Ok(result.map(drop)?),
             }
@@ -101,9 +112,10 @@ impl Queue {
         // A change creates a missing queue, and this is the value that it would have anyway.
         let queue = Settings::from_iter([(Setting::ExpireIdleMs.key().to_owned(), 0.into())]);
         let topic = self.managed_listing(caller, name).await?.id;
+        let audit = Audit::new(&caller.rights, "change topic", name).with(&json!({"queue": queue}));
         let create =
             CatalogChange::ChangeTopic { topic, settings: Settings::new(), queue, schema: None, profile: None };
-        self.run_operation(AdminOperation::Catalog(create)).await?;
+        self.change_catalog(create, audit).await?;
         purge().await.map(drop)
     }
 
@@ -131,8 +143,9 @@ impl Queue {
             ));
         }
 
+        let audit = Audit::new(&caller.rights, "start move task", source).with(&json!({"destination": destination}));
         let start = CatalogChange::StartMove(StartMove { topic, destination: destination.map(str::to_owned), rate });
-        Ok(self.run_operation(AdminOperation::Catalog(start)).await?.0.commit_index.get())
+        Ok(self.change_catalog(start, audit).await?.0.commit_index.get())
     }
 
     /// Cancels a move task, and returns how many messages it moved; `None` if it is not running. The caller must manage the topic.
@@ -142,8 +155,9 @@ impl Queue {
     pub async fn cancel_move(&self, caller: &Caller, source: &str, id: u64) -> Result<Option<u64>, Failure> {
         let topic = self.managed_listing(caller, source).await?.id;
 
+        let audit = Audit::new(&caller.rights, "cancel move task", source).with(&json!({"task": id}));
         let end = EndMove { topic, task: id, status: MoveStatus::Canceled };
-        match self.run_operation(AdminOperation::Catalog(CatalogChange::EndMove(end))).await {
+        match self.change_catalog(CatalogChange::EndMove(end), audit).await {
             Ok((_, QueryResponse::Moved(moved))) => Ok(Some(moved.dropped)),
             Ok(_) => Err(mismatch()),
             Err(failure) if failure.code == ErrorCode::UnknownGroup => Ok(None),

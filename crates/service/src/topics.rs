@@ -7,8 +7,10 @@ use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, 
 use mortarmq_schema::{Change, Schema, compare};
 use mortarmq_shard::{Listing, NextSchema, Profile, Refusal};
 use mortarmq_types::Position;
+use serde_json::json;
 
 use crate::access::Action;
+use crate::audit::Audit;
 use crate::links::Parent;
 use crate::login::Caller;
 use crate::queue::{Queue, mismatch};
@@ -56,17 +58,24 @@ impl Queue {
             self.schemas.run(move || Schema::compile(&document).map(drop).map_err(refused)).await?;
         }
         let mut link = None;
-        if let Some(parent) = parent {
-            let listing = self.managed_parent(caller, &parent, &name).await?;
+        if let Some(parent) = &parent {
+            let listing = self.managed_parent(caller, parent, &name).await?;
             caller.require_move(&parent.name, &name)?;
 
             let schemas = schema.as_deref().map(Arc::from).into_iter().collect();
             link = Some(self.new_link(listing, parent.delay_ms, schemas).await?);
         }
+
+        let details = json!({
+            "parent": parent.map(|parent| parent.name),
+            "dead_letter_topic": profile.as_ref().map(|profile| &profile.dead_letter_topic),
+        });
+        let audit = Audit::new(&caller.rights, "create topic", &name).with(&details);
+
         let owner = caller.rights.name().map(str::to_owned);
         let create =
             CatalogChange::CreateTopic { name, settings, queue, owner, schema, link, profile: profile.map(Box::new) };
-        described(self.run_operation(AdminOperation::Catalog(create)).await?)
+        described(self.change_catalog(create, audit).await?)
     }
 
     /// Changes a topic. The caller must be its owner or an admin.
@@ -83,7 +92,7 @@ impl Queue {
         if caller.rights.is_admin() && queue.is_empty() && schema.is_none() {
             // This form also works while a cluster is being upgraded.
             return described(
-                self.run_operation(AdminOperation::ChangeTopic { topic: name.to_owned(), settings }).await?,
+                self.admin(caller, AdminOperation::ChangeTopic { topic: name.to_owned(), settings }).await?,
             );
         }
         let listing = self.managed_listing(caller, name).await?;
@@ -97,8 +106,11 @@ impl Queue {
             Some(document) => self.schemas.run(move || next_schema(&listing, document)).await?,
             None => None,
         };
+
+        let details = json!({"settings": settings, "queue": queue, "new_schema": schema.is_some()});
+        let audit = Audit::new(&caller.rights, "change topic", name).with(&details);
         let change = CatalogChange::ChangeTopic { topic, settings, queue, schema, profile: None };
-        described(self.run_operation(AdminOperation::Catalog(change)).await?)
+        described(self.change_catalog(change, audit).await?)
     }
 
     /// Deletes a topic with its groups and dead letters. The caller must be its owner or an admin.
@@ -106,13 +118,13 @@ impl Queue {
     /// # Errors
     /// `UNKNOWN_TOPIC` if it does not exist.
     pub async fn delete_topic(&self, caller: &Caller, name: String) -> Result<(), Failure> {
-        let operation = if caller.rights.is_admin() {
-            AdminOperation::DeleteTopic { name }
-        } else {
-            let topic = self.managed_listing(caller, &name).await?.id;
-            AdminOperation::Catalog(CatalogChange::DeleteTopic { topic, name })
-        };
-        self.run_operation(operation).await.map(drop)
+        if caller.rights.is_admin() {
+            return self.admin(caller, AdminOperation::DeleteTopic { name }).await.map(drop);
+        }
+
+        let topic = self.managed_listing(caller, &name).await?.id;
+        let audit = Audit::new(&caller.rights, "delete topic", &name);
+        self.change_catalog(CatalogChange::DeleteTopic { topic, name }, audit).await.map(drop)
     }
 
     /// All versions of a topic's schema.

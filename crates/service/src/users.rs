@@ -1,12 +1,14 @@
 //! The operations on users. The catalog holds those that the API creates; configured ones are listed, but cannot be changed.
 
 use mortarmq_admin_api::{PasswordRequest, UserRequest, UserView};
-use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure};
+use mortarmq_node::{CatalogChange, ErrorCode, Failure};
 use mortarmq_shard::catalog::GRANTS_BYTES_MAX;
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::{Catalog, ChangeUser, UserChange};
+use serde_json::json;
 
 use crate::access::{Action, Grant, NAME_BYTES_MAX, ROOT, check_grant, stored_grants};
+use crate::audit::Audit;
 use crate::login::{Caller, forbidden};
 use crate::queue::Queue;
 
@@ -49,7 +51,7 @@ impl Queue {
         let grants = grants.unwrap_or_default();
         let change =
             UserChange::Create { grants: self.encode_grants(caller, &grants)?, hash: self.hash(password).await? };
-        self.change_user(username, change).await
+        self.change_user(caller, username, change).await
     }
 
     /// Replaces a user's grants.
@@ -64,7 +66,7 @@ impl Queue {
         if self.is_root(&name) {
             return Err(forbidden("the root user's grants cannot be changed"));
         }
-        self.change_user(name, UserChange::Grants(self.encode_grants(caller, grants)?)).await
+        self.change_user(caller, name, UserChange::Grants(self.encode_grants(caller, grants)?)).await
     }
 
     /// Replaces a user's password. A caller that is not an admin may change only its own, and must know the current one.
@@ -83,7 +85,7 @@ impl Queue {
         if !caller.rights.is_admin() && self.check_password(&name, current.as_bytes()).await?.is_none() {
             return Err(forbidden("current password is incorrect"));
         }
-        self.change_user(name, UserChange::Password(self.hash(request.new_password).await?)).await.map(drop)
+        self.change_user(caller, name, UserChange::Password(self.hash(request.new_password).await?)).await.map(drop)
     }
 
     /// Deletes a user.
@@ -98,11 +100,11 @@ impl Queue {
         if caller.rights.name() == Some(&name) {
             return Err(forbidden("cannot delete your own account"));
         }
-        self.change_user(name, UserChange::Delete).await.map(drop)
+        self.change_user(caller, name, UserChange::Delete).await.map(drop)
     }
 
     /// Commits a change, and returns the user as it is afterward.
-    async fn change_user(&self, username: String, change: UserChange) -> Result<UserView, Failure> {
+    async fn change_user(&self, caller: &Caller, username: String, change: UserChange) -> Result<UserView, Failure> {
         if self.access.defines(&username) {
             let text =
                 format!("user already exists in the configuration, where the API cannot change it: {username:?}");
@@ -112,8 +114,17 @@ impl Queue {
             UserChange::Create { grants, .. } | UserChange::Grants(grants) => stored_grants(grants),
             UserChange::Password(_) | UserChange::Delete => Vec::new(),
         };
+
+        let begin = |operation| Audit::new(&caller.rights, operation, &username);
+        let audit = match &change {
+            UserChange::Create { .. } => begin("create user").with(&json!({"grants": grants})),
+            UserChange::Grants(_) => begin("set grants").with(&json!({"grants": grants})),
+            UserChange::Password(_) => begin("set password"),
+            UserChange::Delete => begin("delete user"),
+        };
+
         let change = ChangeUser { name: username.clone(), change };
-        self.run_operation(AdminOperation::Catalog(CatalogChange::User(change))).await?;
+        self.change_catalog(CatalogChange::User(change), audit).await?;
         // The change is committed, so nothing after it may fail the request. The sync makes it take effect on this node.
         let catalog = self.current_catalog().await.unwrap_or_else(|_| self.catalog());
         let (root, configured, created_at_ms, updated_at_ms) = Default::default();

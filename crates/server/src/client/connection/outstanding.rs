@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use mortarmq_service::audit::Audit;
+
 /// The outstanding requests, oldest first. Pulls are answered out of order, so they are only counted.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
@@ -11,11 +13,14 @@ pub(crate) struct Outstanding {
     bytes: u64,
     read_at: Instant,
     pulls: usize,
+    /// One entry for each slot that is audited.
+    audits: VecDeque<Audit>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct ResponseSlot {
     op: u8,
+    is_audited: bool,
     /// The number of items of a TXN, whose response has a code for each.
     acks: u16,
     bytes: u32,
@@ -24,7 +29,7 @@ struct ResponseSlot {
 
 impl Outstanding {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { slots: VecDeque::new(), bytes: 0, read_at: now, pulls: 0 }
+        Self { slots: VecDeque::new(), bytes: 0, read_at: now, pulls: 0, audits: VecDeque::new() }
     }
 
     /// Sets the read time for requests pushed from now on.
@@ -40,7 +45,7 @@ impl Outstanding {
     /// Records a request that was passed to the node. `op` is the raw op and `bytes` the size of its frame.
     pub(crate) fn push(&mut self, op: u8, bytes: usize) {
         let bytes = u32::try_from(bytes).expect("a frame has at most 16 MiB");
-        self.slots.push_back(ResponseSlot { op, acks: 0, bytes, read_at: self.read_at });
+        self.slots.push_back(ResponseSlot { op, is_audited: false, acks: 0, bytes, read_at: self.read_at });
         self.bytes += u64::from(bytes);
     }
 
@@ -52,6 +57,17 @@ impl Outstanding {
     /// The number of items of the oldest outstanding request, if it is a TXN.
     pub(crate) fn oldest_acks(&self) -> usize {
         self.slots.front().map_or(0, |slot| slot.acks.into())
+    }
+
+    /// Keeps the audit entry of the latest request until its response.
+    pub(crate) fn note_audit(&mut self, audit: Audit) {
+        self.slots.back_mut().expect("the request was pushed").is_audited = true;
+        self.audits.push_back(audit);
+    }
+
+    /// Takes the audit entry of the oldest outstanding request, if it has one.
+    pub(crate) fn take_audit(&mut self) -> Option<Audit> {
+        if std::mem::take(&mut self.slots.front_mut()?.is_audited) { self.audits.pop_front() } else { None }
     }
 
     /// Removes the oldest outstanding request and returns its op.
@@ -68,6 +84,7 @@ impl Outstanding {
     pub(crate) fn free_if_empty(&mut self) {
         if self.slots.is_empty() {
             self.slots = VecDeque::new();
+            self.audits = VecDeque::new();
         }
     }
 

@@ -27,6 +27,12 @@ pub(crate) enum AfterResponse {
 
 /// Appends the response to the oldest outstanding request.
 pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMut) -> AfterResponse {
+    if let Some(audit) = session.outstanding.take_audit() {
+        audit.finish(&reply.result, |response| {
+            matches!(response, Response::Declared { existed: false, .. } | Response::Deleted { existed: true })
+        });
+    }
+
     let (acks, op) = (session.outstanding.oldest_acks(), session.outstanding.pop());
     let position = reply.position;
     let failure = match reply.result {

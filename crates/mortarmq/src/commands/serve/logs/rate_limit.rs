@@ -42,6 +42,11 @@ impl<S: Subscriber> Layer<S> for RateLimit {
 
 /// The lines per window. Warnings get the fewest, because unauthenticated clients can cause them at the default log level.
 fn lines_max(statement: &Metadata<'_>) -> u64 {
+    // Otherwise a caller could hide one operation behind many others.
+    if statement.target() == mortarmq_server::AUDIT_TARGET {
+        return u64::MAX;
+    }
+
     if *statement.level() == Level::WARN { 20 } else { 100 }
 }
 

@@ -2,6 +2,7 @@
 
 use mortarmq_node::{Failure, Request};
 use mortarmq_service::access::{Action, Rights};
+use mortarmq_service::audit::Audit;
 use mortarmq_wire::ops::{Declare, Metadata};
 use mortarmq_wire::{DecodeError, ErrorCode, Op};
 
@@ -16,7 +17,11 @@ pub(crate) fn declare(session: &mut Session, frame_bytes: usize, declare: &Decla
     let request = if declare.delete { deletion(rights, declare.topic) } else { creation(rights, declare) };
 
     match request {
-        Ok(request) => session.enqueue(op, frame_bytes, request),
+        Ok(request) => {
+            let audit = Audit::new(rights, if declare.delete { "delete topic" } else { "create topic" }, declare.topic);
+            session.enqueue(op, frame_bytes, request);
+            session.outstanding.note_audit(audit);
+        }
         Err(failure) => session.refuse(op, frame_bytes, failure),
     }
 }

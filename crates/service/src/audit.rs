@@ -1,0 +1,105 @@
+//! The audit log: one line, with its caller, for each operation that changes access or configuration, or destroys data.
+
+use mortarmq_admin_api::DeadLetterAction;
+use mortarmq_node::{AdminOperation, Failure, Outcome};
+use serde_json::{Value, json};
+
+use crate::access::{Grant, Rights};
+
+/// The target of the audit lines.
+pub const TARGET: &str = "mortarmq::audit";
+
+/// An operation in flight. It is logged when it is dropped, so that a caller cannot hide it by disconnecting.
+#[derive(Debug)]
+pub struct Audit {
+    caller: String,
+    operation: &'static str,
+    subject: String,
+    details: Option<String>,
+    /// `None` if nothing has changed.
+    outcome: Option<&'static str>,
+}
+
+impl Audit {
+    /// Begins an operation on a topic, a user or the cluster.
+    #[must_use]
+    pub fn new(rights: &Rights, operation: &'static str, subject: &str) -> Self {
+        let caller = rights.name().unwrap_or("(anonymous)").to_owned();
+        Self { caller, operation, subject: truncated(subject), details: None, outcome: Some("unknown") }
+    }
+
+    /// Adds the operation's parameters, which must hold no secret.
+    pub(crate) fn with(mut self, details: &Value) -> Self {
+        self.details = Some(truncated(&details.to_string()));
+        self
+    }
+
+    /// Describes an admin operation; `None` if it changes nothing. The other modules describe their catalog changes.
+    pub(crate) fn from_operation(rights: &Rights, operation: &AdminOperation) -> Option<Self> {
+        let (name, details) = match operation {
+            AdminOperation::Purge { group, .. } => ("purge", json!({"group": group})),
+            AdminOperation::Seek { group, to, .. } => ("seek", json!({"group": group, "to": to})),
+            AdminOperation::SeekTime { group, time, .. } => ("seek", json!({"group": group, "time_ms": time})),
+            AdminOperation::DeleteGroup { group, .. } => ("delete group", json!({"group": group})),
+            AdminOperation::ChangeGroup { group, settings, .. } => {
+                ("change group", json!({"group": group, "settings": settings}))
+            }
+            AdminOperation::DeadLetters(selection) if selection.dry_run => return None,
+            AdminOperation::DeadLetters(selection) => match selection.action {
+                DeadLetterAction::Redrive => ("redrive", json!(selection)),
+                DeadLetterAction::Purge => ("purge dead letters", json!(selection)),
+            },
+            AdminOperation::ChangeTopic { settings, .. } => ("change topic", json!({"settings": settings})),
+            AdminOperation::DeleteTopic { .. } => ("delete topic", json!({})),
+            AdminOperation::ChangeDefaults { values } => ("change defaults", json!({"settings": values})),
+            AdminOperation::Transfer { to } => ("transfer leadership", json!({"to": to})),
+            AdminOperation::Readmit { node } => ("readmit node", json!({"node": node})),
+            AdminOperation::Nodes(change) if change.dry_run => return None,
+            AdminOperation::Nodes(change) => ("change nodes", json!(change.edit)),
+            AdminOperation::BeginBackup => ("start backup", json!({})),
+            AdminOperation::Backup(..) | AdminOperation::Catalog(_) => return None,
+        };
+
+        Some(Self::new(rights, name, operation.topic().unwrap_or("(cluster)")).with(&details))
+    }
+
+    /// Logs the operation, unless it was refused or `has_changed` rejects its response.
+    pub fn finish<T>(mut self, result: &Result<T, Failure>, has_changed: impl FnOnce(&T) -> bool) {
+        match result {
+            Ok(response) => self.outcome = has_changed(response).then_some("done"),
+            Err(failure) if failure.outcome == Outcome::Refused => self.outcome = None,
+            Err(_) => {}
+        }
+    }
+}
+
+impl Drop for Audit {
+    fn drop(&mut self) {
+        let Some(outcome) = self.outcome else { return };
+
+        tracing::info!(
+            target: TARGET,
+            caller = self.caller,
+            subject = self.subject,
+            outcome,
+            details = self.details,
+            "{}",
+            self.operation
+        );
+    }
+}
+
+/// Logs a change of a configured credential.
+pub(crate) fn log_reload(operation: &'static str, name: &str, grants: &[Grant]) {
+    let caller = "(configuration)".to_owned();
+    let audit = Audit { caller, operation, subject: name.to_owned(), details: None, outcome: Some("done") };
+
+    drop(audit.with(&json!({"grants": grants})));
+}
+
+fn truncated(text: &str) -> String {
+    text[..text.floor_char_boundary(FIELD_BYTES_MAX)].to_owned()
+}
+
+/// A field is not validated yet. The longest grants of a user must fit.
+const FIELD_BYTES_MAX: usize = mortarmq_shard::catalog::GRANTS_BYTES_MAX + 64;
