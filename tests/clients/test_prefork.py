@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from harness import until
 from mortarmq import Client
 from mortarmq.testing import Broker
 
@@ -35,9 +34,9 @@ def post(broker):
             return json.load(connection.getresponse())
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        options = ["--preload", "--no-control-socket", f"--workers={WORKERS}", f"--bind=fd://{listener.fileno()}"]
+        options = ["--preload", "--no-control-socket", f"--bind=fd://{listener.fileno()}"]
         command = [sys.executable, "-m", "gunicorn", *options, "preloaded_app"]
-        variables = os.environ | {"MORTARMQ_URL": broker.url}
+        variables = os.environ | {"MORTARMQ_URL": broker.url, "WEB_CONCURRENCY": str(WORKERS)}
         with subprocess.Popen(
             command, cwd=Path(__file__).parent, env=variables, pass_fds=[listener.fileno()]
         ) as server:
@@ -50,8 +49,8 @@ def test_p2_every_response_is_true(broker, post, count):
     orders = [{"id": index, "amount": 1} if index % 2 else {"id": index} for index in range(count)]
 
     with ThreadPoolExecutor(2 * WORKERS) as threads:
-        until(lambda: len({response["pid"] for response in threads.map(post, [{}] * 40)}) == WORKERS)
-        results = [response["result"] for response in threads.map(post, orders)]
+        responses = list(threads.map(post, orders))
+    results = [response["result"] for response in responses]
 
     with Client(broker.url) as client:
         stored = client.peek("orders", limit=count)
@@ -59,3 +58,4 @@ def test_p2_every_response_is_true(broker, post, count):
 
     assert len(stored) == count // 2
     assert results == [sequences[order["id"]] if "amount" in order else "InvalidRequestError" for order in orders]
+    assert all(response["has_own_connection"] for response in responses)
