@@ -39,12 +39,18 @@ def test_a_policy_is_read_back_and_removed(create):
     assert [len(source.receive(VisibilityTimeout=0)) for _ in range(3)] == [1, 1, 1]
 
 
+def test_default_receive_count(create):
+    target = create()
+    source = create(RedrivePolicy={"deadLetterTargetArn": target.arn})
+    assert json.loads(source.attributes()["RedrivePolicy"]) == target.redrive_policy(10)
+
+
 def test_invalid_policies(sqs, create):
     source, target = create(), create()
     for policy in [
         "{",
         {"maxReceiveCount": 1},
-        {"deadLetterTargetArn": target.arn},
+        {"deadLetterTargetArn": target.arn, "maxRecieveCount": 1},
         {"deadLetterTargetArn": target.name, "maxReceiveCount": 1},
         *(target.redrive_policy(receives) for receives in (0, 1001, "many")),
         *(queue.redrive_policy() for queue in (source, Queue(sqs, "missing"), create(fifo=True))),

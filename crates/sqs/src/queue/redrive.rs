@@ -3,7 +3,7 @@
 use mortarmq_service::Caller;
 use mortarmq_shard::Catalog;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::changes::TEXT_BYTES_MAX;
 use crate::api::Api;
@@ -40,16 +40,23 @@ impl RedrivePolicy {
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
         let invalid = || {
             Error::invalid(format!(
-                "RedrivePolicy must be a JSON object with deadLetterTargetArn and a maxReceiveCount from 1 to {COUNT_MAX}"
+                "RedrivePolicy must be a JSON object with deadLetterTargetArn and an optional maxReceiveCount from 1 to {COUNT_MAX}"
             ))
         };
-        let policy: Option<Value> = (text.len() <= TEXT_BYTES_MAX).then(|| serde_json::from_str(text).ok()).flatten();
-        let policy = policy.filter(|policy| policy.as_object().is_some_and(|members| members.len() == 2));
-        let policy = policy.ok_or_else(invalid)?;
-        let count = &policy["maxReceiveCount"];
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(invalid());
+        }
+
+        let mut policy: Map<String, Value> = serde_json::from_str(text).map_err(|_| invalid())?;
+        let target = policy.remove("deadLetterTargetArn").unwrap_or_default();
+        let count = policy.remove("maxReceiveCount").unwrap_or_else(|| COUNT_DEFAULT.into());
+        if !policy.is_empty() {
+            return Err(invalid());
+        }
+
         let count = count.as_u64().or_else(|| count.as_str()?.parse().ok());
         Ok(Self {
-            target: in_arn(policy["deadLetterTargetArn"].as_str().ok_or_else(invalid)?)?.to_owned(),
+            target: in_arn(target.as_str().ok_or_else(invalid)?)?.to_owned(),
             max_receive_count: count.filter(|count| (1..=COUNT_MAX).contains(count)).ok_or_else(invalid)?,
         })
     }
@@ -92,5 +99,6 @@ impl AllowPolicy {
     }
 }
 
+const COUNT_DEFAULT: u64 = 10;
 const COUNT_MAX: u64 = 1000;
 const SOURCES_MAX: usize = 10;
