@@ -196,6 +196,25 @@ def test_stored_attributes_are_read_back_and_removed(create):
     assert not {"Policy", "KmsMasterKeyId"} & queue.attributes().keys()
 
 
+def test_one_kind_of_encryption(create):
+    names = "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds", "SqsManagedSseEnabled"
+    queue = create()
+    for change, expected in [
+        ({"KmsMasterKeyId": "key"}, ["key", "300", "false"]),
+        ({"KmsDataKeyReusePeriodSeconds": 600}, ["key", "600", "false"]),
+        ({"SqsManagedSseEnabled": True}, [None, None, "true"]),
+        ({"KmsMasterKeyId": "key"}, ["key", "300", "false"]),
+        ({"KmsMasterKeyId": "", "KmsDataKeyReusePeriodSeconds": 300}, [None, None, "false"]),
+    ]:
+        queue.configure(**change)
+        assert list(map(queue.attributes().get, names)) == expected, change
+        Queue.create(queue.sqs, queue.name, **change)
+
+    for request in create, queue.configure:
+        with rejected("InvalidAttributeName"):
+            request(KmsMasterKeyId="key", SqsManagedSseEnabled=True)
+
+
 def test_a_change_updates_only_the_time_of_modification(create_json):
     queue = create_json()
     created = queue.attributes()["CreatedTimestamp"]

@@ -67,6 +67,8 @@ impl Name {
     pub(crate) fn value(self, api: &Api, queue: &str, view: &QueueView) -> Option<String> {
         let stored = self.stored(&view.profile);
         let stored_or = |default| stored.unwrap_or(default).to_owned();
+        let has_kms_key = Self::KmsMasterKeyId.stored(&view.profile).is_some();
+
         Some(match self {
             _ if self.is_fifo_only() && !is_fifo(queue) => return None,
             Self::QueueArn => api.arn(queue),
@@ -84,9 +86,10 @@ impl Name {
                 let target = view.profile.dead_letter_topic.clone()?;
                 RedrivePolicy { target, max_receive_count: view.max_attempts }.to_json(api)
             }
-            Self::Policy | Self::RedriveAllowPolicy | Self::KmsMasterKeyId | Self::KmsDataKeyReusePeriodSeconds => {
-                stored?.to_owned()
-            }
+            Self::Policy | Self::RedriveAllowPolicy | Self::KmsMasterKeyId => stored?.to_owned(),
+            Self::KmsDataKeyReusePeriodSeconds if has_kms_key => stored_or(KEY_REUSE_DEFAULT_S),
+            Self::KmsDataKeyReusePeriodSeconds => stored.filter(|period| *period != KEY_REUSE_DEFAULT_S)?.to_owned(),
+            Self::SqsManagedSseEnabled if has_kms_key => "false".to_owned(),
             Self::SqsManagedSseEnabled | Self::FifoQueue => stored_or("true"),
             Self::ContentBasedDeduplication => stored_or("false"),
             Self::DeduplicationScope => stored_or("queue"),
@@ -94,3 +97,6 @@ impl Name {
         })
     }
 }
+
+/// The default of `KmsDataKeyReusePeriodSeconds`. Only a queue with a KMS key reports it.
+pub(super) const KEY_REUSE_DEFAULT_S: &str = "300";

@@ -2,11 +2,11 @@
 
 use mortarmq_node::QueueView;
 use mortarmq_service::QueueEdit;
-use mortarmq_shard::Catalog;
 use mortarmq_shard::settings::LEASE_MIN_MS;
+use mortarmq_shard::{Catalog, Profile};
 use serde_json::{Map, Value};
 
-use super::attributes::Name;
+use super::attributes::{KEY_REUSE_DEFAULT_S, Name};
 use super::redrive::{AllowPolicy, RedrivePolicy};
 use crate::api::Api;
 use crate::error::{Code, Error};
@@ -39,12 +39,20 @@ impl<'a> Changes<'a> {
             }
             Ok((name, parse_value(name, text)?))
         };
-        Ok(Self { queue, values: given.iter().map(change).collect::<Result<_, _>>()? })
+        let changes = Self { queue, values: given.iter().map(change).collect::<Result<_, _>>()? };
+
+        if changes.sets_kms_key() && changes.enables_managed_encryption() {
+            let text = "a queue has one kind of encryption: set either KmsMasterKeyId or SqsManagedSseEnabled=true";
+            return Err(Error::new(Code::InvalidAttributeName, text));
+        }
+        Ok(changes)
     }
 
     /// Applies the changes, after checking a redrive policy against the catalog and the caller's grants.
     pub(crate) fn apply(&self, request: &Request<'_>, catalog: &Catalog, edit: &mut QueueEdit) -> Result<(), Error> {
         let QueueEdit { settings, queue, profile } = edit;
+        self.turn_off_replaced_encryption(profile);
+
         for (name, value) in &self.values {
             let key = name.as_str().to_owned();
             match (name, value) {
@@ -83,6 +91,9 @@ impl<'a> Changes<'a> {
     pub(crate) fn first_difference(&self, api: &Api, view: &QueueView) -> Option<Name> {
         let json = |text: &str| serde_json::from_str::<Map<String, Value>>(text).ok();
         let is_same = |name: Name, value: &NewValue| match (value, name.value(api, self.queue, view)) {
+            (NewValue::Number(period), None) if name == Name::KmsDataKeyReusePeriodSeconds => {
+                period.to_string() == KEY_REUSE_DEFAULT_S
+            }
             (value, None) => *value == NewValue::Absent,
             (NewValue::Absent, Some(_)) => false,
             (NewValue::Number(number), Some(current)) => number.to_string() == current,
@@ -92,6 +103,23 @@ impl<'a> Changes<'a> {
             }
         };
         self.values.iter().find(|(name, value)| !is_same(*name, value)).map(|(name, _)| *name)
+    }
+
+    fn turn_off_replaced_encryption(&self, profile: &mut Profile) {
+        if self.sets_kms_key() {
+            profile.attributes.insert(Name::SqsManagedSseEnabled.as_str().to_owned(), "false".to_owned());
+        } else if self.enables_managed_encryption() || self.values.contains(&(Name::KmsMasterKeyId, NewValue::Absent)) {
+            profile.attributes.remove(Name::KmsMasterKeyId.as_str());
+            profile.attributes.remove(Name::KmsDataKeyReusePeriodSeconds.as_str());
+        }
+    }
+
+    fn sets_kms_key(&self) -> bool {
+        self.values.iter().any(|change| matches!(change, (Name::KmsMasterKeyId, NewValue::Text(_))))
+    }
+
+    fn enables_managed_encryption(&self) -> bool {
+        self.values.contains(&(Name::SqsManagedSseEnabled, NewValue::Text("true".to_owned())))
     }
 }
 
