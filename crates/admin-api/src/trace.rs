@@ -11,6 +11,9 @@ pub struct TraceView {
     /// Its current state in each group, and in each link to a child.
     #[serde(default)]
     pub standing: Vec<TraceStanding>,
+    /// The SQS `MessageId` that names this location; absent before `apply_version` 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message_id: Option<String>,
 }
 
 /// One event of a message's history.

@@ -76,7 +76,7 @@ pub struct Receipt {
     pub partition: Partition,
     /// The message's sequence.
     pub seq: Seq,
-    /// The delivery id, masked so that the receipt matches no lease of another topic, group or message.
+    /// The delivery id, masked so that the receipt matches no lease of another cluster, topic, group or message.
     pub nonce: u64,
 }
 
@@ -129,6 +129,8 @@ pub enum Settlement {
     Duplicate,
     /// The receipt names no live lease, and this call changed nothing.
     Gone,
+    /// As `Gone`, but another group or cluster issued the receipt, or a restore undid its delivery. Needs apply version 3.
+    Foreign,
     /// The receipt names no live lease, possibly because an interrupted attempt of this call ended it (failure rule 6).
     Unknown,
 }
@@ -161,11 +163,11 @@ impl GroupName {
     /// The receipt for a delivery to this group.
     #[must_use]
     pub fn receipt(&self, delivery: &Delivery) -> Receipt {
-        let Delivery { partition, seq, delivery_id, .. } = *delivery;
-        Receipt { partition, seq, nonce: delivery_id.get() ^ self.mask(partition, seq) }
+        let Delivery { partition, seq, delivery_id, salt, .. } = *delivery;
+        Receipt { partition, seq, nonce: delivery_id.get() ^ salt.map_or(0, u64::from) ^ self.mask(partition, seq) }
     }
 
-    /// The delivery that a receipt names in this group.
+    /// The delivery that a receipt names in this group, still with its [salt](Delivery::salt).
     #[must_use]
     pub fn delivery_id(&self, receipt: Receipt) -> DeliveryId {
         DeliveryId::new(receipt.nonce ^ self.mask(receipt.partition, receipt.seq))

@@ -1,5 +1,7 @@
 //! A leased message on its way to a consumer.
 
+use std::num::NonZeroU64;
+
 use mortarmq_shard::record::Record;
 use mortarmq_types::{Attempt, Cause, DeliveryId, MonotonicTime, Partition, Position, Seq, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,9 @@ pub struct Delivery {
     pub first_received: u32,
     /// Producer, key, headers and value, verified.
     pub record: Record,
+    /// In the reply to a receive, the [salt](mortarmq_shard::lineage) of its receipt, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salt: Option<NonZeroU64>,
 }
 
 impl Delivery {

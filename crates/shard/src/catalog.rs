@@ -12,6 +12,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use mortarmq_types::{TopicIncarnation, WallTime};
 
+use crate::lineage::Lineage;
 use crate::names::source_name;
 use crate::outcome::Refusal;
 use crate::profile::{PROFILE_BYTES_MAX, PROFILES_BYTES_MAX, Profile};
@@ -19,6 +20,8 @@ use crate::profile::{PROFILE_BYTES_MAX, PROFILES_BYTES_MAX, Profile};
 /// Topics and users by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
+    /// The clusters that have held the data.
+    pub lineage: Arc<Lineage>,
     topics: OrdMap<String, Arc<Listing>>,
     users: OrdMap<String, Arc<StoredUser>>,
     schema_bytes: usize,

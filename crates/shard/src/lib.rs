@@ -6,7 +6,7 @@
 //! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
-//! (the parts of a queue that SQS clients need), [`nodes`] (the node table).
+//! (the parts of a queue that SQS clients need), [`nodes`] (the node table), [`lineage`] (identifiers across restores).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -18,6 +18,7 @@ pub mod defaults;
 pub mod effect;
 pub mod idempotency;
 pub mod ledger;
+pub mod lineage;
 pub mod link_event;
 pub mod move_task;
 pub mod names;

@@ -13,18 +13,18 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
-//! | version | 1 | 1, or 2 from apply version 2 on; others are rejected | a layout that this build would misread (P11) |
-//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: kinds 7 to 9 | |
+//! | version | 1 | 1 to 3, as the apply version; others are rejected | a layout that this build would misread (P11) |
+//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: kinds 7 to 9; version 3: also 10 | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links, 9 queues | misplacement |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links, 9 queues, 10 lineage | misplacement |
 //! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |
-//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`] | |
+//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`], [`lineage`] | |
 //! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
 //! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
@@ -34,6 +34,7 @@
 pub mod assignment;
 pub mod catalog;
 pub mod head;
+pub mod lineage;
 pub mod links;
 pub mod path;
 pub mod queues;
@@ -58,8 +59,8 @@ use std::sync::Arc;
 
 pub use section::SnapshotError;
 
-/// The newest version of the layout. A state at apply version 1 is written in version 1, which older builds can install.
-pub const SNAPSHOT_VERSION: u8 = 2;
+/// The newest version of the layout. A state at an older apply version is written in that version, which older builds can install.
+pub const SNAPSHOT_VERSION: u8 = 3;
 
 /// The first bytes of a snapshot.
 pub const SNAPSHOT_MAGIC: [u8; 4] = *b"MMQI";
@@ -133,6 +134,9 @@ impl StateSnapshot {
                 }
             });
         }
+        if version >= 3 {
+            section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
+        }
     }
 }
 
@@ -189,6 +193,11 @@ impl Shard {
             body.finish()?;
             let mut body = reader.section(Section::Queues)?;
             queues::take(&mut body, &mut state)?;
+            body.finish()?;
+        }
+        if reader.version >= 3 {
+            let mut body = reader.section(Section::Lineage)?;
+            Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
             body.finish()?;
         }
         reader.finish()?;

@@ -74,7 +74,9 @@ impl Api {
         format!("arn:aws:sqs:{}:{ACCOUNT}:{queue}", self.options.region)
     }
 
-    pub(crate) fn message_id(&self, MessageLocation { topic, partition, seq }: MessageLocation) -> String {
-        MessageId::new(self.process.cluster_id(), topic.get(), partition.get(), seq.get()).to_string()
+    pub(crate) fn message_id(&self, message: MessageLocation) -> String {
+        let MessageLocation { topic, partition, seq } = message;
+        let cluster_id = self.queue.catalog().lineage.cluster_of(message).unwrap_or_else(|| self.process.cluster_id());
+        MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).to_string()
     }
 }

@@ -361,6 +361,7 @@ fn trace() -> TraceView {
     };
     TraceView {
         events: vec![event],
+        message_id: None,
         standing: vec![TraceStanding { path: "orders/billing".to_owned(), standing: "acked".to_owned() }],
     }
 }

@@ -51,6 +51,13 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         None => locate(&admin, &args.topic)?,
     };
     let mut trace = fetch(&admin, &start.topic, start.partition, start.sequence)?;
+    if args.sequence.is_none() && trace.message_id.as_ref().is_some_and(|id| !id.eq_ignore_ascii_case(&args.topic)) {
+        return Err(Failure::refused(
+            "this MessageId is from another cluster, or a restore undid its message",
+            "check the MessageId and the broker's address",
+        ));
+    }
+
     let copies: Vec<TraceEvent> = trace.events.iter().filter(|event| event.stage == "copied").cloned().collect();
     let mut gaps = Vec::new();
     for TraceEvent { path, counterpart, .. } in copies {

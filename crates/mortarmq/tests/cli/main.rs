@@ -6,6 +6,7 @@ mod cluster;
 mod commands;
 mod full_disk;
 mod http;
+mod identifiers;
 mod kill_rounds;
 mod pages;
 mod poison;

@@ -4,6 +4,7 @@
 //! Each page gets a new node and runs from top to bottom on a terminal. A command must succeed unless the page then
 //! shows its exit status with `echo $?`. Where a page shows output, it must match, except for times, ids, commit
 //! indexes, durations and the whitespace between columns. In a line of JSON, `...` stands for omitted fields.
+//! In a command, `HANDLE` stands for the receipt handle that was printed last.
 
 use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
@@ -153,6 +154,7 @@ impl Terminal {
 fn run_transcript(steps: &[Step]) {
     let mut terminal = Terminal::open();
     let mut is_killed = false;
+    let mut handle = String::new();
     for (index, step) in steps.iter().enumerate() {
         match step.command.as_str() {
             // The terminal has already done this.
@@ -168,7 +170,10 @@ fn run_transcript(steps: &[Step]) {
                 terminal.assert_banner(step);
             }
             command => {
-                let printed = terminal.run(command);
+                let printed = terminal.run(&command.replace("HANDLE", &handle));
+                if let Some((_, rest)) = printed.split_once(r#""receipt_handle":""#) {
+                    handle = rest.chars().take_while(|character| *character != '"').collect();
+                }
                 let may_fail = steps.get(index + 1).is_some_and(|next| next.command == "echo $?");
                 assert!(terminal.last_code == 0 || may_fail, "{}\nfails: {printed}", step.location);
                 if !step.output.is_empty() {

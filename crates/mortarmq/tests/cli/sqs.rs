@@ -21,9 +21,14 @@ fn post(url: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> (u16, St
     (response.status().as_u16(), response.body_mut().read_to_string().expect("text"))
 }
 
+/// Runs an action in the JSON protocol, and returns the status and the body.
+pub(crate) fn try_call(broker: &Broker, action: &str, input: Value) -> (u16, String) {
+    post(&broker.sqs_addr, &[("x-amz-target", &format!("AmazonSQS.{action}"))], input.to_string())
+}
+
 /// Runs an action in the JSON protocol, and asserts that it succeeds.
 pub(crate) fn call(broker: &Broker, action: &str, input: Value) -> Value {
-    let (status, body) = post(&broker.sqs_addr, &[("x-amz-target", &format!("AmazonSQS.{action}"))], input.to_string());
+    let (status, body) = try_call(broker, action, input);
     assert_eq!(status, 200, "{action}: {body}");
     serde_json::from_str(&body).expect("JSON")
 }

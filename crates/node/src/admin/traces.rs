@@ -1,6 +1,6 @@
 //! Traces: the history of one message, read from its record and the ledger.
 
-use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView, link_name};
+use mortarmq_admin_api::{MessageId, MessageLocation, TraceEvent, TraceView, link_name};
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{LedgerEvent, LedgerKind};
@@ -68,7 +68,12 @@ impl Node {
         for row in &mut status {
             trace::resolve_settled(row, &events, seq >= kept_from);
         }
-        Ok(QueryResponse::Trace(TraceView { events, standing: status }))
+
+        let PendingRead { topic, partition, .. } = *reading;
+        let location = mortarmq_shard::MessageLocation { topic, partition, seq };
+        let cluster_id = self.shard.state().catalog.lineage.cluster_of(location);
+        let message_id = cluster_id.map(|id| MessageId::new(id, topic.get(), partition.get(), seq.get()).to_string());
+        Ok(QueryResponse::Trace(TraceView { events, standing: status, message_id }))
     }
 }
 

@@ -265,6 +265,7 @@ impl Node {
                     *result = match *result {
                         Settlement::Done | Settlement::Retried | Settlement::Duplicate => Settlement::Retried,
                         Settlement::Gone | Settlement::Unknown => Settlement::Unknown,
+                        Settlement::Foreign => Settlement::Foreign,
                     };
                 }
             }

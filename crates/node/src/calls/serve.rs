@@ -4,12 +4,13 @@
 //! of deliveries, so calls need no paths of their own through admission, queries and sending.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
 
 use mortarmq_calls::{Call, CallReply, CallResponse, Failure, GroupName, Receipt, Received, Settlement};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::{LeaseStyle, Refusal, SettleCode, SettleItem, SettleKind};
-use mortarmq_types::{ConnectionId, MonotonicTime, PathId, Position};
+use mortarmq_types::{ConnectionId, DeliveryId, MonotonicTime, PathId, Position};
 use mortarmq_wire::ErrorCode;
 
 use super::frame::ChannelId;
@@ -60,6 +61,8 @@ enum Kind {
     Publish,
     Settle {
         items: usize,
+        /// The indexes of the items that are [`Settlement::Foreign`].
+        foreign: Vec<usize>,
     },
     /// A query or an admin operation.
     Query,
@@ -81,7 +84,10 @@ impl Node {
     pub(super) fn serve_call(&mut self, now: Now, caller: Caller, call: Call, is_retry: bool) {
         let kind = match &call {
             Call::Publish(_) | Call::Transaction { .. } => Kind::Publish,
-            Call::Settle { items, .. } => Kind::Settle { items: items.len() },
+            Call::Settle { group, items } => {
+                let is_foreign = |index: &usize| self.delivery_of(group, items[*index].0).is_none();
+                Kind::Settle { items: items.len(), foreign: (0..items.len()).filter(is_foreign).collect() }
+            }
             Call::Query(_) | Call::Admin(_) => Kind::Query,
             Call::Sync => Kind::Sync,
             Call::Receive(receive) => {
@@ -145,10 +151,16 @@ impl Node {
         let single = |(receipt, kind): (Receipt, SettleKind)| SingleSettle {
             partition: receipt.partition,
             seq: receipt.seq,
-            delivery_id: group.delivery_id(receipt),
+            // No delivery has the id 0.
+            delivery_id: self.delivery_of(group, receipt).unwrap_or(DeliveryId::ZERO),
             kind,
         };
         (path, fold(items.into_iter().map(single)))
+    }
+
+    fn delivery_of(&self, group: &GroupName, receipt: Receipt) -> Option<DeliveryId> {
+        let state = self.shard.state();
+        state.catalog.lineage.unsalt(group.delivery_id(receipt), state.last_delivery)
     }
 
     /// The caller of a receive, query or admin operation has gone.
@@ -185,7 +197,11 @@ impl Node {
             }
             Output::Deliveries { connection, messages, .. } if let Some(slot) = slot_of(connection.get()) => {
                 if let Some(ServedCall { kind: Kind::Receive { received }, .. }) = served.slots.get_mut(&slot) {
-                    received.messages.extend(messages);
+                    for mut message in messages {
+                        message.salt =
+                            NonZeroU64::new(self.shard.state().catalog.lineage.delivery_salt(message.delivery_id));
+                        received.messages.push(message);
+                    }
                 }
             }
             Output::PullEnded { connection, position, .. } if let Some(slot) = slot_of(connection.get()) => {
@@ -253,9 +269,17 @@ impl ServedCalls {
         let result = match (result, self.slots.get(&slot).map(|serving| &serving.kind)) {
             (Ok(Response::Published(published)), _) => Ok(CallResponse::Published(vec![published])),
             (Ok(Response::PublishedBatch(published)), _) => Ok(CallResponse::Published(published)),
-            (Ok(Response::Settled(codes)), _) => Ok(CallResponse::Settled(codes.into_iter().map(settlement).collect())),
+            (Ok(Response::Settled(codes)), kind) => {
+                let mut results: Vec<_> = codes.into_iter().map(settlement).collect();
+                if let Some(Kind::Settle { foreign, .. }) = kind {
+                    for index in foreign {
+                        results[*index] = Settlement::Foreign;
+                    }
+                }
+                Ok(CallResponse::Settled(results))
+            }
             (Ok(_), _) => Ok(CallResponse::Synced),
-            (Err(failure), Some(Kind::Settle { items })) if failure.code == ErrorCode::UnknownGroup => {
+            (Err(failure), Some(Kind::Settle { items, .. })) if failure.code == ErrorCode::UnknownGroup => {
                 Ok(CallResponse::Settled(vec![Settlement::Gone; *items]))
             }
             (Err(failure), _) => Err(failure),

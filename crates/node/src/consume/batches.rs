@@ -47,6 +47,7 @@ pub(super) fn complete(
         position: unread.position,
         first_received: unread.lease.first_received,
         record,
+        salt: None,
     })
 }
 

@@ -104,7 +104,7 @@ pub fn restore(
     let state = log.shard.state();
     let (commit_index, written_at, topics) = (state.commit_index, state.wall, state.topics.len() as u64);
     let epoch = log.last_epoch;
-    log.finish()?;
+    log.finish([source_cluster_id(&**disk, source)?, cluster_id])?;
     identity.write(&**disk, target).map_err(ForeignData::Identity)?;
     Ok(Restored { commit_index, epoch, written_at, topics, damaged })
 }
@@ -133,6 +133,16 @@ fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoin
     }
     check(disk, source, owner.clone())?;
     Ok((loaded, Some(owner)))
+}
+
+/// The id of the cluster that wrote the source. A state before apply version 3 does not contain it.
+fn source_cluster_id(disk: &dyn Disk, source: &Path) -> Result<[u8; 16], RestoreError> {
+    if let Some(manifest) = backup::Manifest::read(disk, source).map_err(BackupError::from)? {
+        return Ok(manifest.cluster_id);
+    }
+
+    let identity = Identity::read(disk, source).map_err(ForeignData::Identity)?;
+    Ok(identity.ok_or_else(|| RestoreError::NoData(source.into()))?.cluster_id)
 }
 
 /// The journal of the new directory, and the state at its end.
@@ -215,9 +225,11 @@ impl NewLog {
     }
 
     /// Ends the log with [`Command::Restored`], in an epoch that the source never reached.
-    fn finish(mut self) -> Result<(), RecoverError> {
+    fn finish(mut self, [source_id, new_id]: [[u8; 16]; 2]) -> Result<(), RecoverError> {
         let mut batch = BatchBuilder::default();
-        batch.add(&Command::RaiseApplyVersion { version: Command::Restored.apply_version() });
+        batch.add(&Command::RaiseApplyVersion { version: Command::SetClusterId(new_id).apply_version() });
+        batch.add(&Command::SetClusterId(source_id));
+        batch.add(&Command::SetClusterId(new_id));
         batch.add(&Command::Restored);
         let timestamp = BatchTime { time: self.shard.state().time, gap_ms: 0, wall: self.shard.state().wall };
         self.add(self.term + 1, batch.close(timestamp))?;

@@ -70,6 +70,12 @@ impl Node {
         if let Some(version) = of_all.filter(|version| *version > active_version(&self.shard)) {
             self.tasks.apply_versions.not_before = now.monotonic.after_ms(RETRY_MS);
             self.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
+            // In the same batch, so that every receipt of this version is salted.
+            if let Some(command) = self.config.cluster_id.map(Command::SetClusterId)
+                && command.apply_version() <= version
+            {
+                self.add_command(&command, WaiterKind::Nobody);
+            }
         }
     }
 

@@ -262,6 +262,7 @@ mod tests {
             position: Position::default(),
             record: open_record(&bytes.freeze()).expect("whole"),
             first_received: 0,
+            salt: None,
         };
         ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: vec![delivery] }
     }

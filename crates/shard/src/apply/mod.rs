@@ -40,6 +40,7 @@ mod redrive;
 mod restored;
 mod resume_member;
 mod seek_path;
+mod set_cluster_id;
 mod set_defaults;
 mod set_nodes;
 mod settle;
@@ -209,6 +210,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version, effects),
         Command::SetNodes(table) => set_nodes::apply(state, table),
         Command::Restored => restored::apply(state, effects),
+        Command::SetClusterId(id) => set_cluster_id::apply(state, id),
         Command::Transaction(both) => transaction::apply(state, *both, effects).unwrap_or_else(Outcome::Refused),
         Command::EndRevocation(end) => handover::end_revocation(state, end, effects),
     }

@@ -56,6 +56,7 @@ pub(super) const KIND_SET_NODES: u8 = 32;
 pub(super) const KIND_RESTORED: u8 = 33;
 pub(super) const KIND_TRANSACTION: u8 = 34;
 pub(super) const KIND_END_REVOCATION: u8 = 35;
+pub(super) const KIND_SET_CLUSTER_ID: u8 = 36;
 pub(super) const KIND_OWNER: u8 = 40;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;

@@ -5,8 +5,9 @@ use super::batch::{
     KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION,
     KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_END_REVOCATION,
     KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
-    KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS,
-    KIND_SET_NODES, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
+    KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID,
+    KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command,
+    open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
 use super::settle::{get_settle, put_settle};
@@ -117,6 +118,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::EndMove(end) => framed(out, KIND_END_MOVE, |out| move_tasks::put_end(out, end)),
         Command::SetNodes(table) => framed(out, KIND_SET_NODES, |out| table.encode(out)),
         Command::Restored => framed(out, KIND_RESTORED, |_| ()),
+        Command::SetClusterId(id) => framed(out, KIND_SET_CLUSTER_ID, |out| out.put_slice(id)),
         Command::EndRevocation(end) => framed(out, KIND_END_REVOCATION, |out| {
             [end.path.get(), end.member.get(), end.ownership_epoch].into_iter().for_each(|field| out.put_u64(field));
         }),
@@ -190,6 +192,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
             Command::SetNodes(table.ok_or(CommandError::Field { field: "nodes", found: 0 })?)
         }
         KIND_RESTORED => Command::Restored,
+        KIND_SET_CLUSTER_ID => Command::SetClusterId(fields.u128()?.to_be_bytes()),
         KIND_TRANSACTION => Command::Transaction(Box::new(get_transaction(&mut fields)?)),
         KIND_END_REVOCATION => Command::EndRevocation(get_end_revocation(&mut fields)?),
         found => return Err(CommandError::UnknownKind { found }),
@@ -226,6 +229,10 @@ impl Fields {
 
     pub(super) fn u64(&mut self) -> Result<u64, CommandError> {
         self.bytes.try_get_u64().map_err(|_| CommandError::TooShort)
+    }
+
+    pub(super) fn u128(&mut self) -> Result<u128, CommandError> {
+        Ok(u128::from(self.u64()?) << 64 | u128::from(self.u64()?))
     }
 
     pub(super) fn topic(&mut self) -> Result<TopicIncarnation, CommandError> {

@@ -144,6 +144,8 @@ pub enum Command {
     SetNodes(NodeTable),
     /// Marks the start of a cluster that was restored from another one's data. Needs apply version 2.
     Restored,
+    /// Names the cluster that assigns identifiers from here on. Needs apply version 3.
+    SetClusterId([u8; 16]),
     /// Acks deliveries and stores messages atomically. Needs apply version 2.
     Transaction(Box<Transaction>),
     /// Ends the revocation of a partition before its deadline. Needs apply version 2.
@@ -173,6 +175,7 @@ impl Command {
             | Self::EndRevocation(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
             Self::Owner(_) => OwnerCommand::APPLY_VERSION,
+            Self::SetClusterId(_) => 3,
             Self::JoinGroup(join) if join.settings.is_exclusive() => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
@@ -240,6 +243,7 @@ impl Command {
             | Self::ChangeDefaults(_)
             | Self::SetNodes(_)
             | Self::Restored
+            | Self::SetClusterId(_)
             | Self::RaiseApplyVersion { .. } => 0,
         }
     }

@@ -306,7 +306,7 @@ fn decode_asked(fields: &mut Fields) -> Result<PublishExtras, CommandError> {
     let times = Times { delay_ms: given(FLAG_DELAY, "delay_ms")?, ttl_ms: given(FLAG_TTL, "ttl_ms")? };
     let idempotency_key = match flags & FLAG_KEY {
         0 => None,
-        _ => Some(IdempotencyKey::new(u128::from(fields.u64()?) << 64 | u128::from(fields.u64()?))),
+        _ => Some(IdempotencyKey::new(fields.u128()?)),
     };
     let partition = if flags & FLAG_PARTITION == 0 { None } else { Some(Partition::new(fields.u16()?)) };
     let schema_version = match flags & FLAG_SCHEMA {

@@ -1,4 +1,4 @@
-//! The catalog section of a snapshot: owners, schemas and users. Only version 2 has it.
+//! The catalog section of a snapshot: owners, schemas and users. Version 1 lacks it.
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|

@@ -17,7 +17,7 @@
 //! | max_delayed_per_partition | 8 | messages | as above |
 //! | idempotency_window | 8 | ms | as above |
 //! | settings | 1 + n × 9 | defaults for topics that specify none; encoded as in a topic | as above |
-//! | missed | 8 | only in version 2: delay time minus cluster time, ms | a delay that starts over |
+//! | missed | 8 | from version 2 on: delay time minus cluster time, ms | a delay that starts over |
 //! | groups_expired | 8 | number of groups deleted for being idle | a decreasing counter (P10) |
 //! | ending count | 8 | number of members that are leaving | |
 //! | ending | n × 17 | path (8), member (8), cause number (1), in FIFO order | leases held by departed members |
@@ -58,7 +58,11 @@ pub(super) struct Head {
 impl Head {
     /// The version of the layout in which this state is written.
     pub(super) fn layout_version(&self) -> u8 {
-        if self.defaults.as_ref().is_some_and(|defaults| defaults.apply_version >= 2) { 2 } else { 1 }
+        match self.defaults.as_ref().map_or(1, |defaults| defaults.apply_version) {
+            ..2 => 1,
+            2 => 2,
+            3.. => 3,
+        }
     }
 
     /// The state's delay time.

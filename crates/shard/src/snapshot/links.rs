@@ -1,4 +1,4 @@
-//! The links section of a snapshot. Only version 2 has it. Times are delay time in ms.
+//! The links section of a snapshot. Version 1 lacks it. Times are delay time in ms.
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|

@@ -1,4 +1,4 @@
-//! The queues section of a snapshot: profiles and move tasks. Only version 2 has it. Each topic has a part, by ascending incarnation.
+//! The queues section of a snapshot: profiles and move tasks. Version 1 lacks it. Each topic has a part, by ascending incarnation.
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|

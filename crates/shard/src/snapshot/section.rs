@@ -26,6 +26,8 @@ pub enum Section {
     Links,
     /// Profiles and move tasks.
     Queues,
+    /// The clusters that have held the data.
+    Lineage,
 }
 
 impl std::fmt::Display for Section {
@@ -40,6 +42,7 @@ impl std::fmt::Display for Section {
             Self::Catalog => write!(formatter, "the catalog"),
             Self::Links => write!(formatter, "the links"),
             Self::Queues => write!(formatter, "the profiles and move tasks"),
+            Self::Lineage => write!(formatter, "the lineage"),
         }
     }
 }
@@ -153,6 +156,7 @@ impl Section {
             Self::Catalog => (7, 0, 0),
             Self::Links => (8, 0, 0),
             Self::Queues => (9, 0, 0),
+            Self::Lineage => (10, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

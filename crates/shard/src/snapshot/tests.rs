@@ -629,3 +629,21 @@ fn p11_a_dead_letter_topic_that_does_not_fit_its_source_is_refused() {
     let without_book = |state: &mut State| drop(state.paths.remove(&PATH.next()));
     assert_eq!(refused(&without_book), "group");
 }
+
+#[test]
+fn lineage_keeps_its_encoding() {
+    let mut shard = small();
+    let mut builder = BatchBuilder::default();
+    builder.add(&Command::RaiseApplyVersion { version: 3 });
+    for id in [1, 1, 2] {
+        builder.add(&Command::SetClusterId([id; 16]));
+    }
+    apply(&mut shard, &mut builder);
+
+    let mut bytes = BytesMut::new();
+    shard.snapshot().encode(&mut bytes);
+
+    assert_eq!(bytes[4], 3);
+    assert!(bytes.ends_with(&from_hex(include_str!("lineage.hex"))), "{bytes:x}");
+    assert_eq!(Shard::from_snapshot(bytes.freeze()).expect("it is intact").state(), shard.state());
+}

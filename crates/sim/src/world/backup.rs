@@ -194,7 +194,8 @@ impl World {
         let (copy, target, node_id) = (disk.after_process_kill(), Path::new("restored"), NodeId::new(9));
         let disk: Arc<dyn Disk> = Arc::new(copy.clone());
         let failed = |error: &dyn std::error::Error| error_chain(error);
-        restore(&disk, (Path::new(source), target), (node_id, [3; 16]), &mut |_| ()).map_err(|error| failed(&error))?;
+        restore(&disk, (Path::new(source), target), (node_id, RESTORED_CLUSTER_ID), &mut |_| ())
+            .map_err(|error| failed(&error))?;
         let disk: Arc<dyn Disk> = Arc::new(copy.after_power_loss(self.now_us));
         let identity = claim(&*disk, target, node_id, || Ok(CLUSTER_ID)).map_err(|error| failed(&error))?;
         let mut config = NodeConfig::new(node_id, [0; 16], 1);
@@ -222,7 +223,10 @@ fn encoded(snapshot: &StateSnapshot) -> Bytes {
 fn follows(restored: &Shard, original: &Bytes) -> bool {
     let (mut expected, mut batch) =
         (Shard::from_snapshot(original.clone()).expect("it decodes"), BatchBuilder::default());
-    [Command::RaiseApplyVersion { version: 2 }, Command::Restored].iter().for_each(|command| batch.add(command));
+    batch.add(&Command::RaiseApplyVersion { version: 3 });
+    batch.add(&Command::SetClusterId(CLUSTER_ID));
+    batch.add(&Command::SetClusterId(RESTORED_CLUSTER_ID));
+    batch.add(&Command::Restored);
     let stamp = BatchTime { time: expected.state().time, gap_ms: 0, wall: expected.state().wall };
     expected.apply(batch.close(stamp), restored.state().epoch).expect("the batch is valid");
     encoded(&expected.snapshot()) == encoded(&restored.snapshot())
@@ -257,3 +261,4 @@ const BACKUP_DIR: &str = "backup";
 const ANSWER_US: u64 = 2_000_000;
 /// The query ids of this client. Nothing waits for the response to the first.
 pub(super) const BACKUP_QUERIES: Range<u64> = 1 << 40..1 << 41;
+const RESTORED_CLUSTER_ID: [u8; 16] = [3; 16];

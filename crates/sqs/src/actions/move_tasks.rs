@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_node::Failure;
-use mortarmq_shard::{MoveFault, MoveStatus, MoveTask};
+use mortarmq_shard::{Catalog, MoveFault, MoveStatus, MoveTask};
 use serde::{Deserialize, Serialize};
 
 use crate::api::Api;
@@ -49,6 +49,8 @@ pub(super) async fn list(request: &Request<'_>, output: &mut Output) -> Result<(
     let count = request.input.number("MaxResults", 1..=10)?.unwrap_or(1) as usize;
     require_source(request, source).await?;
     let tasks = request.service().describe_queue(&request.caller, source).await.map_err(about(source))?.moves;
+    // A handle depends on the lineage, which must be as new as its task.
+    request.service().current_catalog().await?;
     if !tasks.is_empty() {
         let names = Names { json: "Results", xml: "ListMessageMoveTasksResultEntry" };
         output.list(names, tasks.iter().take(count), |output, task| {
@@ -65,7 +67,11 @@ pub(super) async fn cancel(request: &Request<'_>, output: &mut Output) -> Result
     let source = in_arn(&source_arn)?;
     require_source(request, source).await?;
     let no_task = || Error::new(Code::ResourceNotFoundException, "the task does not exist or is no longer running");
-    let id = task_id.parse().map_err(|_| no_task())?;
+    let id = task_id.split('-').next().and_then(|id| id.parse().ok()).ok_or_else(no_task)?;
+    if task_id != salted(&*request.service().current_catalog().await?, id) {
+        return Err(no_task());
+    }
+
     let moved = request.service().cancel_move(&request.caller, source, id).await.map_err(about(source))?;
     output.literal("ApproximateNumberOfMessagesMoved", moved.ok_or_else(no_task)?);
     Ok(())
@@ -97,8 +103,16 @@ fn write_task(output: &mut Output, api: &Api, source: &str, task: &MoveTask) {
 }
 
 fn handle(api: &Api, source: &str, id: u64) -> String {
-    let handle = TaskHandle { task_id: id.to_string(), source_arn: api.arn(source) };
+    let handle = TaskHandle { task_id: salted(&api.queue.catalog(), id), source_arn: api.arn(source) };
     STANDARD.encode(serde_json::to_vec(&handle).expect("strings always serialize"))
+}
+
+/// A task's id in a form that no task of another cluster has.
+fn salted(catalog: &Catalog, id: u64) -> String {
+    match catalog.lineage.task_salt(id) {
+        0 => id.to_string(),
+        salt => format!("{id}-{salt:016x}"),
+    }
 }
 
 async fn require_source(request: &Request<'_>, source: &str) -> Result<(), Error> {

@@ -85,7 +85,9 @@ fn result_of(kind: &SettleKind, settlement: Settlement) -> Result<(), Error> {
         Settlement::Done | Settlement::Retried | Settlement::Duplicate => Ok(()),
         // This kind acks the message whatever its delivery, so it was settled before.
         Settlement::Gone if matches!(kind, SettleKind::AckMessage) => Ok(()),
-        Settlement::Gone => Err(Error::invalid(
+        // A success would promise that the message is gone.
+        Settlement::Foreign if matches!(kind, SettleKind::AckMessage) => Err(Handle::invalid()),
+        Settlement::Gone | Settlement::Foreign => Err(Error::invalid(
             "the receipt handle has expired: its message was deleted, became visible or was received again",
         )),
         Settlement::Unknown => {

@@ -148,7 +148,7 @@ fn outcome_of(settlement: Settlement, kind: &SettleKind) -> Result<(), Refusal> 
     match settlement {
         Settlement::Done | Settlement::Retried => Ok(()),
         Settlement::Duplicate if *kind == SettleKind::Ack => Err(gone().acked()),
-        Settlement::Duplicate | Settlement::Gone => Err(gone()),
+        Settlement::Duplicate | Settlement::Gone | Settlement::Foreign => Err(gone()),
         Settlement::Unknown => {
             let text =
                 "the lease has ended, possibly by this request: the leader changed before it reported the result";

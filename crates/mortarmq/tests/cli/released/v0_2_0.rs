@@ -124,6 +124,8 @@ fn assert_standard_queue(broker: &Broker, prefix: &str, leased: &Value) {
     assert_eq!(sources["queueUrls"], json!([format!("{}/000000000000/{queue}", broker.sqs_addr)]));
 
     assert_eq!(column(&receive(broker, &queue), "Body"), json!(["ready"]));
+    let id = leased["Messages"][0]["MessageId"].as_str().expect("an id");
+    assert_eq!(broker.rows(&["trace", id]), broker.rows(&["trace", &queue, "0", "2"]));
     delete(broker, &queue, leased);
     assert_eq!(broker.rows(&["balance", &queue]), format!("{queue}\tdefault\t3\t1\t0\t1\t1\t0\n"));
 
@@ -135,6 +137,9 @@ fn assert_standard_queue(broker: &Broker, prefix: &str, leased: &Value) {
 fn assert_fifo_queue(broker: &Broker, queue: &str, leased: &Value) {
     sqs::call(broker, "SendMessage", json!({"QueueUrl": queue, "MessageGroupId": "anna", "MessageBody": "blocked"}));
     assert_eq!(receive(broker, queue), Value::Null, "the lease blocks its message group");
+
+    let repeat = json!({"QueueUrl": queue, "MessageGroupId": "anna", "MessageBody": "leased"});
+    assert_eq!(sqs::call(broker, "SendMessage", repeat)["MessageId"], leased["Messages"][0]["MessageId"]);
 
     delete(broker, queue, leased);
     assert_eq!(column(&receive(broker, queue), "Body"), json!(["blocked"]), "the repeated send is deduplicated");

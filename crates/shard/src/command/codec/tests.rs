@@ -374,6 +374,15 @@ fn version_2_keeps_its_bytes() {
 }
 
 #[test]
+fn cluster_id_keeps_its_encoding() {
+    let commands = [Command::SetClusterId(*b"0123456789abcdef")];
+    let bytes = batch_of(&commands);
+
+    assert!(bytes.ends_with(b"\0\0\0\x11\x240123456789abcdef"), "{bytes:?}");
+    assert_eq!(read_all(bytes), Ok(commands.to_vec()));
+}
+
+#[test]
 fn a_record_keeps_its_partition_and_schema_version() {
     let commands = read_all(batch_of_version_2()).expect("commands");
     let [.., Command::Publish(placed), Command::Publish(validated), Command::PublishBatch(batch)] = &commands[..]

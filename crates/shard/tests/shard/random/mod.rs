@@ -181,7 +181,7 @@ fn link(random: &mut Rng, state: &State) -> Command {
 
 /// Mostly apply version 2, and sometimes with tiny limits.
 fn defaults(random: &mut Rng) -> Defaults {
-    let apply_version = *random.pick(&[1, 2, 2, 2]);
+    let apply_version = *random.pick(&[1, 2, 3, 3]);
     if random.below(4) != 0 {
         return Defaults { apply_version, ..Defaults::BUILD };
     }

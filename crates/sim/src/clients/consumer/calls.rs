@@ -7,7 +7,7 @@ use mortarmq_node::{
     Call, CallResponse, ErrorCode, GroupName, Receipt, Receive, Received, Reply, Response, Settlement, SingleSettle,
 };
 use mortarmq_shard::{LeaseStyle, SettleCode, SettleKind};
-use mortarmq_types::{LeaseTime, MonotonicTime, Partition, TopicIncarnation};
+use mortarmq_types::{DeliveryId, LeaseTime, MonotonicTime, Partition, TopicIncarnation};
 
 use super::transactions::Transaction;
 use super::{Consumer, PULL, PendingSettle, What};
@@ -19,6 +19,8 @@ pub(crate) struct InFlight {
     /// The settles and transactions, by the id of their call. Any other call is the receive.
     settles: BTreeMap<u64, Vec<PendingSettle>>,
     pub(super) transactions: BTreeMap<u64, Transaction>,
+    /// The nonce of each receipt.
+    nonces: BTreeMap<DeliveryId, u64>,
     /// The lease duration that the latest receive asked for.
     lease_ms: Option<u32>,
 }
@@ -104,9 +106,8 @@ impl World {
         let name = self.topics.get(consumer.topic).groups[consumer.group.unwrap_or(0)].name.clone();
         let group = GroupName { topic, name };
         let item = |SingleSettle { partition, seq, delivery_id, kind }| {
-            // The mask is its own inverse.
-            let nonce = group.delivery_id(Receipt { partition, seq, nonce: delivery_id.get() });
-            (Receipt { partition, seq, nonce: nonce.get() }, kind)
+            let nonce = consumer.calls.as_ref().expect("it has received by a call").nonces[&delivery_id];
+            (Receipt { partition, seq, nonce }, kind)
         };
         let items = singles.into_iter().map(item).collect();
         (group, items)
@@ -164,6 +165,9 @@ impl World {
         // The time is converted between two clocks that count milliseconds and differ by at most a thousandth.
         let error_ms = 2 + took_ms.div_ceil(1000);
         for message in &received.messages {
+            let calls = self.consumers[number].calls.get_or_insert_default();
+            calls.nonces.insert(message.delivery_id, received.group.receipt(message).nonce);
+
             let lease_ms = message.lease_until.since_ms(sent_at).saturating_sub(error_ms);
             if !self.repeated(number, received, message, lease_ms) {
                 self.delivered(number, message, lease_ms, served_us.map(|served_us| served_us + lease_ms * 1000));
@@ -192,6 +196,7 @@ impl World {
             }
             codes.push(match result {
                 Settlement::Done | Settlement::Retried | Settlement::Duplicate => SettleCode::Done,
+                Settlement::Foreign => return self.fail("P6: a receipt of this cluster is rejected".to_owned()),
                 Settlement::Gone => SettleCode::Stale,
                 Settlement::Unknown if may_be_retried => {
                     self.tally.reach("settle outcome unknown after a retry");

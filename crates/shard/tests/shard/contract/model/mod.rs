@@ -390,6 +390,7 @@ impl Model {
             Command::EndMove(end) => self.end_move(end, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
+            Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),
             Command::Transaction(both) => self.transact(both, seen),
             Command::EndRevocation(end) => self.end_revocation(end, seen),
         }

@@ -1,0 +1,85 @@
+//! The lineage of a shard's data: the cluster that created it, and each cluster that it was restored into.
+//!
+//! Delivery ids, sequences and commit indexes are counters, so different clusters give the same numbers to different things. An
+//! identifier that a client keeps therefore also depends on the cluster that assigned its number. The lineage finds that cluster.
+//!
+//! The lineage is empty before apply version 3. Handles from that time have no salt, and stay valid.
+
+use std::collections::BTreeMap;
+
+use mortarmq_types::{CommitIndex, DeliveryId, Seq, TopicIncarnation};
+
+use crate::effect::MessageLocation;
+
+/// The clusters that have held the data, oldest first. The last one is this cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lineage(pub(crate) Vec<Generation>);
+
+/// One cluster, and the counters when its id was set. It assigned the numbers from there to those of the next generation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Generation {
+    pub(crate) cluster_id: [u8; 16],
+    pub(crate) commit_index: CommitIndex,
+    pub(crate) last_delivery: DeliveryId,
+    pub(crate) last_topic: TopicIncarnation,
+    /// The last sequence of each partition; empty in the first generation. An entry outlives its topic, because a dead letter
+    /// in another queue keeps the id of its original.
+    pub(crate) last_seqs: BTreeMap<TopicIncarnation, Vec<Seq>>,
+}
+
+impl Lineage {
+    /// This cluster's id. It is set together with apply version 3.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<[u8; 16]> {
+        self.0.last().map(|generation| generation.cluster_id)
+    }
+
+    /// The id of the cluster that stored a message.
+    #[must_use]
+    pub fn cluster_of(&self, message: MessageLocation) -> Option<[u8; 16]> {
+        let found = self.0.iter().skip(1).take_while(|generation| generation.precedes(message)).last();
+        found.or(self.0.first()).map(|generation| generation.cluster_id)
+    }
+
+    /// The 63 bits that a receipt XORs into this delivery id; 0 if the delivery is older than the lineage.
+    #[must_use]
+    pub fn delivery_salt(&self, id: DeliveryId) -> u64 {
+        self.0.iter().rfind(|generation| generation.last_delivery < id).map_or(0, Generation::salt)
+    }
+
+    /// The same for the handle of a move task, whose id is a commit index.
+    #[must_use]
+    pub fn task_salt(&self, id: u64) -> u64 {
+        self.0.iter().rfind(|generation| generation.commit_index.get() < id).map_or(0, Generation::salt)
+    }
+
+    /// Removes the salt from a receipt's delivery id. `None` if another cluster issued the receipt, or a restore undid its
+    /// delivery. `last` is the shard's latest delivery.
+    #[must_use]
+    pub fn unsalt(&self, salted: DeliveryId, last: DeliveryId) -> Option<DeliveryId> {
+        if self.0.is_empty() {
+            return Some(salted);
+        }
+
+        let mut salts = self.0.iter().rev().map(Generation::salt).chain([0]);
+        salts.find_map(|salt| {
+            let id = DeliveryId::new(salted.get() ^ salt);
+            (id <= last && self.delivery_salt(id) == salt).then_some(id)
+        })
+    }
+}
+
+impl Generation {
+    /// Changing this function would invalidate the handles of live leases.
+    pub(crate) fn salt(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.cluster_id) >> 1
+    }
+
+    /// Whether this generation began before the message was stored.
+    fn precedes(&self, MessageLocation { topic, partition, seq }: MessageLocation) -> bool {
+        match self.last_seqs.get(&topic) {
+            Some(last_seqs) => last_seqs.get(partition.index()).is_none_or(|last| *last < seq),
+            None => self.last_topic < topic,
+        }
+    }
+}
