@@ -89,6 +89,34 @@ def test_deduplication_by_group(create):
     assert sorted(bodies(queue.drain())) == ["a", "ab", "b"]
 
 
+@pytest.mark.parametrize(("old", "new"), [("queue", "messageGroup"), ("messageGroup", "queue")])
+def test_ids_keep_their_scope(create, old, new):
+    queue = create(fifo=True, DeduplicationScope=old)
+    first = queue.send("old")
+    queue.configure(DeduplicationScope=new)
+
+    assert (queue.send("old", MessageGroupId="other") == first) == (old == "queue")
+    assert queue.send("old") == first
+    assert (queue.send("new") == queue.send("new", MessageGroupId="other")) == (new == "queue")
+
+    queue.configure(DeduplicationScope=old)
+    queue.fill(["old", "new"])
+    assert queue.counts() == (3, 0, 0)
+
+
+def test_ids_survive_attribute_changes(create):
+    queue = create(fifo=True)
+    first = queue.send()
+    for change in [
+        {"ContentBasedDeduplication": True},
+        {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"},
+        {"DelaySeconds": 5, "MessageRetentionPeriod": 60, "VisibilityTimeout": 0},
+        {"RedrivePolicy": create(fifo=True).redrive_policy()},
+    ]:
+        queue.configure(**change)
+        assert queue.send() == first, change
+
+
 def test_later_messages_of_a_batch_stay_hidden(create):
     queue = create(fifo=True, VisibilityTimeout=600)
     queue.fill(list("abc"))

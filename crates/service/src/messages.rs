@@ -50,6 +50,8 @@ pub struct Message {
     pub times: Times,
     /// The key that deduplicates the message (P3).
     pub idempotency_key: Option<IdempotencyKey>,
+    /// See [`PublishExtras::alternate_key`].
+    pub alternate_key: Option<IdempotencyKey>,
     /// The size that counts against `max_message_bytes`, if it is not that of the value.
     pub size_bytes: Option<u32>,
 }
@@ -358,14 +360,14 @@ pub(crate) fn encode_bodies(caller: &Caller, publish: &Publish) -> Result<Vec<By
 fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_version: u32) -> PublishRun {
     let (producer_id, first) = publish.producer.unwrap_or_default();
     let records = publish.messages.iter().zip(bodies).enumerate().map(|(index, (message, body))| {
-        let Message { ref key, partition, times, idempotency_key, .. } = *message;
+        let Message { ref key, partition, times, idempotency_key, alternate_key, .. } = *message;
         let has_headers = !message.headers.is_empty();
         let (parsed, _) = RecordBody::parse(body, has_headers).expect("it was encoded within the same limits");
         let narrow = |bytes: usize| u32::try_from(bytes).expect("a body is limited to 16 MiB");
         // A sequence that wraps around is rejected when it is applied.
         let producer_seq = publish.producer.map_or(0, |_| first.get().wrapping_add(index as u64)).into();
         let record = NewRecord { producer_id, producer_seq, key, has_headers, body };
-        let extras = PublishExtras { times, idempotency_key, partition, schema_version };
+        let extras = PublishExtras { times, idempotency_key, alternate_key, partition, schema_version };
         ((narrow(parsed.payload_len()), message.size_bytes.unwrap_or(narrow(parsed.value().len()))), record, extras)
     });
     let mut run = PublishRunBuilder::default();

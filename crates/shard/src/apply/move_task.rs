@@ -163,6 +163,7 @@ fn as_publish(MovedMessage { to, key_hash, payload_bytes, record, .. }: MovedMes
         value_bytes: 0,
         times: Times::default(),
         idempotency_key: None,
+        alternate_key: None,
         partition: None,
         schema_version: 0,
         record,

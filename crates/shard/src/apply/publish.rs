@@ -176,9 +176,12 @@ impl<'a> Admission<'a> {
         Ok(answers)
     }
 
-    /// The first publish with the record's idempotency key, if it is within the window.
+    /// The first publish with the record's idempotency key or its alternate, if it is within the window.
     fn first_use(&self, record: &PublishRecord) -> Option<FirstUse> {
-        self.topic.keys.find(record.idempotency_key?, self.now, self.limits.idempotency_window_ms)
+        let find = |key| self.topic.keys.find(key, self.now, self.limits.idempotency_window_ms);
+        let own = find(record.idempotency_key?);
+        let alternate = record.alternate_key.as_deref().copied().and_then(find);
+        own.into_iter().chain(alternate).min_by_key(|first| first.commit_index)
     }
 
     fn check_target(&self, record: &PublishRecord) -> Result<(), Refusal> {
@@ -234,8 +237,7 @@ impl<'a> Admission<'a> {
         let mut added: BTreeMap<Partition, u64> = BTreeMap::new();
         let (mut keys, mut delayed) = (BTreeSet::new(), 0);
         for record in records {
-            let is_repeat = record.idempotency_key.is_some_and(|key| !keys.insert(key));
-            if is_repeat || self.first_use(record).is_some() {
+            if self.first_use(record).is_some() || record.idempotency_key.is_some_and(|key| !keys.insert(key)) {
                 continue;
             }
             let partition = self.place(record, &mut round_robin);
@@ -251,7 +253,6 @@ impl<'a> Admission<'a> {
                 return Err(Refusal::DelayedFull { partition, limit });
             }
         }
-        keys.retain(|key| self.topic.keys.find(*key, self.now, self.limits.idempotency_window_ms).is_none());
         let limit = self.limits.state_entries_max;
         let kept = self.kept();
         if !keys.is_empty() && kept + keys.len() as u64 > limit {

@@ -176,6 +176,8 @@ impl Command {
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
             Self::Owner(_) => OwnerCommand::APPLY_VERSION,
             Self::SetClusterId(_) => 3,
+            Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
+            Self::PublishBatch(batch) if batch.records.iter().any(|record| record.alternate_key.is_some()) => 3,
             Self::JoinGroup(join) if join.settings.is_exclusive() => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
@@ -341,6 +343,8 @@ pub struct PublishRecord {
     pub times: Times,
     /// The key that deduplicates the message, if any.
     pub idempotency_key: Option<IdempotencyKey>,
+    /// See [`PublishExtras::alternate_key`]. It is boxed to keep the records without one small.
+    pub alternate_key: Option<Box<IdempotencyKey>>,
     /// See [`PublishExtras::partition`].
     pub partition: Option<Partition>,
     /// See [`PublishExtras::schema_version`].
@@ -362,6 +366,8 @@ pub struct PublishExtras {
     pub times: Times,
     /// The key that deduplicates the message, if any.
     pub idempotency_key: Option<IdempotencyKey>,
+    /// A second key under which an earlier publish also makes this one a duplicate. It is not stored. Needs apply version 3.
+    pub alternate_key: Option<IdempotencyKey>,
     /// The message's own partition, which overrides that of its batch. Needs apply version 2.
     pub partition: Option<Partition>,
     /// The schema version that validated the message, which must still be the topic's; 0 for none. Other values need apply

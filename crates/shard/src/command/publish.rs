@@ -205,14 +205,15 @@ fn put_target(out: &mut BytesMut, topic: TopicIncarnation, requested: Partition,
 
 /// Layout: producer_seq u64, key_hash u64, content_hash u64, payload_bytes u32, value_bytes u32, record (u32 length), flags
 /// u8, then delay_ms u64 if bit 0 is set, ttl_ms u64 if bit 1 is, the idempotency key's hash (16 bytes) if bit 2 is,
-/// partition u16 if bit 3 is, and schema_version u32 if bit 4 is. A delay, TTL or schema version of 0 is omitted.
+/// partition u16 if bit 3 is, schema_version u32 if bit 4 is, and the alternate key's hash if bit 5 is.
+/// A delay, TTL or schema version of 0 is omitted.
 fn put_record(
     out: &mut BytesMut,
     (payload_bytes, value_bytes): (u32, u32),
     record: &NewRecord<'_>,
     asked: PublishExtras,
 ) {
-    let PublishExtras { times, idempotency_key, partition, schema_version } = asked;
+    let PublishExtras { times, idempotency_key, alternate_key, partition, schema_version } = asked;
     out.put_u64(record.producer_seq.get());
     let hashes_at = out.len();
     out.put_u64(0);
@@ -229,7 +230,12 @@ fn put_record(
     let flags: u8 = given.clone().map(|(flag, _)| flag).sum();
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     let of_version_2 = flag(partition.is_some(), FLAG_PARTITION) | flag(schema_version != 0, FLAG_SCHEMA);
-    out.put_u8(flags | flag(idempotency_key.is_some(), FLAG_KEY) | of_version_2);
+    out.put_u8(
+        flags
+            | flag(idempotency_key.is_some(), FLAG_KEY)
+            | of_version_2
+            | flag(alternate_key.is_some(), FLAG_ALTERNATE_KEY),
+    );
     given.for_each(|(_, ms)| out.put_u64(ms));
     if let Some(key) = idempotency_key {
         out.put_u128(key.get());
@@ -240,6 +246,9 @@ fn put_record(
     if schema_version != 0 {
         out.put_u32(schema_version);
     }
+    if let Some(key) = alternate_key {
+        out.put_u128(key.get());
+    }
 }
 
 const FLAG_DELAY: u8 = 1;
@@ -247,6 +256,7 @@ const FLAG_TTL: u8 = 2;
 const FLAG_KEY: u8 = 4;
 const FLAG_PARTITION: u8 = 8;
 const FLAG_SCHEMA: u8 = 16;
+const FLAG_ALTERNATE_KEY: u8 = 32;
 
 pub(super) fn decode_publish(fields: &mut Fields) -> Result<Publish, CommandError> {
     Ok(Publish {
@@ -273,7 +283,7 @@ fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
     let (producer_seq, key_hash) = (ProducerSeq::new(fields.u64()?), KeyHash::new(fields.u64()?));
     let (content_hash, payload_bytes, value_bytes) = (fields.u64()?, fields.u32()?, fields.u32()?);
     let record = fields.long_bytes()?;
-    let PublishExtras { times, idempotency_key, partition, schema_version } = decode_asked(fields)?;
+    let PublishExtras { times, idempotency_key, alternate_key, partition, schema_version } = decode_asked(fields)?;
     Ok(PublishRecord {
         producer_seq,
         key_hash,
@@ -282,6 +292,7 @@ fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
         value_bytes,
         times,
         idempotency_key,
+        alternate_key: alternate_key.map(Box::new),
         partition,
         schema_version,
         record,
@@ -293,7 +304,7 @@ fn decode_asked(fields: &mut Fields) -> Result<PublishExtras, CommandError> {
     if flags == 0 {
         return Ok(PublishExtras::default());
     }
-    if flags & !(FLAG_DELAY | FLAG_TTL | FLAG_KEY | FLAG_PARTITION | FLAG_SCHEMA) != 0 {
+    if flags & !(FLAG_DELAY | FLAG_TTL | FLAG_KEY | FLAG_PARTITION | FLAG_SCHEMA | FLAG_ALTERNATE_KEY) != 0 {
         return Err(CommandError::Field { field: "flags", found: u64::from(flags) });
     }
     let mut given = |flag, field| match flags & flag {
@@ -315,5 +326,6 @@ fn decode_asked(fields: &mut Fields) -> Result<PublishExtras, CommandError> {
             .filter(|version| *version != 0)
             .ok_or(CommandError::Field { field: "schema_version", found: 0 })?,
     };
-    Ok(PublishExtras { times, idempotency_key, partition, schema_version })
+    let alternate_key = if flags & FLAG_ALTERNATE_KEY == 0 { None } else { Some(IdempotencyKey::new(fields.u128()?)) };
+    Ok(PublishExtras { times, idempotency_key, alternate_key, partition, schema_version })
 }

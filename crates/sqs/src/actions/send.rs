@@ -88,17 +88,16 @@ impl<'a> Target<'a> {
             && Name::ContentBasedDeduplication.stored(profile) == Some("true");
         let content_id = is_content_based.then(|| message.content_id());
         let deduplication_id = message.deduplication_id.or(content_id.as_deref());
-        let idempotency_key = match deduplication_id {
-            // An id has no spaces, so these keys are unambiguous.
-            Some(id) if Name::DeduplicationScope.stored(profile) == Some("messageGroup") => {
-                Some(IdempotencyKey::of(format!("{} {id}", message.group_id.unwrap_or("")).as_bytes()))
+        let (idempotency_key, alternate_key) = match deduplication_id {
+            Some(id) => {
+                let (key, alternate) = self.deduplication_keys(message, id);
+                (Some(key), alternate)
             }
-            Some(id) => Some(IdempotencyKey::of(id.as_bytes())),
             None if is_fifo(self.name) => {
                 let text = "a message needs a MessageDeduplicationId, unless its queue has ContentBasedDeduplication";
                 return Err(Error::invalid(text));
             }
-            None => request.header("amz-sdk-invocation-id").map(|id| message.retry_key(id, entry_id)),
+            None => (request.header("amz-sdk-invocation-id").map(|id| message.retry_key(id, entry_id)), None),
         };
         let trace_header = || request.header("x-amzn-trace-id").filter(|text| text.len() <= TRACE_BYTES_MAX);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).ok();
@@ -108,10 +107,27 @@ impl<'a> Target<'a> {
             deduplication_id,
             trace: message.trace.or_else(trace_header),
         };
-        let mut record = Message { idempotency_key, ..record::write(message, envelope, |bytes| request.share(bytes)) };
+        let mut record = Message {
+            idempotency_key,
+            alternate_key,
+            ..record::write(message, envelope, |bytes| request.share(bytes))
+        };
         let delay_s = message.delay_s.or_else(|| Name::DelaySeconds.stored_number(profile));
         record.times.delay_ms = u64::from(delay_s.unwrap_or(0)) * 1000;
         Ok(record)
+    }
+
+    /// The key of a deduplication id in the queue's scope, and its key in the other scope if the queue may have had that one.
+    fn deduplication_keys(&self, message: &Outgoing<'_>, id: &str) -> (IdempotencyKey, Option<IdempotencyKey>) {
+        let in_queue = IdempotencyKey::of(id.as_bytes());
+        let Some(scope) = Name::DeduplicationScope.stored(&self.listing.profile) else { return (in_queue, None) };
+
+        // An id has no spaces, so these keys are unambiguous.
+        let in_group = IdempotencyKey::of(format!("{} {id}", message.group_id.unwrap_or("")).as_bytes());
+        let (key, alternate) = if scope == "messageGroup" { (in_group, in_queue) } else { (in_queue, in_group) };
+
+        let has_apply_version_3 = self.request.service().catalog().lineage.cluster_id().is_some();
+        (key, has_apply_version_3.then_some(alternate))
     }
 
     /// Stores messages atomically, and returns their locations.

@@ -185,6 +185,7 @@ fn parse_message(body: &Bytes, text: &RawValue, times: Times) -> Result<Message,
         partition: partition.map(|number| Partition::new(u16::try_from(number).expect("checked above"))),
         times: Times { delay_ms: delay_ms.unwrap_or(times.delay_ms), ttl_ms: ttl_ms.unwrap_or(times.ttl_ms) },
         idempotency_key: idempotency_key.map(IdempotencyKey::of),
+        alternate_key: None,
         size_bytes: None,
     })
 }

@@ -46,6 +46,7 @@ pub(crate) async fn answer(
         partition: partition_of(&parameters)?,
         times: options.times(),
         idempotency_key: options.idempotency_key.as_deref().map(IdempotencyKey::of),
+        alternate_key: None,
         size_bytes: None,
     };
     if message.value.is_empty() {

@@ -264,7 +264,7 @@ fn batch_of_version_2() -> Bytes {
     run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { partition, ..plain });
     run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { schema_version: 5, ..plain });
     let (times, idempotency_key) = (Times { delay_ms: 60, ttl_ms: 90 }, Some(IdempotencyKey::of(b"order-7")));
-    let all = PublishExtras { times, idempotency_key, partition, schema_version: 5 };
+    let all = PublishExtras { times, idempotency_key, partition, schema_version: 5, ..plain };
     run.add_asked_batch(topic, Partition::ANY, ProducerId::new(9), [((3, 2), record(6), all)].into_iter());
     builder.add_run(&run.take().expect("three commands were added"));
     builder.close(stamp())
@@ -353,7 +353,7 @@ fn p11_times_that_say_nothing_or_are_not_known_are_refused() {
     builder.add_run(&run.take().expect("one"));
     let whole = builder.close(stamp()).to_vec();
     assert!(read_all(whole.clone().into()).is_ok());
-    for (from_end, field, found) in [(17, "flags", 35), (9, "delay_ms", 0), (1, "ttl_ms", 0)] {
+    for (from_end, field, found) in [(17, "flags", 67), (9, "delay_ms", 0), (1, "ttl_ms", 0)] {
         let mut changed = whole.clone();
         let place = whole.len() - from_end;
         changed[place] = u8::try_from(found).expect("small");
@@ -371,6 +371,17 @@ fn version_1_keeps_its_bytes() {
 fn version_2_keeps_its_bytes() {
     let hex: String = batch_of_version_2().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, include_str!("v2.hex").split_whitespace().collect::<String>());
+}
+
+#[test]
+fn alternate_key_keeps_its_encoding() {
+    let alternate_key = Some(IdempotencyKey::new(u128::from_be_bytes(*b"0123456789abcdef")));
+    let extras = PublishExtras { alternate_key, ..PublishExtras::default() };
+    let mut run = PublishRunBuilder::default();
+    run.add_asked(TopicIncarnation::new(1), Partition::ANY, (3, 2), &record(6), extras);
+
+    let run = run.take().expect("a publish was added");
+    assert!(run.commands.ends_with(b"\x200123456789abcdef") && run.check().is_ok(), "{run:?}");
 }
 
 #[test]

@@ -728,7 +728,7 @@ fn publish_run(
         (
             (record.size, value_bytes),
             sent,
-            PublishExtras { times: record.times, idempotency_key, partition, schema_version },
+            PublishExtras { times: record.times, idempotency_key, alternate_key: None, partition, schema_version },
         )
     });
     let all: Vec<_> = all.collect();

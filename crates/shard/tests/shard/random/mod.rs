@@ -354,6 +354,7 @@ fn extras(random: &mut Rng, schema_version: u32) -> PublishExtras {
     PublishExtras {
         times: times(random),
         idempotency_key: idempotency_key(random),
+        alternate_key: None,
         partition: (random.below(8) == 0).then(|| random.partition()),
         schema_version: if random.below(40) == 0 { random.number_32(3) } else { schema_version },
     }

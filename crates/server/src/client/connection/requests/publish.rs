@@ -157,6 +157,7 @@ fn extras(options: &PublishOptions<'_>, schema_version: u32) -> PublishExtras {
     PublishExtras {
         times: Times { delay_ms: options.delay_ms.unwrap_or(0), ttl_ms: options.ttl_ms.unwrap_or(0) },
         idempotency_key: options.idempotency_key.map(IdempotencyKey::of),
+        alternate_key: None,
         partition: None,
         schema_version,
     }

@@ -136,6 +136,7 @@ impl Model {
             value_bytes: 0,
             times: Times::default(),
             idempotency_key: None,
+            alternate_key: None,
             partition: None,
             schema_version: 0,
             record: message.record.clone(),
