@@ -173,6 +173,26 @@ def test_a_move_takes_what_was_visible_at_its_start_at_the_given_rate(create_jso
     assert (bodies(destination.drain()), target.counts()) == (list("123456"), (1, 1, 0))
 
 
+@pytest.mark.parametrize("fifo", [False, True])
+@pytest.mark.parametrize("polled", [False, True])
+def test_a_move_takes_due_messages(create_json, fifo, polled):
+    target = create_json(fifo=fifo, DelaySeconds=1)
+    source = create_json(fifo=fifo, RedrivePolicy=target.redrive_policy())
+    target.fill(list("ab"))
+    if polled:
+        target.receive(VisibilityTimeout=0)
+    target.await_counts(2, 0, 0)
+    for body, delay in ("c", 0), ("later", 900):
+        target.configure(DelaySeconds=delay)
+        target.send(body)
+
+    target.sqs.start_message_move_task(SourceArn=target.arn, DestinationArn=source.arn)
+
+    assert target.await_move_task()["ApproximateNumberOfMessagesMoved"] == 3
+    assert bodies(source.drain()) == list("abc")
+    assert target.counts() == (0, 0, 1)
+
+
 def test_a_fifo_move_keeps_the_order(sqs, create):
     target = create(fifo=True)
     source = create(fifo=True, RedrivePolicy=target.redrive_policy())

@@ -5,7 +5,7 @@ use mortarmq_types::{
 };
 
 use crate::entry::{Entry, Lease, State};
-use crate::message_index::{Delayed, MessageIndex};
+use crate::message_index::MessageIndex;
 use crate::path_partition::PathPartition;
 use crate::rules::{Grant, Now, Order, PathRules};
 use crate::tenure::Granted;
@@ -247,32 +247,17 @@ impl PathPartition {
         facts: &dyn MessageIndex,
         handed: &mut LeaseOutcome,
     ) -> Result<(), LeaseStop> {
-        let now = call.request.now.delay;
-        while let Some(Delayed { at, fact }) = facts.next_delayed(self.due_position).filter(|next| next.at.due <= now) {
+        let now = call.request.now;
+        while let Some(next) = facts.next_delayed(self.due_position).filter(|next| next.at.due <= now.delay) {
             if call.steps_left == 0 {
                 return Err(LeaseStop::StepsSpent);
             }
-            let was_skipped = at.seq >= self.due_start && at.seq < self.position;
-            let has_expired = fact.has_expired(call.request.now.cluster);
-            if was_skipped && !has_expired && !self.has_room(call.rules) {
+            if !self.has_room_for_due(next, call.rules, now) {
                 call.left_behind = true;
                 return Ok(());
             }
             call.steps_left -= 1;
-            assert!(self.due_position < at, "P10: the due position {:?} does not advance to {at:?}", self.due_position);
-            self.due_position = at;
-            if !was_skipped {
-                continue;
-            }
-            self.delayed = self.delayed.checked_sub(1).expect("invariant 11: skipped delayed messages are counted");
-            if has_expired {
-                self.expire(at.seq, DeliveryId::ZERO, handed);
-            } else {
-                self.pass_over(at.seq, Entry::new(fact, at.due), call.rules);
-                if self.entries.contains_key(&at.seq) {
-                    self.wait(at.seq);
-                }
-            }
+            self.advance_due(next, call.rules, now, handed);
         }
         Ok(())
     }
@@ -377,7 +362,7 @@ impl PathPartition {
     }
 
     /// Counts and reports a message dropped because its TTL ended.
-    fn expire(&mut self, seq: Seq, previous: DeliveryId, handed: &mut LeaseOutcome) {
+    pub(crate) fn expire(&mut self, seq: Seq, previous: DeliveryId, handed: &mut LeaseOutcome) {
         let reason = DropReason::Ttl;
         self.dropped_by[usize::from(reason.number())] += 1;
         mutant!(DropNotCounted, self.dropped_by[usize::from(reason.number())] -= 1);

@@ -35,8 +35,8 @@ struct Mover {
     next_at: MonotonicTime,
 }
 
-/// A task's id, and the next message that it considers.
-type Cursor = (u64, Partition, Seq);
+/// A task's id, the next message that it considers, and the due message that it waits for.
+type Cursor = (u64, Partition, Seq, Option<Seq>);
 
 #[derive(Debug)]
 enum Step {
@@ -78,7 +78,8 @@ impl Node {
         }
         for source in tasks.running().collect::<Vec<_>>() {
             let task = self.shard.state().move_tasks.running_of(source).expect("listed as running").clone();
-            let cursor = (task.id, task.ranges[0].0, task.ranges[0].1.start);
+            let cursor =
+                (task.id, task.ranges[0].0, task.ranges[0].1.start, self.shard.state().move_awaits_due(source));
             let mut mover =
                 self.movers().remove(&source).unwrap_or(Mover { cursor, step: Step::Idle, next_at: now.monotonic });
             if std::mem::replace(&mut mover.cursor, cursor) != cursor {
@@ -109,7 +110,9 @@ impl Node {
         let queue =
             state.topics[&topic].paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[partition.index()]);
         let start = queue.map_or(range.end, |queue| found.settled_below(queue)).max(range.start);
-        let limit = start.plus(SCAN_MAX).min(range.end);
+        // Due messages must become visible first, or later ones would overtake them (P8).
+        let scan = if state.move_awaits_due(topic).is_some() { 0 } else { SCAN_MAX };
+        let limit = start.plus(scan).min(range.end);
         let mut nearby = (start.get()..limit.get()).map(Seq::new);
         let Some(from) = nearby.find(|seq| is_visible(state, topic, partition, *seq)) else {
             let skip = MoveMessages { topic, task: task.id, partition, end: limit, messages: Vec::new() };

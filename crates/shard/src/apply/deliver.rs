@@ -241,7 +241,13 @@ fn hold(member: &mut Member, grant: Grant, granted_at: Position, leased: &[Lease
     }
 }
 
-fn report_dropped(state: &State, path: PathId, partition: Partition, dropped: &[Dropped], effects: &mut Vec<Effect>) {
+pub(super) fn report_dropped(
+    state: &State,
+    path: PathId,
+    partition: Partition,
+    dropped: &[Dropped],
+    effects: &mut Vec<Effect>,
+) {
     let happened = dropped.iter().map(|one| Happened {
         kind: LedgerKind::Dropped(one.reason),
         seq: one.seq,

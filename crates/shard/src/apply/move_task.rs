@@ -1,8 +1,8 @@
 //! `StartMove`, `MoveMessages` and `EndMove`: the commands of [move tasks](crate::move_task).
 
 use super::record::record;
-use super::{drop_dead, publish, queue};
-use crate::command::{EndMove, MoveMessages, MovedMessage, Publish, PublishRecord, StartMove, Times};
+use super::{delayed, deliver, drop_dead, publish, queue};
+use crate::command::{EndMove, MoveMessages, MovedMessage, Publish, PublishRecord, STEPS_MAX, StartMove, Times};
 use crate::effect::Effect;
 use crate::move_task::{MoveFault, MoveStatus, MoveTask, RUNNING_MAX};
 use crate::names::check_name;
@@ -10,7 +10,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::settings::SettingsPatch;
 use crate::state::State;
-use mortarmq_delivery::Refused;
+use mortarmq_delivery::{LeaseOutcome, Refused};
 use mortarmq_types::{DropReason, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 
 pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
@@ -52,7 +52,7 @@ pub(super) fn end(state: &mut State, end: EndMove) -> Result<Outcome, Refusal> {
     Ok(Outcome::Moved { replayed: 0, dropped, is_partial: false })
 }
 
-/// Messages that the task has passed are ignored, so a command that is proposed twice moves nothing twice.
+/// Messages that the task has passed or moved are ignored, so a command that is proposed twice moves nothing twice.
 pub(super) fn messages(
     state: &mut State,
     command: MoveMessages,
@@ -87,12 +87,39 @@ pub(super) fn messages(
             }
         }
     }
+
+    let mut next = range.start.max(end);
+    if state.move_awaits_due(topic).is_some()
+        && let Some(lowest) = offer_due(state, queue, partition, range.end, effects)
+    {
+        // The task may have passed that message while the queue had no capacity for it.
+        next = next.min(lowest);
+    }
+
     state.move_tasks.change(topic, |task| {
-        task.ranges[0].1.start = range.start.max(end);
+        task.ranges[0].1.start = next;
         (task.moved, task.status) = (task.moved + moved, status);
     });
     effects.push(Effect::PathMoved(queue));
     Ok(Outcome::Done)
+}
+
+/// Makes due messages below `end` visible, as a receive would. Returns the lowest of them.
+fn offer_due(state: &mut State, id: PathId, partition: Partition, end: Seq, effects: &mut Vec<Effect>) -> Option<Seq> {
+    let now = state.now();
+    let queue = state.paths.get_mut(&id).expect("looked up by the caller");
+    let topic = queue.topic;
+    let rules = queue.settings.rules();
+    let index = state.topics[&topic].partitions[partition.index()].facts();
+
+    let mut outcome = LeaseOutcome::default();
+    let own = queue.partitions.make(partition.index());
+    let lowest = own.offer_due_below(end, STEPS_MAX, &rules, &index, now, &mut outcome);
+
+    delayed::forget_passed(state, topic, partition.index());
+    state.retime(id, partition);
+    deliver::report_dropped(state, id, partition, &outcome.dropped, effects);
+    lowest
 }
 
 fn running(state: &State, topic: TopicIncarnation, id: u64) -> Result<&MoveTask, Refusal> {

@@ -217,7 +217,7 @@ impl Command {
             Self::CreateQueue(_) | Self::ChangeQueue(_) => 3 * all + 5,
             Self::Publish(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
-            Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len(),
+            Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,
             Self::Feed(feed) => OF_A_MESSAGE * (feed.max_messages as usize).min(all),
             // Per message: the group's partition state, its timer and the entry. A lease that expires at once also costs a settle.
             Self::Deliver(deliver) => {

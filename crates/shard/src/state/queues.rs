@@ -35,6 +35,23 @@ impl State {
         counts
     }
 
+    /// A due message that the topic's running move task must make visible before it continues. Any `MoveMessages` does that,
+    /// from apply version 3 on.
+    #[must_use]
+    pub fn move_awaits_due(&self, source: TopicIncarnation) -> Option<Seq> {
+        if self.defaults().apply_version < 3 {
+            return None;
+        }
+
+        let (partition, range) = self.move_tasks.running_of(source)?.ranges.front()?;
+        let topic = &self.topics[&source];
+        let queue = &self.paths[topic.paths.get(QUEUE_GROUP)?];
+        let index = topic.partitions[partition.index()].facts();
+
+        let own = &queue.partitions[partition.index()];
+        own.next_due_below(range.end, &queue.settings.rules(), &index, self.now()).map(|next| next.at.seq)
+    }
+
     /// A group's delivery rules. A queue whose dead letters cannot reach their topic keeps its messages instead.
     pub(crate) fn rules(&self, path: &Path) -> PathRules {
         let rules = path.settings.rules();

@@ -190,6 +190,20 @@ impl Model {
         Ok(())
     }
 
+    /// Queues due messages up to a due time and sequence, as a take would, but leases nothing.
+    pub(super) fn offer_due(&mut self, id: PathId, number: usize, until: (u64, u64)) {
+        let grant = Grant::Take(Take::default());
+        let take = Deliver { path: id, member: MemberId::ZERO, grant, max_messages: 0, range: None };
+        let mut call = self.call(&take, &self.paths[&id]);
+
+        let path = self.paths.get_mut(&id).expect("looked up above");
+        let limits = Limits::of(path);
+        let messages = &self.topics[&path.topic].partitions[number];
+        let obligation = &mut path.partitions[number];
+        InPartition { number, limits, messages, range: None, obligation }.fall_due(&mut call, until);
+        self.told.append(&mut call.told);
+    }
+
     fn call(&self, deliver: &Deliver, path: &Path) -> Call {
         let (held, held_bytes) = path.pushed_to(deliver.member, &self.topics[&path.topic]);
         let asked = u64::from(deliver.max_messages).min(STEPS_MAX);
@@ -373,7 +387,7 @@ struct InPartition<'a> {
 impl InPartition<'_> {
     fn lease(&mut self, call: &mut Call) -> Vec<Leased> {
         let mut leased = Vec::new();
-        let Some(left_behind) = self.fall_due(call) else { return leased };
+        let Some(left_behind) = self.fall_due(call, (u64::MAX, 0)) else { return leased };
         let oversized = call.room.clone();
         while call.room.messages > 0 && call.room.steps > 0 {
             let in_flight = self.obligation.leases().count() as u64;
@@ -414,11 +428,11 @@ impl InPartition<'_> {
     }
 
     /// Queues skipped delayed messages that are now due, as space allows. Reports whether any did not fit.
-    fn fall_due(&mut self, call: &mut Call) -> Option<bool> {
+    fn fall_due(&mut self, call: &mut Call, until: (u64, u64)) -> Option<bool> {
         let position = self.obligation.position;
         let skipped = self.obligation.unsettled().filter(|(seq, open)| *seq < position && !open.offered);
         let mut due: Vec<(u64, u64)> = skipped.map(|(seq, _)| (self.messages.get(seq).due, seq)).collect();
-        due.retain(|(due, _)| *due <= call.now);
+        due.retain(|(due, seq)| *due <= call.now && (*due, *seq) <= until);
         due.sort_unstable();
         for (due, seq) in due {
             if call.room.steps == 0 {

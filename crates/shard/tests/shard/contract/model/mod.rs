@@ -85,6 +85,8 @@ pub(crate) struct Model {
     repeatable: BTreeMap<(PathId, MemberId), visibility::Deliveries>,
     /// The shard's running move tasks after this batch. It may start a task at any settled message.
     tasks_after: BTreeMap<TopicIncarnation, MoveTask>,
+    /// For each task that ran before this batch, the time and sequence of its queue's due position afterwards.
+    due_after_move: BTreeMap<TopicIncarnation, (u64, u64)>,
     /// The ledger events expected from the current command.
     told: Vec<LedgerRow>,
     link_rows: Vec<links::LinkRow>,
@@ -404,6 +406,12 @@ impl Model {
             firsts.into_iter().enumerate().map(move |(number, first)| ((id, number), first))
         };
         self.kept_after = after.topics.iter().flat_map(of_topic).collect();
+        let due_position = |(id, task): (&TopicIncarnation, &MoveTask)| {
+            let queue = &after.paths[after.topics.get(id)?.paths.get("default")?];
+            let at = queue.partitions[task.ranges[0].0.index()].due_position();
+            Some((*id, (at.due.get(), at.seq.get())))
+        };
+        self.due_after_move = self.tasks_after.iter().filter_map(due_position).collect();
         let running = |id| Some((id, after.move_tasks.running_of(id)?.clone()));
         self.tasks_after = after.move_tasks.running().filter_map(running).collect();
     }

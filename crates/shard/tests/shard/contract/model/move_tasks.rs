@@ -111,8 +111,23 @@ impl Model {
             self.reach("message moved");
         }
         task.ranges[0].1.start = range.start.max(end);
+        self.publish_moved(&moved, seen)?;
+        if self.defaults().apply_version >= 3 {
+            self.offer_due(queue, number, self.due_after_move[&next.topic]);
+            self.return_to_due(next, task);
+        }
         task.ranges.retain(|_| task.status == MoveStatus::Running);
-        self.publish_moved(&moved, seen)
+        Ok(())
+    }
+
+    /// A task may go back to a delayed message that is due, and to no other.
+    fn return_to_due(&self, next: &MoveMessages, task: &mut MoveTask) {
+        let Some((partition, found)) = self.tasks_after.get(&next.topic).map(|task| &task.ranges[0]) else { return };
+        let due = self.topics[&next.topic].partitions[partition.index()].get(found.start.get()).due;
+        if *partition == next.partition && (1..=self.time).contains(&due) {
+            let range = &mut task.ranges[0].1;
+            range.start = range.start.min(found.start);
+        }
     }
 
     /// Checks that exactly these messages, which have one destination, are stored as a plain batch would be.

@@ -1,0 +1,77 @@
+//! The due position: a delayed message becomes visible to a group when this position passes it, in a lease call or a move task.
+
+use mortarmq_types::{DeliveryId, Seq};
+
+use crate::entry::Entry;
+use crate::lease::LeaseOutcome;
+use crate::message_index::{Delayed, MessageIndex};
+use crate::path_partition::PathPartition;
+use crate::rules::{Now, PathRules};
+
+impl PathPartition {
+    /// The next delayed message, if it is due, is below `end` and can become visible now.
+    #[must_use]
+    pub fn next_due_below(&self, end: Seq, rules: &PathRules, facts: &dyn MessageIndex, now: Now) -> Option<Delayed> {
+        let next = facts.next_delayed(self.due_position)?;
+        let is_wanted = next.at.due <= now.delay && next.at.seq < end;
+        (is_wanted && !self.is_moving() && self.has_room_for_due(next, rules, now)).then_some(next)
+    }
+
+    /// Makes up to `steps` due messages below `end` visible without leasing them. Returns the lowest of them.
+    pub fn offer_due_below(
+        &mut self,
+        end: Seq,
+        mut steps: u32,
+        rules: &PathRules,
+        facts: &dyn MessageIndex,
+        now: Now,
+        outcome: &mut LeaseOutcome,
+    ) -> Option<Seq> {
+        let mut lowest = self.next_due_below(end, rules, facts, now)?.at.seq;
+        self.follow_order(rules.order, &mut steps);
+
+        while steps > 0
+            && self.reordering.is_none()
+            && let Some(next) = self.next_due_below(end, rules, facts, now)
+        {
+            steps -= 1;
+            lowest = lowest.min(next.at.seq);
+            self.advance_due(next, rules, now, outcome);
+        }
+        Some(lowest)
+    }
+
+    /// Whether the limit on passed-over messages lets the due position pass this one.
+    pub(crate) fn has_room_for_due(&self, Delayed { at, fact }: Delayed, rules: &PathRules, now: Now) -> bool {
+        !self.has_skipped(at.seq) || fact.has_expired(now.cluster) || self.has_room(rules)
+    }
+
+    /// Moves the due position over the next due message. If the position skipped it, it becomes a passed-over entry.
+    pub(crate) fn advance_due(
+        &mut self,
+        Delayed { at, fact }: Delayed,
+        rules: &PathRules,
+        now: Now,
+        outcome: &mut LeaseOutcome,
+    ) {
+        assert!(self.due_position < at, "P10: the due position {:?} does not advance to {at:?}", self.due_position);
+        self.due_position = at;
+        if !self.has_skipped(at.seq) {
+            return;
+        }
+
+        self.delayed = self.delayed.checked_sub(1).expect("invariant 11: skipped delayed messages are counted");
+        if fact.has_expired(now.cluster) {
+            return self.expire(at.seq, DeliveryId::ZERO, outcome);
+        }
+
+        self.pass_over(at.seq, Entry::new(fact, at.due), rules);
+        if self.entries.contains_key(&at.seq) {
+            self.wait(at.seq);
+        }
+    }
+
+    fn has_skipped(&self, delayed: Seq) -> bool {
+        (self.due_start..self.position).contains(&delayed)
+    }
+}
