@@ -41,6 +41,9 @@ pub struct ErrorBody {
     /// Set if an ack failed because the same handle had already acked the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acked: Option<bool>,
+    /// With `acked`, for a transaction: true if every handle was acked by a transaction, false if any by a plain ack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed: Option<bool>,
     /// Every reason why a membership change was rejected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<Objection>,

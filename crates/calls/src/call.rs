@@ -20,7 +20,8 @@ pub enum Call {
         /// At most [`ITEMS_MAX`](mortarmq_shard::command::ITEMS_MAX) leases, each with its action.
         items: Vec<(Receipt, SettleKind)>,
     },
-    /// Acks leases and stores messages, atomically. If all were already acked, the response is [`CallResponse::Settled`].
+    /// Acks leases and stores messages, atomically. If all were already acked, the response is [`CallResponse::AlreadyAcked`], or
+    /// [`CallResponse::Settled`] if it is not known how.
     Transaction {
         /// The group that holds the leases.
         group: GroupName,
@@ -100,6 +101,11 @@ pub enum CallResponse {
     Received(Received),
     /// For [`Call::Settle`]: one result per item.
     Settled(Vec<Settlement>),
+    /// For a [`Call::Transaction`] whose leases were all acked before. Needs apply version 3.
+    AlreadyAcked {
+        /// Whether each was acked by a transaction.
+        is_committed: bool,
+    },
     /// For [`Call::Query`] and [`Call::Admin`].
     Query(Box<QueryResponse>),
     /// For [`Call::Sync`].

@@ -19,6 +19,15 @@ pub(crate) enum Kind {
     Nack,
     Release,
     DeadLetter,
+    /// The ack of a transaction.
+    Commit,
+}
+
+impl Kind {
+    /// The kind of settle that counts as a repeat of this one.
+    pub(crate) fn repeated_by(self) -> Self {
+        if self == Self::Commit { Self::Ack } else { self }
+    }
 }
 
 /// The remembered settles of one group in one partition.

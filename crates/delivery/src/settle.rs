@@ -16,6 +16,8 @@ use crate::{
 pub enum Settle {
     /// The message is done (P6).
     Ack,
+    /// An ack that is remembered as part of a transaction.
+    Commit,
     /// Requests a redelivery. Counts as an attempt.
     Nack {
         /// The delay before the redelivery; 0 selects the group's backoff.
@@ -90,6 +92,7 @@ impl PathPartition {
                 return self.settle_visibility(seq, delivery_id, how, rules, now, ended);
             }
             Settle::Ack
+            | Settle::Commit
             | Settle::Nack { .. }
             | Settle::DeadLetter
             | Settle::Release
@@ -115,9 +118,10 @@ impl PathPartition {
             return Err(SettleError::Unknown);
         }
         match how {
-            Settle::Ack => {
+            Settle::Ack | Settle::Commit => {
                 self.ack(seq, lease, ended);
-                self.runs.remember(seq, delivery_id, Kind::Ack, now.cluster);
+                let kind = if how == Settle::Commit { Kind::Commit } else { Kind::Ack };
+                self.runs.remember(seq, delivery_id, kind, now.cluster);
             }
             Settle::Nack { delay_ms } => {
                 let mut failure = Failure::Nacked { delay_ms };
@@ -158,7 +162,13 @@ impl PathPartition {
     /// Whether this delivery is remembered to have ended with an ack.
     #[must_use]
     pub fn was_acked(&self, seq: Seq, delivery_id: DeliveryId, now: Now) -> bool {
-        self.runs.kind_of(seq, delivery_id, now.cluster) == Some(Kind::Ack)
+        self.runs.kind_of(seq, delivery_id, now.cluster).map(Kind::repeated_by) == Some(Kind::Ack)
+    }
+
+    /// Whether this delivery is remembered to have ended with [`Settle::Commit`].
+    #[must_use]
+    pub fn was_committed(&self, seq: Seq, delivery_id: DeliveryId, now: Now) -> bool {
+        self.runs.kind_of(seq, delivery_id, now.cluster) == Some(Kind::Commit)
     }
 
     /// Responds to a settle whose delivery is not live, using the remembered settles.
@@ -169,7 +179,7 @@ impl PathPartition {
         how: Settle,
         now: Now,
     ) -> Result<Settled, SettleError> {
-        let remembered = self.runs.kind_of(seq, delivery_id, now.cluster);
+        let remembered = self.runs.kind_of(seq, delivery_id, now.cluster).map(Kind::repeated_by);
         if remembered.is_some() && remembered == how.kind() {
             return Ok(Settled::Again);
         }
@@ -215,7 +225,7 @@ impl Settle {
     /// The kind to remember. `None` for an extension, which ends nothing, and for the broker's own actions.
     const fn kind(self) -> Option<Kind> {
         match self {
-            Self::Ack | Self::AckMessage | Self::AckHidden => Some(Kind::Ack),
+            Self::Ack | Self::Commit | Self::AckMessage | Self::AckHidden => Some(Kind::Ack),
             Self::Nack { .. } => Some(Kind::Nack),
             Self::DeadLetter => Some(Kind::DeadLetter),
             Self::Release => Some(Kind::Release),

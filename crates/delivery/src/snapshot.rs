@@ -76,7 +76,7 @@
 //! | first_delivery | 8 | lowest delivery id of the run | |
 //! | first_seq | 8 | sequence of that delivery's message, in start..replay_end | a response for the wrong message |
 //! | count | 8 | number of deliveries and messages, at least 1 | overlapping runs |
-//! | kind | 1 | 0 ack, 1 nack, 2 release, 3 dead letter | a settle repeated as another kind |
+//! | kind | 1 | 0 ack, 1 nack, 2 release, 3 dead letter, 4 transaction (apply version 3) | a settle repeated as another kind |
 //! | opened | 8 | cluster time of the oldest settle | a window shorter than a minute |
 
 mod entries;
@@ -288,6 +288,7 @@ fn put_run(out: &mut BytesMut, first: DeliveryId, run: &Run) {
         Kind::Nack => 1,
         Kind::Release => 2,
         Kind::DeadLetter => 3,
+        Kind::Commit => 4,
     });
     out.put_u64(run.opened.get());
 }
@@ -328,6 +329,7 @@ fn take_runs(fields: &mut Bytes, start: Seq, position: Seq) -> Result<Vec<(Deliv
             1 => Kind::Nack,
             2 => Kind::Release,
             3 => Kind::DeadLetter,
+            4 => Kind::Commit,
             found => return Err(SnapshotError::Field { field: "kind", found: u64::from(found) }),
         };
         let opened = ClusterTime::new(fields.try_get_u64()?);

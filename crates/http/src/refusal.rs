@@ -15,6 +15,7 @@ pub(crate) struct Refusal {
     failure: Failure,
     is_stale: bool,
     is_acked: bool,
+    is_committed: Option<bool>,
     reasons: Vec<Objection>,
 }
 
@@ -79,6 +80,12 @@ impl Refusal {
         self
     }
 
+    /// Adds whether the handles of a transaction were acked by an earlier transaction.
+    pub(crate) const fn committed(mut self, is_committed: Option<bool>) -> Self {
+        self.is_committed = is_committed;
+        self
+    }
+
     /// The status and the body of the response.
     pub(crate) fn into_parts(self) -> (StatusCode, ErrorBody) {
         let Failure { code, outcome, message, .. } = self.failure;
@@ -91,6 +98,7 @@ impl Refusal {
                 outcome: outcome.word().into(),
                 stale,
                 acked,
+                committed: self.is_committed,
                 reasons: self.reasons,
             },
         )
@@ -122,6 +130,7 @@ impl From<Failure> for Refusal {
             failure,
             is_stale: false,
             is_acked: false,
+            is_committed: None,
             reasons: Vec::new(),
         }
     }

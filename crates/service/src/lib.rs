@@ -33,4 +33,4 @@ pub use mortarmq_schema as schema;
 pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};
-pub use transactions::Acks;
+pub use transactions::{Acks, Transacted};

@@ -22,9 +22,20 @@ pub struct Acks<'a> {
     pub receipts: &'a [Receipt],
 }
 
+/// The result of a transaction.
+#[derive(Clone, Debug)]
+pub enum Transacted {
+    /// This request committed it: the log position, and the location of each message.
+    Stored(Position, Vec<Published>),
+    /// Nothing changed, because all the leases were acked before.
+    AlreadyAcked {
+        /// Whether each was acked by a transaction; `None` for leases from before apply version 3.
+        is_committed: Option<bool>,
+    },
+}
+
 impl Queue {
-    /// Acks leases and stores messages in `target`, or does neither. Returns `None`, and changes nothing, if an earlier request
-    /// has acked all the leases.
+    /// Acks leases and stores messages in `target`, or does neither.
     ///
     /// # Errors
     /// With the outcome `refused`, nothing has changed and the leases go on. With `unknown`, everything or nothing has (P2).
@@ -34,7 +45,7 @@ impl Queue {
         acks: Acks<'_>,
         target: &str,
         publish: &Publish,
-    ) -> Result<Option<(Position, Vec<Published>)>, Failure> {
+    ) -> Result<Transacted, Failure> {
         caller.require_move(acks.topic, target)?;
         check_group(acks.group)?;
         if acks.receipts.is_empty() || acks.receipts.len() + publish.messages.len() > ITEMS_MAX {
@@ -51,8 +62,13 @@ impl Queue {
             let reply =
                 self.call(Call::Transaction { group, acks: acks.receipts.to_vec(), run }, Outcome::Unknown).await;
             match reply.result? {
-                CallResponse::Published(published) => Ok(Some((reply.position, published))),
-                CallResponse::Settled(results) if results == [Settlement::Duplicate] => Ok(None),
+                CallResponse::Published(published) => Ok(Transacted::Stored(reply.position, published)),
+                CallResponse::AlreadyAcked { is_committed } => {
+                    Ok(Transacted::AlreadyAcked { is_committed: Some(is_committed) })
+                }
+                CallResponse::Settled(results) if results == [Settlement::Duplicate] => {
+                    Ok(Transacted::AlreadyAcked { is_committed: None })
+                }
                 CallResponse::Settled(_) => {
                     let text = "the messages are acked, probably by this request: the leader changed before it reported the result";
                     Err(Failure::new(ErrorCode::QuorumLost, text))

@@ -169,6 +169,8 @@ pub enum Refusal {
         item: usize,
         /// Whether every item names a delivery that was already acked, as a repeat of the transaction does.
         are_all_acked: bool,
+        /// Whether each was acked by a transaction, if that is known.
+        is_committed: Option<bool>,
     },
     /// The partition of a notice has since been revoked or has changed its owner.
     #[error("the notice is no longer current")]

@@ -163,7 +163,7 @@ impl PathPartition {
             }
             None
         };
-        for (first, run) in self.runs.iter().filter(|(_, run)| run.kind == Kind::Ack) {
+        for (first, run) in self.runs.iter().filter(|(_, run)| run.kind.repeated_by() == Kind::Ack) {
             let of_run = self.entries.range(run.first_seq..run.first_seq.plus(run.count));
             for (seq, entry) in of_run {
                 let acked = first.plus(seq.above(run.first_seq));

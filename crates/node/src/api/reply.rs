@@ -57,6 +57,11 @@ pub enum Response {
     Credit(CreditGranted),
     /// Deliveries were settled: one code for each.
     Settled(Vec<SettleCode>),
+    /// The transaction of a call changed nothing, because all its leases were acked before.
+    AlreadyAcked {
+        /// Whether each was acked by a transaction.
+        is_committed: bool,
+    },
     /// A session was kept alive or ended, or a notice was confirmed.
     Heartbeat,
 }

@@ -269,6 +269,10 @@ impl Node {
                     };
                 }
             }
+            // The interrupted attempt may be that transaction, so the call must not end as refused (P2).
+            Ok(response @ CallResponse::AlreadyAcked { is_committed: true }) if open.is_uncertain => {
+                *response = CallResponse::Settled(vec![Settlement::Retried]);
+            }
             Ok(CallResponse::Synced) => {
                 self.calls.origin.syncing.insert((reply.position.commit_index, id));
                 return;

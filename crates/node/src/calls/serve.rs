@@ -278,6 +278,7 @@ impl ServedCalls {
                 }
                 Ok(CallResponse::Settled(results))
             }
+            (Ok(Response::AlreadyAcked { is_committed }), _) => Ok(CallResponse::AlreadyAcked { is_committed }),
             (Ok(_), _) => Ok(CallResponse::Synced),
             (Err(failure), Some(Kind::Settle { items, .. })) if failure.code == ErrorCode::UnknownGroup => {
                 Ok(CallResponse::Settled(vec![Settlement::Gone; *items]))

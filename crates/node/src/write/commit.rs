@@ -173,6 +173,11 @@ fn to_response(outcome: Outcome, state: &State, connection: ConnectionId) -> Res
         Outcome::Refused(Refusal::SchemaVersion { .. }) if connection != CALLS => {
             Err(back_pressure("the topic's schema has just changed; nothing was stored: retry"))
         }
+        Outcome::Refused(Refusal::LeaseGone { are_all_acked: true, is_committed: Some(is_committed), .. })
+            if connection == CALLS =>
+        {
+            Ok(Response::AlreadyAcked { is_committed })
+        }
         Outcome::Refused(Refusal::LeaseGone { are_all_acked: true, .. }) if connection == CALLS => {
             Ok(Response::Settled(vec![SettleCode::Again]))
         }

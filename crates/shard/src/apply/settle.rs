@@ -11,12 +11,17 @@ use mortarmq_delivery::{PathRules, Settle as Action, SettleError, Settled};
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, Seq};
 
 pub(super) fn apply(state: &mut State, settle: Settle, effects: &mut Vec<Effect>) -> Outcome {
+    apply_with_ack(state, settle, Action::Ack, effects)
+}
+
+/// Applies a settle in which each plain ack stands for the action `ack`.
+pub(super) fn apply_with_ack(state: &mut State, settle: Settle, ack: Action, effects: &mut Vec<Effect>) -> Outcome {
     if !state.paths.contains_key(&settle.path) {
         return Outcome::Refused(Refusal::UnknownGroup);
     }
     let mut codes = Vec::with_capacity(settle.items.iter().map(|item| item.count as usize).sum());
     for item in &settle.items {
-        apply_item(state, settle.path, item, &mut codes, effects);
+        apply_item(state, settle.path, item, ack, &mut codes, effects);
     }
     Outcome::Settled(codes)
 }
@@ -25,6 +30,7 @@ fn apply_item(
     state: &mut State,
     id: PathId,
     item: &SettleItem,
+    ack: Action,
     codes: &mut Vec<SettleCode>,
     effects: &mut Vec<Effect>,
 ) {
@@ -42,7 +48,7 @@ fn apply_item(
         codes.extend((0..item.count).map(|_| SettleCode::Unknown));
         return;
     };
-    let how = action(&item.kind, is_dead_letter);
+    let how = action(&item.kind, ack, is_dead_letter);
     let mut ended = Vec::new();
     let mut extended = Vec::new();
     for place in 0..u64::from(item.count) {
@@ -95,9 +101,9 @@ pub(super) fn record_extended(
     record(state, id, partition, happened, effects);
 }
 
-fn action(kind: &SettleKind, is_dead_letter: bool) -> Action {
+fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool) -> Action {
     match kind {
-        SettleKind::Ack => Action::Ack,
+        SettleKind::Ack => ack,
         SettleKind::Nack { delay_ms, .. } => Action::Nack { delay_ms: *delay_ms },
         SettleKind::ExtendFor { lease_ms: 0 } => Action::Nack { delay_ms: 0 },
         // A message of a dead-letter topic is not dead-lettered again: it is nacked and redelivered.

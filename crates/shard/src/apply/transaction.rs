@@ -5,6 +5,7 @@ use crate::command::{Settle, Transaction};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::state::State;
+use mortarmq_delivery::Settle as Action;
 use mortarmq_types::{DeliveryId, Mutant, Partition, Seq};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -18,7 +19,8 @@ pub(super) fn apply(state: &mut State, both: Transaction, effects: &mut Vec<Effe
     }
     check_leases(state, &acks)?;
     publish::check_room(state, &batch)?;
-    settle::apply(state, acks, effects);
+    let ack = if state.defaults().apply_version >= 3 { Action::Commit } else { Action::Ack };
+    settle::apply_with_ack(state, acks, ack, effects);
     if Mutant::AckWithoutPublish.is_on() {
         let claimed = Published { partition: Partition::ZERO, seq: Seq::FIRST, deduplicated: false };
         return Ok(Outcome::PublishedBatch(vec![claimed; batch.records.len()]));
@@ -37,7 +39,12 @@ fn check_leases(state: &State, acks: &Settle) -> Result<(), Refusal> {
     };
     let Some(item) = deliveries(acks).position(is_gone) else { return Ok(()) };
     let was_acked = |(number, seq, id)| partition(number).is_some_and(|found| found.was_acked(seq, id, now));
-    Err(Refusal::LeaseGone { item, are_all_acked: deliveries(acks).all(was_acked) })
+    let was_committed = |(number, seq, id)| partition(number).is_some_and(|found| found.was_committed(seq, id, now));
+
+    // A delivery without a salt is older than apply version 3, when a transaction was remembered as a plain ack.
+    let is_known = deliveries(acks).all(|(.., id)| state.catalog.lineage.delivery_salt(id) != 0);
+    let is_committed = is_known.then(|| deliveries(acks).all(was_committed));
+    Err(Refusal::LeaseGone { item, are_all_acked: deliveries(acks).all(was_acked), is_committed })
 }
 
 fn deliveries(acks: &Settle) -> impl Iterator<Item = (Partition, Seq, DeliveryId)> {

@@ -370,7 +370,7 @@ impl Pair<'_> {
         assert!(answers.contains(&answer), "answer {answer:?}, right would be {answers:?}");
         assert_eq!(real, model, "what the settle ended");
         let what = match how {
-            Settle::Ack => "ack",
+            Settle::Ack | Settle::Commit => "ack",
             Settle::Nack { .. } => "nack",
             Settle::DeadLetter => "dead letter",
             Settle::Release => "release",

@@ -615,7 +615,7 @@ impl Model {
         // The broker's own settles are never repeated.
         delivery.settled = (how != Settle::Hold).then_some((how, now.cluster.get()));
         match how {
-            Settle::Ack => {
+            Settle::Ack | Settle::Commit => {
                 ended.push(self.ended(seq, End::Acked));
                 self.message_mut(seq).status = Status::Acked;
                 self.unpack_next(seq);
@@ -845,7 +845,7 @@ impl Why {
 
 fn kind(how: Settle) -> u8 {
     match how {
-        Settle::Ack => 0,
+        Settle::Ack | Settle::Commit => 0,
         Settle::Nack { .. } => 1,
         Settle::Release => 2,
         Settle::Extend => 3,

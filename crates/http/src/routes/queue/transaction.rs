@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortarmq_node::{ErrorCode, Receipt};
-use mortarmq_service::Acks;
+use mortarmq_service::{Acks, Transacted};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
@@ -31,7 +31,8 @@ struct Transaction<'a> {
 /// Ack and produce in one commit
 ///
 /// All leases are acked and all messages are stored, or nothing changes. The request is always safe to repeat. The status 410
-/// means that a handle names no live lease; with `acked`, an earlier request has acked them all.
+/// means that a handle names no live lease; with `acked`, an earlier request has acked them all, and `committed` says
+/// whether that was a transaction.
 #[utoipa::path(post, path = "/v1/topics/{topic}/transaction", operation_id = "transaction", tag = "queue",
     params(
         ("group" = Option<String>, Query, description = "The group that the messages were consumed in."),
@@ -52,10 +53,10 @@ pub(crate) async fn answer(
     refuse_if_draining(&node)?;
     let acks = Acks { topic: &topic, group: &group, receipts: &receipts };
     match node.queue().transact(&node.caller, acks, &target, &messages).await? {
-        Some(stored) => batch::accepted(stored),
-        None => {
+        Transacted::Stored(position, published) => batch::accepted((position, published)),
+        Transacted::AlreadyAcked { is_committed } => {
             let text = "these handles have already acked their messages; this request changed nothing";
-            Err(Refusal::new(ErrorCode::StaleOwner, text).acked())
+            Err(Refusal::new(ErrorCode::StaleOwner, text).acked().committed(is_committed))
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::client::{Response, Topic, assert_fields, handle};
-use crate::support::Cluster;
+use super::client::{Api, Response, Topic, assert_fields, handle};
+use crate::support::{Cluster, broker_with_topic};
 
 fn transact(source: &Topic, leased: &[&Value], topic: &str, payloads: Value) -> Response {
     let handles: Vec<_> = leased.iter().map(|message| handle(message)).collect();
@@ -19,9 +19,30 @@ fn p6_a_repeated_transaction_is_stored_once() {
     let leased = orders.take_batch("max=2");
     let send = || transact(&orders, &[&leased[0], &leased[1]], "invoices", json!([7, 8, 9]));
     send().expect(202);
-    assert_fields(&send().expect(410).json(), json!({"code": "STALE_OWNER", "acked": true}));
+    assert_fields(&send().expect(410).json(), json!({"code": "STALE_OWNER", "acked": true, "committed": true}));
     assert_eq!(invoices.stored(), 3);
     assert_fields(&orders.get("/groups/default").json(), json!({"delivered": 2, "depth": 0}));
+}
+
+#[test]
+fn plain_ack_is_not_a_commit() {
+    let (_folder, mut broker) = broker_with_topic(&[]);
+    let jobs = Api::new(&broker.http_addr).create("jobs", json!({"partitions": 1}));
+    jobs.fill(2);
+    let [acked, committed] = &jobs.take_batch("max=2")[..] else { panic!("two leases") };
+    jobs.settle(acked, "").expect(204);
+    transact(&jobs, &[committed], "orders", json!([1])).expect(202);
+
+    // The difference is part of the checkpoint.
+    assert_eq!(broker.stop(), Some(0));
+    broker.restart();
+    let jobs = Api::new(&broker.http_addr).topic("jobs");
+
+    assert_fields(&jobs.settle(committed, "").expect(410).json(), json!({"acked": true}));
+    for (leased, expected) in [(&[acked][..], false), (&[committed], true), (&[committed, acked], false)] {
+        let refusal = transact(&jobs, leased, "orders", json!([1])).expect(410).json();
+        assert_fields(&refusal, json!({"acked": true, "committed": expected}));
+    }
 }
 
 #[test]

@@ -294,6 +294,7 @@ fn put_reply(out: &mut BytesMut, reply: &Reply) {
             | Response::Subscribed { .. }
             | Response::Credit(_)
             | Response::Settled(_)
+            | Response::AlreadyAcked { .. }
             | Response::Heartbeat),
         ) => {
             panic!("{other:?} is not a response to a forwarded request")

@@ -172,6 +172,7 @@ fn write_response(
             };
             response.encode(out);
         }
+        Response::AlreadyAcked { .. } => unreachable!("only a call gets this response"),
         Response::Heartbeat if op == Op::ControlAck.number() => ControlAckOk { position }.encode(out),
         Response::Heartbeat => HeartbeatOk { position }.encode(out),
     }

@@ -28,7 +28,7 @@ impl Model {
         let known = batch.records.iter().filter(|record| (1..=last).contains(&record.producer_seq.get())).count();
         let is_repeat = known == batch.records.len();
         match seen.outcome {
-            Outcome::Refused(Refusal::LeaseGone { item, are_all_acked }) => {
+            Outcome::Refused(Refusal::LeaseGone { item, are_all_acked, .. }) => {
                 allowed!(
                     Some(*item) == gone && (were_acked || !are_all_acked),
                     "P2: item {gone:?} is gone, all acked: {were_acked}"
