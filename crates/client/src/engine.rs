@@ -161,7 +161,7 @@ impl Engine {
     ) -> Result<(u32, Arc<Notify>), ClientError> {
         self.check_open()?;
         let id = self.take_id();
-        let home = Home { shared, subscription: id };
+        let home = Home { shared, subscription: id, session: 0 };
         let path = format!("{topic}/{}", settings.group());
         let scribe = self.observed.as_ref().map(|observed| observed.scribe(id, &path));
         let subscription = Subscription::new(home, topic.to_owned(), settings, &self.reconnect, scribe, opened);
@@ -189,9 +189,13 @@ impl Engine {
         self.pump_subscriptions();
     }
 
-    pub(crate) fn settle(&mut self, subscription: u32, item: Item) -> Result<(), ClientError> {
-        let subscription = self.open_consumer(subscription)?;
-        self.has_settles |= subscription.settle(item);
+    pub(crate) fn settle(&mut self, home: &Home, item: Item) -> Result<(), ClientError> {
+        let subscription = self.open_consumer(home.subscription)?;
+        if subscription.is_current(home) {
+            self.has_settles |= subscription.settle(item);
+        } else {
+            self.subscriptions[&home.subscription].reject(item, &mut self.effects);
+        }
         Ok(())
     }
 

@@ -273,7 +273,7 @@ impl From<ClientError> for PublishError {
 /// the message. Abandon the work, or expect another consumer to repeat it: an unsettled message is redelivered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettleError {
-    /// The lease was lost and the message has been redelivered. The settle had no effect.
+    /// The lease was lost: the message has been redelivered, or the session has ended. The settle had no effect.
     #[error("the lease was lost and the message was redelivered (nothing was changed); abandon the work")]
     LeaseLost,
     /// The broker does not know the delivery: it ended in a different way, or too long ago. An earlier attempt at this

@@ -75,7 +75,7 @@ impl Delivery {
         let Some(shared) = self.home.shared.upgrade() else {
             return SettleReceipt { state: State::Failed(Some(closed(Outcome::Refused).into())) };
         };
-        let state = match shared.with(|engine| engine.settle(self.home.subscription, item)) {
+        let state = match shared.with(|engine| engine.settle(&self.home, item)) {
             Ok(()) => State::Asked(answer),
             Err(error) => State::Failed(Some(error.with_outcome(Outcome::Refused).into())),
         };
@@ -125,6 +125,8 @@ impl Future for SettleReceipt {
 pub(crate) struct Home {
     pub(crate) shared: Weak<Shared>,
     pub(crate) subscription: u32,
+    /// The number of sessions that the consumer had lost before.
+    pub(crate) session: u32,
 }
 
 /// The longest error text that is sent, so that 1024 of them fit in one frame.

@@ -203,6 +203,13 @@ impl Dispatcher {
         }
     }
 
+    /// Marks every lease as lost and removes every delivery.
+    pub(crate) fn lose_all(&mut self) {
+        for held in std::mem::take(self).held.values() {
+            held.lease.lose();
+        }
+    }
+
     /// Marks the delivery's lease as lost and removes the delivery.
     pub(crate) fn lost(&mut self, id: MessageId, delivery_id: DeliveryId) {
         if let Some(held) = self.held.get(&id)
@@ -372,6 +379,7 @@ impl Held {
             msg: self.msg.clone(),
             call_ns: 0,
             is_repeat: false,
+            is_uncertain: false,
             reply: None,
         }
     }

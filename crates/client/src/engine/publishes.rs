@@ -46,7 +46,7 @@ impl Engine {
         weight: Weight,
         reply: oneshot::Sender<BatchResult>,
     ) -> Result<(), ClientError> {
-        self.open_consumer(subscription)?;
+        self.open_consumer(subscription)?.check_current(deliveries)?;
         let (line, source) = (self.lines.get_mut(&line), self.subscriptions.get_mut(&subscription));
         let (line, source) = line.zip(source).ok_or_else(closed)?;
         let acks = Acks::new(subscription, deliveries, source.scribe());

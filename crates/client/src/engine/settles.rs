@@ -33,6 +33,8 @@ pub(crate) struct Item {
     pub(crate) call_ns: u64,
     /// Whether an earlier attempt got a retryable error or no response.
     pub(crate) is_repeat: bool,
+    /// Whether an earlier attempt may have taken effect.
+    pub(crate) is_uncertain: bool,
     /// Receives the result. `None` for automatic renewals and releases.
     pub(crate) reply: Option<oneshot::Sender<SettleResult>>,
 }
@@ -57,6 +59,7 @@ impl Item {
             msg: delivery.msg.clone(),
             call_ns: 0,
             is_repeat: false,
+            is_uncertain: false,
             reply: None,
         }
     }
@@ -168,7 +171,7 @@ impl Settles {
                 item.call_ns = now_ns;
             }
         }
-        self.put_back(items.into_iter());
+        self.put_back(items.into_iter().map(|item| Item { is_uncertain: true, ..item }));
     }
 
     /// Requeues all in-flight items for the next connection.

@@ -1,8 +1,8 @@
 //! The client side of a subscription: its session, held deliveries, outstanding settles and at most one open pull.
 //!
 //! A session outlives its connection. After a disconnect the consumer resumes the session and lists the deliveries it
-//! holds; the broker resends the others. If the session has expired, the consumer rejoins the group. It can still try
-//! to settle deliveries from the old session until the broker reports their leases as lost.
+//! holds; the broker resends the others. If the session has expired, the consumer rejoins the group. The deliveries of
+//! the old session can then no longer be settled.
 
 mod alive;
 mod ownership;

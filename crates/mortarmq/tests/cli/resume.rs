@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mortarmq_client::{
-    Client, ClientOptions, Consumer, ConsumerOptions, Delivery, Message, ProducerOptions, ReconnectOptions,
+    Client, ClientOptions, Consumer, ConsumerOptions, Delivery, Message, ProducerOptions, ReconnectOptions, SettleError,
 };
 use mortarmq_types::Cause;
 
@@ -70,4 +70,36 @@ async fn p5_p7_a_killed_broker_that_starts_again_redelivers_nothing() {
     let waited = tokio::time::timeout(Duration::from_millis(300), consumer.next()).await;
     assert!(waited.is_err(), "all is acked: {waited:?}");
     client.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn p6_replaced_broker_gets_no_old_ack() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [mut broker, mut other] = ["old", "new"].map(|name| {
+        let broker = Broker::start(&folder.path().join(name));
+        broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
+        broker.rows(&["pub", "orders", name, "--count", "2"]);
+        broker
+    });
+    let client = connect(&broker).await;
+    let mut consumer =
+        client.consumer("orders", "billing", ConsumerOptions::default()).await.expect("the topic exists");
+    let old = [next(&mut consumer).await, next(&mut consumer).await];
+
+    broker.kill();
+    other.kill();
+    let pending = old[0].ack();
+    std::fs::remove_dir_all(broker.data_dir()).expect("it is removed");
+    std::fs::rename(other.data_dir(), broker.data_dir()).expect("it is moved");
+    broker.restart();
+
+    for old in &old {
+        let new = next(&mut consumer).await;
+        assert_eq!((&new.value[..], new.delivery_id), (&b"new"[..], old.delivery_id));
+    }
+    assert!(pending.await.is_err());
+    assert_eq!(old[1].ack().await, Err(SettleError::LeaseLost));
+    let producer = client.producer("orders", ProducerOptions::default()).await.expect("the topic exists");
+    assert!(producer.publish_and_ack(&[Message::of(b"output")], &[&old[1]]).await.is_err());
+    assert_eq!(broker.rows(&["balance", "orders"]), "orders\tbilling\t2\t0\t0\t0\t2\t0\n");
 }

@@ -30,6 +30,7 @@ fn ask(settles: &mut Settles, kind: SettleKind, numbers: Range<u64>) {
             msg: None,
             call_ns: 0,
             is_repeat: false,
+            is_uncertain: false,
             reply: None,
         });
     }

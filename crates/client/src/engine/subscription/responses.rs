@@ -56,6 +56,9 @@ impl Subscription {
         }
         if self.identity.is_some() {
             self.lose_session(effects);
+            if error.known_code() == Some(ErrorCode::UnknownMember) {
+                self.lose_deliveries(effects);
+            }
             // The session and its leases are lost. If the error has another cause, the fresh SUB fails with it too.
             tracing::warn!(group = %self.settings.group, %error, "cannot resume the session; rejoining the group");
         } else {

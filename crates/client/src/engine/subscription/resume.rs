@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_types::{DeliveryId, MemberId};
+use mortarmq_types::{DeliveryId, MemberId, Position};
 use mortarmq_wire::ops::SubscribeOk;
+use mortarmq_wire::{ErrorCode, Op};
 use serde_json::{Map, Value, json};
 
-use super::Subscription;
+use super::{Effects, Home, Item, Subscription};
+use crate::delivery::Delivery;
+use crate::errors::{ClientError, ServerError, SettleError};
 
 /// A session's member ID and the secret that authorizes resuming it.
 #[derive(Clone, Copy)]
@@ -37,6 +40,43 @@ impl Subscription {
         let resume = json!({"member_id": identity.member_id.get(), "secret": identity.secret, "held": held});
         options.insert("resume".to_owned(), resume);
         Value::Object(options).to_string().into_bytes()
+    }
+
+    /// Gives up the deliveries of a session that the broker does not know. Their ids are never sent again: the broker may have
+    /// been replaced by one that uses the same ids for other messages.
+    pub(super) fn lose_deliveries(&mut self, effects: &mut Effects) {
+        self.home.session = self.home.session.wrapping_add(1);
+        self.hand_over.lose_all();
+        for item in self.settles.take_all() {
+            self.reject(item, effects);
+        }
+    }
+
+    /// Whether a delivery belongs to the current session.
+    pub(crate) const fn is_current(&self, home: &Home) -> bool {
+        home.session == self.home.session
+    }
+
+    /// Fails a settle of a lost session.
+    pub(crate) fn reject(&self, item: Item, effects: &mut Effects) {
+        let error = if item.is_uncertain { SettleError::UnknownDelivery } else { SettleError::LeaseLost };
+        self.answer(item, None, Err(error), effects);
+    }
+
+    /// Checks that a transaction names no delivery of a lost session.
+    pub(crate) fn check_current(&self, deliveries: &[&Delivery]) -> Result<(), ClientError> {
+        if deliveries.iter().all(|delivery| self.is_current(&delivery.home)) {
+            return Ok(());
+        }
+
+        let text = "a lease has ended with its session; nothing was acked or stored".to_owned();
+        Err(Box::new(ServerError::from_code(
+            ErrorCode::StaleOwner.number(),
+            Op::Transaction,
+            text,
+            Position::default(),
+        ))
+        .into())
     }
 
     /// The deliveries that the broker need not resend: buffered, with the handler, or being settled.
