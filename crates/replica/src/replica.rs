@@ -176,7 +176,10 @@ impl Replica {
     /// Advances time by one tick of 50 ms.
     pub fn handle_tick(&mut self) {
         self.tick += 1;
-        self.raw.tick();
+        if !self.must_sync_before_campaign() {
+            self.raw.tick();
+        }
+
         let raft = &mut self.raw.raft;
         // A voter campaigns at this point. A learner, which may have been removed, must not wait for a silent leader either.
         if raft.state == StateRole::Follower && !raft.promotable() && raft.pass_election_timeout() {
@@ -213,6 +216,13 @@ impl Replica {
         self.handover.note_room(message.from, is_short_of_room);
         if self.stands_aside && message.get_msg_type() == MessageType::MsgTimeoutNow {
             // Ignore the transfer. The leader stays in place and tries another follower.
+            return is_of_the_leader;
+        }
+        let can_elect = matches!(
+            message.get_msg_type(),
+            MessageType::MsgTimeoutNow | MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse
+        );
+        if can_elect && self.must_sync_before_campaign() {
             return is_of_the_leader;
         }
         // Errors here mean a stale message; the sender retransmits if needed.
@@ -305,10 +315,17 @@ impl Replica {
     /// Starts an election without waiting for the timeout, if this replica is the only voter. A single voter does this
     /// automatically when it starts.
     pub fn campaign_now(&mut self) {
-        if self.is_only_voter() {
+        if self.is_only_voter() && !self.must_sync_before_campaign() {
             self.raw.campaign().expect("the raft library never rejects a local campaign");
             self.after_input();
         }
+    }
+
+    /// The raft library asserts that a new leader's whole log is persisted. Vote requests wait for the disk, but a sole voter
+    /// sends none.
+    fn must_sync_before_campaign(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.state != StateRole::Leader && self.is_only_voter() && raft.raft_log.persisted < self.last_log_index()
     }
 
     /// Returns the next output, or `None` when there are no more.

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use mortarmq_replica::{
-    Conflict, EntryKind, Limits, Membership, Output, PeerMessage, ProposeError, Replica, ReplicaConfig,
+    Change, Conflict, EntryKind, Limits, Membership, Output, PeerMessage, ProposeError, Replica, ReplicaConfig,
 };
 use mortarmq_types::Epoch;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 fn three() -> Membership {
     Membership::new(vec![1, 2, 3], vec![])
@@ -224,4 +224,38 @@ fn p1_a_heartbeat_without_a_term_commits_no_entry_of_an_earlier_leader() {
     let heartbeat = Message { term: 2, commit: 3, ..message(MessageType::MsgHeartbeat, 3, 2) };
     assert!(replica.handle_message(PeerMessage::new(heartbeat).unwrap()));
     assert_eq!(replica.committed_log_index(), 2);
+}
+
+#[test]
+fn rule_1_sole_voter_syncs_before_campaign() {
+    let leader = 1 << 32 | 1;
+    let from_leader = |sent: PeerMessage| PeerMessage::new(Message { from: leader, ..sent.as_raft().clone() }).unwrap();
+    let mut replica = Replica::recover_begin(ReplicaConfig::new(2, vec![2, leader])).unwrap().finish().unwrap();
+
+    let mut removal = append(0, 0).as_raft().clone();
+    removal.entries[0].set_entry_type(EntryType::EntryConfChangeV2);
+    removal.entries[0].data = Change::Remove { id: leader }.encode();
+    replica.handle_message(from_leader(PeerMessage::new(removal).unwrap()));
+    let (_, appends, _) = drain(&mut replica);
+    replica.handle_persisted(appends[0]);
+    replica.handle_message(from_leader(append(1, 10)));
+    replica.handle_message(from_leader(heartbeat(1)));
+    let (_, unsynced, _) = drain(&mut replica);
+
+    replica.campaign_now();
+    replica.handle_message(PeerMessage::new(message(MessageType::MsgTimeoutNow, leader, 2)).unwrap());
+    for _ in 0..40 {
+        replica.handle_tick();
+    }
+    assert_eq!(replica.hard_state().term, 1, "no campaign while entry 2 is unsynced");
+
+    replica.handle_persisted(*unsynced.last().unwrap());
+    for _ in 0..40 {
+        replica.handle_tick();
+        for number in drain(&mut replica).1 {
+            replica.handle_persisted(number);
+        }
+    }
+    assert!(replica.is_leader());
+    assert_eq!(replica.committed_log_index(), 3);
 }
