@@ -46,16 +46,20 @@ struct SmallDisk {
 impl SmallDisk {
     /// Returns `None` if this machine does not allow the mount.
     fn mount() -> Option<Self> {
+        Self::mount_with("mkfs.ext4", &["-b", "4096", "-O", "^has_journal", "-m", "0"], DISK_BYTES)
+    }
+
+    fn mount_with(mkfs: &str, flags: &[&str], bytes: u64) -> Option<Self> {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let (image, disk) = (folder.path().join("image"), Self { folder });
-        File::create(&image).and_then(|file| file.set_len(DISK_BYTES)).expect("a sparse file");
+        File::create(&image).and_then(|file| file.set_len(bytes)).expect("a sparse file");
         std::fs::create_dir(disk.path()).expect("a folder");
-        let made = sh("mkfs.ext4", &["-q", "-b", "4096", "-O", "^has_journal", "-m", "0", text(&image)]);
+        let made = sh(mkfs, &[flags, &["-q", text(&image)]].concat());
         let mounted = made.and_then(|()| sh("mount", &["-o", "loop", text(&image), text(&disk.path())]));
         match mounted {
             Ok(()) => Some(disk),
             Err(why) => {
-                skip_test(format_args!("it needs root, mkfs.ext4 and loop devices: {why}"));
+                skip_test(format_args!("it needs root, {mkfs} and loop devices: {why}"));
                 None
             }
         }
@@ -412,4 +416,30 @@ fn rule_8_on_a_volume_too_small_for_the_reserve_the_log_and_pub_name_the_setting
     let said = said.expect("pub says why it waits");
     assert!(said.contains("STORAGE_HIGH_WATERMARK") && said.contains("disk_reserve_bytes"), "{said}");
     assert!(broker.log_since_start().contains("disk_reserve_bytes"));
+}
+
+#[test]
+fn rule_8_xfs_reserve_needs_only_missing_space() {
+    const RESERVE_BYTES: u64 = 160 << 20;
+    let Some(disk) = SmallDisk::mount_with("mkfs.xfs", &[], 320 << 20) else { return };
+    let path = disk.path().join("reserve");
+    let reserve_bytes = || std::fs::metadata(&path).expect("it exists").len();
+
+    // The node starts with a partial reserve, which is larger than the space that is freed later.
+    std::fs::create_dir(disk.fillers()).expect("a directory");
+    let filler_bytes = disk.free_bytes() - RESERVE_BYTES;
+    sh("fallocate", &["-l", &filler_bytes.to_string(), text(&disk.fillers().join("large"))]).expect("allocated");
+    let mut broker =
+        Broker::start_with(&disk.path(), &["--journal-file-bytes", "4MiB", "--disk-reserve-bytes", "160MiB"]);
+    let partial_bytes = reserve_bytes();
+    assert!((filler_bytes..RESERVE_BYTES).contains(&partial_bytes), "{partial_bytes}");
+
+    broker.kill();
+    broker.restart();
+    assert!(reserve_bytes() >= partial_bytes, "a restart on a full disk keeps the reserve");
+
+    disk.free();
+    wait_for(LONG, || (reserve_bytes() == RESERVE_BYTES && !readiness(&broker).contains("disk_low")).then_some(()));
+    broker.rows(&["topics", "create", "orders"]);
+    wait_for(LONG, || (broker.run(&["pub", "orders", "resumed"]).code == Some(0)).then_some(()));
 }

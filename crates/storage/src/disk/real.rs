@@ -3,7 +3,7 @@
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -121,6 +121,9 @@ pub(super) const DIRECT_MIN_BYTES: usize = 512 << 10;
 /// The same for bytes that gain nothing from being cached.
 const DIRECT_UNREAD_MIN_BYTES: usize = 64 << 10;
 
+/// The unit of `st_blocks` in stat(2).
+const STAT_BLOCK_BYTES: u64 = 512;
+
 struct RealFile(File);
 
 impl DiskFile for RealFile {
@@ -161,7 +164,12 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        if bytes == 0 || platform::allocate(&self.0, bytes)? { Ok(()) } else { self.fill(bytes) }
+        // XFS wants free space for the whole range, even for the part that is allocated already.
+        let metadata = self.0.metadata()?;
+        let has_holes = metadata.blocks() * STAT_BLOCK_BYTES < metadata.len();
+        let start = if has_holes { 0 } else { metadata.len() };
+
+        if start >= bytes || platform::allocate(&self.0, start..bytes)? { Ok(()) } else { self.fill(bytes) }
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -34,13 +34,13 @@ pub(super) fn start_writeback(file: &File, range: Range<u64>) {
     }
 }
 
-/// Allocates the first `bytes` of a file. Returns `false` if the file system cannot do that.
+/// Allocates a range of a file. Returns `false` if the file system cannot do that.
 ///
 /// # Source
 /// fallocate(2): without flags, it allocates the blocks and extends the file.
-pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
+pub(super) fn allocate(file: &File, range: Range<u64>) -> io::Result<bool> {
     loop {
-        match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+        match fallocate(file, FallocateFlags::empty(), range.start, range.end - range.start) {
             Ok(()) => return Ok(true),
             Err(Errno::INTR) => {}
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(false),

@@ -15,7 +15,7 @@ pub(super) fn sync_all(file: &File) -> io::Result<()> {
 }
 
 /// Always returns `false`, so that the caller writes zeros. `F_PREALLOCATE` cannot allocate a given range.
-pub(super) fn allocate(_: &File, _: u64) -> io::Result<bool> {
+pub(super) fn allocate(_: &File, _: Range<u64>) -> io::Result<bool> {
     Ok(false)
 }
 
