@@ -431,6 +431,7 @@ fn rule_8_xfs_reserve_needs_only_missing_space() {
     sh("fallocate", &["-l", &filler_bytes.to_string(), text(&disk.fillers().join("large"))]).expect("allocated");
     let mut broker =
         Broker::start_with(&disk.path(), &["--journal-file-bytes", "4MiB", "--disk-reserve-bytes", "160MiB"]);
+    assert!(!broker.log_since_start().contains("data_dir is on"), "XFS is durable");
     let partial_bytes = reserve_bytes();
     assert!((filler_bytes..RESERVE_BYTES).contains(&partial_bytes), "{partial_bytes}");
 
@@ -442,4 +443,14 @@ fn rule_8_xfs_reserve_needs_only_missing_space() {
     wait_for(LONG, || (reserve_bytes() == RESERVE_BYTES && !readiness(&broker).contains("disk_low")).then_some(()));
     broker.rows(&["topics", "create", "orders"]);
     wait_for(LONG, || (broker.run(&["pub", "orders", "resumed"]).code == Some(0)).then_some(()));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+fn p1_serve_warns_about_tmpfs() {
+    let folder = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
+    let broker = Broker::start_with(&folder.path().join("data"), &["--disk-reserve-bytes", "0"]);
+
+    let warning = "data_dir is on tmpfs: data is held in memory and lost on reboot";
+    wait_for(LONG, || (broker.log_since_start().matches(warning).count() == 1).then_some(()));
 }

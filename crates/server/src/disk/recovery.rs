@@ -40,6 +40,8 @@ pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     disk_space: &DiskSpace,
 ) -> Result<Recovered, StartError> {
+    crate::host::file_system::warn_unless_durable(&config.data_dir);
+
     let begun = Instant::now();
     let file_bytes = config.journal_file_bytes;
     // Keep as many spare files as one checkpoint frees, so that new ones never need to be zero-filled.

@@ -29,6 +29,36 @@ pub enum Backing {
     Fuse,
 }
 
+impl FileSystem {
+    /// The name, and the risk of keeping a data directory there if there is one.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let risk = match self.backing {
+            Backing::Disk => return self.name.clone(),
+            Backing::Memory => "data is held in memory and lost on reboot",
+            Backing::Network => "network file system; its fsync and locking guarantees cannot be verified",
+            Backing::ContainerLayer => "container layer; the data is deleted with the container",
+            Backing::CopyOnWrite => {
+                "copy-on-write, so the disk reserve does not guarantee free space; monitor the pool"
+            }
+            Backing::Fuse => "user-space file system; its fsync guarantees cannot be verified",
+        };
+        format!("{}: {risk}", self.name)
+    }
+}
+
+/// Logs a warning if the file system of the data directory may lose confirmed messages.
+pub(crate) fn warn_unless_durable(data_dir: &Path) {
+    if let Ok(found) = file_system(data_dir)
+        && !matches!(found.backing, Backing::Disk | Backing::CopyOnWrite)
+    {
+        tracing::warn!(
+            "data_dir is on {}; use a local ext4 or xfs volume to keep confirmed messages",
+            found.describe()
+        );
+    }
+}
+
 /// Detects the file system that holds a directory.
 ///
 /// # Errors

@@ -11,30 +11,13 @@ use crate::output::{grouped, shell_word};
 pub(super) fn file_system(found: &FileSystem) -> Row {
     const CHECK: &str = "file_system";
     const MOVE: &str = "mortarmq serve --data-dir DIR      (use a local ext4 or xfs disk)";
-    let name = &found.name;
+    let detail = found.describe();
     match found.backing {
-        Backing::Disk => Row::ok(CHECK, name),
-        Backing::Memory => Row::finding(CHECK, format!("{name}: data is held in memory and lost on reboot"), MOVE),
-        Backing::Network => Row::finding(
-            CHECK,
-            format!("{name}: network file system; its fsync and locking guarantees cannot be verified"),
-            MOVE,
-        ),
-        Backing::ContainerLayer => Row::finding(
-            CHECK,
-            format!("{name}: container layer; the data is deleted with the container"),
-            "docker run --volume VOLUME:DIR      (and --data-dir DIR)",
-        ),
-        Backing::CopyOnWrite => Row::finding(
-            CHECK,
-            format!("{name}: copy-on-write, so the disk reserve does not guarantee free space; monitor the pool"),
-            MOVE,
-        ),
-        Backing::Fuse => Row::finding(
-            CHECK,
-            format!("{name}: user-space file system; its fsync guarantees cannot be verified"),
-            MOVE,
-        ),
+        Backing::Disk => Row::ok(CHECK, detail),
+        Backing::ContainerLayer => {
+            Row::finding(CHECK, detail, "docker run --volume VOLUME:DIR      (and --data-dir DIR)")
+        }
+        Backing::Memory | Backing::Network | Backing::CopyOnWrite | Backing::Fuse => Row::finding(CHECK, detail, MOVE),
     }
 }
 
