@@ -8,6 +8,7 @@
 //! 1. Nothing that the current state needs is modified before the install's commit point.
 //! 2. A file counts as fetched only if it is complete and has the checksum that the checkpoint lists.
 //! 3. Data that an earlier process may have failed to sync is rewritten before it counts (`staging/inherited.rs`).
+//! 4. A written file stays open until it is synced.
 
 mod inherited;
 mod install;
@@ -24,7 +25,7 @@ use crate::checkpoint::{
     CHECKPOINTS_DIR, CheckpointError, CheckpointFile, CheckpointMeta, LoadedCheckpoint, checkpoint_name,
     parse_checkpoint,
 };
-use crate::disk::{Disk, DiskFile, is_full};
+use crate::disk::{Disk, DiskFile, UnsyncedFiles, is_full};
 use crate::segment::{FileIdentity, have_diverged};
 
 pub use install::{finish_install, resume_install};
@@ -37,6 +38,7 @@ pub struct Staging {
     open: Option<Open>,
     /// The files of which this process has written every byte.
     own: BTreeSet<PathBuf>,
+    unsynced: UnsyncedFiles,
 }
 
 /// The next step for the caller.
@@ -107,7 +109,13 @@ impl Staging {
     /// Creates a staging area with no fetch in progress.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
-        Self { disk, data_dir: data_dir.to_path_buf(), open: None, own: BTreeSet::new() }
+        Self {
+            disk,
+            data_dir: data_dir.to_path_buf(),
+            open: None,
+            own: BTreeSet::new(),
+            unsynced: UnsyncedFiles::default(),
+        }
     }
 
     /// Starts or resumes fetching the checkpoint at `log_index`, which is `bytes` long.
@@ -132,7 +140,7 @@ impl Staging {
             return self.look_at_checkpoint();
         }
         let mut looked_at_bytes = 0;
-        while let Some(file) = self.listed(0) {
+        while let Some(file) = self.listed() {
             if looked_at_bytes > CHECK_BYTES {
                 return Ok(StagingStep::Checking);
             }
@@ -142,7 +150,7 @@ impl Staging {
                 self.open = None;
                 return Ok(StagingStep::Diverged);
             }
-            if !self.was_synced(&path, self.listed(1).as_ref())? && !self.write_again(&path)? {
+            if !self.was_synced(&path)? && !self.write_again(&path)? {
                 return Ok(self.no_room());
             }
             if let Some(open) = &mut self.open {
@@ -168,6 +176,7 @@ impl Staging {
         if !fits {
             return Ok(self.wants());
         }
+        self.unsynced.add(&*self.disk, &wanted.path, &wanted.handle, data.len() as u64).map_err(sync_failed)?;
         match wanted.handle.write_all_at(data, offset) {
             Ok(()) => wanted.have_bytes += data.len() as u64,
             Err(error) if is_full(&error) => return Ok(self.no_room()),
@@ -208,6 +217,7 @@ impl Staging {
     /// Disk errors.
     pub fn finish(&mut self, log_index: u64) -> Result<(), StagingError> {
         self.own.clear();
+        self.unsynced = UnsyncedFiles::default();
         finish_install(&*self.disk, &self.data_dir, log_index)
     }
 
@@ -218,13 +228,14 @@ impl Staging {
     pub fn abandon(&mut self) -> Result<(), StagingError> {
         self.open = None;
         self.own.clear();
+        self.unsynced = UnsyncedFiles::default();
         install::sweep(&*self.disk, &self.data_dir)
     }
 
-    /// The next file to check, or the one that many places after it.
-    fn listed(&self, ahead: usize) -> Option<CheckpointFile> {
+    /// The next file to check.
+    fn listed(&self) -> Option<CheckpointFile> {
         let open = self.open.as_ref()?;
-        open.loaded.as_ref()?.files.list().get(open.place + ahead).cloned()
+        open.loaded.as_ref()?.files.list().get(open.place).cloned()
     }
 
     /// Returns the path of a complete local copy of a listed file, either installed or staged, if there is one.
@@ -385,6 +396,10 @@ fn read_whole(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<Bytes, Sta
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StagingError {
     let path = path.to_path_buf();
     move |source| StagingError::Io { doing, path, source }
+}
+
+fn sync_failed((path, source): (PathBuf, io::Error)) -> StagingError {
+    StagingError::Io { doing: "sync", path, source }
 }
 
 const STAGED_SUFFIX: &str = ".staged";

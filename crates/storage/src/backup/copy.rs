@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{BackupError, PIECE_BYTES, failed, require_only};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointFile, LoadedCheckpoint, encode_head};
-use crate::disk::{Disk, create_dir_durable};
+use crate::disk::{Disk, UnsyncedFiles, create_dir_durable};
 use crate::segment::write_checkpoint_file;
 
 /// Checks that a directory is missing or empty.
@@ -30,10 +30,11 @@ pub fn copy_checkpoint(
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<Vec<PathBuf>, BackupError> {
     let (mut damaged, mut files, mut dirs) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut unsynced = UnsyncedFiles::default();
     for file in loaded.files.list() {
         let (from, to) = (source.join(&file.path), target.join(&file.path));
         dirs.extend(to.ancestors().skip(1).take(3).map(Path::to_path_buf));
-        if copy_file(disk, (&from, &to), file, on_bytes)? != file.crc {
+        if copy_file(disk, (&from, &to), file, &mut unsynced, on_bytes)? != file.crc {
             damaged.push(from);
         }
         files.push(to);
@@ -52,12 +53,14 @@ fn copy_file(
     disk: &dyn Disk,
     (from, to): (&Path, &Path),
     listed: &CheckpointFile,
+    unsynced: &mut UnsyncedFiles,
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<u32, BackupError> {
     let dir = to.parent().expect("a listed file is in a partition's directory");
     disk.create_dir_all(dir).map_err(failed("create", dir))?;
     let source = disk.open_to_read(from).map_err(failed("read", from))?;
     let target = disk.create_new(to).map_err(failed("create", to))?;
+    unsynced.add(disk, to, &target, listed.bytes).map_err(|(path, error)| failed("sync", &path)(error))?;
     let (mut crc, mut piece) = (0, Vec::new());
     for offset in (0..listed.bytes).step_by(PIECE_BYTES as usize) {
         piece.resize((listed.bytes - offset).min(u64::from(PIECE_BYTES)) as usize, 0);

@@ -167,3 +167,28 @@ fn p11_damage_on_the_leader_fails_the_backup_and_a_copy_reports_it() {
     let copied = copy_checkpoint(&of_leader, (data(), dir()), &loaded, &mut |_| ());
     assert_eq!(copied.expect("no crash"), [data().join(file)]);
 }
+
+#[test]
+fn rule_2_failed_writeback_fails_backup_and_copy() {
+    // More files than are kept open.
+    let (_, leader, bytes) = filled(110);
+    let target = Path::new("restored");
+    for operation in 1.. {
+        let disk = MemoryDisk::new();
+        disk.fail_writeback_at(operation);
+        if back_up(&disk, &leader, manifest(110, bytes)).is_err() {
+            continue;
+        }
+        assert_eq!(damaged(&disk), [] as [PathBuf; 0], "operation {operation}");
+
+        let (manifest, loaded) = load(&disk, dir()).expect("it is complete");
+        if copy_checkpoint(&disk, (dir(), target), &loaded, &mut |_| ()).is_ok() {
+            disk.clear_faults();
+            manifest.write(&disk, target).expect("written");
+            verify(&disk, target, &mut |finding| panic!("operation {operation}: {finding:?}"));
+        }
+        if disk.operations() < operation {
+            return;
+        }
+    }
+}

@@ -3,7 +3,7 @@
 mod outcomes;
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use mortarmq_util::Rng;
 
@@ -23,6 +23,10 @@ pub(super) struct FileContents {
     caught: Option<Change>,
     /// Bytes whose read fails.
     unreadable: Range<usize>,
+    /// Whether a writeback has failed, and no sync has reported that yet.
+    has_writeback_error: bool,
+    /// Shared by the open handles.
+    handles: Weak<()>,
 }
 
 /// A change that no sync has covered yet.
@@ -38,7 +42,36 @@ impl FileContents {
     /// A file whose contents are all durable.
     fn durable(bytes: Vec<u8>, unreadable: Range<usize>) -> Self {
         let bytes = Arc::new(bytes);
-        Self { synced: bytes.clone(), current: bytes, pending: Vec::new(), caught: None, unreadable }
+        Self { synced: bytes.clone(), current: bytes, unreadable, ..Self::default() }
+    }
+
+    /// Returns the token that an open handle holds. A file without handles has left the cache, along with its writeback error
+    /// and the bytes that were not written.
+    pub(super) fn open(&mut self) -> Arc<()> {
+        if let Some(token) = self.handles.upgrade() {
+            return token;
+        }
+
+        if self.take_writeback_error() {
+            self.sync();
+            self.current = self.synced.clone();
+        }
+
+        let token = Arc::new(());
+        self.handles = Arc::downgrade(&token);
+        token
+    }
+
+    /// Fails the writeback of the last write. It still reads back, but only the file's length can become durable.
+    pub(super) fn fail_writeback(&mut self) {
+        self.pending.pop();
+        self.pending.push(Change::Length(self.current.len()));
+        self.has_writeback_error = true;
+    }
+
+    /// Reports a failed writeback, once.
+    pub(super) fn take_writeback_error(&mut self) -> bool {
+        std::mem::take(&mut self.has_writeback_error)
     }
 
     /// Applies a change that is visible to readers but not yet durable.
@@ -72,7 +105,7 @@ impl FileContents {
 
     /// The file as a new process sees it if there was no power loss.
     pub(super) fn as_seen(&self) -> Self {
-        Self { caught: None, ..self.clone() }
+        Self { caught: None, handles: Weak::new(), ..self.clone() }
     }
 
     /// Drops the pending changes: they still read back, but can no longer become durable.

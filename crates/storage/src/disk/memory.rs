@@ -6,7 +6,8 @@
 //! outcome ([`MemoryDisk::power_loss_outcomes`]) or, if there are too many, a sample ([`MemoryDisk::after_power_loss`]).
 //!
 //! Injectable faults: lost, torn and reordered writes and name changes (`memory/power_loss.rs`); one-off operation failures,
-//! short writes, unreadable ranges, bit flips and slow syncs (`memory/faults.rs`); a full disk (`memory/capacity.rs`).
+//! short writes, failed writebacks, unreadable ranges, bit flips and slow syncs (`memory/faults.rs`); a full disk
+//! (`memory/capacity.rs`).
 
 mod faults;
 mod power_loss;
@@ -38,6 +39,7 @@ struct State {
     syncs: u64,
     crash_at: Option<u64>,
     fail_at: BTreeSet<u64>,
+    fail_writeback_at: Option<u64>,
     /// Operations that write only some bytes and then fail.
     short_at: BTreeMap<u64, ShortWrite>,
     has_short_overwrite: bool,
@@ -147,12 +149,18 @@ impl MemoryDisk {
         let mut state = self.lock();
         state.crash_at = None;
         state.fail_at.clear();
+        state.fail_writeback_at = None;
         state.short_at.clear();
     }
 
     /// Sets whether the disk is full. If so, creating or growing a file fails with `StorageFull`, and all else works.
     pub fn set_full(&self, full: bool) {
         self.lock().full = full;
+    }
+
+    fn handle(&self, image: Arc<Mutex<FileContents>>) -> Arc<dyn DiskFile> {
+        let token = lock(&image).open();
+        Arc::new(MemoryFile { state: self.state.clone(), image, _token: token })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -214,14 +222,14 @@ impl Disk for MemoryDisk {
         }
         let image = Arc::new(Mutex::new(FileContents::default()));
         state.change_name(&parent, NameChange::Put(name, Node::File(image.clone())))?;
-        Ok(Arc::new(MemoryFile { state: self.state.clone(), image }))
+        Ok(self.handle(image))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let state = self.lock();
         state.check_power()?;
         match state.node(&normal(path)?)? {
-            Some(Node::File(image)) => Ok(Arc::new(MemoryFile { state: self.state.clone(), image })),
+            Some(Node::File(image)) => Ok(self.handle(image)),
             Some(Node::Directory) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
@@ -361,6 +369,7 @@ impl NameChange {
 struct MemoryFile {
     state: Arc<Mutex<State>>,
     image: Arc<Mutex<FileContents>>,
+    _token: Arc<()>,
 }
 
 impl DiskFile for MemoryFile {
@@ -384,6 +393,9 @@ impl DiskFile for MemoryFile {
         match state.begin()? {
             Fate::Done => {
                 lock(&self.image).change(Change::Write { offset, bytes: bytes.to_vec() });
+                if state.fail_writeback_at == Some(state.operations) {
+                    lock(&self.image).fail_writeback();
+                }
                 Ok(())
             }
             Fate::Failed => Err(failed_once()),
@@ -411,8 +423,9 @@ impl DiskFile for MemoryFile {
         state.syncs += 1;
         match state.begin()? {
             Fate::Done => {
-                lock(&self.image).sync();
-                Ok(())
+                let mut image = lock(&self.image);
+                image.sync();
+                if image.take_writeback_error() { Err(failed_once()) } else { Ok(()) }
             }
             Fate::Failed | Fate::Short(_) => {
                 lock(&self.image).forget_pending();

@@ -6,6 +6,9 @@
 //! After a power loss, a caller may rely only on file contents covered by a successful [`DiskFile::sync_data`], and on
 //! names covered by a successful [`Disk::sync_dir`] of their directory. A 512-byte sector is written atomically; everything
 //! else may be old, new or a mixture.
+//!
+//! A sync covers a write only if the file stayed open in between. Linux keeps a writeback error in the cached inode, which it
+//! may evict once the last descriptor is closed. A writer must keep the file open, or read the bytes back after the sync.
 
 mod contents;
 mod freeing;
@@ -17,8 +20,10 @@ mod parallel;
 mod platform;
 mod read_only;
 mod real;
+mod unsynced;
 mod window;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -28,6 +33,7 @@ pub use lock::{DirectoryLock, LockError};
 pub use memory::{MemoryDisk, PowerLossOutcomes};
 pub(crate) use read_only::ReadOnly;
 pub use real::{RealDisk, make_private};
+pub(crate) use unsynced::UnsyncedFiles;
 pub(crate) use window::Window;
 
 /// The unit that a device writes atomically, in bytes.
@@ -75,6 +81,14 @@ pub trait Disk: Send + Sync {
             self.open(path).and_then(|file| file.sync_data()).map_err(|error| (path.clone(), error))?;
         }
         dirs.iter().try_for_each(|dir| self.sync_dir(dir).map_err(|error| (dir.clone(), error)))
+    }
+
+    /// Syncs open files, in any order and possibly in parallel.
+    ///
+    /// # Errors
+    /// As [`Disk::sync_all`].
+    fn sync_open(&self, files: &BTreeMap<PathBuf, Arc<dyn DiskFile>>) -> Result<(), (PathBuf, io::Error)> {
+        files.iter().try_for_each(|(path, file)| file.sync_data().map_err(|error| (path.clone(), error)))
     }
 
     /// The names of the files and directories in a directory, sorted.

@@ -34,7 +34,7 @@ pub(super) fn for_each(
 /// Each thread holds one file descriptor.
 const THREADS_MAX: usize = 16;
 /// Fewer calls do not pay for a thread.
-const PATHS_PER_THREAD: usize = 16;
+const PATHS_PER_THREAD: usize = 4;
 
 #[cfg(test)]
 mod tests {

@@ -1,5 +1,6 @@
 //! The `Disk` implementation backed by the operating system's file system.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
 use std::ops::Range;
@@ -30,6 +31,11 @@ impl Disk for RealDisk {
     fn sync_all(&self, files: &[PathBuf], dirs: &[PathBuf]) -> Result<(), (PathBuf, io::Error)> {
         parallel::for_each(files, |path| self.open(path)?.sync_data())?;
         parallel::for_each(dirs, |dir| self.sync_dir(dir))
+    }
+
+    fn sync_open(&self, files: &BTreeMap<PathBuf, Arc<dyn DiskFile>>) -> Result<(), (PathBuf, io::Error)> {
+        let paths: Vec<PathBuf> = files.keys().cloned().collect();
+        parallel::for_each(&paths, |path| files[path].sync_data())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {

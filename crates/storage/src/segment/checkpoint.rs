@@ -10,7 +10,7 @@ use mortarmq_types::{Seq, TopicIncarnation};
 use super::files::Shared;
 use super::layout::{FileIdentity, Kind};
 use super::remove::remove_topic;
-use super::written::WrittenFile;
+use super::written::{UnsyncedRange, WrittenFile};
 use super::{FlushError, SegmentWriter};
 use crate::checkpoint::{
     CHECKPOINTS_DIR, CheckpointError, CheckpointFile, CheckpointMeta, CheckpointWritten, checkpoint_numbers,
@@ -41,7 +41,7 @@ struct ListedFile {
 #[derive(Default)]
 pub(super) struct Outstanding {
     /// Files with unsynced bytes.
-    pub(super) unsynced: Vec<FileIdentity>,
+    pub(super) unsynced: Vec<UnsyncedRange>,
     /// Files whose directory entry is not synced.
     pub(super) unnamed: Vec<FileIdentity>,
     trimmed: Vec<FileIdentity>,
@@ -161,7 +161,7 @@ impl ListedFile {
 impl Outstanding {
     /// Syncs the written files and the directories of new ones, and returns the number of files.
     fn sync(&mut self, shared: &Shared) -> Result<u64, CheckpointError> {
-        let files: Vec<PathBuf> = self.unsynced.iter().map(|identity| shared.path(identity)).collect();
+        let files: Vec<PathBuf> = self.unsynced.iter().map(|range| shared.path(&range.identity)).collect();
         let partitions: BTreeSet<PathBuf> = self.unnamed.iter().map(|file| file.folder(&shared.topics)).collect();
         let topics: BTreeSet<PathBuf> = partitions.iter().filter_map(|dir| dir.parent()).map(Path::to_owned).collect();
         let root = (!partitions.is_empty()).then(|| shared.topics.clone());
@@ -170,6 +170,10 @@ impl Outstanding {
         if shared.has_failed_sync() {
             return Err(CheckpointError::Poisoned);
         }
+        for (range, path) in self.unsynced.iter().zip(&files) {
+            range.confirm(shared).map_err(CheckpointError::io("sync", path))?;
+        }
+
         (self.unsynced, self.unnamed) = Default::default();
         Ok(files.len() as u64)
     }

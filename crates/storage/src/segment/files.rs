@@ -90,7 +90,7 @@ struct OpenFiles {
 }
 
 /// Far below the usual limit of 1,024 file descriptors per process, which connections also count against.
-const MAX_OPEN_FILES: usize = 256;
+const MAX_OPEN_FILES: usize = 224;
 /// The files that are closed at once. Finding the oldest scans the whole cache, and a flush to many partitions misses every time.
 const EVICTED_FILES: usize = MAX_OPEN_FILES / 8;
 

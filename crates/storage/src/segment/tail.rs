@@ -79,7 +79,7 @@ impl Tail {
             let step_start = |offset: u64| offset - offset % WRITEBACK_STEP_BYTES;
             file.start_writeback(step_start(self.written_bytes)..step_start(self.bytes()));
             self.fresh = None;
-            sink.written.wrote(self.identity, &self.buffer);
+            sink.written.wrote(self.identity, &file, &self.buffer);
             self.last_write_bytes = self.buffer.len();
             self.written_bytes = self.bytes();
             self.buffer.clear();
@@ -88,7 +88,7 @@ impl Tail {
         if sink.written.unsynced_bytes(self.identity) >= sink.options.push_bytes {
             let failed = |source| FlushError::Io { doing: "sync", path: shared.path(&self.identity), source };
             shared.sync(&*shared.open(self.identity).map_err(FlushError::Reopen)?).map_err(failed)?;
-            sink.written.synced(self.identity);
+            sink.written.confirm_sync(self.identity, shared).map_err(failed)?;
         }
         Ok(())
     }

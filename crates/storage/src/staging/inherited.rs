@@ -8,27 +8,18 @@ use std::path::Path;
 
 use mortarmq_types::Mutant;
 
-use super::{READ_BYTES, Staging, StagingError, failed, unstaged};
-use crate::checkpoint::CheckpointFile;
+use super::{READ_BYTES, Staging, StagingError, failed, sync_failed, unstaged};
 use crate::disk::is_full;
 use crate::repairing::Repairing;
 
 impl Staging {
-    /// Whether all data that earlier processes wrote to a file is known to be synced. `next` follows it in the checkpoint's list.
-    pub(super) fn was_synced(&self, path: &Path, next: Option<&CheckpointFile>) -> Result<bool, StagingError> {
+    /// Whether all data that earlier processes wrote to a file is known to be synced.
+    pub(super) fn was_synced(&self, path: &Path) -> Result<bool, StagingError> {
         if path.to_str().and_then(unstaged).is_some() {
             return Ok(false);
         }
         // Startup truncates every file to the length that its checkpoint synced, unless the node is rebuilding after corruption.
-        if !Repairing::is_begun(&*self.disk, &self.data_dir).map_err(failed("list", &self.data_dir))? {
-            return Ok(true);
-        }
-        // The writer starts a file only after syncing the previous one, so a rebuilding node need not rewrite all its data.
-        let next = next.map(|next| self.data_dir.join(&next.path));
-        match next.filter(|next| next.parent() == path.parent() && next.extension() == path.extension()) {
-            Some(next) => Ok(self.opened(&next)?.is_some()),
-            None => Ok(false),
-        }
+        Ok(!Repairing::is_begun(&*self.disk, &self.data_dir).map_err(failed("list", &self.data_dir))?)
     }
 
     /// Rewrites a file in place, unless this process wrote it. Returns `false` if the disk is full.
@@ -38,6 +29,8 @@ impl Staging {
         }
         let file = self.disk.open(path).map_err(failed("open", path))?;
         let bytes = file.len().map_err(failed("read", path))?;
+        self.unsynced.add(&*self.disk, path, &file, bytes).map_err(sync_failed)?;
+
         let mut buffer = Vec::new();
         for offset in (0..bytes).step_by(READ_BYTES) {
             buffer.resize(READ_BYTES.min(usize::try_from(bytes - offset).unwrap_or(READ_BYTES)), 0);

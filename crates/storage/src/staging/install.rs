@@ -13,7 +13,9 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_types::Mutant;
 
-use super::{STAGED_SUFFIX, Staging, StagingError, StagingStep, failed, open_if_there, read_whole, staged};
+use super::{
+    STAGED_SUFFIX, Staging, StagingError, StagingStep, failed, open_if_there, read_whole, staged, sync_failed,
+};
 use crate::checkpoint::{
     CHECKPOINTS_DIR, CheckpointFile, LoadedCheckpoint, checkpoint_name, checkpoint_numbers, checkpoint_path,
     install_path, list_if_there, newest_install, parse_checkpoint,
@@ -173,7 +175,7 @@ fn sync_with_folders(
         folders.extend(path.ancestors().skip(1).take(2).map(Path::to_path_buf));
     }
     let folders: Vec<PathBuf> = folders.into_iter().rev().collect();
-    disk.sync_all(files, &folders).map_err(|(path, source)| failed("sync", &path)(source))
+    disk.sync_all(files, &folders).map_err(sync_failed)
 }
 
 /// Step 2: syncs the staged checkpoint and renames it.

@@ -327,3 +327,31 @@ fn install_and_lose_power(disk: &MemoryDisk, leader: &SegmentWriter, log_index: 
         assert_eq!(crc32c::crc32c(&bytes), file.crc, "{}", file.path);
     }
 }
+
+#[test]
+fn rule_2_failed_writeback_fails_install() {
+    let (_, leader, bytes) = filled(20);
+    for ahead in 1.. {
+        let (disk, mut writer, _) = filled(1);
+        let operation = disk.operations() + ahead;
+        disk.fail_writeback_at(operation);
+
+        // The second fetch rewrites the files of the first, as a new process would.
+        let mut first = writer.staging();
+        fetch(&mut first, &leader.reader(), 20, bytes);
+        drop(first);
+        let mut staging = writer.staging();
+        fetch(&mut staging, &leader.reader(), 20, bytes);
+
+        if matches!(staging.install(&mut writer), Ok(None)) {
+            let loaded = resume_install(&disk, data()).expect("it is intact").expect("it is installed");
+            for file in loaded.files.list() {
+                let contents = disk.contents(&data().join(&file.path)).expect("read");
+                assert_eq!(crc32c::crc32c(&contents), file.crc, "{} after operation {ahead}", file.path);
+            }
+        }
+        if disk.operations() < operation {
+            return;
+        }
+    }
+}

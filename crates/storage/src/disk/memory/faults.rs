@@ -22,6 +22,12 @@ impl MemoryDisk {
         self.lock().short_at.insert(operation, ShortWrite { bytes, spares_last_sector: true });
     }
 
+    /// Lets the write with this number succeed, but never reach the device. As on Linux, the file's next sync reports that,
+    /// unless all its handles are closed first: then the error is forgotten, and reads return what the device holds.
+    pub fn fail_writeback_at(&self, operation: u64) {
+        self.lock().fail_writeback_at = Some(operation);
+    }
+
     /// Makes every read that overlaps this range of a file fail, until the next call for that file. An empty range clears the
     /// fault. The fault survives a power loss.
     ///

@@ -320,3 +320,20 @@ fn a_short_write_leaves_no_sector_that_no_reader_could_have_seen() {
         assert!(found == [0; 512] || found == [7; 512], "seed {seed}: {found:?}");
     }
 }
+
+#[test]
+fn closed_file_forgets_writeback_error() {
+    for stays_open in [true, false] {
+        let disk = MemoryDisk::new();
+        let path = Path::new("file");
+        let file = disk.create_new(path).expect("created");
+        disk.fail_writeback_at(disk.operations() + 1);
+        file.write_all_at(b"lost", 0).expect("the cache takes it");
+        if !stays_open {
+            drop(file);
+        }
+
+        assert_eq!(disk.open(path).expect("opened").sync_data().is_err(), stays_open);
+        assert_eq!(disk.contents(path).expect("read"), if stays_open { *b"lost" } else { [0; 4] });
+    }
+}

@@ -3,8 +3,8 @@
 use mortarmq_types::Seq;
 
 use super::{
-    AppendError, Disk, FlushError, LedgerRecord, MemoryDisk, PARTITION, Path, ReadError, TOPIC, forty, open, read,
-    record, segment_path, seqs, stored,
+    AppendError, CheckpointMeta, Disk, FlushError, LedgerRecord, MemoryDisk, PARTITION, Partition, Path, ReadError,
+    TOPIC, forty, open, read, record, record_in, segment_path, seqs, stored,
 };
 
 #[test]
@@ -100,4 +100,68 @@ fn rule_2_a_write_that_ends_short_shows_no_record_and_the_writer_takes_nothing_m
             (failed, operation) = (failed + 1, operation + 1);
         }
     }
+}
+
+/// Appends to a segment, an index and a ledger. The writeback of the `lost`th of these writes fails.
+fn lose_write(lost: u64) -> super::SegmentWriter {
+    let disk = MemoryDisk::new();
+    let mut writer = open(&disk);
+    for seq in 1..=2 {
+        if seq == 2 {
+            writer.checkpoint(&CheckpointMeta::default(), b"").expect("written");
+            disk.fail_writeback_at(disk.operations() + lost);
+        }
+
+        let event = LedgerRecord {
+            topic: TOPIC,
+            partition: PARTITION,
+            first_seq: Seq::new(seq),
+            count: 1,
+            payload: "acked".into(),
+        };
+        writer.append(&[record(seq, 100)]).expect("appended");
+        writer.append_ledger(&[event]).expect("appended");
+        writer.flush().expect("flushed");
+    }
+    writer
+}
+
+/// Writes more files than the writer keeps open.
+fn evict_files(writer: &mut super::SegmentWriter) {
+    for partition in 100..300 {
+        writer.append(&[record_in(TOPIC, Partition::new(partition), 1, 10)]).expect("appended");
+    }
+    writer.flush().expect("flushed");
+}
+
+#[test]
+fn rule_2_forgotten_writeback_error_fails_checkpoint() {
+    for (lost, kind) in [(1, ".segment"), (2, ".index"), (3, ".ledger")] {
+        let mut writer = lose_write(lost);
+        let pending = writer.begin_checkpoint(&CheckpointMeta::default()).expect("begun");
+        evict_files(&mut writer);
+
+        let error = pending.write(b"").expect_err("a write was lost").to_string();
+        assert!(error.starts_with("cannot sync") && error.ends_with(kind), "{error}");
+    }
+}
+
+#[test]
+fn rule_2_forgotten_writeback_error_fails_flush() {
+    let mut writer = lose_write(1);
+    evict_files(&mut writer);
+
+    writer.append(&[record(3, 2048)]).expect("appended");
+    assert!(matches!(writer.flush(), Err(FlushError::Io { doing: "sync", .. })));
+}
+
+#[test]
+fn closing_files_costs_no_sync() {
+    let disk = MemoryDisk::new();
+    let mut writer = open(&disk);
+    let syncs = disk.syncs();
+
+    evict_files(&mut writer);
+    assert_eq!(disk.syncs(), syncs);
+    assert_eq!(writer.checkpoint(&CheckpointMeta::default(), b"").expect("written").synced, 400);
 }
