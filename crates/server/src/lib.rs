@@ -46,7 +46,9 @@ pub use host::file_system::{Backing, FileSystem, file_system, known_file_system}
 pub use host::machine::free_bytes;
 pub use host::open_files::{FILES_WANTED, TooFewFiles, client_permits};
 pub use mortarmq_http::CrossSiteGuard;
-pub use mortarmq_node::drive::{ForeignData, RecoverError, RestoreError, Restored, restore, verify};
+pub use mortarmq_node::drive::{
+    ForeignData, RecoverError, RestoreError, Restored, describe_damage, restore, restore_damaged, verify,
+};
 pub use mortarmq_sqs::is_key_id as is_sqs_key_id;
 pub use runtime::threads::EXIT_DISK_FAILED;
 pub use server::{Addresses, Running, Server, StartError};

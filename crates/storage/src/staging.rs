@@ -6,12 +6,14 @@
 //!
 //! # Invariants
 //! 1. Nothing that the current state needs is modified before the install's commit point.
-//! 2. A file counts as fetched only if it is complete and has the checksum that the checkpoint lists.
+//! 2. A file counts as fetched only if it is complete and has the checksum that the checkpoint lists, unless a backup
+//!    salvages it.
 //! 3. Data that an earlier process may have failed to sync is rewritten before it counts (`staging/inherited.rs`).
 //! 4. A written file stays open until it is synced.
 
 mod inherited;
 mod install;
+mod salvage;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,7 +31,7 @@ use crate::disk::{Disk, DiskFile, UnsyncedFiles, is_full};
 use crate::segment::{FileIdentity, have_diverged};
 
 pub use install::{finish_install, resume_install};
-pub(crate) use install::{remove_older_checkpoints, sweep};
+pub(crate) use install::{remove_older_checkpoints, sweep, sweep_matching};
 
 /// The staging area for a checkpoint that is being fetched from another node.
 pub struct Staging {
@@ -88,6 +90,13 @@ pub enum StagingError {
     Checkpoint(#[source] CheckpointError),
 }
 
+/// The result of writing a chunk.
+pub(crate) enum Appended {
+    Step(StagingStep),
+    /// The chunk completed a file that fails its checksum. [`Staging::check`] requests it again.
+    Mismatch(Wanted),
+}
+
 struct Open {
     log_index: u64,
     bytes: u64,
@@ -98,7 +107,7 @@ struct Open {
 }
 
 /// The file that is being fetched.
-struct Wanted {
+pub(crate) struct Wanted {
     file: CheckpointFile,
     handle: Arc<dyn DiskFile>,
     path: PathBuf,
@@ -169,38 +178,53 @@ impl Staging {
     /// # Errors
     /// Disk errors. A full disk is not an error.
     pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<StagingStep, StagingError> {
-        let Some(wanted) = self.open.as_mut().and_then(|open| open.wanted.as_mut()) else {
-            return Ok(StagingStep::Lost);
+        match self.append(offset, data)? {
+            Appended::Step(step) => Ok(step),
+            Appended::Mismatch(wanted) => {
+                wanted.handle.set_len(0).map_err(failed("cut", &wanted.path))?;
+                self.open = None;
+                Ok(StagingStep::Lost)
+            }
+        }
+    }
+
+    /// As [`Staging::write`], but leaves a file that fails its checksum to the caller.
+    pub(crate) fn append(&mut self, offset: u64, data: &[u8]) -> Result<Appended, StagingError> {
+        let Some(open) = &mut self.open else { return Ok(Appended::Step(StagingStep::Lost)) };
+        if let Some(wanted) = &mut open.wanted
+            && offset == wanted.have_bytes
+            && data.len() as u64 <= wanted.file.bytes - offset
+        {
+            self.unsynced.add(&*self.disk, &wanted.path, &wanted.handle, data.len() as u64).map_err(sync_failed)?;
+            match wanted.handle.write_all_at(data, offset) {
+                Ok(()) => wanted.have_bytes += data.len() as u64,
+                Err(error) if is_full(&error) => return Ok(Appended::Step(self.no_room())),
+                Err(source) => return Err(failed("write", &wanted.path)(source)),
+            }
+        }
+
+        let Some(wanted) = open.wanted.take_if(|wanted| wanted.have_bytes == wanted.file.bytes) else {
+            return Ok(Appended::Step(self.wants()));
         };
-        let fits = offset == wanted.have_bytes && data.len() as u64 <= wanted.file.bytes - offset;
-        if !fits {
-            return Ok(self.wants());
-        }
-        self.unsynced.add(&*self.disk, &wanted.path, &wanted.handle, data.len() as u64).map_err(sync_failed)?;
-        match wanted.handle.write_all_at(data, offset) {
-            Ok(()) => wanted.have_bytes += data.len() as u64,
-            Err(error) if is_full(&error) => return Ok(self.no_room()),
-            Err(source) => return Err(failed("write", &wanted.path)(source)),
-        }
-        if wanted.have_bytes < wanted.file.bytes {
-            return Ok(self.wants());
-        }
-        let Some(wanted) = self.open.as_mut().and_then(|open| open.wanted.take()) else { return Ok(StagingStep::Lost) };
-        if self.open.as_ref().is_some_and(|open| open.loaded.is_none()) {
-            return match self.look_at_checkpoint()? {
+        if open.loaded.is_none() {
+            return Ok(Appended::Step(match self.look_at_checkpoint()? {
                 // The file is complete but not a valid checkpoint. Requesting it again would return the same bytes.
                 StagingStep::Wants { .. } if !Mutant::RottenCheckpointUntold.is_on() => {
                     self.open = None;
-                    Ok(StagingStep::Lost)
+                    StagingStep::Lost
                 }
-                step => Ok(step),
-            };
+                step => step,
+            }));
         }
+
         if crc_of(&*wanted.handle, &wanted.path, wanted.file.bytes)? != wanted.file.crc {
-            wanted.handle.set_len(0).map_err(failed("cut", &wanted.path))?;
-            self.open = None;
-            return Ok(StagingStep::Lost);
+            return Ok(Appended::Mismatch(wanted));
         }
+        self.accept(&wanted).map(Appended::Step)
+    }
+
+    /// Counts a file as fetched, and goes on to the next.
+    fn accept(&mut self, wanted: &Wanted) -> Result<StagingStep, StagingError> {
         if let Some(open) = &mut self.open {
             open.place += 1;
         }
@@ -245,7 +269,7 @@ impl Staging {
             let Some(handle) = self.opened(path)? else { return Ok(false) };
             let found = handle.len().map_err(failed("read", path))?;
             let fits = found == file.bytes || (may_be_longer && found > file.bytes);
-            Ok(fits && crc_of(&*handle, path, file.bytes)? == file.crc)
+            Ok(fits && crc_of(&*handle, path, file.bytes).is_ok_and(|crc| crc == file.crc))
         };
         let beside = staged(&path);
         if !is_sound(&path, true)? {
@@ -386,7 +410,7 @@ pub(crate) fn crc_of(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<u32
     Ok(crc)
 }
 
-fn read_whole(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<Bytes, StagingError> {
+pub(crate) fn read_whole(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<Bytes, StagingError> {
     let too_large = |_| failed("read", path)(io::ErrorKind::FileTooLarge.into());
     let mut buffer = vec![0; usize::try_from(bytes).map_err(too_large)?];
     file.read_exact_at(&mut buffer, 0).map_err(failed("read", path))?;
@@ -398,7 +422,7 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Staging
     move |source| StagingError::Io { doing, path, source }
 }
 
-fn sync_failed((path, source): (PathBuf, io::Error)) -> StagingError {
+pub(crate) fn sync_failed((path, source): (PathBuf, io::Error)) -> StagingError {
     StagingError::Io { doing: "sync", path, source }
 }
 

@@ -7,17 +7,20 @@ use std::time::{Duration, Instant};
 use indicatif::ProgressBar;
 use mortarmq_admin_api::BackupView;
 use mortarmq_server::backup::{self, BackupError, Download, DownloadStep, DownloadTotals, Manifest};
-use mortarmq_server::{DirectoryLock, RealDisk, make_private};
+use mortarmq_server::{DirectoryLock, RealDisk, describe_damage, make_private};
+use mortarmq_wire::ErrorCode;
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::errors::{Failure, chain};
-use crate::output::{Cell, Progress, RowArgs, Rows, note, utc};
+use crate::output::{Cell, Progress, RowArgs, Rows, note, one_line, utc};
 
 /// Back up a running cluster to a directory
 ///
 /// Works on any node. The backup contains everything that was confirmed before the command started. A directory that holds an
 /// earlier backup is updated, and only new data is downloaded; if that is interrupted, the earlier backup stays valid and the
 /// next run resumes. A backup is not encrypted, and contains messages and password hashes.
+///
+/// If partition files are damaged on the leader, the command saves all that is readable, names them, and exits with 1.
 ///
 /// Columns: commit_index, taken_at, files, bytes, downloaded_bytes.
 #[derive(Debug, clap::Args)]
@@ -82,7 +85,22 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut rows = Rows::listed(COLUMNS, args.rows);
     let sizes = [totals.files, totals.bytes, downloaded].map(Cell::Number);
     rows.push([Cell::Number(view.commit_index), Cell::Text(utc(view.taken_at_ms))].into_iter().chain(sizes).collect())?;
-    rows.finish()
+    rows.finish()?;
+    report_damage(&totals)
+}
+
+fn report_damage(totals: &DownloadTotals) -> Result<(), Failure> {
+    if totals.damaged.is_empty() {
+        return Ok(());
+    }
+
+    for line in describe_damage(Path::new(""), &totals.damaged, &totals.snapshot) {
+        note(one_line(&format!("warning: on the leader, {line}")));
+    }
+    Err(Failure::local(
+        "the backup lacks the damaged parts of these files; everything else is saved and can be restored",
+        "on a single node, keep this backup and see runbook RB-2; in a cluster, run mortarmq leader transfer and back up again",
+    ))
 }
 
 /// Creates a directory that only its owner can read, and locks it.
@@ -122,8 +140,13 @@ impl Run<'_> {
         loop {
             match download.next_step().map_err(Interruption::Local)? {
                 DownloadStep::Fetch { file, offset, bytes } => {
-                    let data = self.fetch(view, &file, offset, bytes)?;
-                    download.write(offset, &data).map_err(Interruption::Local)?;
+                    let stored = match self.fetch(view, &file, offset, bytes) {
+                        Err(Interruption::Remote(failure)) if failure.code() == Some(ErrorCode::OffsetGone) => {
+                            download.handle_unreadable()
+                        }
+                        fetched => download.write(offset, &fetched?),
+                    };
+                    stored.map_err(Interruption::Local)?;
                 }
                 // Checking an earlier backup may take longer than the leader waits.
                 DownloadStep::Working if self.next_request.elapsed() > KEEP_ALIVE => {
@@ -159,7 +182,9 @@ fn not_written(error: &BackupError) -> Failure {
         BackupError::NotEmpty { .. } | BackupError::OtherCluster { .. } | BackupError::Manifest(_) => {
             "choose a new or empty directory"
         }
-        BackupError::DamagedAtSource { .. } => "wait until the leader has repaired it, or use mortarmq leader transfer",
+        BackupError::DamagedAtSource { .. } => {
+            "publish any message and run the command again, so that the leader writes a new checkpoint"
+        }
         _ => "fix the problem and run the command again; it keeps what it has downloaded",
     };
     Failure::local(chain(error), remedy)

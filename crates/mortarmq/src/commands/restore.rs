@@ -14,6 +14,7 @@ use crate::output::{Cell, Progress, RowArgs, Rows, note, one_line, shell_word, u
 ///
 /// Runs offline and only reads the source. A backup is verified first. The data directory of one surviving node is restored to
 /// the end of its log; use that when a majority of the nodes is lost for good. Grow the result with `mortarmq members add`.
+/// Of a node's damaged or missing partition files, the readable part is restored, and a warning names each one.
 ///
 /// Columns: commit_index and written_at of the last restored command, topics, and the epoch at the end of the source's log.
 #[derive(Debug, clap::Args)]
@@ -28,6 +29,9 @@ pub(crate) struct Args {
     /// The node_id of the node that will use it
     #[arg(long, value_name = "ID", default_value_t = 0)]
     node_id: u16,
+    /// Restore the readable part of a backup whose partition files were damaged after it was taken
+    #[arg(long)]
+    allow_damage: bool,
     #[command(flatten)]
     rows: RowArgs,
 }
@@ -42,7 +46,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     getrandom::fill(&mut cluster_id).map_err(|error| Failure::local(error.to_string(), "try again"))?;
     let (disk, progress): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Progress::of("bytes copied", None));
     let (bar, owner) = (progress.bar(), (NodeId::new(args.node_id), cluster_id));
-    let restored = mortarmq_server::restore(&disk, (&args.dir, &args.data_dir), owner, &mut |bytes| bar.inc(bytes));
+    let restore = if args.allow_damage { mortarmq_server::restore_damaged } else { mortarmq_server::restore };
+    let restored = restore(&disk, (&args.dir, &args.data_dir), owner, &mut |bytes| bar.inc(bytes));
     drop(progress);
     print(args, &restored.map_err(|error| not_restored(&error))?)
 }
@@ -57,11 +62,8 @@ fn print(args: &Args, restored: &Restored) -> Result<(), Failure> {
         Cell::Number(epoch.get()),
     ])?;
     rows.finish()?;
-    for path in damaged {
-        note(one_line(&format!(
-            "warning: {} fails its checksum; some of its messages may be unreadable",
-            path.display()
-        )));
+    for line in damaged {
+        note(one_line(&format!("warning: {line}")));
     }
     note(format_args!(
         "restored up to commit index {commit_index}. Whatever the original cluster did later is undone:\n\
@@ -79,7 +81,7 @@ fn not_restored(error: &RestoreError) -> Failure {
     let remedy = match error {
         RestoreError::Files(BackupError::NotEmpty { .. }) => "choose a new or empty directory with --data-dir",
         RestoreError::Damaged(_) => {
-            "take a new backup into an empty directory, or use another one; mortarmq verify lists all damage"
+            "use another backup; if mortarmq verify lists only files under topics/, --allow-damage restores the rest"
         }
         RestoreError::NoData(_) => "pass a directory that mortarmq backup wrote, or a node's data_dir",
         RestoreError::CatchingUp(_) => "use the directory of another node, or a backup",

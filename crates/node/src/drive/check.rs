@@ -17,7 +17,7 @@ use mortarmq_storage::checkpoint::{CHECKPOINTS_DIR, peek_checkpoint};
 use mortarmq_storage::journal::Scanned;
 use mortarmq_storage::segment::last_applied;
 use mortarmq_storage::{
-    Covered, Disk, Finding, Identity, Journal, JournalError, Repairing, Summary, VerifyError, backup,
+    Covered, Disk, Finding, Identity, Journal, JournalError, LoadedCheckpoint, Repairing, Summary, VerifyError, backup,
 };
 use mortarmq_types::CommitIndex;
 use mortarmq_util::error_chain;
@@ -91,17 +91,28 @@ pub(super) fn config_of(disk: &dyn Disk, data_dir: &Path, identity: &Identity) -
 /// # Errors
 /// If a node cannot be built from the data. Nothing is changed.
 pub(super) fn check(disk: &dyn Disk, data_dir: &Path, config: NodeConfig) -> Result<CommitIndex, RecoverError> {
-    let (loaded, is_installing) = peek_checkpoint(disk, data_dir).map_err(RecoverError::Checkpoint)?.unzip();
+    let checkpoint = peek_checkpoint(disk, data_dir).map_err(RecoverError::Checkpoint)?;
+    if let Some((loaded, is_installing)) = &checkpoint {
+        loaded.files.check_on(disk, data_dir, *is_installing).map_err(RecoverError::Checkpoint)?;
+    }
+    check_log(disk, data_dir, config, checkpoint)
+}
+
+/// As [`check`], but partition files may be missing or damaged. `checkpoint` is the result of [`peek_checkpoint`].
+pub(super) fn check_log(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    config: NodeConfig,
+    checkpoint: Option<(LoadedCheckpoint, bool)>,
+) -> Result<CommitIndex, RecoverError> {
+    let (loaded, is_installing) = checkpoint.unzip();
     let is_installing = is_installing == Some(true);
     let covered = loaded.as_ref().map(|loaded| Covered { log_index: loaded.meta.log_index });
     let listed = loaded.as_ref().map_or(&[][..], |loaded| loaded.files.list());
     let applied = last_applied(disk, data_dir, listed, &command_of).map_err(RecoverError::Topics)?;
     let shard = config.shard;
     let mut recovery = match loaded {
-        Some(loaded) => {
-            loaded.files.check_on(disk, data_dir, is_installing).map_err(RecoverError::Checkpoint)?;
-            NodeRecovery::from_loaded(config, loaded)
-        }
+        Some(loaded) => NodeRecovery::from_loaded(config, loaded),
         None => NodeRecovery::new(config),
     }
     .map_err(RecoverError::Node)?;

@@ -30,7 +30,7 @@ pub use journal_writer::JournalBatchWriter;
 pub use nodes_file::{NODES_FILE, read_nodes, write_nodes};
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode, recover};
-pub use restore::{RestoreError, Restored, restore};
+pub use restore::{RestoreError, Restored, describe_damage, restore, restore_damaged};
 pub use segment_writer::{CheckpointJob, DeferReason, Flushed, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};

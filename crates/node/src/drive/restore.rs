@@ -7,6 +7,7 @@
 //! 1. The source is only read, and the target is written only if it is empty.
 //! 2. The identity is written last, so no node starts with an incomplete restore.
 
+use std::cell::LazyCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,16 +16,18 @@ use mortarmq_replica::{Entry, EntryKind, Membership, Replica};
 use mortarmq_shard::{BatchBuilder, BatchTime, Command, Shard};
 use mortarmq_storage::backup::{self, BackupError};
 use mortarmq_storage::checkpoint::peek_checkpoint;
+use mortarmq_storage::segment::DamagedFile;
 use mortarmq_storage::{
     Covered, Disk, Finding, HardState, Identity, IdentityState, Journal, JournalBatch, JournalOptions,
     LoadedCheckpoint, Repairing,
 };
 use mortarmq_types::{CommitIndex, Epoch, NodeId, ShardId, WallTime};
 
-use super::check::{check, config_of};
+use super::check::{check_log, config_of};
 use super::identity::ForeignData;
 use super::recover::{RecoverError, stop};
 use crate::api::config::{NodeConfig, Peer};
+use crate::dead_letters::envelope::key_and_size;
 use crate::recovery::{NodeError, from_journal, to_journal};
 use crate::tasks::apply_version::check_supported;
 use crate::write::open_batch::BATCH_MAX_BYTES;
@@ -41,8 +44,8 @@ pub struct Restored {
     pub written_at: WallTime,
     /// The number of topics.
     pub topics: u64,
-    /// Files of a node's directory that fail their checksum. Their damaged messages are held as unreadable.
-    pub damaged: Vec<PathBuf>,
+    /// A line for each partition file that was damaged or missing. Lost messages are held as unreadable.
+    pub damaged: Vec<String>,
 }
 
 /// Why a restore failed.
@@ -69,7 +72,7 @@ pub enum RestoreError {
 }
 
 /// Restores `source` into `target`, for the node `node_id` of a new cluster with the id `cluster_id`. `on_bytes` reports each
-/// copied piece. The caller holds the locks of both directories.
+/// copied file. The caller holds the locks of both directories.
 ///
 /// Of a node's journal, even the entries that it does not know to be committed are restored: a lost majority may have confirmed
 /// them (P1).
@@ -79,6 +82,31 @@ pub enum RestoreError {
 /// # Errors
 /// [`RestoreError`]. If the target is no longer empty afterwards, no node starts with it.
 pub fn restore(
+    disk: &Arc<dyn Disk>,
+    (source, target): (&Path, &Path),
+    owner: (NodeId, [u8; 16]),
+    on_bytes: &mut dyn FnMut(u64),
+) -> Result<Restored, RestoreError> {
+    let mut damage = None;
+    if backup::is_backup(&**disk, source) {
+        backup::verify(&**disk, source, &mut |finding| {
+            if !backup::was_saved_damaged(&**disk, &finding.path) {
+                damage.get_or_insert(finding);
+            }
+        });
+    }
+
+    match damage {
+        Some(finding) => Err(RestoreError::Damaged(finding)),
+        None => restore_damaged(disk, (source, target), owner, on_bytes),
+    }
+}
+
+/// As [`restore`], but also accepts a backup whose partition files were damaged after it was taken.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_damaged(
     disk: &Arc<dyn Disk>,
     (source, target): (&Path, &Path),
     (node_id, cluster_id): (NodeId, [u8; 16]),
@@ -95,7 +123,8 @@ pub fn restore(
     let mut damaged = Vec::new();
     if let Some(mut copy) = loaded.clone() {
         copy.meta.membership = membership.encode();
-        damaged = backup::copy_checkpoint(&**disk, (source, target), &copy, on_bytes)?;
+        let files = backup::copy_checkpoint(&**disk, (source, target), &copy, key_and_size, on_bytes)?;
+        damaged = describe_damage(source, &files, &copy.snapshot);
     }
     let mut log = NewLog::create(disk, target, &membership, shard, loaded.as_ref())?;
     if let Some(owner) = owner {
@@ -109,15 +138,21 @@ pub fn restore(
     Ok(Restored { commit_index, epoch, written_at, topics, damaged })
 }
 
+/// Describes each damaged file under `dir` in a line, with the name that its topic has in the checkpoint's `snapshot`.
+#[must_use]
+pub fn describe_damage(dir: &Path, files: &[DamagedFile], snapshot: &Bytes) -> Vec<String> {
+    let shard = LazyCell::new(|| Shard::from_snapshot(snapshot.clone()).unwrap_or_default());
+    let describe = |DamagedFile { path, topic, partition, loss }: &DamagedFile| {
+        let name = shard.state().topics.get(topic).map_or_else(|| topic.to_hex(), |found| found.name.to_string());
+        format!("{} (topic {name}, partition {partition}) is damaged or missing: {loss}", dir.join(path).display())
+    };
+    files.iter().map(describe).collect()
+}
+
 /// Checks the source. Returns its checkpoint and, if it is a node's directory, that node's configuration.
 fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoint>, Option<NodeConfig>), RestoreError> {
     if backup::is_backup(disk, source) {
-        let mut first = None;
-        backup::verify(disk, source, &mut |finding| _ = first.get_or_insert(finding));
-        return match first {
-            Some(finding) => Err(RestoreError::Damaged(finding)),
-            None => Ok((Some(backup::load(disk, source)?.1), None)),
-        };
+        return Ok((Some(backup::load(disk, source)?.1), None));
     }
     let unreadable = |error| RecoverError::DataDir { path: source.into(), source: error };
     let identity = Identity::read(disk, source).map_err(ForeignData::Identity)?;
@@ -131,7 +166,7 @@ fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoin
     if is_installing == Some(true) || Repairing::is_begun(disk, source).map_err(unreadable)? {
         return Err(RestoreError::CatchingUp(source.into()));
     }
-    check(disk, source, owner.clone())?;
+    check_log(disk, source, owner.clone(), loaded.clone().zip(is_installing))?;
     Ok((loaded, Some(owner)))
 }
 

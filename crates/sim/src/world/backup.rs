@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -33,6 +33,8 @@ pub(super) struct Backups {
     next_query: u64,
     /// Whether the directory has ever held a complete backup.
     is_complete: bool,
+    /// The files that the last complete backup reported as damaged on the leader.
+    damaged: Vec<PathBuf>,
     /// The state at each checkpoint that any node has taken, by log index.
     states: BTreeMap<u64, Bytes>,
 }
@@ -50,7 +52,15 @@ struct Round {
 impl Backups {
     pub(super) fn new(rng: Rng) -> Self {
         let (disk, states) = (MemoryDisk::new(), BTreeMap::new());
-        Self { rng, disk, round: None, next_query: BACKUP_QUERIES.start + 1, is_complete: false, states }
+        Self {
+            rng,
+            disk,
+            round: None,
+            next_query: BACKUP_QUERIES.start + 1,
+            is_complete: false,
+            damaged: Vec::new(),
+            states,
+        }
     }
 }
 
@@ -109,6 +119,9 @@ impl World {
             (Err(failure), _) if failure.code == ErrorCode::OffsetGone && !was_corrupted(machine) => {
                 return self.fail(format!("the leader lost a file that a backup has pinned: {}", failure.message));
             }
+            (Err(failure), Some((_, download))) if failure.code == ErrorCode::OffsetGone => {
+                download.handle_unreadable()
+            }
             _ => return self.end_round(),
         };
         if let Err(error) = result {
@@ -128,7 +141,11 @@ impl World {
         backups.disk = backups.disk.after_power_loss(backups.rng.next_u64());
         let (mut damage, pause_us) = (None, backups.rng.between(1, 2000 * self.settings.backup_ms));
         if backups.is_complete {
-            backup::verify(&backups.disk, Path::new(BACKUP_DIR), &mut |finding| damage = Some(finding));
+            backup::verify(&backups.disk, Path::new(BACKUP_DIR), &mut |finding| {
+                if !backups.damaged.contains(&finding.path) {
+                    damage = Some(finding);
+                }
+            });
             self.tally.reach_times("backup update interrupted", u64::from(was_interrupted));
         }
         if let Some(finding) = damage {
@@ -145,9 +162,15 @@ impl World {
             node,
             Input::Act { query: BACKUP_QUERIES.start, act: AdminOperation::Backup(id, BackupOperation::End) },
         );
-        if let Err(error) = download.finish() {
-            return self.fail(format!("a backup failed: {}", error_chain(&error)));
+        let damaged = match download.finish() {
+            Ok(totals) => totals.damaged,
+            Err(error) => return self.fail(format!("a backup failed: {}", error_chain(&error))),
+        };
+        if !damaged.is_empty() && !was_corrupted(&self.nodes[node]) {
+            return self.fail(format!("a backup of an intact node is damaged: {damaged:?}"));
         }
+
+        self.backups.damaged = damaged.iter().map(|file| Path::new(BACKUP_DIR).join(&file.path)).collect();
         self.backups.is_complete = true;
         self.end_round();
         let is_intact = !self.nodes.iter().any(was_corrupted);

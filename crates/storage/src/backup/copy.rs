@@ -1,12 +1,14 @@
 //! Starts a data directory with a copy of a checkpoint and its files.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{BackupError, PIECE_BYTES, failed, require_only};
+use super::{BackupError, PIECE_BYTES, failed, read_with_gaps, require_only};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointFile, LoadedCheckpoint, encode_head};
-use crate::disk::{Disk, UnsyncedFiles, create_dir_durable};
-use crate::segment::write_checkpoint_file;
+use crate::disk::{Disk, DiskFile, UnsyncedFiles, create_dir_durable};
+use crate::segment::{DamagedFile, KeyAndSize, Salvage, write_checkpoint_file};
+use crate::staging::{read_whole, sync_failed};
 
 /// Checks that a directory is missing or empty.
 ///
@@ -17,57 +19,97 @@ pub fn require_empty(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
 }
 
 /// Copies the listed bytes of every file from `source` to `target`, and writes the checkpoint there. `on_bytes` reports progress.
-/// Returns the source files that fail their checksum, which are copied as they are.
+/// Returns the files that are corrupt, truncated or missing, of which the readable part is copied.
+///
+/// The new checkpoint lists the checksums of the copies, or no other node could catch up from it. Each lost entry still fails
+/// its own checksum.
 ///
 /// # Durability
 /// The files and the checkpoint.
 /// # Errors
-/// Disk errors, also if a file is missing or too short.
+/// Disk errors of the target, or a source file that this user may not read.
 pub fn copy_checkpoint(
     disk: &dyn Disk,
     (source, target): (&Path, &Path),
     loaded: &LoadedCheckpoint,
+    key_and_size: KeyAndSize,
     on_bytes: &mut dyn FnMut(u64),
-) -> Result<Vec<PathBuf>, BackupError> {
-    let (mut damaged, mut files, mut dirs) = (Vec::new(), Vec::new(), BTreeSet::new());
-    let mut unsynced = UnsyncedFiles::default();
-    for file in loaded.files.list() {
-        let (from, to) = (source.join(&file.path), target.join(&file.path));
-        dirs.extend(to.ancestors().skip(1).take(3).map(Path::to_path_buf));
-        if copy_file(disk, (&from, &to), file, &mut unsynced, on_bytes)? != file.crc {
-            damaged.push(from);
-        }
-        files.push(to);
+) -> Result<Vec<DamagedFile>, BackupError> {
+    let mut copier =
+        Copier { disk, source, target, key_and_size, unsynced: UnsyncedFiles::default(), damaged: Vec::new() };
+    let mut list = loaded.files.list().to_vec();
+    let mut dirs = BTreeSet::new();
+    for file in &mut list {
+        file.crc = copier.copy(file)?;
+        dirs.extend(target.join(&file.path).ancestors().skip(1).take(3).map(Path::to_path_buf));
+        on_bytes(file.bytes);
     }
+
     let dirs: Vec<PathBuf> = dirs.into_iter().rev().collect();
-    disk.sync_all(&files, &dirs).map_err(|(path, error)| failed("sync", &path)(error))?;
+    copier.unsynced.sync(disk).map_err(sync_failed)?;
+    disk.sync_all(&[], &dirs).map_err(sync_failed)?;
+
     let checkpoints = target.join(CHECKPOINTS_DIR);
     create_dir_durable(disk, &checkpoints).map_err(failed("create", &checkpoints))?;
-    let head = encode_head(&loaded.meta, loaded.files.list(), &loaded.snapshot)?;
+    let head = encode_head(&loaded.meta, &list, &loaded.snapshot)?;
     write_checkpoint_file(disk, &checkpoints, loaded.meta.log_index, &head, &loaded.snapshot)?;
-    Ok(damaged)
+    Ok(copier.damaged)
 }
 
-/// Returns the checksum of the copied bytes.
-fn copy_file(
-    disk: &dyn Disk,
-    (from, to): (&Path, &Path),
-    listed: &CheckpointFile,
-    unsynced: &mut UnsyncedFiles,
-    on_bytes: &mut dyn FnMut(u64),
-) -> Result<u32, BackupError> {
-    let dir = to.parent().expect("a listed file is in a partition's directory");
-    disk.create_dir_all(dir).map_err(failed("create", dir))?;
-    let source = disk.open_to_read(from).map_err(failed("read", from))?;
-    let target = disk.create_new(to).map_err(failed("create", to))?;
-    unsynced.add(disk, to, &target, listed.bytes).map_err(|(path, error)| failed("sync", &path)(error))?;
-    let (mut crc, mut piece) = (0, Vec::new());
+struct Copier<'a> {
+    disk: &'a dyn Disk,
+    source: &'a Path,
+    target: &'a Path,
+    key_and_size: KeyAndSize,
+    unsynced: UnsyncedFiles,
+    damaged: Vec<DamagedFile>,
+}
+
+impl Copier<'_> {
+    /// Copies a file, and returns the checksum of the copy.
+    fn copy(&mut self, listed: &CheckpointFile) -> Result<u32, BackupError> {
+        let to = self.target.join(&listed.path);
+        let dir = to.parent().expect("a listed file is in a partition's directory");
+        self.disk.create_dir_all(dir).map_err(failed("create", dir))?;
+        let target = self.disk.create_new(&to).map_err(failed("create", &to))?;
+        self.unsynced.add(self.disk, &to, &target, listed.bytes).map_err(sync_failed)?;
+
+        let from = self.source.join(&listed.path);
+        let contents = match self.disk.open_to_read(&from) {
+            Ok(source) if copy_intact(&*source, listed, &*target).map_err(failed("write", &to))? => {
+                return Ok(listed.crc);
+            }
+            Ok(source) => read_with_gaps(&*source, listed.bytes),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(failed("read", &from)(error)),
+            Err(_) => vec![0; listed.bytes as usize],
+        };
+
+        let mut salvage = Salvage::new(listed, contents);
+        if let Some(segment) = salvage.indexed_segment() {
+            // A checkpoint lists a segment before its index, so it is copied already.
+            let path = self.target.join(segment);
+            let segment = self.disk.open_to_read(&path).map_err(failed("read", &path))?;
+            let bytes = segment.len().map_err(failed("read", &path))?;
+            salvage.rebuild_index(&read_whole(&*segment, &path, bytes)?, self.key_and_size);
+        }
+
+        target.write_all_at(&salvage.contents, 0).map_err(failed("write", &to))?;
+        self.damaged.push(salvage.report());
+        Ok(crc32c::crc32c(&salvage.contents))
+    }
+}
+
+/// Copies a file piece by piece. Returns whether it was readable and had the listed checksum.
+fn copy_intact(source: &dyn DiskFile, listed: &CheckpointFile, target: &dyn DiskFile) -> io::Result<bool> {
+    let mut crc = 0;
+    let mut piece = Vec::new();
     for offset in (0..listed.bytes).step_by(PIECE_BYTES as usize) {
         piece.resize((listed.bytes - offset).min(u64::from(PIECE_BYTES)) as usize, 0);
-        source.read_exact_at(&mut piece, offset).map_err(failed("read", from))?;
-        target.write_all_at(&piece, offset).map_err(failed("write", to))?;
+        if source.read_exact_at(&mut piece, offset).is_err() {
+            return Ok(false);
+        }
+        target.write_all_at(&piece, offset)?;
         crc = crc32c::crc32c_append(crc, &piece);
-        on_bytes(piece.len() as u64);
     }
-    Ok(crc)
+    Ok(crc == listed.crc)
 }

@@ -1,17 +1,21 @@
 //! Writes or updates a backup from the pieces that the caller fetches.
 //!
 //! [`Staging`] decides what is missing, validates it and resumes an interrupted run. A file that has grown since the last backup
-//! is staged from its previous copy as far as that reaches, so only its new bytes are fetched.
+//! is staged from its previous copy as far as that reaches, so only its new bytes are fetched. A file that fails its checksum
+//! is fetched whole, and salvaged if it fails again.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{BackupError, Manifest, PIECE_BYTES, failed, require_backup_or_empty};
+use bytes::Bytes;
+
+use super::probe::Probe;
+use super::{BackupError, DAMAGED_EXTENSION, Manifest, failed, require_backup_or_empty};
 use crate::checkpoint::CheckpointFiles;
 use crate::disk::Disk;
-use crate::segment::{TOPICS_DIR, remove_unlisted};
-use crate::staging::{Staging, StagingStep, remove_older_checkpoints, sweep};
+use crate::segment::{DamagedFile, TOPICS_DIR, remove_unlisted};
+use crate::staging::{Appended, Staging, StagingStep, remove_older_checkpoints, sweep, sweep_matching};
 
 /// A backup that is being written. The caller holds the directory's lock.
 pub struct Download {
@@ -24,19 +28,21 @@ pub struct Download {
     file: String,
     /// Files that failed their checksum once, and are now fetched whole.
     suspects: BTreeSet<String>,
+    damaged: Vec<DamagedFile>,
+    probe: Probe,
     fetched_bytes: u64,
 }
 
 /// What the caller does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DownloadStep {
-    /// Fetch these bytes, and pass them to [`Download::write`].
+    /// Fetch these bytes, and pass them to [`Download::write`] or call [`Download::handle_unreadable`].
     Fetch {
         /// The path in the leader's data directory.
         file: String,
         /// The first byte.
         offset: u64,
-        /// At most [`PIECE_BYTES`].
+        /// At most [`super::PIECE_BYTES`].
         bytes: u32,
     },
     /// A bounded amount of local work was done. Ask again.
@@ -45,13 +51,17 @@ pub enum DownloadStep {
     Complete,
 }
 
-/// The size of a backup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The contents of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DownloadTotals {
     /// Its files, with the checkpoint.
     pub files: u64,
     /// Their bytes.
     pub bytes: u64,
+    /// The files of which only a part could be saved.
+    pub damaged: Vec<DamagedFile>,
+    /// The state, which has the names of their topics.
+    pub snapshot: Bytes,
 }
 
 impl Download {
@@ -69,20 +79,35 @@ impl Download {
         let mut staging = Staging::new(Arc::clone(&disk), dir);
         let step = staging.begin(manifest.log_index, manifest.checkpoint_bytes)?;
         let (dir, file, suspects) = (dir.to_path_buf(), String::new(), BTreeSet::new());
-        Ok(Self { disk, dir, manifest, staging, step, file, suspects, fetched_bytes: 0 })
+        Ok(Self {
+            disk,
+            dir,
+            manifest,
+            staging,
+            step,
+            file,
+            suspects,
+            damaged: Vec::new(),
+            probe: Probe::default(),
+            fetched_bytes: 0,
+        })
     }
 
     /// Returns the next step.
     ///
     /// # Errors
-    /// If the disk fails or is full, or the leader's data is damaged or has another history.
+    /// If the disk fails or is full, or the leader's checkpoint is damaged or has another history.
     pub fn next_step(&mut self) -> Result<DownloadStep, BackupError> {
         self.step = match self.step.clone() {
             StagingStep::Wants { file, from, to } => {
-                let bytes = u32::try_from(to - from).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
-                self.file.clone_from(&file);
+                if self.file != file {
+                    self.file.clone_from(&file);
+                    self.probe = Probe::default();
+                }
+
+                let bytes = self.probe.next_bytes(to - from);
                 match self.read_previous(from, bytes) {
-                    Some(data) => self.staging.write(from, &data)?,
+                    Some(data) => self.append(from, &data)?,
                     None => return Ok(DownloadStep::Fetch { file, offset: from, bytes }),
                 }
             }
@@ -105,8 +130,32 @@ impl Download {
     /// Disk errors.
     pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), BackupError> {
         self.fetched_bytes += data.len() as u64;
-        self.step = self.staging.write(offset, data)?;
+        self.probe.handle_success();
+        self.step = self.append(offset, data)?;
         Ok(())
+    }
+
+    /// Reports that the leader cannot read all the bytes that [`DownloadStep::Fetch`] asked for.
+    ///
+    /// # Errors
+    /// Disk errors.
+    pub fn handle_unreadable(&mut self) -> Result<(), BackupError> {
+        if let StagingStep::Wants { from, to, .. } = self.step {
+            let skipped_bytes = self.probe.handle_failure(from, to - from);
+            self.step = self.append(from, &vec![0; skipped_bytes as usize])?;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, offset: u64, data: &[u8]) -> Result<StagingStep, BackupError> {
+        Ok(match self.staging.append(offset, data)? {
+            Appended::Step(step) => step,
+            Appended::Mismatch(_) if self.suspects.insert(self.file.clone()) => {
+                self.probe = Probe::default();
+                StagingStep::Checking
+            }
+            Appended::Mismatch(wanted) => self.staging.salvage(&wanted, &mut self.damaged)?,
+        })
     }
 
     /// The bytes that were passed to [`Download::write`].
@@ -123,6 +172,15 @@ impl Download {
     /// Disk errors. The previous backup, if any, is still valid unless the manifest was replaced.
     pub fn finish(mut self) -> Result<DownloadTotals, BackupError> {
         let (disk, dir) = (&*self.disk, &self.dir);
+        let markers: BTreeSet<PathBuf> =
+            self.damaged.iter().map(|file| dir.join(&file.path).with_added_extension(DAMAGED_EXTENSION)).collect();
+        // The next step syncs their directories.
+        for marker in &markers {
+            if !disk.exists(marker).map_err(failed("read", marker))? {
+                disk.create_new(marker).map_err(failed("create", marker))?;
+            }
+        }
+
         let loaded = self.staging.put_beside()?.ok_or_else(|| BackupError::Damaged {
             path: dir.clone(),
             what: "a file was removed while the backup was written".to_owned(),
@@ -134,9 +192,13 @@ impl Download {
         remove_older_checkpoints(disk, dir, self.manifest.log_index)?;
         remove_other_files(disk, dir, &loaded.files)?;
         sweep(disk, dir)?;
+        sweep_matching(disk, dir, &|path| {
+            path.extension() == Some(DAMAGED_EXTENSION.as_ref()) && !markers.contains(path)
+        })?;
+
         let list = loaded.files.list();
         let bytes = loaded.bytes + list.iter().map(|file| file.bytes).sum::<u64>();
-        Ok(DownloadTotals { files: list.len() as u64 + 1, bytes })
+        Ok(DownloadTotals { files: list.len() as u64 + 1, bytes, damaged: self.damaged, snapshot: loaded.snapshot })
     }
 
     /// Reads a piece of the current file from the previous backup; `None` if that has nothing at the offset.

@@ -5,7 +5,8 @@
 //! # Invariants
 //! 1. The manifest is replaced only after everything that it refers to is durable.
 //! 2. A file that the manifest refers to is only ever replaced by one that starts with the listed bytes, so an interrupted
-//!    update leaves the previous backup intact.
+//!    update leaves the previous backup intact. In a damaged file, this holds for each intact entry.
+//! 3. A file that was saved with damage has an empty `NAME.damaged` beside it, which tells that from later damage.
 //!
 //! The manifest is a [`SealedFile`] with the magic `MMQM`. Its body is little-endian:
 //!
@@ -20,6 +21,7 @@
 
 mod copy;
 mod download;
+mod probe;
 mod verify;
 
 use std::io;
@@ -35,6 +37,7 @@ use crate::staging::StagingError;
 
 pub use copy::{copy_checkpoint, require_empty};
 pub use download::{Download, DownloadStep, DownloadTotals};
+pub(crate) use probe::read_with_gaps;
 pub use verify::{load, verify};
 
 /// Describes a complete backup.
@@ -97,7 +100,7 @@ pub enum BackupError {
         /// The difference.
         what: String,
     },
-    /// A file arrived twice with the wrong checksum.
+    /// The checkpoint arrived twice with the wrong checksum.
     #[error("{file} is damaged on the leader: it does not match its checksum")]
     DamagedAtSource {
         /// Its path in the leader's data directory.
@@ -157,6 +160,12 @@ pub fn is_backup(disk: &dyn Disk, dir: &Path) -> bool {
     has(MANIFEST.name) || (has(CHECKPOINTS_DIR) && require_backup_or_empty(disk, dir).is_ok())
 }
 
+/// Whether a file of a backup was already damaged on the node that served it.
+#[must_use]
+pub fn was_saved_damaged(disk: &dyn Disk, path: &Path) -> bool {
+    disk.exists(&path.with_added_extension(DAMAGED_EXTENSION)).unwrap_or(false)
+}
+
 /// Checks that a backup may be written to a directory: it is missing, is empty, or holds only the files of a backup.
 ///
 /// # Errors
@@ -181,6 +190,7 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupE
     move |source| BackupError::Io { doing, path, source }
 }
 
+const DAMAGED_EXTENSION: &str = "damaged";
 const MANIFEST: SealedFile = SealedFile { name: "manifest", magic: *b"MMQM" };
 /// The most bytes to fetch, read or write at once.
 pub const PIECE_BYTES: u32 = 1 << 20;

@@ -3,7 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{BackupError, Download, DownloadStep, Manifest, copy_checkpoint, is_backup, load, require_empty, verify};
+use bytes::Bytes;
+use mortarmq_types::KeyHash;
+
+use super::{
+    BackupError, Download, DownloadStep, Manifest, copy_checkpoint, is_backup, load, read_with_gaps, require_empty,
+    verify, was_saved_damaged,
+};
 use crate::checkpoint::CheckpointMeta;
 use crate::disk::{Disk, MemoryDisk};
 use crate::segment::SegmentWriter;
@@ -31,9 +37,10 @@ fn back_up(disk: &MemoryDisk, leader: &SegmentWriter, manifest: Manifest) -> Res
     let mut download = Download::begin(Arc::new(disk.clone()), dir(), manifest)?;
     loop {
         match download.next_step()? {
-            DownloadStep::Fetch { file, offset, bytes } => {
-                download.write(offset, &leader.reader().read_file(&file, offset, bytes).expect("the leader has it"))?;
-            }
+            DownloadStep::Fetch { file, offset, bytes } => match leader.reader().read_file(&file, offset, bytes) {
+                Ok(data) => download.write(offset, &data)?,
+                Err(_) => download.handle_unreadable()?,
+            },
             DownloadStep::Working => {}
             DownloadStep::Complete => break,
         }
@@ -154,18 +161,78 @@ fn a_directory_with_other_data_is_never_written() {
     assert!(matches!(begun.map(drop), Err(BackupError::NotEmpty { name, .. }) if name == "journal"));
 }
 
+fn key_and_size(record: &Bytes) -> Option<(KeyHash, u32)> {
+    Some((KeyHash::NONE, u32::try_from(record.len() - 4).ok()?))
+}
+
+const SEGMENT: &str = "topics/0000000000000001/0/00000000000000000001.segment";
+
+/// The offset of a record in [`SEGMENT`].
+fn offset_of(seq: u64) -> u64 {
+    32 + (seq - 1) * 148
+}
+
 #[test]
-fn p11_damage_on_the_leader_fails_the_backup_and_a_copy_reports_it() {
+fn p11_backup_saves_truncated_file_to_last_byte() {
     let (of_leader, leader, bytes) = filled(20);
-    let loaded = crate::load_checkpoint(&of_leader, data()).expect("it is intact").expect("it is there");
-    let file = &loaded.files.list()[0].path;
-    of_leader.flip_bit(&data().join(file), 40, 0).expect("it is that long");
+    let original = of_leader.contents(&data().join(SEGMENT)).expect("read");
+    of_leader.replace(&data().join(SEGMENT), original[..555].to_vec()).expect("truncated");
+    let disk = MemoryDisk::new();
+    let path = dir().join(SEGMENT);
+
+    back_up(&disk, &leader, manifest(20, bytes)).expect("saved");
+    assert_eq!(damaged(&disk), std::slice::from_ref(&path));
+    assert!(was_saved_damaged(&disk.after_power_loss(1), &path));
+    assert_eq!(disk.contents(&path).expect("read")[..555], original[..555]);
+
+    of_leader.replace(&data().join(SEGMENT), original).expect("repaired");
+    back_up(&disk, &leader, manifest(20, bytes)).expect("saved");
+    assert!(damaged(&disk).is_empty() && !was_saved_damaged(&disk, &path));
+}
+
+#[test]
+fn p1_update_keeps_intact_records() {
+    let (of_leader, mut leader, bytes) = filled(3);
+    let disk = MemoryDisk::new();
+    back_up(&disk, &leader, manifest(3, bytes)).expect("saved");
+    leader.append(&[record(4), record(5)]).expect("appended");
+    let meta = CheckpointMeta { log_index: 5, term: 1, ..CheckpointMeta::default() };
+    let next = manifest(5, leader.checkpoint(&meta, b"a later state").expect("written").bytes);
+
+    // Only record 4 has no intact copy.
+    let source = data().join(SEGMENT);
+    of_leader.flip_bit(&source, offset_of(4) + 60, 0).expect("flipped");
+    let expected = of_leader.contents(&source).expect("read");
+    of_leader.flip_bit(&source, offset_of(1), 0).expect("flipped");
+    disk.flip_bit(&dir().join(SEGMENT), offset_of(2), 0).expect("flipped");
+    back_up(&disk, &leader, next.clone()).expect("saved");
+    assert_eq!(disk.contents(&dir().join(SEGMENT)).expect("read"), expected);
+
+    of_leader.remove(&source).expect("removed");
+    back_up(&disk, &leader, next).expect("saved");
+    assert_eq!(disk.contents(&dir().join(SEGMENT)).expect("read"), expected, "after the leader lost the file");
+}
+
+#[test]
+fn bad_sector_costs_one_page() {
+    let disk = MemoryDisk::new();
+    let file = disk.create_new(Path::new("file")).expect("created");
+    let mut expected = vec![7; 100_000];
+    file.write_all_at(&expected, 0).expect("written");
+    disk.fail_reads(Path::new("file"), 8192..8704).expect("it exists");
+
+    expected[8192..12_288].fill(0);
+    assert!(read_with_gaps(&*file, 100_000) == expected);
+}
+
+#[test]
+fn p11_damaged_checkpoint_fails_backup() {
+    let (of_leader, leader, bytes) = filled(20);
+    let name = "checkpoints/00000000000000000020.checkpoint";
+    of_leader.flip_bit(&data().join(name), 40, 0).expect("flipped");
+
     let failed = back_up(&MemoryDisk::new(), &leader, manifest(20, bytes));
-    assert!(
-        matches!(failed, Err(BackupError::DamagedAtSource { file: named }) if Path::new(&named) == Path::new(file))
-    );
-    let copied = copy_checkpoint(&of_leader, (data(), dir()), &loaded, &mut |_| ());
-    assert_eq!(copied.expect("no crash"), [data().join(file)]);
+    assert!(matches!(failed, Err(BackupError::DamagedAtSource { file }) if file == name));
 }
 
 #[test]
@@ -182,7 +249,7 @@ fn rule_2_failed_writeback_fails_backup_and_copy() {
         assert_eq!(damaged(&disk), [] as [PathBuf; 0], "operation {operation}");
 
         let (manifest, loaded) = load(&disk, dir()).expect("it is complete");
-        if copy_checkpoint(&disk, (dir(), target), &loaded, &mut |_| ()).is_ok() {
+        if copy_checkpoint(&disk, (dir(), target), &loaded, key_and_size, &mut |_| ()).is_ok() {
             disk.clear_faults();
             manifest.write(&disk, target).expect("written");
             verify(&disk, target, &mut |finding| panic!("operation {operation}: {finding:?}"));

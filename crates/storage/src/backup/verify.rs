@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mortarmq_util::error_chain;
 
-use super::{BackupError, MANIFEST, Manifest};
+use super::{BackupError, MANIFEST, Manifest, was_saved_damaged};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointFile, LoadedCheckpoint, checkpoint_path, read_checkpoint};
 use crate::disk::{Disk, ReadOnly};
 use crate::staging::crc_of;
@@ -41,6 +41,12 @@ pub fn verify(disk: &dyn Disk, dir: &Path, on_finding: &mut dyn FnMut(Finding)) 
                 let path = dir.join(&file.path);
                 match check(disk, &path, file) {
                     Ok(()) => report.read(file.bytes),
+                    Err((offset, what)) if was_saved_damaged(disk, &path) => {
+                        let what = format!(
+                            "{what}; it was already damaged on the node, and a restore keeps the readable part"
+                        );
+                        report.damaged_file(&ReadOnly(disk), &path, offset, what);
+                    }
                     Err((offset, what)) => report.damaged_file(&ReadOnly(disk), &path, offset, what),
                 }
             }

@@ -22,7 +22,7 @@ use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 pub(crate) use reader::read;
 pub(crate) use repair::{repair, sound_entries};
-pub(crate) use verify::{check_entry, last_payload};
+pub(crate) use verify::{check_entry, intact_entry_bytes, last_payload};
 pub(crate) use writer::LedgerTail;
 
 /// A history record to append to the ledger.

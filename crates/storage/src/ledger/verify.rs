@@ -41,3 +41,11 @@ pub(crate) fn last_payload(mut window: Window, identity: FileIdentity, mut offse
     };
     std::iter::from_fn(next).last()
 }
+
+/// The length of the entry at the start of `bytes`, if it is intact.
+pub(crate) fn intact_entry_bytes(bytes: &[u8], identity: FileIdentity) -> Option<usize> {
+    let (header, rest) = bytes.split_at_checked(ENTRY_BYTES)?;
+    let header = EntryHeader::parse(header, identity.topic, identity.partition)?;
+    let payload = rest.get(..header.payload_bytes as usize)?;
+    (crc32c::crc32c(payload) == header.payload_crc).then_some(ENTRY_BYTES + payload.len())
+}

@@ -273,7 +273,8 @@ impl IndexRow {
         let (key_hash, payload_bytes) = (KeyHash::new(fields.get_u64_le()), fields.get_u32_le());
         let (offset, expires_at_ms) = (fields.get_u32_le(), fields.get_uint_le(6));
         let parsed = Self { entry: IndexEntry { seq, key_hash, payload_bytes, expires_at_ms }, offset };
-        (parsed.encode(topic, partition) == line).then_some(parsed)
+        // One zeroed entry in 65,536 passes the check, but no record starts at offset 0.
+        (offset != 0 && parsed.encode(topic, partition) == line).then_some(parsed)
     }
 }
 

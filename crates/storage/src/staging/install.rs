@@ -116,6 +116,15 @@ pub(crate) fn remove_older_checkpoints(disk: &dyn Disk, data_dir: &Path, log_ind
 
 /// Removes everything that was staged.
 pub(crate) fn sweep(disk: &dyn Disk, data_dir: &Path) -> Result<(), StagingError> {
+    sweep_matching(disk, data_dir, &|path| path.to_str().is_some_and(|path| path.ends_with(STAGED_SUFFIX)))
+}
+
+/// Removes the matching files among the checkpoints and partitions, and then the empty directories of topics.
+pub(crate) fn sweep_matching(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    matches: &dyn Fn(&Path) -> bool,
+) -> Result<(), StagingError> {
     let topics = data_dir.join(TOPICS_DIR);
     let inside = |dir: &Path| -> Result<Vec<PathBuf>, StagingError> {
         let names = list_if_there(disk, dir).map_err(failed("list", dir))?;
@@ -129,7 +138,7 @@ pub(crate) fn sweep(disk: &dyn Disk, data_dir: &Path) -> Result<(), StagingError
     }
     folders.extend(made.iter().cloned());
     for path in folders.iter().map(|folder| inside(folder)).collect::<Result<Vec<_>, _>>()?.into_iter().flatten() {
-        if path.to_str().is_some_and(|path| path.ends_with(STAGED_SUFFIX)) {
+        if matches(&path) {
             disk.remove(&path).map_err(failed("remove", &path))?;
         }
     }

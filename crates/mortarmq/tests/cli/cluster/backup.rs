@@ -147,6 +147,107 @@ fn p11_a_damaged_backup_is_refused_by_name_and_no_directory_with_data_is_written
     assert_eq!(restore(&backup, &target).code, Some(0));
 }
 
+/// Creates a topic `KIND-FAULT` for each way to damage a file, with the messages `m1` to `m3` and their history.
+fn create_topics_to_damage(broker: &Broker) -> Vec<String> {
+    let mut topics = vec!["all-missing".to_owned()];
+    for kind in ["segment", "index", "ledger"] {
+        topics.extend(["header", "flipped", "truncated", "missing"].map(|fault| format!("{kind}-{fault}")));
+    }
+
+    for topic in &topics {
+        broker.rows(&["topics", "create", topic, "--partitions", "1"]);
+        broker.rows(&["pub", topic, "m{n}", "--count", "3"]);
+        broker.rows(&["sub", topic, "--group", "earlier", "--count", "3"]);
+    }
+    topics
+}
+
+fn damage_topics(dir: &str, topics: &[String]) {
+    let mut files = files_under(&Path::new(dir).join("topics"));
+    files.sort();
+    assert_eq!(files.len(), 3 * topics.len());
+
+    for (topic, files) in topics.iter().zip(files.chunks(3)) {
+        let (kind, fault) = topic.split_once('-').expect("two parts");
+        for file in files.iter().filter(|file| kind == "all" || file.extension() == Some(kind.as_ref())) {
+            let mut bytes = std::fs::read(file).expect("read");
+            let last = bytes.len() - 1;
+            match fault {
+                "header" => bytes[0] ^= 1,
+                "flipped" => bytes[last] ^= 1,
+                _ => bytes.truncate(last - 7),
+            }
+            if fault == "missing" { std::fs::remove_file(file) } else { std::fs::write(file, bytes) }.expect("damaged");
+        }
+    }
+}
+
+/// Checks that a new group receives every message that was readable, and a new one.
+fn assert_salvaged(broker: &Broker, topics: &[String]) {
+    for topic in topics {
+        let expected: &[&str] = match topic.as_str() {
+            "all-missing" | "segment-missing" => &["new"],
+            "segment-flipped" | "segment-truncated" => &["m1", "m2", "new"],
+            _ => &["m1", "m2", "m3", "new"],
+        };
+        broker.rows(&["pub", topic, "new"]);
+
+        let rows = broker.rows(&[
+            "sub",
+            topic,
+            "--group",
+            "later",
+            "--count",
+            &expected.len().to_string(),
+            "--timeout",
+            "30s",
+        ]);
+        let mut values: Vec<&str> = rows.lines().filter_map(|row| row.rsplit('\t').next()).collect();
+        values.sort_unstable();
+        assert_eq!(values, expected, "{topic}");
+    }
+}
+
+#[test]
+fn p11_damaged_partitions_are_salvaged() {
+    let mut machines = Machines::founded_by(&[3]);
+    let [data, earlier, partial] = ["node3", "earlier", "partial"].map(|name| machines.path(name));
+    let broker = &machines.nodes[3];
+    let topics = create_topics_to_damage(broker);
+    broker.rows(&["backup", &earlier]);
+    damage_topics(&data, &topics);
+
+    let loss =
+        "(topic segment-flipped, partition 0) is damaged or missing: unreadable messages among sequences 1 to 3: 1";
+    let saved = broker.run(&["backup", &partial]);
+    assert!(saved.code == Some(1) && saved.stderr.contains(loss), "{saved:?}");
+    assert_eq!(run(&["verify", &partial]).stdout.matches("already damaged on the node").count(), 12);
+    broker.rows(&["backup", &earlier]);
+    assert_eq!(run(&["verify", &earlier]).code, Some(0), "an update keeps its intact copies");
+    machines.kill(&[3]);
+
+    damage_topics(&earlier, &topics);
+    let sources: [(&[&str], &str); 3] =
+        [(&[&partial], "first"), (&[&earlier, "--allow-damage"], "second"), (&[&data], "node0")];
+    for (source, target) in sources {
+        let restored = run(&[&["restore", "--data-dir", &machines.path(target)], source].concat());
+        assert!(restored.code == Some(0) && restored.stderr.contains(loss), "{restored:?}");
+        assert!(
+            restored.stderr.contains("index-missing, partition 0) is damaged or missing: it was rebuilt without loss")
+        );
+    }
+    for target in ["first", "second"] {
+        assert_salvaged(&Broker::start_with(machines.path(target).as_ref(), &["--disk-reserve-bytes", "0"]), &topics);
+    }
+
+    // Other nodes can catch up from salvaged files.
+    machines.launch(&[0, 1, 2], &[0, 1, 2], true);
+    machines.wait_until_ready(&[0]);
+    machines.nodes[0].rows(&["members", "add", "1", "2"]);
+    machines.kill(&[0]);
+    assert_salvaged(&machines.nodes[machines.leader()], &topics);
+}
+
 #[test]
 fn the_backup_routes_serve_only_pinned_data_within_bounds() {
     let (_folder, broker) = broker_with_topic(&[]);
