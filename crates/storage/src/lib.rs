@@ -48,7 +48,7 @@ pub use journal::{
     Recovered, Released, TornTail,
 };
 pub use ledger::LedgerRecord;
-pub use repairing::{Repairing, RepairingError};
+pub use repairing::{Quarantined, Repairing, RepairingError};
 pub use reserve::{Reserve, ReserveOptions};
 pub use scrub::{PassDone, Scrub, ScrubStep};
 pub use sealed_file::{SealedFile, SealedFileError};

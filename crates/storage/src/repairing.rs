@@ -1,6 +1,6 @@
 //! On-disk state of a node whose journal or checkpoint is corrupt and that is rebuilding from its peers.
 //!
-//! The corrupt files are quarantined by renaming: they are never truncated or read again, and are deleted when the rebuild is
+//! The corrupt files are quarantined by renaming: only a restore reads them again, and they are deleted when the rebuild is
 //! complete. The marker file `repairing` records that it has started; it is written under a temporary name, synced and renamed:
 //!
 //! | offset | field | meaning |
@@ -20,6 +20,8 @@
 //!
 //! At startup, stage 1 resumes at step 2. Stage 2 with a checkpoint, or with the install of one, means the rebuild is complete.
 
+mod quarantined;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -29,12 +31,15 @@ use crate::checkpoint::{CHECKPOINTS_DIR, checkpoint_numbers, list_if_there, newe
 use crate::disk::Disk;
 use crate::journal::{HardState, JOURNAL_DIR, is_journal_file, remove_marker};
 
+pub use quarantined::Quarantined;
+
 /// Marks a data directory as rebuilding from peers, and holds the state that the node must keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Repairing {
     /// The node's term and vote. The commit index is 0.
     pub hard_state: HardState,
-    is_set_aside: bool,
+    /// Whether the quarantine is complete.
+    pub is_set_aside: bool,
 }
 
 /// Why the rebuild marker could not be written or read.

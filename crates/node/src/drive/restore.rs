@@ -19,7 +19,7 @@ use mortarmq_storage::checkpoint::peek_checkpoint;
 use mortarmq_storage::segment::DamagedFile;
 use mortarmq_storage::{
     Covered, Disk, Finding, HardState, Identity, IdentityState, Journal, JournalBatch, JournalOptions,
-    LoadedCheckpoint, Repairing,
+    LoadedCheckpoint, Quarantined, Repairing,
 };
 use mortarmq_types::{CommitIndex, Epoch, NodeId, ShardId, WallTime};
 
@@ -113,7 +113,9 @@ pub fn restore_damaged(
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<Restored, RestoreError> {
     backup::require_empty(&**disk, target)?;
-    let (loaded, owner) = open_source(&**disk, source)?;
+    let quarantined = Quarantined { disk: &**disk, data_dir: source };
+    let source_disk = log_disk(&quarantined)?;
+    let (loaded, owner) = open_source(source_disk, source)?;
     let incarnation = Identity::FIRST_INCARNATION;
     let identity = Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made };
     let membership = Membership::new(vec![Peer { node_id, data_incarnation: incarnation }.raft_id()], Vec::new());
@@ -128,7 +130,7 @@ pub fn restore_damaged(
     }
     let mut log = NewLog::create(disk, target, &membership, shard, loaded.as_ref())?;
     if let Some(owner) = owner {
-        log.copy_journal(&**disk, source, &owner, loaded.as_ref())?;
+        log.copy_journal(source_disk, source, &owner, loaded.as_ref())?;
     }
     let state = log.shard.state();
     let (commit_index, written_at, topics) = (state.commit_index, state.wall, state.topics.len() as u64);
@@ -149,6 +151,19 @@ pub fn describe_damage(dir: &Path, files: &[DamagedFile], snapshot: &Bytes) -> V
     files.iter().map(describe).collect()
 }
 
+/// Chooses the disk from which to read the source's checkpoint and journal. A cluster node that starts without a partition file
+/// quarantines both although they are intact, and then waits for peers that may never return.
+fn log_disk<'a>(quarantined: &'a Quarantined<'_>) -> Result<&'a dyn Disk, RestoreError> {
+    let Quarantined { disk, data_dir } = *quarantined;
+    let Some(rebuild) = Repairing::read(disk, data_dir).map_err(RecoverError::Repairing)? else { return Ok(disk) };
+
+    let has_installed = rebuild.is_over(disk, data_dir).map_err(RecoverError::Repairing)?;
+    if rebuild.is_set_aside && !has_installed && matches!(open_source(quarantined, data_dir), Ok((Some(_), _))) {
+        return Ok(quarantined);
+    }
+    Err(RestoreError::CatchingUp(data_dir.into()))
+}
+
 /// Checks the source. Returns its checkpoint and, if it is a node's directory, that node's configuration.
 fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoint>, Option<NodeConfig>), RestoreError> {
     if backup::is_backup(disk, source) {
@@ -163,7 +178,7 @@ fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoin
         Some(identity) => config_of(disk, source, &identity),
     };
     let (loaded, is_installing) = peek_checkpoint(disk, source).map_err(RecoverError::Checkpoint)?.unzip();
-    if is_installing == Some(true) || Repairing::is_begun(disk, source).map_err(unreadable)? {
+    if is_installing == Some(true) {
         return Err(RestoreError::CatchingUp(source.into()));
     }
     check_log(disk, source, owner.clone(), loaded.clone().zip(is_installing))?;

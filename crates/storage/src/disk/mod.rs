@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 pub use lock::{DirectoryLock, LockError};
 pub use memory::{MemoryDisk, PowerLossOutcomes};
-pub(crate) use read_only::ReadOnly;
+pub(crate) use read_only::{ReadOnly, refused};
 pub use real::{RealDisk, make_private};
 pub(crate) use unsynced::UnsyncedFiles;
 pub(crate) use window::Window;

@@ -51,6 +51,6 @@ impl Disk for ReadOnly<'_> {
     }
 }
 
-fn refused<T>() -> io::Result<T> {
+pub(crate) fn refused<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }

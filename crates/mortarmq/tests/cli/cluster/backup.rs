@@ -249,6 +249,32 @@ fn p11_damaged_partitions_are_salvaged() {
 }
 
 #[test]
+fn p1_rebuilding_survivor_is_restored() {
+    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    machines.rows(&["topics", "create", "orders", "--partitions", "1"]);
+    machines.rows(&["pub", "orders", "checkpointed"]);
+    let survivor = machines.leader();
+    machines.rows(&["backup", &machines.path("backup")]);
+    machines.rows(&["pub", "orders", "journaled"]);
+    machines.kill(&[0, 1, 2]);
+
+    let data = machines.data(survivor);
+    let index = files_under(&data).into_iter().find(|file| file.extension() == Some("index".as_ref()));
+    std::fs::remove_file(index.expect("an index")).expect("removed");
+    machines.nodes[survivor].spawn();
+    wait_for(LONG, || {
+        (data.join("repairing").exists() && machines.nodes[survivor].get("/readyz").is_ok()).then_some(())
+    });
+    machines.kill(&[survivor]);
+
+    let target = machines.path("restored");
+    let restored = restore(&machines.nodes[survivor].data_dir(), &target);
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    let rows = Broker::start_with(target.as_ref(), &["--disk-reserve-bytes", "0"]).rows(&["peek", "orders"]);
+    assert!(rows.contains("checkpointed") && rows.contains("journaled"), "{rows}");
+}
+
+#[test]
 fn the_backup_routes_serve_only_pinned_data_within_bounds() {
     let (_folder, broker) = broker_with_topic(&[]);
     let http = crate::http::client::Api::new(&broker.admin_addr);
