@@ -421,7 +421,7 @@ fn rule_8_on_a_volume_too_small_for_the_reserve_the_log_and_pub_name_the_setting
 #[test]
 fn rule_8_xfs_reserve_needs_only_missing_space() {
     const RESERVE_BYTES: u64 = 160 << 20;
-    let Some(disk) = SmallDisk::mount_with("mkfs.xfs", &[], 320 << 20) else { return };
+    let Some(disk) = SmallDisk::mount_with("mkfs.xfs", &[], 352 << 20) else { return };
     let path = disk.path().join("reserve");
     let reserve_bytes = || std::fs::metadata(&path).expect("it exists").len();
 
@@ -429,14 +429,14 @@ fn rule_8_xfs_reserve_needs_only_missing_space() {
     std::fs::create_dir(disk.fillers()).expect("a directory");
     let filler_bytes = disk.free_bytes() - RESERVE_BYTES;
     sh("fallocate", &["-l", &filler_bytes.to_string(), text(&disk.fillers().join("large"))]).expect("allocated");
-    let mut broker =
-        Broker::start_with(&disk.path(), &["--journal-file-bytes", "4MiB", "--disk-reserve-bytes", "160MiB"]);
+    let flags = ["--journal-file-bytes", "4MiB", "--disk-reserve-bytes", "160MiB"];
+    let mut broker = Broker::start_with(&disk.path(), &flags);
     assert!(!broker.log_since_start().contains("data_dir is on"), "XFS is durable");
     let partial_bytes = reserve_bytes();
     assert!((filler_bytes..RESERVE_BYTES).contains(&partial_bytes), "{partial_bytes}");
 
     broker.kill();
-    broker.restart();
+    broker.restart_with(&flags);
     assert!(reserve_bytes() >= partial_bytes, "a restart on a full disk keeps the reserve");
 
     disk.free();

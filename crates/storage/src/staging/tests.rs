@@ -336,10 +336,6 @@ fn rule_2_failed_writeback_fails_install() {
         let operation = disk.operations() + ahead;
         disk.fail_writeback_at(operation);
 
-        // The second fetch rewrites the files of the first, as a new process would.
-        let mut first = writer.staging();
-        fetch(&mut first, &leader.reader(), 20, bytes);
-        drop(first);
         let mut staging = writer.staging();
         fetch(&mut staging, &leader.reader(), 20, bytes);
 

@@ -210,10 +210,10 @@ fn assert_salvaged(broker: &Broker, topics: &[String]) {
 
 #[test]
 fn p11_damaged_partitions_are_salvaged() {
-    let mut machines = Machines::founded_by(&[3]);
-    let [data, earlier, partial] = ["node3", "earlier", "partial"].map(|name| machines.path(name));
-    let broker = &machines.nodes[3];
-    let topics = create_topics_to_damage(broker);
+    let mut machines = Machines::idle();
+    let [data, earlier, partial] = ["single", "earlier", "partial"].map(|name| machines.path(name));
+    let mut broker = Broker::start_with(data.as_ref(), &["--disk-reserve-bytes", "0"]);
+    let topics = create_topics_to_damage(&broker);
     broker.rows(&["backup", &earlier]);
     damage_topics(&data, &topics);
 
@@ -224,7 +224,7 @@ fn p11_damaged_partitions_are_salvaged() {
     assert_eq!(run(&["verify", &partial]).stdout.matches("already damaged on the node").count(), 12);
     broker.rows(&["backup", &earlier]);
     assert_eq!(run(&["verify", &earlier]).code, Some(0), "an update keeps its intact copies");
-    machines.kill(&[3]);
+    broker.kill();
 
     damage_topics(&earlier, &topics);
     let sources: [(&[&str], &str); 3] =
@@ -251,11 +251,12 @@ fn p11_damaged_partitions_are_salvaged() {
 #[test]
 fn p1_rebuilding_survivor_is_restored() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
-    machines.rows(&["topics", "create", "orders", "--partitions", "1"]);
-    machines.rows(&["pub", "orders", "checkpointed"]);
     let survivor = machines.leader();
-    machines.rows(&["backup", &machines.path("backup")]);
-    machines.rows(&["pub", "orders", "journaled"]);
+    let leader = &machines.nodes[survivor];
+    leader.rows(&["topics", "create", "orders", "--partitions", "1"]);
+    leader.rows(&["pub", "orders", "checkpointed"]);
+    leader.rows(&["backup", &machines.path("backup")]);
+    leader.rows(&["pub", "orders", "journaled"]);
     machines.kill(&[0, 1, 2]);
 
     let data = machines.data(survivor);
