@@ -43,6 +43,7 @@ pub use api::views;
 pub use calls::CallCounts;
 pub use calls::frame::{CallFrame, CallFrameError};
 pub use cluster::catch_up::{CatchUpDone, CatchUpWork};
+pub use cluster::fence::{ForeignPeer, PeerFindings};
 pub use cluster::forward::codec::ForwardBytesError;
 pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
 pub use cluster::peer_frame::{PeerFrame, PeerFrameError};

@@ -142,6 +142,9 @@ impl Server {
         let ((ready, is_ready), found) = (std_mpsc::sync_channel(1), messages(&node));
         let shared = Arc::new(Shared::new(events, &config, metrics, Arc::clone(&status)));
         if let Some(peer) = &peer {
+            if node.is_sole_voter() {
+                runtime.block_on(peer.probe());
+            }
             peer.open(&runtime, shared.events());
             shared.relay.get_or_init(|| Arc::new(peer.relay(&status)));
         }

@@ -370,8 +370,8 @@ registry! {
         "retry; a publish with the same sequence number is stored at most once";
     ReadOnlyDegraded = 0x6002
         [StaysOpen, Refused, RetryHelps, Client] READ_ONLY_DEGRADED:
-        "this node is not the leader, no leader is elected, or the node is stalled or stopping",
-        "retry shortly, or connect to the leader; if it persists, see runbook RB-1";
+        "this node is not the leader, no leader is elected, or the node is stalled, stopping, removed or split from its peers",
+        "if it persists, use another node; if no node serves, see runbook RB-1";
     InSyncReplicasNotEnough = 0x6003
         [StaysOpen, Refused, RetryHelps, Client] IN_SYNC_REPLICAS_NOT_ENOUGH:
         "too few nodes are available to confirm writes",

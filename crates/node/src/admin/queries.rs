@@ -129,10 +129,10 @@ impl Node {
     }
 
     /// Responds without a read index. If no majority with a newer state is known, it serves the local state, marked stale. If
-    /// another leader is known, or this node has no peers, it returns `failure`.
+    /// another leader is known, or this node has no peers and is not fenced, it returns `failure`.
     fn respond_without_index(&mut self, query_id: u64, query: &Query, failure: Failure) {
         let has_other_leader = !self.is_leader() && self.leader().is_some();
-        if has_other_leader || !self.has_peers() {
+        if has_other_leader || (!self.has_peers() && self.fence().is_none()) {
             return self.reply(query_id, Err(failure));
         }
         if let Some(result) = self.look_up(query_id, query, Freshness::Stale) {

@@ -174,6 +174,12 @@ impl Node {
     fn attempt(&mut self, now: Now, id: u64) {
         let (is_enabled, has_leader) = (self.supports_calls(), self.leader().is_some());
         let Some(open) = self.calls.origin.open.get(&id) else { return };
+        if !matches!(open.call, Call::Query(_))
+            && let Some(failure) = self.fence()
+        {
+            return self.finish_call(now, id, self.failed(failure));
+        }
+
         let (mut call, is_retry) = (open.call.clone(), open.is_uncertain);
         if let Call::Receive(receive) = &mut call {
             receive.wait_ms = receive.wait_ms.saturating_sub(now.monotonic.since_ms(open.accepted_at));

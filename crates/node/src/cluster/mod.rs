@@ -3,6 +3,7 @@
 pub(crate) mod catch_up;
 mod conflict;
 mod drain;
+pub(crate) mod fence;
 pub(crate) mod forward;
 pub(crate) mod leadership;
 pub(crate) mod membership;
@@ -17,6 +18,7 @@ use mortarmq_types::MonotonicTime;
 
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::drain::Drain;
+use crate::cluster::fence::PeerFindings;
 use crate::cluster::forward::requests::ForwardedRequests;
 use crate::cluster::leadership::Leadership;
 use crate::cluster::membership::Readmissions;
@@ -39,6 +41,7 @@ pub(crate) struct Cluster {
     catch_up: CatchUp,
     repairs: Repairs,
     conflict: Option<Conflict>,
+    findings: PeerFindings,
 }
 
 impl Cluster {

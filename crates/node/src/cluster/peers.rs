@@ -158,6 +158,9 @@ impl Node {
     /// 0 healthy, 1 soft (a follower lags), 2 read-only.
     #[must_use]
     pub fn quorum_state(&self) -> u8 {
+        if self.fence().is_some() {
+            return 2;
+        }
         if !self.is_leader() {
             return if self.cluster.leadership.leader.is_some() { 0 } else { 2 };
         }
@@ -186,9 +189,12 @@ impl Node {
         self.leader_state().proposer.oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
     }
 
-    /// The reason to reject requests that need the log, if any: this node is not the leader, has no majority, or a proposal has
-    /// waited too long for one.
+    /// The reason to reject requests that need the log, if any: this node is fenced or not the leader, has no majority, or a
+    /// proposal has waited too long for one.
     pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
+        if let Some(failure) = self.fence() {
+            return Some(failure);
+        }
         if !self.is_leader() {
             return self.divergence().or_else(|| Some(not_leader(self.cluster.leadership.leader)));
         }

@@ -45,6 +45,9 @@ impl Node {
     /// Adds a `Deliver` for every receiver of a path that may have something to deliver.
     pub(crate) fn add_delivers(&mut self) {
         self.wake_batch_paths();
+        if self.fence().is_some() {
+            return;
+        }
         if self.is_segment_writer_behind() {
             // The ledger events of new leases would have to wait in memory too.
             return;

@@ -145,6 +145,10 @@ fn step_in_existing_cluster(
             return Some(Step::Stop(Exclusion::OtherCluster { other }));
         }
         if matches!(report.state, DataState::Established(_)) {
+            // An empty node must not pick one of two clusters by the order of their ids.
+            if member.is_some_and(|(_, first)| first != cluster) {
+                return Some(Step::Stop(Exclusion::OtherCluster { other }));
+            }
             member = member.or(Some((other, cluster)));
             latest = latest.max((report.requester_incarnation, Some(other)));
         }
@@ -293,6 +297,10 @@ mod tests {
         assert_eq!(step(0, DataState::PendingBootstrap(A), &[(1, DataState::PendingBootstrap(B))]), stop(1));
         assert_eq!(
             step(0, DataState::Empty, &[(1, DataState::PendingBootstrap(A)), (2, DataState::PendingBootstrap(B))]),
+            stop(2)
+        );
+        assert_eq!(
+            step(0, DataState::Empty, &[(1, DataState::Established(A)), (2, DataState::Established(B))]),
             stop(2)
         );
         let reports: BTreeMap<_, _> = [(id(1), report(DataState::Empty, 0))].into();

@@ -226,7 +226,10 @@ fn describe_node(node: NodeId, peers: &[NodeId]) -> String {
 const fn remedy(peers: &[NodeId]) -> &'static str {
     match peers {
         [_] => "a node of a cluster also needs peers",
-        _ => "if the nodes in peers differ because the cluster is being resized, set join = true",
+        _ => {
+            "if the nodes in peers differ because the cluster is being resized, set join = true; nodes that were \
+             restored or started separately cannot be merged"
+        }
     }
 }
 

@@ -52,7 +52,7 @@ impl Process for AdminHandle {
             leader_id: leadership.leader.map(NodeId::get),
             peers: health::peers(&others, &leadership, &self.peers.statuses),
             health: *status.health.lock().unwrap_or_else(PoisonError::into_inner),
-            removed: self.peers.statuses.why_replaced().is_some(),
+            removed: self.peers.statuses.findings().removal.is_some(),
         }
     }
 
@@ -64,8 +64,9 @@ impl Process for AdminHandle {
         let rejoining = status.is_rejoining.load(Ordering::Relaxed).then(|| {
             "this node is new, or its data is corrupt or out of date; rebuilding from peers, not voting or acknowledging until done".to_owned()
         });
-        let replaced = self.peers.statuses.why_replaced();
-        let unready = replaced
+        let unready = leadership
+            .fence
+            .clone()
             .or(rejoining)
             .or_else(|| health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &leadership));
         // A new cluster activates version 2 within moments. One that is being upgraded cannot, and must become ready anyway.
@@ -80,7 +81,10 @@ impl Process for AdminHandle {
         let corrupt = (damaged > 0).then(|| format!("the scrub found {damaged} corrupt ranges; see the log"));
         let disk_space = [("disk_low", self.disk_space.is_low()), ("disk_full", self.disk_space.is_full())];
         let disk_space = disk_space.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name.to_owned());
-        let degraded = disk_space.chain(corrupt).chain(outdated).chain(health::degraded(&leadership)).collect();
+        let findings = self.peers.statuses.findings();
+        let foreign = findings.foreign.keys().filter_map(|node| findings.warning(*node));
+        let degraded =
+            disk_space.chain(corrupt).chain(foreign).chain(outdated).chain(health::degraded(&leadership)).collect();
         Readiness { ready: unready.is_none() && !stopping, role, why: unready.unwrap_or_default(), degraded, stopping }
     }
 

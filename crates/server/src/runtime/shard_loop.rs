@@ -66,7 +66,8 @@ pub(crate) struct ShardLoop {
 }
 
 impl ShardLoop {
-    pub(crate) fn new(node: Node, channels: Channels, status: Arc<Status>) -> Self {
+    pub(crate) fn new(mut node: Node, channels: Channels, status: Arc<Status>) -> Self {
+        node.handle_peer_findings(channels.peers.findings());
         Self {
             node,
             channels,
@@ -113,6 +114,7 @@ impl ShardLoop {
         self.dispatch_outputs(now);
         if self.turns.is_tick_due(&self.node, now) {
             self.note_abandoned_queries(now);
+            self.node.handle_peer_findings(self.channels.peers.findings());
             self.turns.tick(&mut self.node, now);
             self.dispatch_outputs(now);
             self.publish_leadership();
@@ -345,8 +347,19 @@ impl ShardLoop {
     fn publish_leadership(&self) {
         let (leader, is_catching_up, peers) = (self.node.leader(), self.node.is_catching_up(), self.node.peers());
         let divergence = self.node.divergence().map(|failure| format!("{}: {}", failure.code.name(), failure.message));
-        self.status
-            .set_leadership(LeadershipStatus { leader, is_catching_up, divergence, peers }, self.node.is_leader());
+
+        let fence = self.node.fence().map(|failure| failure.message);
+        if fence != self.status.leadership().fence {
+            match &fence {
+                Some(reason) => tracing::error!("{reason}"),
+                None => tracing::info!("no longer split from its peers; this node serves again"),
+            }
+        }
+
+        self.status.set_leadership(
+            LeadershipStatus { leader, is_catching_up, divergence, fence, peers },
+            self.node.is_leader(),
+        );
     }
 
     /// Logs a new conflict with the leader's log.

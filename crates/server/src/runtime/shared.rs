@@ -76,6 +76,8 @@ pub(crate) struct LeadershipStatus {
     pub(crate) is_catching_up: bool,
     /// The reason why this node has left the cluster, if its committed log conflicts with the leader's.
     pub(crate) divergence: Option<String>,
+    /// The reason why this node must not serve, if it was removed or would split a cluster.
+    pub(crate) fence: Option<String>,
     /// The followers' replication status, if this node is the leader.
     pub(crate) peers: Vec<PeerView>,
 }

@@ -74,13 +74,20 @@ pub(super) fn check_peers(
 
 impl Running {
     /// Applies the `peers` of a reloaded configuration. A single node that gains some starts to listen for them, and returns the
-    /// address. Nothing happens if there are none.
+    /// address.
     ///
     /// # Errors
     /// If the node could not start with this configuration, or cannot apply it while it runs. Nothing is changed.
     pub fn reload_peers(&mut self, config: &Config) -> Result<Option<SocketAddr>, StartError> {
-        let (Some(cluster), Some(process)) = (&config.cluster, &self.process) else { return Ok(None) };
-        let (table, peers) = (process.peers.directory.table(), &process.peers);
+        let Some(process) = &self.process else { return Ok(None) };
+        let peers = &process.peers;
+        let table = peers.directory.table();
+        let Some(cluster) = &config.cluster else {
+            check_peers(config, &[], &table, peers.directory.nodes().len() > 1)?;
+            peers.directory.configure(&[], self.certificates.peers());
+            return Ok(None);
+        };
+
         if config.data_dir != self.data_dir {
             return Err(StartError::NeedsRestart("data_dir has changed"));
         }

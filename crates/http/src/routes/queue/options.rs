@@ -95,7 +95,10 @@ pub(super) fn stored_headers(headers: &HeaderMap) -> Vec<(Bytes, Bytes)> {
 
 pub(super) fn refuse_if_draining(node: &Context) -> Result<(), Refusal> {
     if node.api.process.is_draining() {
-        let text = "this node is being decommissioned and takes no new produce; nothing was stored: use another node";
+        let state = if node.api.process.broker().removed { "; this node was removed from the cluster" } else { "" };
+        let text = format!(
+            "this node is being decommissioned and takes no new produce{state}; nothing was stored: use another node"
+        );
         return Err(Refusal::new(mortarmq_node::ErrorCode::ReadOnlyDegraded, text));
     }
     Ok(())

@@ -13,6 +13,7 @@ mod operations;
 mod pipeline;
 mod readmit;
 mod resize;
+mod split;
 mod tls;
 
 use std::io::Write;

@@ -77,7 +77,7 @@ fn p12_no_pause_of_a_resize_exceeds_two_seconds() {
 }
 
 #[track_caller]
-fn assert_refused(done: &Done, cause: &str) {
+pub(super) fn assert_refused(done: &Done, cause: &str) {
     assert!(done.code == Some(4) && done.stderr.contains(cause), "{done:?}");
 }
 
@@ -163,6 +163,12 @@ fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
         .topic("orders")
         .produce("", "x")
         .expect_refused(503, "being decommissioned and takes no new produce");
+    let removed = machines.http(first).topic("orders");
+    removed.produce("", "x").expect_refused(503, "this node was removed");
+    removed.get("/consume").expect_refused(503, "this node was removed");
+    let backup = machines.nodes[first].run(&["backup", &machines.path("backup")]);
+    assert_refused(&backup, "this node was removed");
+    assert!(!backup.stderr.contains("retry"), "{backup:?}");
     http.delete(&route(first, "decommission")).expect_refused(409, "already removed");
 
     // The id returns with an empty directory, and then a dead node is forgotten.

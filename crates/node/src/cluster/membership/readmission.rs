@@ -87,6 +87,7 @@ impl Node {
             [] if self.is_reachable(old) => {
                 return Err(not_readmitted(&format!("node {node} is running and has its data")));
             }
+            [] if let Some(warning) = self.cluster.findings.warning(node) => return Err(not_readmitted(&warning)),
             [] => {
                 return Err(not_readmitted(&format!(
                     "node {node} has not requested readmission: start it with an empty data directory, then retry"

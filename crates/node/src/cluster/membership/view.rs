@@ -60,9 +60,10 @@ impl Node {
         let progress = match id {
             _ if !self.is_leader() => "waiting for a leader".to_owned(),
             None if leaving => "being removed".to_owned(),
+            None if let Some(warning) = self.cluster.findings.warning(node) => warning,
             None if self.candidates(node).count() > 1 => "several processes use this id: stop all but one".to_owned(),
             None if self.candidates(node).next().is_some() => "being admitted".to_owned(),
-            None => "waiting for the node: start it with join = true and an empty data directory".to_owned(),
+            None => "waiting for the node: start a new node with this id and join = true".to_owned(),
             Some(id) if !leaving && awaited.contains(&node) => self.catch_up_progress(id),
             Some(_) if !awaited.is_empty() => format!("waiting for {} to catch up", others()),
             Some(id) if id == self.replica.id() => "transferring leadership".to_owned(),

@@ -7,24 +7,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use mortarmq_node::NodeTable;
 use mortarmq_node::drive::{
     DataState, Exclusion, ForeignData, PeerReport, Step, data_lost_message, find_as_peer, next_incarnation, next_step,
     next_step_to_join, persist_bootstrap, persist_readmission_request,
 };
 use mortarmq_storage::{Disk, Identity, IdentityState};
-use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
-use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::handshake::{Lane, LocalNode};
 use super::incoming::InboundState;
+use super::outgoing::query::request_report;
 use super::outgoing::{DialError, connect_to};
-use super::report::{REPORT_BYTES_MAX, read_report};
 use super::startup_admin::WaitReason;
 
 /// The reason why a node cannot join its cluster.
@@ -208,21 +205,9 @@ async fn query_peers(
 }
 
 async fn query_peer(own: &LocalNode, node: NodeId) -> Result<(PeerReport, NodeTable), DialError> {
-    let (mut stream, keys) = connect_to(own, node, Lane::Query).await?;
-    let queries = async {
-        let mut out = BytesMut::new();
-        MacWriter::new(&keys.dialer).seal(&mut out, |_| ());
-        stream.write_all(&out).await?;
-        stream.flush().await?;
-        let mut opener = MacReader::new(&keys.listener);
-        let length = read_length(&mut stream).await?.min(REPORT_BYTES_MAX);
-        let response = read_payload(&mut stream, &mut opener, length).await?;
-        read_report(&response).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unrecognized response"))
-    };
-    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response"));
-    Ok(timeout(RESPONSE_TIMEOUT, queries).await.unwrap_or_else(late)?)
+    let (stream, keys) = connect_to(own, node, Lane::Query).await?;
+    Ok(request_report(stream, &keys).await?)
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(10);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

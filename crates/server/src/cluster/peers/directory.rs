@@ -29,6 +29,8 @@ pub(super) struct Listing {
     table: Arc<NodeTable>,
     /// Each current node, and the ways to reach it: at the table's address, then at the configured one.
     nodes: BTreeMap<NodeId, (NodeAddresses, Vec<Dial>)>,
+    /// The way to each node that only the configuration lists.
+    nonmembers: BTreeMap<NodeId, Dial>,
 }
 
 impl Listing {
@@ -43,6 +45,9 @@ impl Listing {
             (node, (addresses, dials))
         };
         self.nodes = listed.chain(founders.cloned()).map(with_dials).collect();
+
+        let nonmembers = self.configured.iter().filter(|(node, _)| !self.nodes.contains_key(node));
+        self.nonmembers = nonmembers.map(|(node, addresses)| (*node, self.dial(*node, &addresses.peer))).collect();
     }
 
     /// Reuses the dial of an unchanged address, which remembers its last DNS result.
@@ -114,6 +119,20 @@ impl Directory {
     /// The ways to reach a node, in the order to try them; none unless it is a current node.
     pub(super) fn dials(&self, node: NodeId) -> Vec<Dial> {
         self.0.borrow().nodes.get(&node).map(|(_, dials)| dials.clone()).unwrap_or_default()
+    }
+
+    /// As [`Self::dials`], but also for a node that only the configuration lists.
+    pub(super) fn probe_dials(&self, node: NodeId) -> Vec<Dial> {
+        let mut dials = self.dials(node);
+        dials.extend(self.0.borrow().nonmembers.get(&node).cloned());
+        dials
+    }
+
+    /// The ids in `peers`, ascending.
+    pub(super) fn configured_ids(&self) -> Vec<NodeId> {
+        let mut ids: Vec<NodeId> = self.0.borrow().configured.iter().map(|(node, _)| *node).collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Signals each later change.

@@ -17,7 +17,7 @@ use super::handshake::LocalNode;
 use super::incarnations::Incarnations;
 use super::incoming::{InboundState, PeerListener};
 use super::metadata::NodeMetadata;
-use super::outgoing::{PeerSender, Queues};
+use super::outgoing::{PeerSender, Queues, probe};
 use super::startup_admin::WaitReason;
 use super::status::PeerStatuses;
 use super::tls::TlsGuard;
@@ -101,10 +101,18 @@ impl PeerEndpoint {
         Ok(identity)
     }
 
+    /// Looks once for peers with another cluster's data. A sole voter must do so before it confirms anything.
+    pub(crate) async fn probe(&self) {
+        probe::probe_all(&self.own, &self.peers.statuses).await;
+    }
+
     /// Starts passing peer messages to the shard loop, and from then on keeps links to the nodes in the directory.
     pub(crate) fn open(&self, runtime: &Handle, events: EventSender) {
         // Accept links before dialing, because the peers dial back at once.
         self.inbound.open(self.own.clone(), events);
+
+        runtime.spawn(probe::run(self.own.clone(), Arc::clone(&self.peers.statuses)));
+
         let (own, Peers { directory, statuses, queues, .. }) = (self.own.clone(), self.peers.clone());
         let (mut changes, _entered) = (directory.changes(), runtime.enter());
         queues.update(&own, &statuses);

@@ -1,6 +1,8 @@
 //! Outbound peer links, two per peer. Each has a send queue and a task that keeps it connected.
 
 mod address;
+pub(super) mod probe;
+pub(super) mod query;
 mod queue;
 
 use std::collections::BTreeMap;
@@ -9,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mortarmq_node::{NodeTable, Peer, PeerFrame};
+use mortarmq_node::{NodeTable, Peer, PeerFindings, PeerFrame};
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_transport::{Mutual, Stream};
 use mortarmq_types::NodeId;
@@ -66,6 +68,11 @@ impl PeerSender {
     /// Passes on the node table of the applied log.
     pub(crate) fn set_table(&self, table: Arc<NodeTable>) {
         self.0.directory.adopt(table);
+    }
+
+    /// The current findings of links and probes.
+    pub(crate) fn findings(&self) -> PeerFindings {
+        self.0.statuses.findings()
     }
 
     /// Queues a message for a peer. A full queue drops messages, as a network would.
@@ -147,10 +154,8 @@ impl OutboundConnection {
                 Err(error) => {
                     let text = error_chain(&error);
                     self.statuses.failed(self.node, &text);
-                    if matches!(error, DialError::Refused(Refusal::Replaced | Refusal::Removed))
-                        && self.statuses.replaced(&text)
-                    {
-                        tracing::error!(peer = %self.node, "{text}");
+                    if matches!(error, DialError::Refused(Refusal::Replaced | Refusal::Removed)) {
+                        self.statuses.replaced(&text);
                     }
                     if logged.as_ref() != Some(&text) {
                         let address = self.statuses.status(self.node).map(|connection| connection.address);

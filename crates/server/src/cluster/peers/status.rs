@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use mortarmq_admin_api::{LinkStatus, NodeHealth};
+use mortarmq_node::{ForeignPeer, PeerFindings};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
 
@@ -18,8 +19,7 @@ pub(crate) struct PeerStatuses {
     own: Mutex<NodeMetadata>,
     own_health: Mutex<Option<NodeHealth>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// The reason that a peer gave for permanently rejecting this node.
-    replaced: Mutex<Option<String>>,
+    findings: Mutex<PeerFindings>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,15 +98,17 @@ impl PeerStatuses {
         self.with(node, |peer| peer.error = Some(error.to_owned()));
     }
 
-    /// Records a peer's report that this node was removed or replaced. Returns whether it is the first such report.
-    pub(crate) fn replaced(&self, why: &str) -> bool {
-        let before = self.replaced.lock().unwrap_or_else(PoisonError::into_inner).replace(why.to_owned());
-        before.is_none()
+    /// Records a peer's report that this node was removed or replaced. The first report counts.
+    pub(crate) fn replaced(&self, why: &str) {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).removal.get_or_insert_with(|| why.to_owned());
     }
 
-    /// The reason why this node is no longer part of its cluster, if it is not.
-    pub(crate) fn why_replaced(&self) -> Option<String> {
-        self.replaced.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn set_foreign(&self, foreign: BTreeMap<NodeId, ForeignPeer>) {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).foreign = foreign;
+    }
+
+    pub(crate) fn findings(&self) -> PeerFindings {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Records a peer's heartbeat. Returns `true` the first time that the peer turns out to share this node's storage device.

@@ -1,0 +1,74 @@
+//! Stops a node from serving when its peers show that it must not: it was removed, or it would split a cluster.
+//!
+//! A cluster with several voters is never fenced by another cluster, so that a stray node cannot cause an outage.
+//!
+//! # Source
+//! Failure rule 4; docs/internals/membership.md.
+
+use std::collections::BTreeMap;
+
+use mortarmq_calls::Failure;
+use mortarmq_types::NodeId;
+use mortarmq_wire::ErrorCode;
+
+use crate::node::Node;
+
+/// The driver's findings from handshakes with other nodes, which no log entry can provide.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerFindings {
+    /// The reason that a peer gave for rejecting this node for good.
+    pub removal: Option<String>,
+    /// The peers that had another cluster's data when they last responded.
+    pub foreign: BTreeMap<NodeId, ForeignPeer>,
+}
+
+/// A peer with another cluster's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForeignPeer {
+    /// Whether the configuration lists it. Otherwise only the node table does.
+    pub is_configured: bool,
+    /// Whether it still responds. One that does not may be serving behind a network partition.
+    pub is_reachable: bool,
+}
+
+impl PeerFindings {
+    /// The warning about a node, if it runs with another cluster's data.
+    #[must_use]
+    pub fn warning(&self, node: NodeId) -> Option<String> {
+        let is_reachable = self.foreign.get(&node)?.is_reachable;
+        is_reachable.then(|| format!("node {node} belongs to another cluster: check its address and its data_dir"))
+    }
+}
+
+impl Node {
+    /// Replaces the driver's findings.
+    pub fn handle_peer_findings(&mut self, findings: PeerFindings) {
+        self.cluster.findings = findings;
+    }
+
+    /// Whether this node is a majority by itself.
+    #[must_use]
+    pub fn is_sole_voter(&self) -> bool {
+        self.replica.members().voters().iter().eq([&self.replica.id()])
+    }
+
+    /// The error for every request but a query, while this node must not serve. Its code makes clients try another node.
+    #[must_use]
+    pub fn fence(&self) -> Option<Failure> {
+        let PeerFindings { removal, foreign } = &self.cluster.findings;
+        if let Some(reason) = removal {
+            return Some(Failure::new(ErrorCode::ReadOnlyDegraded, reason));
+        }
+
+        let (node, _) = foreign.iter().find(|(_, peer)| peer.is_configured)?;
+        if !self.is_sole_voter() {
+            return None;
+        }
+
+        let text = format!(
+            "node {node} in peers belongs to another cluster, and this node has separate data, as after a restore; it \
+             does not serve until you decide which data to keep: see Separate clusters in docs/operating/cluster.md"
+        );
+        Some(Failure::new(ErrorCode::ReadOnlyDegraded, text))
+    }
+}
