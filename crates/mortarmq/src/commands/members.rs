@@ -132,6 +132,7 @@ fn readmit(args: &ReadmitArgs) -> Result<(), Failure> {
     }
     note(format_args!("node {id} was readmitted and is catching up"));
     let mut heard = Instant::now();
+    let mut silent_since = Instant::now();
     // No overall timeout: catch-up can take long, and it continues if this command is interrupted.
     while role(&members, args.id) != Some("voter") {
         std::thread::sleep(LOOK_PAUSE);
@@ -140,6 +141,13 @@ fn readmit(args: &ReadmitArgs) -> Result<(), Failure> {
             // Requests can fail during a change of leader.
             Err(failure) if heard.elapsed() > PATIENCE => return Err(failure),
             Err(_) => {}
+        }
+
+        if members.members.iter().any(|member| member.id == args.id && member.status == "alive") {
+            silent_since = Instant::now();
+        } else if silent_since.elapsed() > PATIENCE {
+            note(format_args!("node {id} does not respond to the leader; check that it runs, and read its log"));
+            silent_since = Instant::now();
         }
     }
     print(&members, args.rows)?;

@@ -40,7 +40,7 @@ pub(crate) enum Event {
     /// A message from a peer. The permit is released once the message is handled.
     Peer { frame: Box<PeerFrame>, permit: OwnedSemaphorePermit },
     /// A node that has lost its data requests readmission.
-    AdmissionRequest { peer: Peer },
+    AdmissionRequest { peer: Peer, apply_version_max: u32 },
     /// A batch is durable. `took` is the duration of the write.
     JournalWritten { ready_number: u64, took: Duration },
     /// Segment work is done.

@@ -172,7 +172,9 @@ impl ShardLoop {
                 self.node.handle_peer_frame(now, *frame);
                 drop(permit);
             }
-            Event::AdmissionRequest { peer } => self.node.handle_admission_request(now, peer),
+            Event::AdmissionRequest { peer, apply_version_max } => {
+                self.node.handle_admission_request(now, peer, apply_version_max);
+            }
             Event::JournalWritten { ready_number, took } => {
                 self.turns.journal_written(&mut self.node, now, self.begun.elapsed(), took, ready_number);
             }

@@ -147,7 +147,7 @@ impl World {
             Input::Call { id, call } => self.take_call(node, now, id, *call),
             Input::CallAbandoned { id } => self.take_abandoned(node, now, id),
             Input::Act { query, act } => target.handle_admin(now, query, act),
-            Input::Asking { peer } => target.handle_admission_request(now, peer),
+            Input::Asking { peer } => target.handle_admission_request(now, peer, mortarmq_shard::APPLY_VERSION_MAX),
         }
     }
 

@@ -20,8 +20,14 @@ use crate::node::Node;
 /// The requests of nodes without data.
 #[derive(Debug, Default)]
 pub(crate) struct Readmissions {
-    /// By node: the incarnations that ask to be admitted, each with the time of its last request.
-    requests: BTreeMap<NodeId, BTreeMap<u32, MonotonicTime>>,
+    /// By node: the incarnations that ask to be admitted, each with its last request.
+    requests: BTreeMap<NodeId, BTreeMap<u32, Request>>,
+}
+
+#[derive(Debug)]
+struct Request {
+    received_at: MonotonicTime,
+    apply_version_max: u32,
 }
 
 impl Readmissions {
@@ -39,7 +45,7 @@ impl Readmissions {
 
     pub(super) fn expire(&mut self, now: MonotonicTime) {
         self.requests.retain(|_, incarnations| {
-            incarnations.retain(|_, heard| now.since_ms(*heard) < REQUEST_TTL_MS);
+            incarnations.retain(|_, request| now.since_ms(request.received_at) < REQUEST_TTL_MS);
             !incarnations.is_empty()
         });
     }
@@ -47,7 +53,7 @@ impl Readmissions {
 
 impl Node {
     /// Records that a node with an empty data directory asks to be admitted, under the incarnation in `peer`.
-    pub fn handle_admission_request(&mut self, now: Now, peer: Peer) {
+    pub fn handle_admission_request(&mut self, now: Now, peer: Peer, apply_version_max: u32) {
         self.turn(now);
         let requests = &mut self.cluster.readmissions.requests;
         let has_capacity = requests.len() < NODES_MAX || requests.contains_key(&peer.node_id);
@@ -56,8 +62,24 @@ impl Node {
         }
         let incarnations = requests.entry(peer.node_id).or_default();
         if incarnations.len() < INCARNATIONS_MAX || incarnations.contains_key(&peer.data_incarnation) {
-            incarnations.insert(peer.data_incarnation, now.monotonic);
+            incarnations.insert(peer.data_incarnation, Request { received_at: now.monotonic, apply_version_max });
         }
+    }
+
+    /// The error for admitting a node whose build would stop at the log's apply version.
+    pub(super) fn refusal_for_build(&self, node: NodeId) -> Option<Failure> {
+        let requests = self.cluster.readmissions.requests.get(&node)?;
+        let supported = requests.values().map(|request| request.apply_version_max).max()?;
+        let active = self.shard.state().defaults().apply_version;
+        if supported >= active {
+            return None;
+        }
+
+        let text = format!(
+            "node {node} cannot apply the log: the cluster has apply_version {active}, and its release supports up to \
+             {supported}; restart it with the leader's release"
+        );
+        Some(Failure::new(ErrorCode::UpgradeRequired, text))
     }
 
     /// Handles an operator's request to readmit a node.
@@ -79,7 +101,7 @@ impl Node {
         if node == self.config.node_id {
             return Err(not_readmitted(&format!("node {node} is the leader and has its data")));
         }
-        if let Some(failure) = self.refusal_to_serve() {
+        if let Some(failure) = self.refusal_to_serve().or_else(|| self.refusal_for_build(node)) {
             return Err(failure);
         }
         let incarnations: Vec<u32> = self.cluster.readmissions.incarnations(node).collect();

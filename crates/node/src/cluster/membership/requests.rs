@@ -137,6 +137,10 @@ impl Node {
         let (before, mut sizes) = (draft.table.clone(), SizeRule::Any);
         match &change.edit {
             NodeEdit::Resize { add, remove, sizes: rule } => {
+                if let Some(failure) = add.iter().find_map(|(node, _)| self.refusal_for_build(*node)) {
+                    return Err(failure);
+                }
+
                 remove.iter().try_for_each(|node| self.mark_leaving(&mut draft, *node))?;
                 add.iter().for_each(|(node, addresses)| draft.add(*node, addresses));
                 sizes = *rule;

@@ -114,8 +114,12 @@ impl Node {
         self.cluster.readmissions.incarnations(node).filter(move |incarnation| *incarnation > retired)
     }
 
-    /// The Raft id to add a node under, if exactly one process asks for it.
+    /// The Raft id to add a node under, if exactly one process asks for it and can apply the log.
     fn only_candidate(&self, node_id: NodeId) -> Option<u64> {
+        if self.refusal_for_build(node_id).is_some() {
+            return None;
+        }
+
         let [data_incarnation] = self.candidates(node_id).collect::<Vec<_>>()[..] else { return None };
         Some(Peer { node_id, data_incarnation }.raft_id())
     }

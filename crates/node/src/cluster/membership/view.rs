@@ -61,6 +61,7 @@ impl Node {
             _ if !self.is_leader() => "waiting for a leader".to_owned(),
             None if leaving => "being removed".to_owned(),
             None if let Some(warning) = self.cluster.findings.warning(node) => warning,
+            None if let Some(failure) = self.refusal_for_build(node) => failure.message,
             None if self.candidates(node).count() > 1 => "several processes use this id: stop all but one".to_owned(),
             None if self.candidates(node).next().is_some() => "being admitted".to_owned(),
             None => "waiting for the node: start a new node with this id and join = true".to_owned(),

@@ -8,7 +8,10 @@ use mortarmq_admin_api::NodeView;
 use mortarmq_node::drive::{
     DataState, PeerReport, Step, find_as_peer, next_incarnation, next_step, persist_readmission_request,
 };
-use mortarmq_node::{AdminOperation, ErrorCode, Node, Peer, QueryResponse};
+use mortarmq_node::{
+    AdminOperation, ErrorCode, Node, NodeAddresses, NodeChange, NodeEdit, Peer, QueryResponse, SizeRule,
+};
+use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
@@ -90,6 +93,7 @@ impl World {
 
     /// Collects the other nodes' reports for a node that requests admission. They record the request.
     fn reports_for(&mut self, node: usize, (state, incarnation): (DataState, u32)) -> BTreeMap<NodeId, PeerReport> {
+        let apply_version_max = self.machines[node].apply_version_max;
         let mut heard = BTreeMap::new();
         for other in (0..self.machines.len()).filter(|other| *other != node) {
             if self.net.carry(node, other).is_empty() || self.net.carry(other, node).is_empty() {
@@ -98,7 +102,11 @@ impl World {
             let now = self.now(other);
             let Some(found) = self.node_mut(other) else { continue };
             if matches!(state, DataState::AwaitingAdmission(_)) {
-                found.handle_admission_request(now, Peer { node_id: node_id(node), data_incarnation: incarnation });
+                found.handle_admission_request(
+                    now,
+                    Peer { node_id: node_id(node), data_incarnation: incarnation },
+                    apply_version_max,
+                );
             }
             let requester_incarnation = view(found, node).incarnation;
             heard.insert(node_id(other), PeerReport { state: DataState::Established(CLUSTER), requester_incarnation });
@@ -312,14 +320,14 @@ fn rule_4_invalid_readmission_is_rejected() {
     let now = world.now(leader);
     for data_incarnation in [500, 600] {
         let peer = Peer { node_id: node_id(node), data_incarnation };
-        world.node_mut(leader).expect("it runs").handle_admission_request(now, peer);
+        world.node_mut(leader).expect("it runs").handle_admission_request(now, peer, APPLY_VERSION_MAX);
     }
     fenced(world.refusal(leader, node), "2 processes");
     world.run_for(4000);
     // A request that uses the id of a running node.
     let now = world.now(leader);
     let peer = Peer { node_id: node_id(third), data_incarnation: 500 };
-    world.node_mut(leader).expect("it runs").handle_admission_request(now, peer);
+    world.node_mut(leader).expect("it runs").handle_admission_request(now, peer, APPLY_VERSION_MAX);
     fenced(world.refusal(leader, third), "another process requests readmission under its id");
     world.start(node);
     world.readmit(node);
@@ -380,4 +388,54 @@ fn rule_4_repeated_readmission_survives_corruption() {
     assert!(world.run_until(5000, |world| world.leader().is_some_and(|other| other != leader)));
     world.run_for(1000);
     world.end();
+}
+
+#[test]
+fn p11_old_build_is_not_readmitted() {
+    for (active, supported) in [(2, 1), (3, 1), (3, 2)] {
+        let mut world = World::with_apply_version(95, OPTIONS, active);
+        let leader = world.wait_for_leader();
+        let node = (leader + 1) % 3;
+        world.run_for(2000);
+
+        world.wipe(node);
+        world.machines[node].apply_version_max = supported;
+        world.start(node);
+        world.run_for(1000);
+
+        let (code, text) = world.refusal(leader, node);
+        assert_eq!(code, ErrorCode::UpgradeRequired);
+        assert!(
+            text.contains(&format!("apply_version {active}, and its release supports up to {supported}")),
+            "{text}"
+        );
+
+        world.machines[node].apply_version_max = active;
+        world.readmit(node);
+        world.wait_for_voters();
+    }
+}
+
+#[test]
+fn p11_old_build_is_not_added() {
+    let mut world = World::with_apply_version(96, OPTIONS, 3);
+    let leader = world.wait_for_leader();
+    world.run_for(2000);
+
+    let entry = |node| (node_id(node), NodeAddresses { peer: format!("n{node}:1"), client: "c:1".into(), http: None });
+    let edit = NodeEdit::Resize { add: vec![entry(3)], remove: Vec::new(), sizes: SizeRule::Any };
+    let add = AdminOperation::Nodes(NodeChange { edit, configured: (0..3).map(entry).collect(), dry_run: false });
+    world.act(leader, add.clone());
+    world.run_for(500);
+
+    let now = world.now(leader);
+    let peer = Peer { node_id: node_id(3), data_incarnation: 500 };
+    world.node_mut(leader).expect("it runs").handle_admission_request(now, peer, 2);
+    let repeat = world.act(leader, add);
+    world.run_for(500);
+
+    let view = world.node(leader).expect("it runs").cluster_view();
+    assert_eq!(view.members.len(), 3);
+    assert!(view.changes[0].progress.contains("cannot apply the log"), "{view:?}");
+    assert_eq!(world.answers[&repeat].result.as_ref().expect_err("it is too old").code, ErrorCode::UpgradeRequired);
 }

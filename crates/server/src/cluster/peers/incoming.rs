@@ -21,6 +21,7 @@ use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Welcome, nonce
 use super::health_report;
 use super::messages::{read_message, write_message};
 use super::metadata::wall_ms;
+use super::outgoing::query::sender_apply_version;
 use super::report::{REPORT_BYTES_MAX, put_report, read_table};
 use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, proxied_stream, verify_host};
@@ -277,15 +278,23 @@ impl InboundConnection {
         let Self { mut stream, keys, from, incarnation, .. } = self;
         let mut opener = MacReader::new(&keys.dialer);
         let length = read_length(&mut stream).await?.min(QUERY_BYTES_MAX);
-        read_payload(&mut stream, &mut opener, length).await?;
+        let query = read_payload(&mut stream, &mut opener, length).await?;
+
+        let events = inbound.published().events.clone();
+        if incarnation > 0
+            && let Some(events) = events
+        {
+            let own = inbound.published().own.clone();
+            let apply_version_max = sender_apply_version(own, from, &query).await;
+            let peer = Peer { node_id: from, data_incarnation: incarnation };
+            events.send(Event::AdmissionRequest { peer, apply_version_max });
+        }
+
         let mut out = BytesMut::new();
         // If the state is not known yet, close without a response. The peer retries.
         let (state, requester_incarnation, table) = {
             let published = inbound.published();
             let Some(state) = published.data_state else { return Ok(()) };
-            if let Some(events) = published.events.as_ref().filter(|_| incarnation > 0) {
-                events.send(Event::AdmissionRequest { peer: Peer { node_id: from, data_incarnation: incarnation } });
-            }
             let table = published.own.directory.table();
             // Only the applied log tells whether the peer is a member.
             let current = published
