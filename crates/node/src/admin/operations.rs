@@ -30,6 +30,15 @@ impl Node {
         if let AdminOperation::Backup(backup, step) = operation {
             return self.continue_backup(now, id, backup, step);
         }
+
+        // Under version 1 a follower cannot pass these on, and the leader would only reject them.
+        if matches!(operation, AdminOperation::Catalog(_))
+            && self.leader().is_some()
+            && let Some(failure) = self.refusal_for_version()
+        {
+            return self.reply(id, Err(failure));
+        }
+
         match self.refusal_to_serve() {
             None => self.await_read_index(PendingQuery::Operation { query_id: id, operation }),
             Some(failure) => self.reply(id, Err(failure)),

@@ -53,7 +53,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::UnknownTopic => "; create it: mortarmq topics create NAME",
         Refusal::UnknownMember | Refusal::UnknownGroup => "; subscribe again",
         Refusal::NotOwner => "; nothing was changed",
-        Refusal::ApplyVersion { .. } => "; nothing was stored: upgrade every node",
+        Refusal::ApplyVersion { .. } => UPGRADE_ADVICE,
         Refusal::SeqGap { .. } => "; publish the missing sequence number first, or start a new producer",
         Refusal::SeqExpired { .. } => "; start a new producer",
         Refusal::DelayedFull { .. } | Refusal::DelayQuota { .. } => {
@@ -66,6 +66,12 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     };
     let retry_after_ms = if code == ErrorCode::Backpressure { DELAYED_RETRY_AFTER_MS } else { 0 };
     Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{advice}")) }
+}
+
+/// The error for a request that needs a later apply version than the one in force.
+#[must_use]
+pub fn upgrade_required(needed: u32, active: u32) -> Failure {
+    failure(&Refusal::ApplyVersion { needed, active })
 }
 
 /// The failure of a request whose command was proposed and whose result is not known (failure rule 6).
@@ -97,6 +103,8 @@ pub fn settle_code(code: SettleCode) -> Option<ErrorCode> {
     }
 }
 
+const UPGRADE_ADVICE: &str = "; nothing was stored: upgrade every node. If one is lost for good, start the new release \
+    with its node_id and an empty data directory, and run mortarmq members readmit ID";
 /// Delayed messages free capacity only once they are due and consumed, so an immediate retry would not help.
 const DELAYED_RETRY_AFTER_MS: u32 = 1000;
 /// Roughly the time to write a few batches.

@@ -16,6 +16,7 @@ use mortarmq_types::NodeId;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Relay;
+use super::old_leader::translate_response;
 use crate::cluster::peers::Lane;
 
 impl Relay {
@@ -75,10 +76,12 @@ async fn ask(stream: Stream, slot: OwnedSemaphorePermit, request: Request) -> io
         drop(slot);
     });
     let (mut parts, body) = request.into_parts();
+    let method = parts.method.clone();
+    let uri = parts.uri.clone();
     // A proxied connection serves one request.
     parts.headers.insert(CONNECTION, HeaderValue::from_static("close"));
     let response = sender.send_request(Request::from_parts(parts, body)).await.map_err(io::Error::other)?;
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(CONNECTION);
-    Ok(Response::from_parts(parts, Body::new(body)))
+    translate_response(&method, uri.path(), Response::from_parts(parts, Body::new(body))).await
 }

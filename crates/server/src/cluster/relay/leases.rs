@@ -7,10 +7,12 @@
 
 use std::time::Duration;
 
+use bytes::BytesMut;
 use mortarmq_types::MonotonicTime;
 use mortarmq_wire::ops::Message;
 use mortarmq_wire::{DecodeError, FrameError, Op, Split, split_frame};
 
+use super::old_leader::translate_frame;
 use crate::client::connection::intake::OP_AT;
 
 /// Detects pauses of this process as gaps between clock readings, which the caller takes at least once per [`TICK`].
@@ -93,9 +95,13 @@ impl LeaseCheck {
         self.checked -= bytes;
     }
 
-    /// Checks the new bytes in `buffer`, and subtracts `paused_ms` from the lease of each delivery.
-    pub(super) fn check(&mut self, buffer: &mut [u8], paused_ms: u64) -> Result<(), LeaseError> {
+    /// Checks the new bytes in `buffer`, translates an old leader's errors, and subtracts `paused_ms` from the lease of each delivery.
+    pub(super) fn check(&mut self, buffer: &mut BytesMut, paused_ms: u64) -> Result<(), LeaseError> {
         loop {
+            if self.frame.is_none() {
+                translate_frame(buffer, self.checked);
+            }
+
             let rest = &mut buffer[self.checked..];
             let Some(mut frame) = self.frame.map_or_else(|| next_frame(rest), |frame| Ok(Some(frame)))? else {
                 return Ok(());

@@ -6,12 +6,13 @@
 //! When the leader changes, the proxied connection closes and the client resumes at any node.
 //!
 //! Reading order: `client.rs` (handing a client connection over), `pump.rs` (copying its bytes), `leases.rs` (failure rule 7),
-//! `admin.rs` (admin requests), `handlers.rs` (the leader's side), `slots.rs` (the limit).
+//! `admin.rs` (admin requests), `old_leader.rs` (errors of 0.1.0), `handlers.rs` (the leader's side), `slots.rs` (the limit).
 
 mod admin;
 mod client;
 mod handlers;
 mod leases;
+mod old_leader;
 mod pump;
 mod slots;
 
