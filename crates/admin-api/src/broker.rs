@@ -31,6 +31,12 @@ pub struct BrokerStatus {
     /// Whether the other nodes have removed or replaced it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
+    /// The apply version in force, as far as this node has applied the log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub apply_version: Option<u32>,
+    /// The highest apply version that this node supports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub apply_version_max: Option<u32>,
 }
 
 impl BrokerStatus {

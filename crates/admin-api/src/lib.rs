@@ -18,6 +18,7 @@ mod stats;
 mod summary;
 mod topics;
 mod trace;
+mod upgrade;
 mod users;
 
 pub use backups::BackupView;
@@ -42,4 +43,5 @@ pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, Topi
 pub use summary::{SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
+pub use upgrade::release;
 pub use users::{Action, Grant, GrantsRequest, Identity, PasswordRequest, UserRequest, UserView};

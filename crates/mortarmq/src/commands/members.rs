@@ -8,7 +8,7 @@ use mortarmq_admin_api::{ClusterView, ListedNode, NodeList, NodeView, PendingRea
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, note};
+use crate::output::{Cell, RowArgs, Rows, note, one_line};
 
 /// List, add, remove or readmit cluster nodes
 #[derive(Debug, clap::Subcommand)]
@@ -17,7 +17,7 @@ pub(crate) enum Command {
     /// List cluster nodes with their role and replication lag
     ///
     /// Works on any node. Columns: id, incarnation, role (leader, voter, promoting or learner), reached, state,
-    /// lag_entries, lag_bytes. Nodes that are joining, leaving or waiting are listed on stderr.
+    /// lag_entries, lag_bytes. Nodes that are joining, leaving, waiting or not upgraded are listed on stderr.
     #[command(after_help = "Examples:\n  mortarmq members list")]
     List(ListArgs),
     /// Add nodes to a running cluster
@@ -111,7 +111,7 @@ fn role(nodes: &NodeList, id: u16) -> Option<&str> {
 /// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::List(args) => print(&Admin::new(&args.admin)?.get(ROUTE)?, args.rows),
+        Command::List(args) => list(args),
         Command::Add(args) => change::add(args),
         Command::Remove(args) => change::remove(args),
         Command::Replace(args) => change::replace(args),
@@ -119,6 +119,18 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Address(args) => change::address(args),
         Command::Readmit(args) => readmit(args),
     }
+}
+
+fn list(args: &ListArgs) -> Result<(), Failure> {
+    let admin = Admin::new(&args.admin)?;
+    let nodes = admin.get(ROUTE)?;
+    let broker = super::broker::fetch(&admin)?;
+
+    print(&nodes, args.rows)?;
+    for blocker in broker.upgrade_blockers() {
+        note(one_line(&blocker));
+    }
+    Ok(())
 }
 
 fn readmit(args: &ReadmitArgs) -> Result<(), Failure> {

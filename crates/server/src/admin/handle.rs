@@ -10,6 +10,7 @@ use mortarmq_admin_api::BrokerStatus;
 use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
 use mortarmq_node::{Gauges, NodeAddresses, Query, QueryReply, QueryResponse};
+use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_types::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -53,6 +54,8 @@ impl Process for AdminHandle {
             peers: health::peers(&others, &leadership, &self.peers.statuses),
             health: *status.health.lock().unwrap_or_else(PoisonError::into_inner),
             removed: self.peers.statuses.findings().removal.is_some(),
+            apply_version: Some(status.apply_version.load(Ordering::Relaxed)),
+            apply_version_max: Some(APPLY_VERSION_MAX),
         }
     }
 
@@ -74,17 +77,24 @@ impl Process for AdminHandle {
         let is_activating =
             !is_upgraded && status.first_leader_at.get().is_none_or(|at| at.elapsed() < ACTIVATION_TIME);
         let unready =
-            unready.or_else(|| is_activating.then(|| "waiting for all nodes to activate apply_version 2".to_owned()));
+            unready.or_else(|| is_activating.then(|| "waiting for all nodes to agree on an apply_version".to_owned()));
         let outdated =
             (!is_upgraded).then(|| "the HTTP work queue is unavailable until every node is upgraded".to_owned());
+        let broker = self.broker();
+        let blockers = if broker.awaits_upgrade() { broker.upgrade_blockers() } else { Vec::new() };
         let damaged = self.shared.metrics.scrub_damaged();
         let corrupt = (damaged > 0).then(|| format!("the scrub found {damaged} corrupt ranges; see the log"));
         let disk_space = [("disk_low", self.disk_space.is_low()), ("disk_full", self.disk_space.is_full())];
         let disk_space = disk_space.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name.to_owned());
         let findings = self.peers.statuses.findings();
         let foreign = findings.foreign.keys().filter_map(|node| findings.warning(*node));
-        let degraded =
-            disk_space.chain(corrupt).chain(foreign).chain(outdated).chain(health::degraded(&leadership)).collect();
+        let degraded = disk_space
+            .chain(corrupt)
+            .chain(foreign)
+            .chain(outdated)
+            .chain(blockers)
+            .chain(health::degraded(&leadership))
+            .collect();
         Readiness { ready: unready.is_none() && !stopping, role, why: unready.unwrap_or_default(), degraded, stopping }
     }
 

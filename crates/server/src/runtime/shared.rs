@@ -64,6 +64,8 @@ pub(crate) struct Status {
     pub(crate) first_leader_at: OnceLock<Instant>,
     /// Whether apply version 2 is in force.
     pub(crate) is_upgraded: AtomicBool,
+    /// The apply version in force.
+    pub(crate) apply_version: AtomicU32,
     catalog: RwLock<Arc<Catalog>>,
 }
 
@@ -101,6 +103,7 @@ impl Status {
             health,
             first_leader_at,
             is_upgraded,
+            apply_version: AtomicU32::new(1),
             catalog,
         }
     }

@@ -1,6 +1,6 @@
 //! Checks of the other cluster nodes, as reported by the queried node.
 
-use mortarmq_admin_api::{BrokerStatus, LinkStatus, PeerStatus};
+use mortarmq_admin_api::{BrokerStatus, LinkStatus, PeerStatus, release};
 
 use super::Row;
 use crate::commands::broker::describe_peer;
@@ -16,7 +16,7 @@ pub(super) fn examine(broker: &BrokerStatus) -> Vec<Row> {
     rows.push(peer_tables(&known));
     rows.push(clocks(&known));
     rows.push(devices(&known));
-    rows.push(versions(&broker.version, &known));
+    rows.push(versions(broker, &known));
     rows.extend(broker.peers.iter().filter_map(follows));
     rows
 }
@@ -91,23 +91,22 @@ fn devices(known: &[(u16, &LinkStatus)]) -> Row {
     }
 }
 
-fn versions(ours: &str, known: &[(u16, &LinkStatus)]) -> Row {
+fn versions(broker: &BrokerStatus, known: &[(u16, &LinkStatus)]) -> Row {
     const CHECK: &str = "versions";
-    match nodes(known, |link| link.version.as_deref().is_some_and(|version| version != ours)) {
-        Some(_) => {
-            let others = known.iter().filter_map(|(node, link)| Some((node, link.version.as_ref()?)));
-            let told: Vec<String> = others.map(|(node, version)| format!("node {node} runs {version}")).collect();
-            Row::finding(
-                CHECK,
-                format!(
-                    "this node runs {ours}, {}: new features stay off until all nodes are upgraded",
-                    told.join(", ")
-                ),
-                "mortarmq version      (upgrade the nodes one at a time; see docs/operating/upgrading.md)",
-            )
-        }
-        None => said(known, Row::ok(CHECK, format!("all reporting nodes run {ours}"))),
+    let ours = release(&broker.version, broker.health);
+    let in_force = broker.apply_version.map(|version| format!("; apply_version is {version}")).unwrap_or_default();
+    let blockers = broker.upgrade_blockers();
+    if blockers.is_empty() {
+        return said(known, Row::ok(CHECK, format!("all reporting nodes run {ours}{in_force}")));
     }
+
+    let mut releases = vec![format!("this node runs {ours}")];
+    releases.extend(broker.releases().iter().skip(1).map(|(node, release)| format!("node {node} runs {release}")));
+    Row::finding(
+        CHECK,
+        format!("{}{in_force}; new features stay off: {}", releases.join(", "), blockers.join("; ")),
+        "mortarmq version      (upgrade the nodes one at a time; see docs/operating/upgrading.md)",
+    )
 }
 
 fn follows(peer: &PeerStatus) -> Option<Row> {
@@ -129,7 +128,7 @@ fn keeps(nodes: &str) -> &'static str {
 
 /// Returns `row`, or an `unknown` row if no peer has reported its status.
 fn said(known: &[(u16, &LinkStatus)], row: Row) -> Row {
-    if known.iter().any(|(_, link)| link.version.is_some()) {
+    if known.iter().any(|(_, link)| link.same_peers.is_some()) {
         return row;
     }
     Row::unknown(
@@ -214,6 +213,20 @@ mod tests {
         ] {
             let found = findings(&changes, state);
             assert!(found.len() == 1 && found[0].0 == check && found[0].1.contains(said), "{check}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn outdated_node_is_named() {
+        let health =
+            serde_json::json!({"disk_free_bytes": 1, "disk_total_bytes": 2, "disk_low": false, "corrupt_ranges": 0});
+        for (changes, expected) in [
+            (serde_json::json!({"version": "0.1.0"}), "node 1 runs 0.1.0 and is not upgraded to 1.0.0"),
+            (serde_json::json!({"version": "0.1.0", "health": health}), "node 1 runs 0.2.0 and is not upgraded"),
+            (serde_json::json!({"version": "1.10.0"}), "node 0 runs 1.0.0 and is not upgraded to 1.10.0"),
+        ] {
+            let found = findings(&changes, "current");
+            assert!(found[0].1.contains(expected), "{found:?}");
         }
     }
 

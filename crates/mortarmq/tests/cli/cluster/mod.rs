@@ -15,6 +15,7 @@ mod readmit;
 mod resize;
 mod split;
 mod tls;
+mod upgrade;
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -216,6 +216,7 @@ impl InboundConnection {
         let permits = Arc::new(Semaphore::new(bytes_max));
         // When to send the next heartbeat, and the next health report.
         let (mut heartbeat_at, mut report_at) = (None::<Instant>, Instant::now());
+        let mut announced = None;
         loop {
             let length = {
                 // Keep this read alive across heartbeats: canceling it would lose a partially read length.
@@ -233,8 +234,15 @@ impl InboundConnection {
                             report_at = Instant::now() + health_report::INTERVAL;
                             // A removed node may be silent, and learns of its removal when it reconnects.
                             check_incarnation()?;
-                            let Some(health) = statuses.own_health() else { continue };
-                            sealer.seal(&mut out, |out| health_report::put(health, out));
+                            // An idle link, as between two followers, has no heartbeats that would carry the metadata.
+                            let metadata = statuses.own();
+                            if announced.as_ref() != Some(&metadata) {
+                                sealer.seal(&mut out, |out| metadata.put(wall_ms(), out));
+                                announced = Some(metadata);
+                            }
+                            if let Some(health) = statuses.own_health() {
+                                sealer.seal(&mut out, |out| health_report::put(health, out));
+                            }
                         }
                     }
                     writer.write_all(&out).await?;

@@ -136,6 +136,9 @@ impl OutboundConnection {
                     tracing::info!(peer = %self.node, lane = ?self.lane, "connected");
                     self.queue.set_up(true);
                     self.queue.announce(self.own.directory.table());
+                    if self.lane == Lane::Control {
+                        self.statuses.reset_reports(self.node, Instant::now().into_std());
+                    }
                     self.statuses.connected(self.node);
                     let ended = self.run(stream, &keys).await;
                     // Ignore incoming connections from the time when the link was up.

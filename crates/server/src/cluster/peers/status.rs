@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use mortarmq_admin_api::{LinkStatus, NodeHealth};
+use mortarmq_admin_api::{LinkStatus, NodeHealth, release};
 use mortarmq_node::{ForeignPeer, PeerFindings};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
@@ -33,12 +33,27 @@ struct Peer {
     /// Its last health report, and when that arrived.
     health: Option<(NodeHealth, Instant)>,
     clock_ahead_ms: i64,
+    /// When the `Control` link came up, while it is up.
+    reporting_since: Option<Instant>,
     /// Bytes sent to the peer since the process started.
     sent_bytes: u64,
     /// Whether the warning about a shared storage device has been logged.
     is_warned: bool,
     /// Notified each time the peer opens a link to this node.
     arrivals: watch::Sender<()>,
+}
+
+impl Peer {
+    /// Its release. Those before 0.3.0 send no metadata on an idle link, and 0.1.0 sends no health reports either.
+    fn release(&self) -> Option<&str> {
+        let health = self.health.map(|(health, _)| health);
+        if let Some(metadata) = &self.metadata {
+            return Some(release(&metadata.version, health));
+        }
+
+        let is_mute = self.reporting_since.is_some_and(|since| since.elapsed() > 2 * health_report::INTERVAL);
+        (health.is_some() || is_mute).then(|| release("0.1.0", health))
+    }
 }
 
 impl PeerStatuses {
@@ -73,6 +88,15 @@ impl PeerStatuses {
         self.with(node, |peer| peer.connections_up += 1);
     }
 
+    /// Forgets a peer's reports when its `Control` link comes up, because it may run another release now.
+    pub(super) fn reset_reports(&self, node: NodeId, now: Instant) {
+        self.with(node, |peer| {
+            peer.metadata = None;
+            peer.health = None;
+            peer.reporting_since = Some(now);
+        });
+    }
+
     /// Records that the peer has opened a link to this node.
     pub(crate) fn arrived(&self, node: NodeId) {
         self.with(node, |peer| peer.arrivals.send_replace(()));
@@ -89,6 +113,7 @@ impl PeerStatuses {
     pub(crate) fn disconnected(&self, node: NodeId, error: &str) {
         self.with(node, |peer| {
             peer.connections_up = peer.connections_up.saturating_sub(1);
+            peer.reporting_since = None;
             peer.error = Some(error.to_owned());
         });
     }
@@ -149,7 +174,7 @@ impl PeerStatuses {
             address: peer.address.clone(),
             up: is_up,
             error: peer.error.clone().filter(|_| !is_up),
-            version: peer.metadata.as_ref().map(|metadata| metadata.version.clone()),
+            version: peer.release().map(str::to_owned),
             clock_ahead_ms: peer.metadata.as_ref().map(|_| peer.clock_ahead_ms),
             same_peers: peer.metadata.as_ref().map(|metadata| metadata.peers == own.peers),
             same_device: peer.metadata.as_ref().map(|metadata| own.shares_device(metadata)),
@@ -237,6 +262,29 @@ mod tests {
             Instant::now().checked_sub(health_report::MAX_AGE).expect("the clock is that old"),
         );
         assert_eq!(shown(), None);
+    }
+
+    #[test]
+    fn old_releases_are_told_apart() {
+        let node = NodeId::new(1);
+        let statuses = statuses_of(&[node]);
+        let version = || statuses.status(node).expect("it is known").version;
+        let health = NodeHealth { disk_free_bytes: 1, disk_total_bytes: 2, disk_low: false, corrupt_ranges: 0 };
+        let old = NodeMetadata { version: "0.1.0".to_owned(), ..node_metadata(1, 2) };
+
+        for is_idle in [false, true] {
+            statuses.reset_reports(
+                node,
+                Instant::now().checked_sub(health_report::MAX_AGE).expect("the clock is that old"),
+            );
+            if !is_idle {
+                statuses.handle_heartbeat(node, &encode_heartbeat(&old, 0), 0);
+            }
+            assert_eq!(version().as_deref(), Some("0.1.0"));
+
+            statuses.handle_health_report(node, health, Instant::now());
+            assert_eq!(version().as_deref(), Some("0.2.0"));
+        }
     }
 
     #[test]

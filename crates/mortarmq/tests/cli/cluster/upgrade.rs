@@ -1,0 +1,56 @@
+//! An upgrade that a lost node holds back.
+
+use mortarmq_node::drive::persist_bootstrap;
+use mortarmq_server::RealDisk;
+use mortarmq_shard::APPLY_VERSION_MAX;
+use mortarmq_types::NodeId;
+use serde_json::json;
+
+use super::LONG;
+use super::machines::Machines;
+use super::resize::assert_refused;
+use crate::support::{free_port, wait_for};
+
+/// A cluster at apply version 1, whose node 2 took part in the bootstrap but never reported its version.
+fn held_back() -> Machines {
+    let mut machines = Machines::idle();
+    let ids = [0, 1, 2].map(NodeId::new);
+    std::fs::create_dir_all(machines.data(2)).expect("created");
+    persist_bootstrap(&RealDisk, &machines.data(2), ids[2], &ids, [7; 16]).expect("written");
+    machines.launch(&[2], &[0, 1, 2], false);
+
+    // The others start where node 2 does not look for them.
+    for node in [0, 1] {
+        machines.nodes[node].listen.peer = format!("127.0.0.1:{}", free_port());
+    }
+    machines.launch(&[0, 1], &[0, 1, 2], false);
+    machines.wait_until_ready(&[0, 1]);
+    machines.wipe(2);
+    machines
+}
+
+#[test]
+fn readmission_finishes_upgrade() {
+    let mut machines = held_back();
+    let follower = 1 - machines.leader();
+    let node = &machines.nodes[follower];
+    let http = machines.http(follower);
+
+    let blocker = "the upgrade waits for node 2";
+    machines.wait_until_degraded(follower, blocker);
+    assert!(node.run(&["members", "list"]).stderr.contains(blocker));
+    assert!(node.run(&["doctor"]).stdout.contains("apply_version is 1"));
+
+    assert_refused(&node.run(&["members", "remove", "2", "--force"]), "mortarmq members readmit");
+    assert_refused(&node.run(&["backup", &machines.path("backup")]), "mortarmq members readmit");
+    assert_eq!(http.post("/v1/topics", json!({"name": "orders"})).expect(503).json()["code"], "UPGRADE_REQUIRED");
+
+    machines.launch(&[2], &[0, 1, 2], false);
+    wait_for(LONG, || (machines.run(&["members", "readmit", "2"]).code == Some(0)).then_some(()));
+    wait_for(LONG, || {
+        let broker = http.get("/v1/broker").expect(200).json();
+        let knows_follower = broker["peers"][1]["link"]["version"] == env!("CARGO_PKG_VERSION");
+        (knows_follower && broker["apply_version"] == APPLY_VERSION_MAX).then_some(())
+    });
+    machines.wait_for_voters(&[0, 1, 2]);
+}
