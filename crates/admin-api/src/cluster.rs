@@ -136,7 +136,7 @@ pub struct AddressRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Objection {
     /// `no_healthy_majority`, `below_min_voters`, `even_voters`, `too_many_voters`, `no_receivers`, `address_in_use`,
-    /// `address_unknown`, `already_member`, `still_leaving`, `already_removed` or `node_alive`.
+    /// `address_unknown`, `already_member`, `still_leaving`, `already_removed`, `reload_failed` or `node_alive`.
     pub code: String,
     /// The cause and the remedy.
     pub message: String,

@@ -56,6 +56,11 @@ pub trait Process: Send + Sync + 'static {
     /// The addresses of the cluster's nodes, and of those that only the configuration lists.
     fn addresses(&self) -> Vec<(NodeId, NodeAddresses)>;
 
+    /// The reason why the last reload of the configuration did not update those addresses, if it failed.
+    fn reload_error(&self) -> Option<String> {
+        None
+    }
+
     /// The cluster's id.
     fn cluster_id(&self) -> [u8; 16];
 

@@ -24,6 +24,14 @@ pub(crate) async fn resize(node: Context, JsonBody(request): JsonBody<MembersReq
         return Err(Refusal::parameter(format!("add and remove must name from 1 to {NODES_MAX} nodes in total")));
     }
     let known = node.api.process.addresses();
+    let needs_config = |new: &NewNode| known.is_empty() || new.peer.is_none() || new.client.is_none();
+    if request.add.iter().any(needs_config)
+        && let Some(reason) = node.api.process.reload_error()
+    {
+        let message = format!("this node failed to reload its configuration on SIGHUP: {reason}");
+        return Err(Refusal::objections(vec![Objection { code: "reload_failed".to_owned(), message }]));
+    }
+
     let add = request.add.into_iter().map(|new| with_addresses(new, &known)).collect::<Result<_, _>>()?;
     let remove = request.remove.into_iter().map(NodeId::new).collect();
     let sizes = if request.force { SizeRule::Any } else { SizeRule::Odd };

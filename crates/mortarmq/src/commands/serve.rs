@@ -113,8 +113,9 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
     };
     while is_reload(&mut stop, &mut reload) {
         let config = reread();
-        if let Ok(config) = &config {
-            reload::peers(&mut running, config);
+        match &config {
+            Ok(config) => reload::peers(&mut running, config),
+            Err(error) => running.set_reload_error(Some(crate::errors::chain(error))),
         }
         reload::credentials(running.access(), config);
         reload::certificates(&running);

@@ -102,6 +102,10 @@ impl Process for AdminHandle {
         self.peers.directory.addresses()
     }
 
+    fn reload_error(&self) -> Option<String> {
+        self.peers.reload_error.borrow().clone()
+    }
+
     fn cluster_id(&self) -> [u8; 16] {
         self.cluster_id
     }

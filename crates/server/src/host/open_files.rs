@@ -9,11 +9,13 @@ use crate::config::Config;
 /// Connection limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Permits {
-    /// The limit of each client listener, and in a cluster also that of proxied connections.
+    /// The limit of each client listener.
     pub(crate) clients: u32,
     pub(crate) admins: u32,
     /// The limit on connections to the peer listener that have not authenticated yet.
     pub(crate) handshakes: u32,
+    /// The limit on connections that are proxied between nodes.
+    pub(crate) proxied: u32,
 }
 
 impl Permits {
@@ -21,7 +23,15 @@ impl Permits {
     fn with_handshakes(self, limit: u64, pools: u32) -> Self {
         let rest = unreserved(limit) - self.clients * pools;
         let handshakes = HANDSHAKES_MAX.min(rest / 2);
-        Self { admins: self.admins.min(rest - handshakes), handshakes, ..self }
+        Self { admins: self.admins.min(rest - handshakes), handshakes, proxied: self.clients, ..self }
+    }
+
+    /// Sets aside at least a quarter of the descriptors that clients leave, so that a single node can gain peers while it runs.
+    fn with_reserve_for_peers(self, limit: u64, pools: u32) -> Self {
+        let rest = unreserved(limit) - self.clients * pools;
+        let admins = self.admins.min(rest - rest / 4);
+        let handshakes = HANDSHAKES_MAX.min((rest - admins) / 2);
+        Self { admins, handshakes, proxied: self.clients.min(rest - admins - handshakes), ..self }
     }
 }
 
@@ -54,7 +64,11 @@ pub(crate) fn permits(config: &Config) -> Result<Permits, TooFewFiles> {
             files_wanted(max_connections, pools)
         );
     }
-    Ok(if config.cluster.is_some() { permits.with_handshakes(limit, pools) } else { permits })
+    Ok(if config.cluster.is_some() {
+        permits.with_handshakes(limit, pools)
+    } else {
+        permits.with_reserve_for_peers(limit, pools)
+    })
 }
 
 /// An open file limit that allows `max_connections` in each of `pools` pools, and at least [`FILES_WANTED`].
@@ -84,7 +98,7 @@ fn divide(limit: u64, max_connections: u32, pools: u32) -> Option<Permits> {
     }
     let free = unreserved(limit);
     let clients = max_connections.min((free - free / ADMIN_PART) / pools);
-    Some(Permits { clients, admins: max_connections.min(free - clients * pools), handshakes: 0 })
+    Some(Permits { clients, admins: max_connections.min(free - clients * pools), handshakes: 0, proxied: 0 })
 }
 
 fn unreserved(limit: u64) -> u32 {
@@ -118,7 +132,7 @@ mod tests {
                 let single = divide(limit, wanted, pools).expect("enough");
                 let clustered = single.with_handshakes(limit, pools);
                 assert!(clustered.handshakes > 0, "{limit} {wanted}");
-                for Permits { clients, admins, handshakes } in [single, clustered] {
+                for Permits { clients, admins, handshakes, .. } in [single, clustered] {
                     assert!(clients > 0 && admins > 0, "{limit} {wanted}");
                     let used = u64::from(clients) * u64::from(pools) + u64::from(admins) + u64::from(handshakes);
                     assert!(used + RESERVED <= limit, "{limit} {wanted}");
@@ -127,9 +141,24 @@ mod tests {
             }
         }
         assert_eq!(divide(LIMIT_MIN - 1, 1, 1), None);
-        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
-        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968, handshakes: 0 }));
-        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
+        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096, handshakes: 0, proxied: 0 }));
+        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968, handshakes: 0, proxied: 0 }));
+        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096, handshakes: 0, proxied: 0 }));
+    }
+
+    #[test]
+    fn rule_9_single_node_can_gain_peers() {
+        for limit in [LIMIT_MIN, 1024, 16_384] {
+            for pools in 1..=4 {
+                let single = divide(limit, 4096, pools).expect("enough");
+                let Permits { clients, admins, handshakes, proxied } = single.with_reserve_for_peers(limit, pools);
+                assert!(admins > 0 && handshakes > 0 && proxied > 0, "{limit} {pools}");
+                assert!(
+                    u64::from(clients * pools + admins + handshakes + proxied) + RESERVED <= limit,
+                    "{limit} {pools}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::{Process, Running, StartError};
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::{PeerEndpoint, Peers, StartupAdmin, WaitReason};
 use crate::config::Config;
-use crate::host::open_files::{Permits, permits};
+use crate::host::open_files::Permits;
 
 /// Establishes the data directory's identity. In a cluster, also starts the peer listener and returns it.
 pub(super) fn identity(
@@ -73,6 +73,13 @@ pub(super) fn check_peers(
 }
 
 impl Running {
+    /// Records why the last reload did not apply `peers`, or that it did. A request to add nodes reports the reason.
+    pub fn set_reload_error(&self, reason: Option<String>) {
+        if let Some(process) = &self.process {
+            process.peers.reload_error.send_replace(reason);
+        }
+    }
+
     /// Applies the `peers` of a reloaded configuration. A single node that gains some starts to listen for them, and returns the
     /// address.
     ///
@@ -98,14 +105,17 @@ impl Running {
             peers.configure(cluster, &config.data_dir, self.certificates.peers());
             return Ok(None);
         }
-        let needed = permits(config).map_err(StartError::OpenFiles)?;
-        if needed.clients < self.permits.clients || needed.admins < self.permits.admins {
-            return Err(StartError::NeedsRestart("the open file limit leaves no descriptors for peers"));
+        if self.permits.proxied < self.permits.clients {
+            tracing::warn!(
+                "until this node restarts, its open file limit allows {} proxied connections",
+                self.permits.proxied
+            );
         }
+
         let Process { runtime, shared, .. } = process;
         self.certificates.read_peers(config)?;
         let mut endpoint =
-            PeerEndpoint::begin(runtime, config.node_id, cluster, peers, self.certificates.peers(), needed)?;
+            PeerEndpoint::begin(runtime, config.node_id, cluster, peers, self.certificates.peers(), self.permits)?;
         peers.directory.set_founders(&founders);
         peers.configure(cluster, &config.data_dir, self.certificates.peers());
         let identity = runtime.block_on(endpoint.identity(&RealDisk, &config.data_dir, &WaitReason::default()));

@@ -46,7 +46,10 @@ pub(super) fn credentials(access: &Access, config: Result<Config, ConfigError>) 
 
 /// Applies the peers of a configuration that was read again, and logs the result.
 pub(super) fn peers(running: &mut Running, config: &Config) {
-    match running.reload_peers(config) {
+    let result = running.reload_peers(config);
+    running.set_reload_error(result.as_ref().err().map(|error| chain(error)));
+
+    match result {
         Ok(Some(address)) => {
             tracing::info!(%address, "SIGHUP: listening for peers; add them with mortarmq members add")
         }

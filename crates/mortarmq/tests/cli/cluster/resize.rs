@@ -260,3 +260,29 @@ fn rule_10_a_configuration_that_does_not_fit_the_members_is_rejected() {
     machines.launch(&[3, 4], &[3, 4], true);
     machines.wait_until_unready(3, "node 4 (not ready yet): this node can only join a running cluster");
 }
+
+#[test]
+fn single_node_grows_after_failed_reload() {
+    let mut machines = Machines::idle();
+    machines.nodes[0].set_prelude("ulimit -n 1024");
+    machines.launch(&[0], &[], false);
+    machines.wait_until_ready(&[0]);
+    let reload = |logged: &str| {
+        machines.nodes[0].signal(Signal::HUP);
+        wait_for(LONG, || machines.nodes[0].log_since_start().contains(logged).then_some(()));
+    };
+    let add = ["members", "add", "1", "2"];
+
+    std::fs::write(machines.data(0).with_extension("json"), "{").expect("written");
+    reload("invalid configuration");
+    assert_refused(&machines.run(&add), "failed to reload its configuration");
+
+    machines.configure(0, &[0, 1, 2], false);
+    reload("cannot apply peers");
+    assert_refused(&machines.run(&add), "set join = true");
+
+    machines.configure(0, &[0, 1, 2], true);
+    reload("listening for peers");
+    machines.launch(&[1, 2], &[0, 1, 2], true);
+    machines.rows(&add);
+}

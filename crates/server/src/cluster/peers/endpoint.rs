@@ -10,6 +10,7 @@ use mortarmq_transport::Mutual;
 use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::bootstrap::{BootstrapError, bootstrap};
 use super::directory::Directory;
@@ -37,6 +38,8 @@ pub(crate) struct Peers {
     pub(crate) statuses: Arc<PeerStatuses>,
     pub(super) incarnations: Incarnations,
     pub(super) queues: Arc<Queues>,
+    /// The reason why the last reload of `peers` failed, if it did.
+    pub(crate) reload_error: watch::Sender<Option<String>>,
 }
 
 impl Peers {
@@ -81,7 +84,7 @@ impl PeerEndpoint {
         // Report no state until the data directory is inspected: a bootstrapping peer must not mistake it for empty.
         let inbound = Arc::new(InboundState::new(own.clone(), statuses));
         let tls_guard = Arc::new(TlsGuard::new(tls.cloned()));
-        let slots = ProxySlots::new(node, permits.clients);
+        let slots = ProxySlots::new(node, permits.proxied);
         runtime.spawn(
             PeerListener { listener, inbound: Arc::clone(&inbound), tls_guard }.run(permits.handshakes, slots.clone()),
         );
