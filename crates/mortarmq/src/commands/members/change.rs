@@ -2,7 +2,10 @@
 
 use std::time::Instant;
 
-use mortarmq_admin_api::{AddressRequest, BrokerStatus, MembersRequest, NewNode, NodeList, PendingChange, Staleness};
+use mortarmq_admin_api::{
+    AddressRequest, BrokerStatus, ErrorBody, MembersRequest, NewNode, NodeList, PendingChange, Staleness,
+};
+use mortarmq_wire::ErrorCode;
 
 use super::{LOOK_PAUSE, PATIENCE, ROUTE, as_list, print, role};
 use crate::admin::{Admin, AdminArgs, Method, Route};
@@ -144,14 +147,15 @@ pub(super) fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
 pub(super) fn keep(args: &KeepArgs) -> Result<(), Failure> {
     let (id, admin) = (args.id.to_string(), Admin::new(&args.admin)?);
     let route = Route { path: &["v1", "cluster", "members", &id, "decommission"], query: &[] };
-    admin.send::<()>(route, Method::Delete).map_err(with_remedy)?;
+    admin.send_with_remedy::<()>(route, Method::Delete, remedy)?;
     print(&admin.get(ROUTE)?, args.rows)
 }
 
 pub(super) fn address(args: &AddressArgs) -> Result<(), Failure> {
     let request = AddressRequest { peer: args.peer.clone(), client: args.client.clone(), http: args.http.clone() };
     let route = Route { path: &["v1", "cluster", "members", &args.id.to_string()], query: &[] };
-    let cluster = Admin::new(&args.admin)?.patch(route, &serde_json::json!(request)).map_err(with_remedy)?;
+    let body = serde_json::json!(request).to_string();
+    let cluster = Admin::new(&args.admin)?.send_with_remedy(route, Method::Patch(&body), remedy)?;
     print(&as_list(cluster), args.rows)
 }
 
@@ -164,7 +168,7 @@ pub(super) fn describe(change: &PendingChange) -> String {
 fn resize(args: &ChangeArgs, add: Vec<NewNode>, remove: Vec<u16>) -> Result<(), Failure> {
     let (admin, request) = (Admin::new(&args.admin)?, MembersRequest { add, remove, force: args.force });
     let body = serde_json::json!(request).to_string();
-    let nodes = as_list(admin.send(ROUTE, Method::Post(&body)).map_err(with_remedy)?);
+    let nodes = as_list(admin.send_with_remedy(ROUTE, Method::Post(&body), remedy)?);
     if args.no_wait {
         return print(&nodes, args.rows);
     }
@@ -221,15 +225,23 @@ fn current_list(admin: &Admin) -> Option<NodeList> {
     serde_json::from_str(&text).ok().filter(|_| !stale)
 }
 
-fn with_remedy(failure: Failure) -> Failure {
-    use mortarmq_wire::ErrorCode::{MalformedPayload, MutationFenced};
-    match failure.code() {
-        Some(MutationFenced) => failure.with_remedy(
-            "see mortarmq members list; --force allows an even number of nodes, or fewer than three".to_owned(),
-        ),
-        Some(MalformedPayload) => {
-            failure.with_remedy("pass addresses as --peer HOST:PORT --client HOST:PORT".to_owned())
-        }
-        _ => failure,
+/// The remedy for a rejected change. It offers `--force` only if that overrides every objection.
+fn remedy(error: &ErrorBody) -> Option<&'static str> {
+    if error.code == ErrorCode::MalformedPayload.name() {
+        return Some("pass addresses as --peer HOST:PORT --client HOST:PORT");
     }
+    if error.code != ErrorCode::MutationFenced.name() {
+        return None;
+    }
+
+    let mut codes = error.reasons.iter().map(|reason| reason.code.as_str());
+    Some(match codes.find(|code| !matches!(*code, "even_voters" | "below_min_voters")) {
+        None if !error.reasons.is_empty() => "--force allows an even number of nodes, or fewer than three",
+        Some("address_in_use") => "give each node its own address, in peers or with --peer HOST:PORT",
+        Some("no_healthy_majority") => "start those nodes, and wait until mortarmq members list shows them as current",
+        Some("reload_failed" | "address_unknown") => {
+            "correct the node's configuration, then send it SIGHUP or restart it"
+        }
+        Some(_) | None => "see the current nodes: mortarmq members list",
+    })
 }

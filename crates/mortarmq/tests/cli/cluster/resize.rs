@@ -92,6 +92,10 @@ fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_re
     let Addresses { peer, client, .. } = machines.nodes[3].listen.clone();
     let members = |args: &[&str]| machines.run(&[&["members"], args].concat());
     assert_refused(&members(&["remove", "2"]), "only 2 of 3 nodes would be left");
+    assert_refused(&members(&["remove", "2"]), "--force allows");
+    let duplicate = members(&["add", "3", "--peer", &machines.nodes[0].listen.peer, "--client", &client]);
+    assert_refused(&duplicate, "give each node its own address");
+    assert!(!duplicate.stderr.contains("--force"), "{duplicate:?}");
     assert_refused(&members(&["remove", "0", "1", "2", "--force"]), "no node would be left");
     assert_refused(&members(&["remove", "7"]), "node 7 is not in this cluster, whose nodes are 0, 1, 2");
     assert_refused(&members(&["add", "3"]), "give its peer address");
@@ -109,7 +113,9 @@ fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_re
     wait_until_down(&machines, down);
     let lost =
         format!("would lose its majority: 2 of 2 nodes must be up to date, and these are down or behind: node {down}");
-    assert_refused(&machines.run(&["members", "remove", &other, "--force"]), &lost);
+    let forced = machines.run(&["members", "remove", &other, "--force"]);
+    assert_refused(&forced, &lost);
+    assert!(!forced.stderr.contains("--force"), "{forced:?}");
     assert_eq!(machines.rows(&["members", "list"]).lines().count(), 3);
     assert!(!machines.data(leader).join("nodes").exists(), "a cluster that never changes keeps its files");
 }
