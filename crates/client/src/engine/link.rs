@@ -17,10 +17,12 @@ pub(crate) struct Link {
     pub(crate) is_up: bool,
     /// Whether the node has reported that it cannot accept requests, so the client should try the next server.
     pub(crate) takes_nothing: bool,
+    /// The last such report that was logged, on any connection.
+    pub(crate) logged_refusal: String,
 }
 
 impl Link {
-    /// Clears all state, none of which is valid on another connection.
+    /// Clears the state that is not valid on another connection.
     pub(crate) fn reset(&mut self, is_up: bool) {
         self.out.clear();
         self.sent.clear();

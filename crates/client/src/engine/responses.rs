@@ -128,6 +128,12 @@ impl Engine {
             }
             _ => return Err(text),
         }
+
+        // The request is retried, so its caller may never see the reason.
+        if takes_nothing && self.link.logged_refusal != text {
+            tracing::warn!(reason = text.as_str(), "the node accepts no requests");
+            self.link.logged_refusal.clone_from(&text);
+        }
         self.link.takes_nothing |= takes_nothing;
         if closes { Err(text) } else { Ok(()) }
     }

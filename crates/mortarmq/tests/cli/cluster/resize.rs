@@ -172,6 +172,13 @@ fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
     let removed = machines.http(first).topic("orders");
     removed.produce("", "x").expect_refused(503, "this node was removed");
     removed.get("/consume").expect_refused(503, "this node was removed");
+    for command in [&["pub", "orders", "x"][..], &["sub", "orders", "--group", "billing"]] {
+        let log = machines.path(command[0]);
+        let stderr = std::fs::File::create(&log).expect("created");
+        let mut child = machines.nodes[first].command(command).stderr(stderr).spawn().expect("it runs");
+        wait_for(LONG, || std::fs::read_to_string(&log).ok().filter(|text| text.contains("this node was removed")));
+        child.kill().and_then(|()| child.wait()).expect("it ends");
+    }
     let backup = machines.nodes[first].run(&["backup", &machines.path("backup")]);
     assert_refused(&backup, "this node was removed");
     assert!(!backup.stderr.contains("retry"), "{backup:?}");
