@@ -24,5 +24,5 @@ pub use api::{Api, Listener, Options, Process, Readiness};
 pub use body::{drain_body, read_body};
 pub use cross_site::CrossSiteGuard;
 pub use intake::{Authenticated, ClientAddress};
-pub use refusal::{refused, status};
+pub use refusal::{error_json, refused, status};
 pub use router::router;

@@ -25,6 +25,12 @@ pub fn refused(failure: Failure) -> Response {
     Refusal::from(failure).into_response()
 }
 
+/// The body of [`refused`], for a connection that is rejected before its request is read.
+#[must_use]
+pub fn error_json(failure: Failure) -> String {
+    serde_json::to_string(&Refusal::from(failure).into_parts().1).expect("strings and flags always serialize")
+}
+
 /// Longer error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 2 * 1024;
 

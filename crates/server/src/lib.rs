@@ -9,7 +9,7 @@
 //! | scrub | `disk/scrub.rs` | slowly rereads all data and reports corruption |
 //! | read pool | `disk/read_pool.rs` | reads payloads for deliveries, peeks and traces |
 //! | disk watch | `disk/space_watch.rs` | checks free disk space once a second |
-//! | tokio | `client/`, `admin/`, `cluster/` | client sockets, frames and WebSocket; the admin API; peer links and proxying |
+//! | tokio | `listener.rs`, `client/`, `admin/`, `cluster/` | client sockets, frames and WebSocket; the admin API; peer links and proxying |
 //!
 //! Reading order: [`server`] (start and stop), `disk/recovery.rs` (journal to node), `event.rs`, `inbox.rs` and `shard_loop.rs`
 //! in `runtime/`, then in `client/connection/`: `mod.rs` (one task per connection), `intake.rs` (frames to requests) and
@@ -21,6 +21,7 @@ mod cluster;
 pub mod config;
 mod disk;
 mod host;
+mod listener;
 pub mod metrics;
 mod runtime;
 pub mod server;

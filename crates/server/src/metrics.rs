@@ -4,6 +4,7 @@
 //! counters are not duplicated: each scrape copies them from one snapshot, so that the balance holds within a scrape (P9) and
 //! no counter decreases after a restart (P10).
 
+mod listeners;
 mod meters;
 mod replication;
 mod requests;
@@ -23,6 +24,8 @@ use mortarmq_wire::Op;
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
 
+pub use self::listeners::ListenerMeters;
+use self::listeners::Listeners;
 use self::meters::Meters;
 use self::requests::Requests;
 use self::series::Series;
@@ -34,6 +37,7 @@ pub static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);
 #[derive(Debug)]
 pub struct Metrics {
     meters: Meters,
+    listeners: Listeners,
     requests: Requests,
     /// Holds the meters, for encoding.
     registry: Registry,
@@ -84,7 +88,8 @@ impl Metrics {
     pub fn new() -> Self {
         let mut registry = Registry::default();
         let meters = Meters::new(&mut registry);
-        Self { meters, requests: Requests::new(), registry }
+        let listeners = Listeners::new(&mut registry);
+        Self { meters, listeners, requests: Requests::new(), registry }
     }
 
     /// Records a durable journal write.
@@ -135,6 +140,11 @@ impl Metrics {
         self.meters.not_idempotent.inc_by(publishes);
     }
 
+    /// Returns the meters of a listener, which every scrape includes from now on.
+    pub fn listener(&self, name: &'static str) -> ListenerMeters {
+        self.listeners.meters(name, self.meters.connections_refused.clone())
+    }
+
     /// Counts an accepted client connection.
     pub fn count_connection_opened(&self) {
         self.meters.connections_opened.inc();
@@ -145,7 +155,7 @@ impl Metrics {
         self.meters.connections_closed.inc();
     }
 
-    /// Counts a client connection rejected at the connection limit.
+    /// Counts a client rejected at the limit on proxied connections.
     pub fn count_connection_refused(&self) {
         self.meters.connections_refused.inc();
     }
@@ -212,7 +222,7 @@ fn process_series(scrape: &Scrape<'_>) -> Vec<Series> {
         Series::gauge("mortarmq_build_info", "Always 1; the label is the broker version")
             .with(&[("version", &scrape.broker.version)], 1),
         gauge("mortarmq_broker_uptime_seconds", "Seconds since the node started serving", scrape.broker.uptime_s),
-        gauge("mortarmq_connections", "Open client connections", scrape.broker.connections),
+        gauge("mortarmq_connections", "Open wire protocol connections", scrape.broker.connections),
         gauge(
             "mortarmq_pending_bytes",
             "Bytes of write requests waiting to be committed; 0 on followers",

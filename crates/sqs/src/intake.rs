@@ -33,6 +33,24 @@ pub fn router(api: Api) -> Router {
     Router::new().fallback(answer).with_state(Arc::new(api))
 }
 
+/// The content type and body of a 503 for a connection that is rejected after only the start of its request, if any.
+#[must_use]
+pub fn unavailable(request_start: &[u8], message: &str) -> (&'static str, String) {
+    let head = String::from_utf8_lossy(request_start).to_ascii_lowercase();
+    let is_query = head.split_once("\r\n\r\n").is_some_and(|(head, _)| !head.contains("\nx-amz-target:"));
+    let protocol = if is_query { Protocol::Query } else { Protocol::Json };
+
+    let body = Output::error(protocol, &Error::new(Code::ServiceUnavailable, message), "Receiver", "");
+    (content_type(protocol), String::from_utf8_lossy(&body).into_owned())
+}
+
+const fn content_type(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Json => "application/x-amz-json-1.0",
+        Protocol::Query => "text/xml",
+    }
+}
+
 /// One request on its way to a response.
 struct Exchange<'a> {
     api: &'a Api,
@@ -51,9 +69,8 @@ async fn answer(State(api): State<Arc<Api>>, request: axum::extract::Request) ->
     let code = result.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
     api.process.count_request(exchange.action.map_or("", Action::name), code);
     let mut response = result.map_or_else(|error| exchange.error_response(&error), Response::new);
-    let content_type = if protocol == Protocol::Json { "application/x-amz-json-1.0" } else { "text/xml" };
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type(protocol)));
     headers.insert(REQUEST_ID, exchange.request_id.try_into().expect("a UUID is a valid header"));
     if parts.method == Method::GET {
         // A cached response would hand one lease to two consumers.

@@ -22,5 +22,5 @@ mod signature;
 mod text;
 
 pub use api::{Api, Options, Process};
-pub use intake::router;
+pub use intake::{router, unavailable};
 pub use key::{KeySecret, is_key_id};

@@ -39,6 +39,7 @@ fn scrape() -> String {
     metrics.count_request(Op::Publish, Some(ErrorCode::Backpressure));
     metrics.count_http_request("GET", "/v1/topics", 200);
     metrics.count_sqs_request("SendMessage", "OK");
+    metrics.listener("http");
     let group = GroupStats {
         group: "g".to_owned(),
         produced: 1,

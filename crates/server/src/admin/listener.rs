@@ -1,4 +1,4 @@
-//! The sockets of the HTTP listeners, with a connection limit and idle timeouts.
+//! The sockets of the HTTP listeners, with their idle timeouts.
 //!
 //! This layer sits below HTTP and sees only bytes, so its timeouts are based on the peer's last activity. With TLS it counts
 //! plaintext bytes, so the handshake must finish within the timeout for the first byte.
@@ -11,47 +11,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use mortarmq_transport::{Acceptor, Stream, TlsFault};
+use mortarmq_transport::{Stream, TlsFault};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::admin::read_limit::{Progress, ReadLimit};
-use crate::client::listener::with_tls;
-use crate::client::reject::Rejecter;
+use crate::listener::{Accepted, ConnectionPermit, Listener, text_response};
 
 /// Accepts HTTP connections.
 pub(crate) struct AdminListener {
-    listener: TcpListener,
-    /// If set, the listener accepts only TLS.
-    acceptor: Option<Acceptor>,
-    permits: Arc<Semaphore>,
-    rejecter: Rejecter,
+    listener: Listener,
+    timeouts: IdleTimeouts,
 }
 
 impl AdminListener {
-    pub(crate) fn new(listener: TcpListener, acceptor: Option<Acceptor>, most: u32) -> Self {
-        let text = format!("connection limit of {most} reached (max_connections); close idle connections\n");
-        let rejecter = Rejecter::new(plain_response("503 Service Unavailable", &text).into());
-        Self { listener, acceptor, permits: Arc::new(Semaphore::new(most as usize)), rejecter }
+    pub(crate) const fn new(listener: Listener) -> Self {
+        Self { listener, timeouts: IdleTimeouts::DEFAULT }
     }
-
-    /// Rejects a connection over the limit. With TLS it is closed silently, because a response would cost a handshake.
-    fn refuse(&self, socket: TcpStream) {
-        if self.acceptor.is_none() {
-            self.rejecter.refuse(socket);
-        }
-    }
-}
-
-/// A plain-text response that closes the connection.
-fn plain_response(status: &str, text: &str) -> String {
-    format!(
-        "HTTP/1.1 {status}\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {}\r\n\
-         connection: close\r\n\r\n{text}",
-        text.len()
-    )
 }
 
 impl axum::serve::Listener for AdminListener {
@@ -59,21 +36,8 @@ impl axum::serve::Listener for AdminListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (AdminStream, SocketAddr) {
-        loop {
-            match self.listener.accept().await {
-                Ok((socket, address)) => {
-                    let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
-                        self.refuse(socket);
-                        continue;
-                    };
-                    // Without it, the tail of a response may wait for the client's delayed ACK. A failure only costs latency.
-                    let _ = socket.set_nodelay(true);
-                    let Some(stream) = with_tls(self.acceptor.as_ref(), socket) else { continue };
-                    return (AdminStream::new(stream, IdleTimeouts::DEFAULT, permit), address);
-                }
-                Err(error) => crate::client::listener::pause_after(&error).await,
-            }
-        }
+        let Accepted { stream, remote, permit, .. } = self.listener.accept().await;
+        (AdminStream::new(stream, self.timeouts, permit), remote)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -136,11 +100,11 @@ pub(crate) struct AdminStream {
     exemption: TimeoutExemption,
     timer: Pin<Box<Sleep>>,
     read_limit: ReadLimit,
-    _permit: OwnedSemaphorePermit,
+    _permit: ConnectionPermit,
 }
 
 impl AdminStream {
-    fn new(stream: Stream, timeouts: IdleTimeouts, permit: OwnedSemaphorePermit) -> Self {
+    fn new(stream: Stream, timeouts: IdleTimeouts, permit: ConnectionPermit) -> Self {
         let timer = Box::pin(sleep(timeouts.first));
         let (phase, exemption) = (Phase::Idle, TimeoutExemption::default());
         Self {
@@ -157,7 +121,7 @@ impl AdminStream {
 
     /// Wraps a stream that another node proxies to this one.
     pub(crate) fn proxied(stream: Stream, permit: OwnedSemaphorePermit) -> Self {
-        Self::new(stream, IdleTimeouts::DEFAULT, permit)
+        Self::new(stream, IdleTimeouts::DEFAULT, permit.into())
     }
 
     /// Returns the flag with which a handler exempts its request from the timeout.
@@ -189,9 +153,9 @@ impl AdminStream {
     fn send_tls_notice(&mut self) {
         self.is_tls_notice_sent = true;
         self.stream.drop_tls();
-        let text = "this address requires TLS; use https:// with the broker's CA\n";
+        let text = "this address requires TLS; use https:// with the broker's CA";
         // Best effort: the response fits in the socket buffer unless the peer has stopped reading.
-        let _ = self.stream.try_write(plain_response("400 Bad Request", text).as_bytes());
+        let _ = self.stream.try_write(text_response("400 Bad Request", text).as_bytes());
     }
 
     /// Discards input until the peer closes. Closing with unread bytes would make the kernel drop the response.
@@ -310,7 +274,7 @@ mod tests {
         let (peer, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a place");
         let accepted = Stream::plain(accepted.expect("accepted").0);
-        (AdminStream::new(accepted, timeouts, permit), peer.expect("connected"))
+        (AdminStream::new(accepted, timeouts, permit.into()), peer.expect("connected"))
     }
 
     const LONG_TIMEOUTS: IdleTimeouts = IdleTimeouts { first: LONG, request: LONG, stall: LONG, idle: LONG };

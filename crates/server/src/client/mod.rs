@@ -2,6 +2,5 @@
 
 pub(crate) mod connection;
 pub(crate) mod listener;
-pub(crate) mod reject;
 pub(crate) mod sockets;
 pub(crate) mod web_socket;

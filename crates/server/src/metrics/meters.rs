@@ -84,10 +84,10 @@ impl Meters {
                 "Publishes with neither a producer id nor an idempotency key; a retry may store them twice",
                 &self.not_idempotent,
             ),
-            ("mortarmq_connections_opened", "Client connections accepted", &self.connections_opened),
+            ("mortarmq_connections_opened", "Wire protocol connections accepted", &self.connections_opened),
             (
                 "mortarmq_connections_refused",
-                "Client connections rejected at the connection limit",
+                "Connections rejected at the limit of any listener, or of the proxy to the leader",
                 &self.connections_refused,
             ),
             (

@@ -20,6 +20,7 @@ use crate::cluster::peers::PeerEndpoint;
 use crate::cluster::relay::Handlers;
 use crate::config::Config;
 use crate::host::open_files::Permits;
+use crate::listener::{self, ListenerKind};
 
 /// The parts of a starting node that its listeners need.
 pub(super) struct Listeners<'a> {
@@ -40,7 +41,7 @@ impl Listeners<'_> {
         alive: mpsc::Sender<()>,
         entry: Option<&PeerEndpoint>,
     ) -> Result<(Addresses, Handlers), StartError> {
-        let Self { process: Process { runtime, shared, peers, .. }, config, permits, .. } = self;
+        let Self { process: Process { runtime, shared, peers, .. }, config, .. } = self;
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
         let (ws_listener, ws) = self.bind_optional("listen_ws", config.listen_ws, None)?.unzip();
@@ -56,11 +57,11 @@ impl Listeners<'_> {
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
             is_proxied: false,
         };
-        let handler =
-            ClientHandler::new(identity, Arc::clone(shared), permits.clients, shared.stop.subscribe(), &alive);
-        let acceptor = self.acceptor.clone();
-        let clients = ClientListener { listener, acceptor, origins: None, handler: handler.clone(), alive };
+        let handler = ClientHandler::new(identity, Arc::clone(shared), shared.stop.subscribe(), &alive);
+        let listener = self.listener(listener, ListenerKind::Client);
+        let clients = ClientListener { listener, origins: None, handler: handler.clone(), alive };
         if let Some(listener) = ws_listener {
+            let listener = self.listener(listener, ListenerKind::WebSocket);
             runtime.spawn(clients.for_web_socket(listener, &config.ws_origins).run());
         }
         runtime.spawn(clients.run());
@@ -79,7 +80,7 @@ impl Listeners<'_> {
         clients: ClientHandler,
         entry: Option<&PeerEndpoint>,
     ) -> Handlers {
-        let Self { process: Process { shared, space, peers, .. }, config, permits, cluster_id, .. } = self;
+        let Self { process: Process { shared, space, peers, .. }, config, cluster_id, .. } = self;
         let handle = AdminHandle {
             scrapes: Semaphore::new(handle::SCRAPES_MAX),
             node_id: config.node_id,
@@ -107,9 +108,9 @@ impl Listeners<'_> {
         if let Some(entry) = entry {
             entry.serve_proxied(handlers.clone());
         }
-        self.serve(admin, admin_listener, permits.admins);
+        self.serve(admin, admin_listener, ListenerKind::Admin);
         if let Some(listener) = http_listener {
-            self.serve(server(Listener::Http), listener, permits.clients);
+            self.serve(server(Listener::Http), listener, ListenerKind::Http);
         }
         handlers
     }
@@ -127,7 +128,7 @@ impl Listeners<'_> {
             relay: None,
             stopping: shared.stop.subscribe(),
         };
-        self.serve(server, listener, self.permits.clients);
+        self.serve(server, listener, ListenerKind::Sqs);
     }
 
     fn hosts(&self) -> HostCheck {
@@ -135,8 +136,15 @@ impl Listeners<'_> {
         HostCheck::new(process.shared.queue.access(), &config.http_allowed_hosts).or_any(config.allow_anonymous)
     }
 
-    fn serve(&self, server: HttpServer, listener: TcpListener, max_connections: u32) {
-        self.process.runtime.spawn(server.listen(AdminListener::new(listener, self.acceptor.clone(), max_connections)));
+    fn serve(&self, server: HttpServer, socket: TcpListener, kind: ListenerKind) {
+        let listener = AdminListener::new(self.listener(socket, kind));
+        self.process.runtime.spawn(server.listen(listener));
+    }
+
+    fn listener(&self, socket: TcpListener, kind: ListenerKind) -> listener::Listener {
+        let limit = if kind == ListenerKind::Admin { self.permits.admins } else { self.permits.clients };
+        let meters = self.process.shared.metrics.listener(kind.name());
+        listener::Listener::new(socket, kind, self.acceptor.clone(), limit, meters)
     }
 
     /// Binds an address unless it is off. With a `fallback`, a failure only logs a warning that ends with that text.

@@ -9,6 +9,7 @@ mod consume;
 mod failures;
 mod groups;
 mod links;
+mod listeners;
 mod narad;
 mod overload;
 mod produce;

@@ -4,6 +4,7 @@ use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, create_response, write_response};
 
 use super::{HEAD_BYTES_MAX, Origins};
+use crate::listener::text_response;
 
 /// The result of parsing the handshake bytes received so far.
 #[derive(Debug)]
@@ -46,17 +47,5 @@ pub(super) fn respond(begun: &[u8], origins: &Origins) -> HandshakeResult {
 }
 
 fn refuse(status: &str, reason: &str) -> HandshakeResult {
-    let length = reason.len() + 1;
-    let text = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{reason}\n"
-    );
-    HandshakeResult::Refuse { text }
-}
-
-/// The response to a connection over the limit.
-pub(crate) fn over_limit(reason: &str) -> String {
-    match refuse("503 Service Unavailable", reason) {
-        HandshakeResult::Refuse { text } | HandshakeResult::Accept { text, .. } => text,
-        HandshakeResult::Incomplete => String::new(),
-    }
+    HandshakeResult::Refuse { text: text_response(status, reason) }
 }

@@ -26,7 +26,6 @@ use mortarmq_transport::Stream;
 
 pub(crate) use fault::WebFault;
 use handshake::HandshakeResult;
-pub(crate) use handshake::over_limit;
 use incoming::Incoming;
 pub use origins::Origins;
 use outgoing::Outgoing;

@@ -25,7 +25,6 @@ use super::outgoing::query::sender_apply_version;
 use super::report::{REPORT_BYTES_MAX, put_report, read_table};
 use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, proxied_stream, verify_host};
-use crate::client::listener::pause_after;
 use crate::cluster::relay::{Handlers, ProxySlots};
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
@@ -88,13 +87,7 @@ impl PeerListener {
         loop {
             // Further connections wait in the listen queue, where they take no file descriptor.
             let permit = Arc::clone(&handshakes).acquire_owned().await.expect("the semaphore is never closed");
-            let stream = match self.listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    pause_after(&error).await;
-                    continue;
-                }
-            };
+            let (stream, _) = crate::listener::accept(&self.listener).await;
             let (slots, handshakes) = (slots.clone(), Arc::clone(&handshakes));
             let (inbound, links, tls_guard) =
                 (Arc::clone(&self.inbound), Arc::clone(&links), Arc::clone(&self.tls_guard));

@@ -15,6 +15,8 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::admin::listener::AdminListener;
+use crate::listener::{Listener, ListenerKind};
+use crate::metrics::ListenerMeters;
 use crate::server::StartError;
 
 /// The latest reason why the node is waiting to join its cluster.
@@ -51,8 +53,10 @@ impl StartupAdmin {
             tracing::debug!(admin = %bound, "startup admin listener is up");
         }
         let router = Router::new().route("/healthz", get(liveness)).fallback(refuse).with_state(why);
+        let listener =
+            Listener::new(listener, ListenerKind::Admin, acceptor, CONNECTIONS_MAX, ListenerMeters::default());
         let task = runtime.spawn(async move {
-            if let Err(error) = axum::serve(AdminListener::new(listener, acceptor, CONNECTIONS_MAX), router).await {
+            if let Err(error) = axum::serve(AdminListener::new(listener), router).await {
                 tracing::error!(%error, "startup admin listener failed");
             }
         });

@@ -1,0 +1,46 @@
+//! The behavior that the listeners have in common.
+
+use std::io::Read;
+use std::net::TcpStream;
+
+use super::LONG;
+use super::client::Api;
+use crate::sqs;
+use crate::support::{Cluster, wait_for};
+
+fn connect(address: &str) -> TcpStream {
+    let stream = TcpStream::connect(address).expect("the node listens");
+    stream.set_read_timeout(Some(LONG)).expect("not zero");
+    stream
+}
+
+#[test]
+fn refused_connections_are_explained_and_counted() {
+    let (cluster, http) = Cluster::single_with(&[&sqs::LISTEN[..], &["--max-connections", "4"]].concat());
+    let node = &cluster.nodes[0];
+    let sqs = Api::new(&node.sqs_addr);
+    let addresses = [&http.address, &sqs.address, &node.client_addr];
+    let held = addresses.map(|address| [(); 4].map(|()| connect(address)));
+
+    let refused = http.get("/v1/topics").expect_refused(503, "max_connections");
+    assert_eq!(refused.header("retry-after"), Some("1"));
+    let query = sqs.get("/?Action=ListQueues").expect(503);
+    assert!(query.text.contains("<Code>ServiceUnavailable</Code>"), "{query}");
+    let json = sqs.with("x-amz-target", "AmazonSQS.ListQueues").send("POST", "/", "{}").expect(503);
+    assert!(json.text.contains(r#""__type":"com.amazonaws.sqs#ServiceUnavailable""#), "{json}");
+    connect(&node.client_addr).read_exact(&mut [0]).expect("an error frame");
+
+    let admin = Api::new(&node.admin_addr);
+    let has_row = |row: &str| admin.get("/metrics").text.lines().any(|line| line == row);
+    assert!(has_row("mortarmq_connections_refused_total 4"));
+    for (listener, refused) in [("http", 1), ("sqs", 2), ("client", 1)] {
+        for (suffix, value) in [("", 4), ("_limit", 4), ("_refused_total", refused)] {
+            let row = format!("mortarmq_listener_connections{suffix}{{listener=\"{listener}\"}} {value}");
+            assert!(has_row(&row), "{row}");
+        }
+    }
+    wait_for(LONG, || node.log_since_start().contains("connection rejected at the limit").then_some(()));
+
+    drop(held);
+    wait_for(LONG, || has_row("mortarmq_listener_connections{listener=\"sqs\"} 0").then_some(()));
+}

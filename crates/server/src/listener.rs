@@ -1,0 +1,151 @@
+//! Accepts connections for every protocol: the connection limit, its metrics, socket options and TLS.
+//!
+//! The peer listener uses only [`accept`]. It has no limit to reject at, because that would let strangers keep a node out.
+
+mod reject;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mortarmq_transport::{Acceptor, Stream};
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use self::reject::Rejecter;
+pub(crate) use self::reject::text_response;
+use crate::metrics::ListenerMeters;
+
+/// A listening socket with a connection limit.
+pub(crate) struct Listener {
+    socket: TcpListener,
+    kind: ListenerKind,
+    /// If set, the listener accepts only TLS.
+    acceptor: Option<Acceptor>,
+    permits: Arc<Semaphore>,
+    rejecter: Rejecter,
+    meters: ListenerMeters,
+}
+
+/// The listeners that clients and operators connect to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ListenerKind {
+    Client,
+    WebSocket,
+    Admin,
+    Http,
+    Sqs,
+}
+
+/// A connection within the limit. Its TLS handshake runs on the first read.
+pub(crate) struct Accepted {
+    pub(crate) stream: Stream,
+    pub(crate) remote: SocketAddr,
+    pub(crate) local_ip: Option<IpAddr>,
+    pub(crate) permit: ConnectionPermit,
+}
+
+/// Counts a connection toward its limit until it is dropped.
+pub(crate) struct ConnectionPermit {
+    /// The listener's open connections; `None` for a connection that another node proxies.
+    open: Option<Gauge>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Listener {
+    pub(crate) fn new(
+        socket: TcpListener,
+        kind: ListenerKind,
+        acceptor: Option<Acceptor>,
+        limit: u32,
+        meters: ListenerMeters,
+    ) -> Self {
+        meters.limit.set(limit.into());
+        let permits = Arc::new(Semaphore::new(limit as usize));
+        Self { socket, kind, acceptor, permits, rejecter: Rejecter::new(kind, limit), meters }
+    }
+
+    /// Waits for the next connection within the limit, and rejects the others. Canceling it loses no connection.
+    pub(crate) async fn accept(&self) -> Accepted {
+        loop {
+            let (socket, remote) = accept(&self.socket).await;
+            let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+                self.refuse(socket, remote);
+                continue;
+            };
+
+            // Without it, the tail of a response may wait for the client's delayed ACK. A failure only costs latency.
+            let _ = socket.set_nodelay(true);
+            let local_ip = socket.local_addr().ok().map(|address| address.ip());
+            let stream = match &self.acceptor {
+                Some(acceptor) => acceptor.accept(socket),
+                None => Ok(Stream::plain(socket)),
+            };
+
+            match stream {
+                Ok(stream) => {
+                    self.meters.open.inc();
+                    let permit = ConnectionPermit { open: Some(self.meters.open.clone()), _permit: permit };
+                    return Accepted { stream, remote, local_ip, permit };
+                }
+                Err(error) => tracing::warn!(%error, "cannot start a TLS session"),
+            }
+        }
+    }
+
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    fn refuse(&self, socket: TcpStream, remote: SocketAddr) {
+        self.meters.count_refused();
+        tracing::warn!(listener = self.kind.name(), from = %remote.ip(), "connection rejected at the limit (max_connections)");
+
+        // With TLS, close silently: a response would cost a handshake.
+        if self.acceptor.is_none() {
+            self.rejecter.refuse(socket);
+        }
+    }
+}
+
+impl ListenerKind {
+    /// The listener's configuration key, without `listen_`.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::WebSocket => "ws",
+            Self::Admin => "admin",
+            Self::Http => "http",
+            Self::Sqs => "sqs",
+        }
+    }
+}
+
+impl From<OwnedSemaphorePermit> for ConnectionPermit {
+    fn from(permit: OwnedSemaphorePermit) -> Self {
+        Self { open: None, _permit: permit }
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        if let Some(open) = &self.open {
+            open.dec();
+        }
+    }
+}
+
+/// Waits for a connection. Backs off after a failure, so that a process that is out of file descriptors does not spin.
+pub(crate) async fn accept(socket: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match socket.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => tracing::warn!(%error, "cannot accept a connection"),
+        }
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
