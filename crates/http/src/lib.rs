@@ -22,7 +22,7 @@ mod routes;
 
 pub use api::{Api, Listener, Options, Process, Readiness};
 pub use body::{drain_body, read_body};
-pub use cross_site::CrossSiteGuard;
+pub use cross_site::{CrossSiteGuard, is_from_page, is_prefetch};
 pub use intake::{Authenticated, ClientAddress};
 pub use refusal::{error_json, refused, status};
 pub use router::router;

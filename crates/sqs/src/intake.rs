@@ -8,12 +8,12 @@ use std::time::SystemTime;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ORIGIN, REFERER};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::response::Response;
 use bytes::Bytes;
-use mortarmq_http::{Authenticated, ClientAddress, drain_body, read_body};
+use mortarmq_http::{Authenticated, ClientAddress, drain_body, is_from_page, is_prefetch, read_body};
 use mortarmq_service::access::{Rights, WRONG_TOKEN_DELAY};
 use mortarmq_service::{Caller, Permit};
 
@@ -139,6 +139,11 @@ impl AsRef<[u8]> for Counted {
 
 /// Makes the checks that need no body. Returns the signature, if the node requires one.
 fn admit(api: &Api, parts: &Parts) -> Result<Option<Signature>, Error> {
+    // Even with a signature: a browser may fetch a presigned URL that nobody opens.
+    if is_prefetch(&parts.headers) {
+        return Err(Error::new(Code::AccessDenied, "a browser's prefetch cannot run an action"));
+    }
+
     if !api.queue.access().is_open() {
         let signature = Signature::of(parts)?;
         access_key(api, &signature.key_id)?;
@@ -147,10 +152,7 @@ fn admit(api: &Api, parts: &Parts) -> Result<Option<Signature>, Error> {
     }
     // Any web page can send a form or a GET to a loopback address.
     let headers = &parts.headers;
-    if headers.contains_key(ORIGIN)
-        || headers.contains_key(REFERER)
-        || headers.get(FETCH_SITE).is_some_and(|site| site != "none")
-    {
+    if is_from_page(headers) {
         return Err(Error::new(Code::AccessDenied, "a node without credentials rejects requests from web pages"));
     }
     // With DNS rebinding, a page can forge a signature and omit those headers, but only on a GET.
@@ -211,5 +213,4 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 /// Responses up to this size are bounded by the connection limit.
 const SMALL_BYTES: usize = 64 << 10;
 const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
-const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");

@@ -5,7 +5,7 @@ use axum::http::header::{ALLOW, CACHE_CONTROL};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use mortarmq_node::{Delivery, GroupName, Received};
+use mortarmq_node::{Delivery, ErrorCode, GroupName, Received};
 use mortarmq_service::{Messages, Permit, Receive};
 use mortarmq_types::{MonotonicTime, Partition, Seq};
 use serde::Serialize;
@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use super::{group_of, handle, lease_of, partition_of};
 use crate::body::SMALL_BYTES;
-use crate::cross_site::names_its_client;
+use crate::cross_site::{is_cross_site, is_prefetch, names_its_client};
 use crate::duration;
 use crate::intake::{Context, wrong_method};
 use crate::parameters::{Headers, Parameters, Segments};
@@ -83,6 +83,15 @@ pub(crate) async fn answer(
             (Some(partition), None) => Box::pin(replay(&node, &topic, partition, Seq::new(offset + 1), encoding)).await,
         };
     }
+
+    if is_prefetch(&headers) {
+        return Err(Refusal::new(ErrorCode::Forbidden, "a browser's prefetch cannot lease messages"));
+    }
+    if is_cross_site(&headers) {
+        let text = "a cross-site request cannot lease messages; if no web page sent it, add an X-Narad-Client header";
+        return Err(Refusal::new(ErrorCode::Forbidden, text));
+    }
+
     let (group, max_wait_ms) = (group_of(&parameters)?, node.api.options.max_wait_ms);
     let terms = Receive {
         group: &group,

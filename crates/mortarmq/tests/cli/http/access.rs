@@ -269,7 +269,7 @@ fn the_cross_site_guard_refuses_what_a_web_page_could_send() {
         let bare = api.without("x-narad-client");
         for (headers, without_body, with_body) in GUARD_CASES {
             let caller = headers.iter().fold(bare.clone(), |api: Api, (name, value)| api.with(name, value));
-            let message = caller.topic("orders").take("");
+            let message = bare.topic("orders").take("");
             let ack = caller.topic("orders").post(&format!("/ack?receipt_handle={}", handle(&message)), "");
             assert_eq!(ack.status, if without_body[mode] { 204 } else { 415 }, "{flags:?} {headers:?}: {ack}");
             let produce = caller.topic("orders").produce("", "1");

@@ -3,6 +3,8 @@
 use std::io::Read;
 use std::net::TcpStream;
 
+use serde_json::json;
+
 use super::LONG;
 use super::client::Api;
 use crate::sqs;
@@ -43,4 +45,37 @@ fn refused_connections_are_explained_and_counted() {
 
     drop(held);
     wait_for(LONG, || has_row("mortarmq_listener_connections{listener=\"sqs\"} 0").then_some(()));
+}
+
+#[test]
+fn web_pages_lease_nothing() {
+    let (cluster, http) = Cluster::single_with(&sqs::LISTEN);
+    http.create("jobs", json!({"partitions": 1})).fill(5);
+    let node = &cluster.nodes[0];
+    let [jobs, on_admin] =
+        [&http.address, &node.admin_addr].map(|address| Api::new(address).without("x-narad-client").topic("jobs"));
+
+    for (header, value, cause) in [
+        ("sec-fetch-site", "cross-site", "cross-site"),
+        ("sec-fetch-site", "same-site", "cross-site"),
+        ("origin", "null", "cross-site"),
+        ("referer", "http://127.0.0.1:1/page", "cross-site"),
+        ("sec-purpose", "prefetch;prerender", "prefetch"),
+        ("purpose", "prefetch", "prefetch"),
+    ] {
+        jobs.with(header, value).consume("").expect_refused(403, cause);
+        on_admin.with(header, value).consume("group=new").expect_refused(403, cause);
+        Api::new(&node.sqs_addr).with(header, value).get("/?Action=ReceiveMessage&QueueUrl=jobs").expect(403);
+        jobs.with(header, value).consume("partition=0&offset=0").expect(200);
+    }
+    jobs.get("/groups/new").expect(404);
+
+    let allowed = [
+        jobs.with("sec-fetch-site", "none"),
+        jobs.with("sec-fetch-site", "same-origin"),
+        jobs.with("referer", &format!("http://{}/page", http.address)),
+        jobs.with("sec-fetch-site", "cross-site").with("x-narad-client", "after a preflight"),
+        jobs,
+    ];
+    assert_eq!(allowed.map(|jobs| jobs.take("")["payload"].take()), [0, 1, 2, 3, 4]);
 }
