@@ -1,7 +1,7 @@
 //! Request bodies: reading them within limits on size, time and shared memory, and parsing them as JSON.
 //!
 //! Limits apply to the bytes received, because a declared length cannot be trusted. An oversized body is drained up to a bound,
-//! so that the client sees the error response instead of a broken connection.
+//! so that its connection stays usable. Beyond that, the response closes the connection.
 
 use std::future::poll_fn;
 use std::marker::PhantomData;
@@ -11,14 +11,18 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::FromRequestParts;
+use axum::http::header::{CACHE_CONTROL, CONNECTION, EXPECT};
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::Response;
 use bytes::Bytes;
 use mortarmq_node::{ErrorCode, Failure};
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use crate::coding::{Compression, check_transfer_coding};
 use crate::refusal::Refusal;
 
 /// The memory that the bodies of all requests share.
@@ -35,6 +39,9 @@ pub(crate) struct Budgets {
 
 /// A shared amount that a request waits for, but not for long.
 pub(crate) struct Budget(Arc<Semaphore>);
+
+/// The time for which a body may still keep the node waiting. Each byte earns some back, up to [`BODY_WAIT`].
+struct Pace(Duration);
 
 /// The size limits of one route's body.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +84,27 @@ impl Budget {
     }
 }
 
+impl Pace {
+    async fn next_chunk(&mut self, body: &mut Body) -> Result<Option<Bytes>, Refusal> {
+        let started = Instant::now();
+        let Ok(chunk) = timeout(self.0, next_chunk(body)).await else {
+            // Clients give up on a 4xx, and the network may be at fault.
+            let text = "the request body stalled or arrived too slowly; nothing was changed: retry";
+            return Err(Refusal::new(ErrorCode::ReadOnlyDegraded, text));
+        };
+        let chunk =
+            chunk.map_err(|_| Refusal::parameter("the request body is truncated, or its chunks are malformed"))?;
+
+        self.record(started.elapsed(), chunk.as_ref().map_or(0, Bytes::len));
+        Ok(chunk)
+    }
+
+    fn record(&mut self, waited: Duration, bytes: usize) {
+        let earned = Duration::from_secs(bytes as u64) / BYTES_PER_SECOND_MIN;
+        self.0 = (self.0.saturating_sub(waited) + earned).min(BODY_WAIT);
+    }
+}
+
 impl BodyLimit {
     pub(crate) fn of(route: &str) -> Self {
         let (accepted, kept) = match route {
@@ -104,36 +132,71 @@ impl BodyLimit {
     }
 }
 
-/// Reads a body, and returns it with its share of a budget.
+/// Reads and decompresses a body, and returns it with its share of a budget.
 pub(crate) async fn read(
+    headers: &HeaderMap,
     body: &mut Body,
     limit: BodyLimit,
     budgets: &Budgets,
 ) -> Result<(RawBody, Option<OwnedSemaphorePermit>), Refusal> {
     let tiers = [(SMALL_BYTES, MESSAGE_BYTES, &budgets.medium.0), (MESSAGE_BYTES, BATCH_BYTES, &budgets.large.0)];
-    read_in_tiers(body, limit, &tiers).await
+    let (raw, permit) = read_in_tiers(headers, body, limit, &tiers).await?;
+
+    // A batch is decompressed where it is parsed, because its share of the budget depends on both.
+    if limit.kept < BATCH_BYTES
+        && let Some(bytes) = &raw.0
+        && !bytes.is_empty()
+        && let Some(compression) = Compression::from_headers(headers)?
+    {
+        let bytes = bytes.clone();
+        let slot = budgets.decoders.take(1).await?;
+        let decoding = tokio::task::spawn_blocking(move || (compression.decode(&bytes, limit.kept), slot));
+        let (plain, _slot) = decoding.await.map_err(|_| Refusal::stopping())?;
+
+        let plain = plain?;
+        let permit = budgets.decoded.take(plain.len()).await?;
+        return Ok((RawBody(Some(plain)), Some(permit)));
+    }
+    Ok((raw, permit))
 }
 
 /// Reads a body for another protocol over HTTP. A large one is returned with its share of `budget`, one permit per byte.
 ///
 /// # Errors
-/// The body is larger than `max_bytes` or arrives too slowly, or the budget stays full.
+/// The body is larger than `max_bytes`, is compressed or arrives too slowly, or the budget stays full.
 pub async fn read_body(
+    headers: &HeaderMap,
     body: &mut Body,
     max_bytes: usize,
     budget: &Arc<Semaphore>,
 ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Failure> {
-    let (raw, permit) = read_in_tiers(body, BodyLimit::at_most(max_bytes), &[(SMALL_BYTES, max_bytes, budget)]).await?;
+    if check_transfer_coding(headers).is_err() || !matches!(Compression::from_headers(headers), Ok(None)) {
+        let text = "unsupported Content-Encoding or Transfer-Encoding: send the body uncompressed";
+        return Err(Failure::new(ErrorCode::MalformedPayload, text));
+    }
+
+    let (raw, permit) =
+        read_in_tiers(headers, body, BodyLimit::at_most(max_bytes), &[(SMALL_BYTES, max_bytes, budget)]).await?;
     Ok((raw.0.ok_or_else(|| too_large(ErrorCode::TooLarge, max_bytes))?, permit))
 }
 
 /// Discards the body of a rejected request of another protocol over HTTP, so that its client sees the response.
-pub async fn drain_body(body: &mut Body, max_bytes: usize) {
-    drain(body, BodyLimit::at_most(max_bytes)).await;
+pub async fn drain_body(headers: &HeaderMap, body: &mut Body, max_bytes: usize) {
+    drain(headers, body, BodyLimit::at_most(max_bytes)).await;
+}
+
+/// Adds the headers that every response of an API has. `unread` is the rest of the request's body.
+pub fn finish_response(response: &mut Response, unread: &Body) {
+    // A cache would hand one lease to two consumers, or keep reporting that a message or topic does not exist yet.
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if !unread.is_end_stream() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
 }
 
 /// Reads a body. Each tier is a range of sizes, with the budget that such a body draws on.
 async fn read_in_tiers(
+    headers: &HeaderMap,
     body: &mut Body,
     limit: BodyLimit,
     tiers: &[(usize, usize, &Arc<Semaphore>)],
@@ -141,56 +204,75 @@ async fn read_in_tiers(
     if body.is_end_stream() {
         return Ok((RawBody(Some(Bytes::new())), None));
     }
-    let late =
-        || Refusal::parameter(format!("request body was not received in full within {} s; retry", BODY_WAIT.as_secs()));
+    check_transfer_coding(headers)?;
+
     let declared = body.size_hint().exact().map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    let read = async {
-        // Keeping stops for good when the body is too large or a budget stays full. Its size then decides the error.
-        let mut kept = if declared.is_none_or(|bytes| bytes <= limit.kept) { Ok(Vec::new()) } else { Err(None) };
-        let (mut received, mut permit) = (0, None);
-        while received <= limit.drained()
-            && let Some(chunk) = next_chunk(body).await.map_err(|_| late())?
-        {
-            let before = received;
-            received += chunk.len();
-            if received > limit.kept {
-                (kept, permit) = (Err(None), None);
-            }
-            // A body draws on a budget only once it has shown its size, and then for all of it, so that waits cannot deadlock.
-            for &(from, to, budget) in tiers {
-                if let (Ok(bytes), true) = (&mut kept, before <= from && from < received) {
-                    let size = declared.unwrap_or(to).min(to);
-                    match Budget(Arc::clone(budget)).take(size).await {
-                        Ok(taken) => {
-                            bytes.reserve_exact(size.saturating_sub(bytes.len()));
-                            permit = Some(taken);
-                        }
-                        Err(refusal) => (kept, permit) = (Err(Some(refusal)), None),
+    if declared.is_some_and(|bytes| bytes > limit.accepted) {
+        drain(headers, body, limit).await;
+        return Err(too_large(limit.code, limit.accepted));
+    }
+
+    // Keeping stops for good when the body is too large or a budget stays full. Its size then decides the error.
+    let mut kept = if declared.is_none_or(|bytes| bytes <= limit.kept) { Ok(Vec::new()) } else { Err(None) };
+    let mut received = 0;
+    let mut permit = None;
+    let mut pace = Pace(BODY_WAIT);
+    while received <= limit.drained()
+        && let Some(chunk) = pace.next_chunk(body).await?
+    {
+        let before = received;
+        received += chunk.len();
+        if received > limit.kept {
+            (kept, permit) = (Err(None), None);
+        }
+        // A body draws on a budget only once it has shown its size, and then for all of it, so that waits cannot deadlock.
+        for &(from, to, budget) in tiers {
+            if let (Ok(bytes), true) = (&mut kept, before <= from && from < received) {
+                let size = declared.unwrap_or(to).min(to);
+                match Budget(Arc::clone(budget)).take(size).await {
+                    Ok(taken) => {
+                        bytes.reserve_exact(size.saturating_sub(bytes.len()));
+                        permit = Some(taken);
                     }
+                    Err(refusal) => (kept, permit) = (Err(Some(refusal)), None),
                 }
             }
-            kept.iter_mut().for_each(|bytes| bytes.extend_from_slice(&chunk));
         }
-        match kept {
-            _ if received > limit.accepted => Err(too_large(limit.code, limit.accepted)),
-            Ok(bytes) => Ok((RawBody(Some(bytes.into())), permit)),
-            Err(None) => Ok((RawBody(None), None)),
-            Err(Some(refusal)) => Err(refusal),
+        if let Ok(bytes) = &mut kept {
+            bytes.extend_from_slice(&chunk);
         }
-    };
-    timeout(BODY_WAIT, read).await.map_err(|_| late())?
+    }
+
+    match kept {
+        _ if received > limit.accepted => Err(too_large(limit.code, limit.accepted)),
+        Ok(bytes) => Ok((RawBody(Some(bytes.into())), permit)),
+        Err(None) => Ok((RawBody(None), None)),
+        Err(Some(refusal)) => Err(refusal),
+    }
 }
 
-/// Discards a body, and returns its size unless it is too large or too slow.
-pub(crate) async fn drain(body: &mut Body, limit: BodyLimit) -> Option<usize> {
+/// Discards a body, unless it is too large, too slow or not sent yet.
+pub(crate) async fn drain(headers: &HeaderMap, body: &mut Body, limit: BodyLimit) {
+    // Reading would send `100 Continue` to a client that has asked first.
+    if headers.contains_key(EXPECT) || body.size_hint().lower() > limit.drained() as u64 {
+        return;
+    }
+
     let drain = async {
         let mut received = 0;
-        while let Some(chunk) = next_chunk(body).await.ok()? {
-            received = Some(received + chunk.len()).filter(|received| *received <= limit.drained())?;
+        while received <= limit.drained()
+            && let Ok(Some(chunk)) = next_chunk(body).await
+        {
+            received += chunk.len();
         }
-        Some(received)
     };
-    timeout(BODY_WAIT, drain).await.ok()?
+    // The response closes the connection if anything is left.
+    let _ = timeout(BODY_WAIT, drain).await;
+}
+
+/// Whether a body is empty. If it is not, its start may be lost.
+pub(crate) async fn is_empty(body: &mut Body) -> bool {
+    body.size_hint().lower() == 0 && matches!(Pace(BODY_WAIT).next_chunk(body).await, Ok(None))
 }
 
 async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, axum::Error> {
@@ -198,6 +280,10 @@ async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, axum::Error> {
         return Ok(None);
     }
     let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await.transpose()?;
+    if frame.is_none() {
+        // A chunked body never reports its own end.
+        *body = Body::empty();
+    }
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
@@ -295,5 +381,26 @@ pub(crate) const BATCH_BYTES: usize = 16 << 20;
 pub(crate) const SMALL_BYTES: usize = 64 << 10;
 /// The most headers that a message can have, and more than there are settings.
 const FIELDS_MAX: usize = 64;
+/// The slowest upload. It bounds the time for which a body holds its share of a budget.
+const BYTES_PER_SECOND_MIN: u32 = 16 << 10;
+/// The longest pause in a body.
 const BODY_WAIT: Duration = Duration::from_secs(10);
 const BUDGET_WAIT: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::{BODY_WAIT, Duration, Pace};
+
+    #[test]
+    fn only_a_trickle_runs_out_of_time() {
+        let second = Duration::from_secs(1);
+        for (bytes_per_second, survives) in [(1 << 20, true), (16 << 10, true), (8 << 10, false), (1, false)] {
+            let mut pace = Pace(BODY_WAIT);
+            for _ in 0..30 {
+                pace.record(second, bytes_per_second);
+            }
+            assert_eq!(pace.0 >= second, survives, "{bytes_per_second}");
+            assert!(pace.0 <= BODY_WAIT, "a fast start earns no longer pause");
+        }
+    }
+}

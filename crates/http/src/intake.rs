@@ -58,17 +58,18 @@ pub(crate) async fn check(State(api): State<Arc<Api>>, request: Request, next: N
     let matched = parts.extensions.get::<MatchedPath>().cloned();
     let (method, route) = (method_label(&parts.method), matched.as_ref().map_or("", MatchedPath::as_str));
     let limit = BodyLimit::of(route);
-    let response = match admit(&api, &mut parts, &mut body, route).await {
+    let mut response = match admit(&api, &mut parts, &mut body, route).await {
         Ok(()) => match read_body(&api, &mut parts, &mut body, limit).await {
             // The body counts toward its budget until the response is ready.
             Ok(_permit) => next.run(Request::from_parts(parts, Body::empty())).await,
             Err(refusal) => refusal.into_response(),
         },
         Err(response) => {
-            body::drain(&mut body, limit).await;
+            body::drain(&parts.headers, &mut body, limit).await;
             *response
         }
     };
+    body::finish_response(&mut response, &body);
     api.process.count_request(method, route, response.status().as_u16());
     response
 }
@@ -81,7 +82,7 @@ async fn read_body(
     limit: BodyLimit,
 ) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
     let has_body = !body.is_end_stream();
-    let (bytes, permit) = body::read(body, limit, &api.budgets).await?;
+    let (bytes, permit) = body::read(&parts.headers, body, limit, &api.budgets).await?;
     parts.extensions.insert(bytes);
     // The credential may have been revoked while the body arrived.
     if has_body && let Some(caller) = parts.extensions.get_mut::<Caller>() {
@@ -105,9 +106,8 @@ async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Re
         }
     }
     let rejects = |has_body| api.options.cross_site_guard.rejects(&parts.method, &parts.headers, has_body);
-    // A chunked body may turn out to be empty. Draining it also keeps the connection usable after a rejection.
-    if rejects(!body.is_end_stream()) && (body::drain(body, BodyLimit::of(route)).await != Some(0) || rejects(false)) {
-        *body = Body::empty();
+    // A chunked body may turn out to be empty.
+    if rejects(!body.is_end_stream()) && (rejects(false) || !body::is_empty(body).await) {
         return Err(Box::new(Refusal::cross_site().into_response()));
     }
     Ok(())

@@ -8,6 +8,7 @@
 
 mod api;
 mod body;
+mod coding;
 mod cross_site;
 mod duration;
 mod intake;
@@ -21,7 +22,7 @@ mod router;
 mod routes;
 
 pub use api::{Api, Listener, Options, Process, Readiness};
-pub use body::{drain_body, read_body};
+pub use body::{drain_body, finish_response, read_body};
 pub use cross_site::{CrossSiteGuard, is_from_page, is_prefetch};
 pub use intake::{Authenticated, ClientAddress};
 pub use refusal::{error_json, refused, status};

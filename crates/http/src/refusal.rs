@@ -1,6 +1,6 @@
 //! Error responses: their JSON body, and the HTTP status of each error code.
 
-use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::header::{CACHE_CONTROL, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::{ErrorBody, Objection};
@@ -22,7 +22,7 @@ pub(crate) struct Refusal {
 /// The response to a request that is rejected before it reaches a route.
 #[must_use]
 pub fn refused(failure: Failure) -> Response {
-    Refusal::from(failure).into_response()
+    ([(CACHE_CONTROL, "no-store")], Refusal::from(failure)).into_response()
 }
 
 /// The body of [`refused`], for a connection that is rejected before its request is read.

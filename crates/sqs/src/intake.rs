@@ -8,12 +8,12 @@ use std::time::SystemTime;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::response::Response;
 use bytes::Bytes;
-use mortarmq_http::{Authenticated, ClientAddress, drain_body, is_from_page, is_prefetch, read_body};
+use mortarmq_http::{Authenticated, ClientAddress, drain_body, finish_response, is_from_page, is_prefetch, read_body};
 use mortarmq_service::access::{Rights, WRONG_TOKEN_DELAY};
 use mortarmq_service::{Caller, Permit};
 
@@ -72,10 +72,7 @@ async fn answer(State(api): State<Arc<Api>>, request: axum::extract::Request) ->
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type(protocol)));
     headers.insert(REQUEST_ID, exchange.request_id.try_into().expect("a UUID is a valid header"));
-    if parts.method == Method::GET {
-        // A cached response would hand one lease to two consumers.
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    }
+    finish_response(&mut response, &body);
     response
 }
 
@@ -85,12 +82,12 @@ impl Exchange<'_> {
         let signature = match admit(api, parts) {
             Ok(signature) => signature,
             Err(error) => {
-                drain_body(body, BODY_BYTES_MAX).await;
+                drain_body(&parts.headers, body, BODY_BYTES_MAX).await;
                 return Err(delayed(error).await);
             }
         };
         // The body counts toward the budget until the response is ready.
-        let (body, _budget) = read_body(body, BODY_BYTES_MAX, api.process.body_budget()).await?;
+        let (body, _budget) = read_body(&parts.headers, body, BODY_BYTES_MAX, api.process.body_budget()).await?;
         let rights = match authenticate(api, parts, &body, signature.as_ref()) {
             Ok(rights) => rights,
             Err(error) => return Err(delayed(error).await),

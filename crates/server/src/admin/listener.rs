@@ -17,6 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::admin::read_limit::{Progress, ReadLimit};
+use crate::client::connection::closing::linger_for;
 use crate::listener::{Accepted, ConnectionPermit, Listener, text_response};
 
 /// Accepts HTTP connections.
@@ -60,7 +61,7 @@ impl TimeoutExemption {
 struct IdleTimeouts {
     /// Until the first byte, including the TLS handshake.
     first: Duration,
-    /// From the first byte of a request to the first byte of its response.
+    /// From the first byte of a request, or the latest of its body, to the first byte of its response.
     request: Duration,
     /// While a response waits for the peer to read it.
     stall: Duration,
@@ -69,7 +70,7 @@ struct IdleTimeouts {
 }
 
 impl IdleTimeouts {
-    /// A request's headers arrive at once, its body has 10 s, and responses are quick. A client that scrapes once a minute
+    /// A request's headers arrive at once, its body has a minimum rate, and responses are quick. A client that scrapes once a minute
     /// keeps its connection.
     const DEFAULT: Self = Self {
         first: Duration::from_secs(10),
@@ -132,6 +133,11 @@ impl AdminStream {
     /// Returns the state through which the handler reports the progress of each request.
     pub(super) fn progress(&self) -> Arc<Progress> {
         Arc::clone(&self.read_limit.progress)
+    }
+
+    /// Discards the rest of a rejected upload. Many clients read the response only after they have sent everything.
+    pub(super) async fn linger(self) {
+        linger_for(self.stream.finish(), self.timeouts.request).await;
     }
 
     fn enter(&mut self, phase: Phase, timeout: Duration) {
@@ -203,11 +209,13 @@ impl AsyncRead for AdminStream {
             }
             Poll::Ready(result) => {
                 self.read_limit.handle_read(buffer.filled().len() - before);
-                if self.phase == Phase::Idle && buffer.filled().len() > before {
+                // The reader of a body enforces its own minimum rate.
+                let is_upload = self.phase == Phase::Request && self.read_limit.is_in_body();
+                if (self.phase == Phase::Idle || is_upload) && buffer.filled().len() > before {
                     let timeout = self.timeouts.request;
                     self.enter(Phase::Request, timeout);
                 }
-                // Check the request timeout even after a read, so that trickling bytes cannot extend it.
+                // Check the request timeout even after a read, so that a trickling head cannot extend it.
                 if let Poll::Ready(late) = self.poll_timeout(context) {
                     return Poll::Ready(late);
                 }
@@ -391,6 +399,17 @@ mod tests {
         assert!(read.is_err(), "nothing came and nothing broke: {read:?}");
         patient.0.store(false, std::sync::atomic::Ordering::Relaxed);
         assert_eq!(stream.read_u8().await.expect_err("it took too long").kind(), ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn body_bytes_extend_request_timeout() {
+        let (mut stream, mut peer) = pair(IdleTimeouts { request: 10 * SHORT, ..LONG_TIMEOUTS }).await;
+        peer.write_all(b"HB").await.expect("written");
+        stream.read_u8().await.expect("the head");
+        stream.progress().begin_request();
+
+        tokio::time::sleep(11 * SHORT).await;
+        assert_eq!(stream.read_u8().await.expect("the body"), b'B');
     }
 
     #[tokio::test]

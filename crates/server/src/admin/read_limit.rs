@@ -44,7 +44,7 @@ impl ReadLimit {
         if self.progress.authenticated.0.load(Ordering::Relaxed) {
             return Poll::Ready(u64::MAX);
         }
-        if self.progress.is_head_complete.load(Ordering::Relaxed) {
+        if self.is_in_body() {
             return Poll::Ready(SMALL_READ_BYTES);
         }
         let left = SMALL_HEAD_BYTES.saturating_sub(self.progress.head_bytes.load(Ordering::Relaxed));
@@ -62,9 +62,14 @@ impl ReadLimit {
         }
     }
 
+    /// Whether a request's head is complete and its response is not ready yet.
+    pub(super) fn is_in_body(&self) -> bool {
+        self.progress.is_head_complete.load(Ordering::Relaxed)
+    }
+
     /// Counts the bytes of a read.
     pub(super) fn handle_read(&self, bytes: usize) {
-        if !self.progress.is_head_complete.load(Ordering::Relaxed) {
+        if !self.is_in_body() {
             self.progress.head_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         }
     }

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
 use axum::body::Body;
@@ -48,12 +49,13 @@ impl HttpServer {
     }
 
     /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
-    pub(crate) async fn serve(self, stream: AdminStream, address: IpAddr) {
+    pub(crate) async fn serve(self, mut stream: AdminStream, address: IpAddr) {
         let (router, exemption, progress) =
             (TowerToHyperService::new(self.router), stream.exemption(), stream.progress());
         let (hosts, relay, stopping, is_long_running) =
             (&self.hosts, &self.relay, &self.stopping, self.is_long_running);
         let (router, exemption, progress) = (&router, &exemption, &progress);
+        let has_unread_body = &AtomicBool::new(false);
         let respond = |mut request: Request<Incoming>| {
             // hyper may read the body before it first polls the future.
             request.extensions_mut().insert(progress.begin_request());
@@ -72,6 +74,7 @@ impl HttpServer {
                     (Ok(()), None) => router.call(request).await?,
                 };
                 exemption.set(false);
+                has_unread_body.store(is_rejected || response.headers().contains_key(CONNECTION), Ordering::Relaxed);
                 if progress.end_request() || is_rejected || *stopping.borrow() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -81,8 +84,12 @@ impl HttpServer {
         // The stream has its own timeouts.
         let mut builder = http1::Builder::new();
         builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX);
-        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service_fn(respond)).await {
+        if let Err(error) = builder.serve_connection(TokioIo::new(&mut stream), service_fn(respond)).await {
             tracing::debug!(%error, "HTTP connection failed");
+        }
+
+        if has_unread_body.load(Ordering::Relaxed) && !*stopping.borrow() {
+            Box::pin(stream.linger()).await;
         }
     }
 }

@@ -1,8 +1,5 @@
 //! The messages in the body of a batch or a transaction, and the response that reports where they are stored.
 
-use std::io::Read;
-
-use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,7 +15,8 @@ use utoipa::ToSchema;
 
 use super::options::{ProduceOptions, check_idempotency_key, stored_headers};
 use super::with_position;
-use crate::body::{self, BATCH_BYTES, Bounded, Fields, MESSAGE_BYTES, RawBody, SMALL_BYTES};
+use crate::body::{BATCH_BYTES, Bounded, Fields, MESSAGE_BYTES, RawBody, SMALL_BYTES};
+use crate::coding::Compression;
 use crate::intake::Context;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
@@ -90,7 +88,7 @@ pub(super) async fn read<T: Send + 'static>(
     if let Some(name) = ["key", "partition"].into_iter().find(|name| parameters.count(name) > 0) {
         return Err(Refusal::parameter(format!("a batch takes {name} in each message, not in the query")));
     }
-    let (body, compression) = (body.bytes()?.clone(), Compression::of(&headers)?);
+    let (body, compression) = (body.bytes()?.clone(), Compression::from_headers(&headers)?);
     // Every message gets a copy of the request's stored headers, so a small request can become a large batch.
     let size = |(name, value): &(Bytes, Bytes)| size_of::<(Bytes, Bytes)>() + name.len() + value.len();
     let shared = stored_headers(&headers);
@@ -102,7 +100,7 @@ pub(super) async fn read<T: Send + 'static>(
     } else {
         let slot = budgets.decoders.take(1).await?;
         let parse = move || {
-            let plain = compression.map_or(Ok(body.clone()), |compression| compression.decode(&body))?;
+            let plain = compression.map_or(Ok(body.clone()), |compression| compression.decode(&body, BATCH_BYTES))?;
             Ok::<_, Refusal>((parse_batch(&plain, &headers, &shared, split)?, plain.len(), slot))
         };
         let parsed = tokio::task::spawn_blocking(parse).await.map_err(|_| Refusal::stopping())?;
@@ -212,37 +210,4 @@ fn decode(field: &str, text: &str) -> Result<Bytes, Refusal> {
 /// Reads `null` as a payload, where an `Option` would read it as a missing one.
 fn including_null<'de: 'a, 'a, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'a RawValue>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(Some)
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Compression {
-    Gzip,
-    Zstd,
-}
-
-impl Compression {
-    fn of(headers: &HeaderMap) -> Result<Option<Self>, Refusal> {
-        match headers.get(CONTENT_ENCODING).map(|value| value.as_bytes().to_ascii_lowercase()).as_deref() {
-            None | Some(b"" | b"identity") => Ok(None),
-            Some(b"gzip") => Ok(Some(Self::Gzip)),
-            Some(b"zstd") => Ok(Some(Self::Zstd)),
-            Some(_) => Err(Refusal::media_type("unsupported Content-Encoding: want zstd, gzip or none")),
-        }
-    }
-
-    fn decode(self, body: &[u8]) -> Result<Bytes, Refusal> {
-        let (mut plain, most) = (Vec::new(), BATCH_BYTES as u64 + 1);
-        let decoded = match self {
-            Self::Gzip => flate2::bufread::MultiGzDecoder::new(body).take(most).read_to_end(&mut plain),
-            Self::Zstd => zstd::Decoder::with_buffer(body).and_then(|mut decoder| {
-                // A frame chooses the window that its decoder allocates. No valid body needs more than its own limit.
-                decoder.window_log_max(BATCH_BYTES.ilog2())?;
-                decoder.take(most).read_to_end(&mut plain)
-            }),
-        };
-        match decoded.map_err(|error| Refusal::parameter(format!("cannot decompress the request body: {error}")))? {
-            0..=BATCH_BYTES => Ok(plain.into()),
-            _ => Err(body::too_large(ErrorCode::TooLarge, BATCH_BYTES)),
-        }
-    }
 }

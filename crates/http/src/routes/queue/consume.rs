@@ -1,8 +1,8 @@
 //! `GET /v1/topics/{topic}/consume`: leases messages, or replays one by its offset.
 
 use axum::body::Body;
-use axum::http::header::{ALLOW, CACHE_CONTROL};
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::http::header::ALLOW;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use mortarmq_node::{Delivery, ErrorCode, GroupName, Received};
@@ -106,8 +106,6 @@ pub(crate) async fn answer(
     drop((headers, parameters));
     let messages = node.queue().receive(&node.caller, &topic, terms).await?;
     let mut response = respond(&node, &topic, messages, Format { is_batch: max.is_some(), encoding });
-    // A cached response would hand one lease to two consumers.
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if wait_ms > max_wait_ms {
         let used = duration::format_ms(max_wait_ms).try_into().expect("digits and letters are a valid header");
         response.headers_mut().insert("x-narad-wait-clamped", used);

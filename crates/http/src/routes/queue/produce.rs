@@ -15,7 +15,7 @@ use crate::response::RouteResult;
 
 /// Produce a message
 ///
-/// The body is stored byte for byte.
+/// The body is stored byte for byte, after undoing a `Content-Encoding` of `gzip` or `zstd`.
 #[utoipa::path(post, path = "/v1/topics/{topic}/produce", operation_id = "produce", tag = "queue",
     params(
         ("key" = Option<String>, Query, description = "At most 255 bytes. Messages with one key go to one partition."),

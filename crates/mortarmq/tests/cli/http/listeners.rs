@@ -79,3 +79,20 @@ fn web_pages_lease_nothing() {
     ];
     assert_eq!(allowed.map(|jobs| jobs.take("")["payload"].take()), [0, 1, 2, 3, 4]);
 }
+
+#[test]
+fn no_response_may_be_cached() {
+    let (cluster, http) = Cluster::single_with(&sqs::LISTEN);
+    let jobs = http.create("jobs", json!({}));
+    for response in [
+        jobs.consume("").expect(204),
+        jobs.consume("partition=0&offset=0").expect(204),
+        jobs.get("/peek").expect(200),
+        jobs.with("host", "a.example").get("").expect(403),
+        http.topic("missing").consume("").expect(404),
+        http.get("/readyz").expect(200),
+        Api::new(&cluster.nodes[0].sqs_addr).get("/?Action=ListQueues").expect(200),
+    ] {
+        assert_eq!(response.header("cache-control"), Some("no-store"), "{response}");
+    }
+}

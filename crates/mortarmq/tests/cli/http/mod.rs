@@ -17,6 +17,7 @@ mod schemas;
 mod summary;
 mod topics;
 mod transactions;
+mod uploads;
 mod users;
 
 use std::time::{Duration, Instant};

@@ -95,9 +95,7 @@ fn flood(api: &Api, path: &str, body: &[u8], status: u16) {
         let response = read_response(stream);
         assert!(response.is_some() || sent.is_err() || body.len() > 2 * MIB, "no response");
         response.map(|(found, text)| {
-            // On a loaded machine, an upload may take longer than the node waits for a body.
-            let timed_out = found == 400 && text.contains("not received in full");
-            assert!(found == status || found == 503 || timed_out, "expected {status}: {found} {text}");
+            assert!(found == status || found == 503, "expected {status}: {found} {text}");
             found
         })
     });
@@ -135,6 +133,7 @@ fn deeply_nested_and_fragmented_bodies_do_not_exhaust_memory() {
 fn compression_bombs_do_not_exhaust_memory() {
     assert_memory_stays_bounded(|api| {
         flood(&api.with("content-encoding", "zstd"), BATCH, &zstd(23, 1024, b"{}"), 413);
+        flood(&api.with("content-encoding", "zstd"), SINGLE, &zstd(23, 1024, b"{}"), 413);
         flood(&api.with("content-encoding", "gzip"), BATCH, &gzip(&vec![b' '; 32 * MIB]), 413);
     });
 }

@@ -34,7 +34,12 @@ pub(super) async fn end_tls(line: FrameStream, error: &io::Error) {
 }
 
 /// Half-closes and drains the socket. Closing with unread input would make the kernel drop the last frames to the peer.
-pub(crate) async fn linger(mut stream: TcpStream) {
+pub(crate) async fn linger(stream: TcpStream) {
+    linger_for(stream, LINGER).await;
+}
+
+/// As [`linger`], for a peer that may have much left to send.
+pub(crate) async fn linger_for(mut stream: TcpStream, limit: Duration) {
     let drain = async {
         stream.shutdown().await?;
         let mut rest = vec![0; LINGER_READ_BYTES];
@@ -42,7 +47,7 @@ pub(crate) async fn linger(mut stream: TcpStream) {
         io::Result::Ok(())
     };
     // Errors no longer matter: all output has been written.
-    let _ = tokio::time::timeout(LINGER, drain).await;
+    let _ = tokio::time::timeout(limit, drain).await;
 }
 
 /// How long a closed connection waits for its peer to close too.
