@@ -55,6 +55,8 @@ pub struct Config {
     pub is_listen_http_set: bool,
     /// The options of the HTTP API.
     pub http: mortarmq_http::Options,
+    /// The time after which an idle HTTP, SQS or admin connection is closed.
+    pub http_idle_timeout_ms: u64,
     /// The address of the SQS API, if enabled. Port 0 picks a free port.
     pub listen_sqs: Option<SocketAddr>,
     /// Whether `listen_sqs` was set explicitly. If not, the node starts even if the address is in use.
@@ -309,6 +311,7 @@ impl Settings {
             listen_ws: optional("listen_ws")?,
             listen_http: optional("listen_http")?,
             is_listen_http_set: find("listen_http").is_some(),
+            http_idle_timeout_ms: value("http_idle_timeout_ms").number(),
             http: mortarmq_http::Options {
                 max_wait_ms: value("http_max_wait_ms").number(),
                 cross_site_guard: value("http_cross_site_guard").choice().parse().expect("the key lists the modes"),

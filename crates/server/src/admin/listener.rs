@@ -30,6 +30,12 @@ impl AdminListener {
     pub(crate) const fn new(listener: Listener) -> Self {
         Self { listener, timeouts: IdleTimeouts::DEFAULT }
     }
+
+    /// Sets the time allowed between a response and the next request.
+    pub(crate) const fn with_idle_timeout_ms(mut self, idle_ms: u64) -> Self {
+        self.timeouts.idle = Duration::from_millis(idle_ms);
+        self
+    }
 }
 
 impl axum::serve::Listener for AdminListener {

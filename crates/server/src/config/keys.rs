@@ -114,6 +114,12 @@ pub const KEYS: &[Key] = &[
         "Longest time that an HTTP consume waits for messages",
     ),
     ready(
+        "http_idle_timeout_ms",
+        Kind::Number(1000, 86_400_000),
+        "90000",
+        "Time after which an idle HTTP, SQS or admin connection is closed; keep it above that of a load balancer",
+    ),
+    ready(
         "http_cross_site_guard",
         Kind::Choice(&["strict", "standard", "browser"]),
         "standard",

@@ -137,7 +137,8 @@ impl Listeners<'_> {
     }
 
     fn serve(&self, server: HttpServer, socket: TcpListener, kind: ListenerKind) {
-        let listener = AdminListener::new(self.listener(socket, kind));
+        let listener =
+            AdminListener::new(self.listener(socket, kind)).with_idle_timeout_ms(self.config.http_idle_timeout_ms);
         self.process.runtime.spawn(server.listen(listener));
     }
 

@@ -1,6 +1,6 @@
 //! The behavior that the listeners have in common.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use serde_json::json;
@@ -94,5 +94,21 @@ fn no_response_may_be_cached() {
         Api::new(&cluster.nodes[0].sqs_addr).get("/?Action=ListQueues").expect(200),
     ] {
         assert_eq!(response.header("cache-control"), Some("no-store"), "{response}");
+    }
+}
+
+#[test]
+fn idle_timeout_is_configurable() {
+    let (cluster, http) = Cluster::single_with(&[&sqs::LISTEN[..], &["--http-idle-timeout-ms", "1000"]].concat());
+    let node = &cluster.nodes[0];
+    let started = std::time::Instant::now();
+    let mut streams = [&http.address, &node.admin_addr, &node.sqs_addr].map(|url| connect(&Api::new(url).address));
+    for stream in &mut streams {
+        stream.write_all(b"GET /healthz HTTP/1.1\r\n\r\n").expect("the node reads");
+    }
+
+    for mut stream in streams {
+        stream.read_to_end(&mut Vec::new()).expect("the node closes the connection");
+        super::assert_elapsed_at_least(started, 1000);
     }
 }
