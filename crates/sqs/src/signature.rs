@@ -7,13 +7,14 @@ use std::time::{Duration, SystemTime};
 use aws_credential_types::Credentials;
 use aws_sigv4::http_request::{SignableBody, SignableRequest, SignatureLocation, SigningSettings, sign};
 use aws_sigv4::sign::v4::SigningParams;
-use axum::http::header::AUTHORIZATION;
+use axum::http::header::{AUTHORIZATION, DATE, HOST};
 use axum::http::request::Parts;
 use subtle::ConstantTimeEq as _;
 use time::OffsetDateTime;
 use time::format_description::well_known::Iso8601;
 
 use crate::error::{Code, Error};
+use crate::text::quoted;
 
 /// The signature that a request claims.
 #[derive(Debug)]
@@ -33,6 +34,11 @@ impl Signature {
     pub(crate) fn of(parts: &Parts) -> Result<Self, Error> {
         let header = |name| parts.headers.get(name)?.to_str().ok();
         let parsed = if parts.headers.contains_key(AUTHORIZATION) {
+            // The signer always adds `X-Amz-Date`, so it cannot reproduce a signature without it.
+            if parts.headers.contains_key(DATE) && !parts.headers.contains_key("x-amz-date") {
+                return Err(mismatch("a signature needs X-Amz-Date; remove the Date header before signing"));
+            }
+
             let fields = header(AUTHORIZATION.as_str()).and_then(|text| text.strip_prefix(ALGORITHM));
             let field = |name: &str| {
                 let mut fields = fields?.split(',').filter_map(|field| field.trim().split_once('='));
@@ -100,7 +106,13 @@ impl Signature {
             SignableRequest::new(parts.method.as_str(), target, headers.into_iter(), SignableBody::Bytes(body));
         match request.and_then(|request| sign(request, &parameters.into())) {
             Ok(signed) if bool::from(signed.signature().as_bytes().ct_eq(self.hex.as_bytes())) => Ok(()),
-            Ok(_) | Err(_) => Err(mismatch("the signature does not match the request; check the secret access key")),
+            Ok(_) | Err(_) => {
+                let host = quoted(parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or(""));
+                Err(mismatch(&format!(
+                    "the signature does not match the request; check the secret access key, and that no proxy has \
+                     changed the path or the Host header, which arrived as {host}"
+                )))
+            }
         }
     }
 

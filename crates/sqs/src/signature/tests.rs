@@ -97,3 +97,23 @@ fn odd_requests_are_rejected_without_a_panic() {
         }
     }
 }
+
+#[test]
+fn mismatch_names_received_host() {
+    let mut parts = list_queues("AmazonSQS.ListQueues");
+    parts.headers.insert("host", "upstream:9324".try_into().expect("a valid header"));
+
+    let error = Signature::of(&parts).expect("well-formed").verify(&parts, b"{}", "secret").expect_err("another host");
+    assert!(error.message.contains("upstream:9324"), "{error:?}");
+}
+
+#[test]
+fn date_header_alone_names_remedy() {
+    let mut parts = list_queues("AmazonSQS.ListQueues");
+    parts.headers.insert("date", "Thu, 02 Jan 2025 03:04:05 -0000".try_into().expect("a valid header"));
+    assert_eq!(check(&parts, b"{}", "secret"), Ok(()));
+
+    parts.headers.remove("x-amz-date");
+    let error = Signature::of(&parts).expect_err("no X-Amz-Date");
+    assert!(error.message.contains("remove the Date header"), "{error:?}");
+}
