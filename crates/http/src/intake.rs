@@ -1,6 +1,6 @@
-//! The checks before every route, in this order: header size, authentication, the cross-site guard, and body size.
+//! The checks before every route, in this order: header size, authentication, the cross-site guard, body size, and unknown input.
 //!
-//! The body is read only for a caller that has passed the others. The service authorizes the request itself.
+//! The body is read only for a caller that has passed the first three. The service authorizes the request itself.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -22,6 +22,7 @@ use crate::api::Api;
 use crate::body::{self, BodyLimit};
 use crate::refusal::Refusal;
 use crate::response::text;
+use crate::unknown_input::KnownInputs;
 
 /// The request extension with which the driver names the client's address.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +54,11 @@ impl FromRequestParts<Arc<Api>> for Context {
 }
 
 /// Middleware that checks a request, runs its route and counts the response.
-pub(crate) async fn check(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+pub(crate) async fn check(
+    State((api, inputs)): State<(Arc<Api>, Arc<KnownInputs>)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let (mut parts, mut body) = request.into_parts();
     let matched = parts.extensions.get::<MatchedPath>().cloned();
     let (method, route) = (method_label(&parts.method), matched.as_ref().map_or("", MatchedPath::as_str));
@@ -61,7 +66,10 @@ pub(crate) async fn check(State(api): State<Arc<Api>>, request: Request, next: N
     let mut response = match admit(&api, &mut parts, &mut body, route).await {
         Ok(()) => match read_body(&api, &mut parts, &mut body, limit).await {
             // The body counts toward its budget until the response is ready.
-            Ok(_permit) => next.run(Request::from_parts(parts, Body::empty())).await,
+            Ok(_permit) => match inputs.check(route, &parts) {
+                Ok(()) => next.run(Request::from_parts(parts, Body::empty())).await,
+                Err(refusal) => refusal.into_response(),
+            },
             Err(refusal) => refusal.into_response(),
         },
         Err(response) => {

@@ -20,6 +20,7 @@ mod refusal;
 mod response;
 mod router;
 mod routes;
+mod unknown_input;
 
 pub use api::{Api, Listener, Options, Process, Readiness};
 pub use body::{drain_body, finish_response, read_body};

@@ -1,5 +1,6 @@
 //! Validated path segments and query parameters. Values stay bytes until a route reads them as text or a number.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
 
@@ -35,7 +36,7 @@ where
     }
 }
 
-/// The query parameters, in order and undecoded. Parameters that a route does not read are ignored.
+/// The query parameters, in order and undecoded. `unknown_input` checks those that a route does not read.
 pub(crate) struct Parameters {
     uri: Uri,
 }
@@ -55,19 +56,37 @@ impl<S: Send + Sync> FromRequestParts<S> for Parameters {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
-        Ok(Self { uri: parts.uri.clone() })
+        Ok(Self::new(&parts.uri))
     }
 }
 
 impl Parameters {
+    pub(crate) fn new(uri: &Uri) -> Self {
+        Self { uri: uri.clone() }
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let pairs = self.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+    }
+
+    /// The decoded names, including repeats.
+    pub(crate) fn names(&self) -> impl Iterator<Item = Cow<'_, str>> {
+        self.pairs().map(|(name, _)| percent_decode_str(name).decode_utf8_lossy())
+    }
+
+    /// Whether a parameter is repeated with another value.
+    pub(crate) fn is_ambiguous(&self, name: &str) -> bool {
+        let mut values = self.values(name);
+        values.next().is_some_and(|first| values.any(|value| value != first))
+    }
+
     /// The undecoded values of a parameter.
     fn values(&self, name: &str) -> impl Iterator<Item = &str> {
-        let pairs =
-            self.uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         let is_named = move |found: &str| {
             found == name || (found.contains('%') && decode(found).as_deref() == Some(name.as_bytes()))
         };
-        pairs.filter(move |(found, _)| is_named(found)).map(|(_, value)| value)
+        self.pairs().filter(move |(found, _)| is_named(found)).map(|(_, value)| value)
     }
 
     /// How often a parameter is given.

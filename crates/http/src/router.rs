@@ -11,6 +11,7 @@ use utoipa_axum::routes;
 use crate::api::{Api, Listener};
 use crate::response::json_line;
 use crate::routes::{self as to, queue, users};
+use crate::unknown_input::KnownInputs;
 use crate::{intake, openapi};
 
 /// Builds the HTTP API of one listener.
@@ -20,11 +21,14 @@ use crate::{intake, openapi};
 pub fn router(api: Arc<Api>, listener: Listener) -> Router {
     static DOCUMENT: LazyLock<Vec<u8>> = LazyLock::new(|| openapi::finish(table(Listener::Http).into_openapi()));
     let document = || async { json_line(axum::http::StatusCode::OK, DOCUMENT.clone()) };
-    to::absent::add(Router::from(table(listener)))
+    let (routes, annotations) = table(listener).split_for_parts();
+    let inputs = Arc::new(KnownInputs::new(annotations));
+
+    to::absent::add(routes)
         .route("/v1/openapi.json", get(document))
         .fallback(intake::unknown_path)
         .method_not_allowed_fallback(intake::wrong_method)
-        .layer(middleware::from_fn_with_state(Arc::clone(&api), intake::check))
+        .layer(middleware::from_fn_with_state((Arc::clone(&api), inputs), intake::check))
         .with_state(api)
 }
 

@@ -68,10 +68,7 @@ pub(crate) async fn start(node: Context, Segments(id): Segments<String>, paramet
 #[utoipa::path(delete, path = "/v1/cluster/members/{id}/decommission", operation_id = "cancel_decommission", tag = "cluster",
     responses((status = 204, description = "The node stays.")),
 )]
-pub(crate) async fn cancel(node: Context, Segments(id): Segments<String>, parameters: Parameters) -> RouteResult {
-    if parameters.count("dry_run") > 0 {
-        return Err(Refusal::parameter("dry_run is not supported here; nothing was changed"));
-    }
+pub(crate) async fn cancel(node: Context, Segments(id): Segments<String>) -> RouteResult {
     edit(&node, NodeEdit::Keep { node: node_id(&id)? }).await.map(|_| StatusCode::NO_CONTENT.into_response())
 }
 

@@ -14,6 +14,7 @@ use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json};
+use crate::unknown_input::check_ack_body;
 
 /// The leases to settle, if the query names none.
 #[derive(Deserialize, ToSchema)]
@@ -81,6 +82,10 @@ pub(crate) async fn answer(
             "receipt_handle required: send it in the query, or receipt_handles in the body",
         ));
     }
+    if is_single {
+        check_ack_body(body.bytes()?)?;
+    }
+
     let receipts: Vec<_> = handles.iter().map(|text| handle::parse(text)).collect();
     let malformed = || Refusal::parameter("receipt handle is malformed");
     if is_single && receipts[0].is_none() {

@@ -18,7 +18,6 @@ use super::with_position;
 use crate::body::{BATCH_BYTES, Bounded, Fields, MESSAGE_BYTES, RawBody, SMALL_BYTES};
 use crate::coding::Compression;
 use crate::intake::Context;
-use crate::parameters::Parameters;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json_with_status};
 
@@ -82,12 +81,10 @@ struct Stored {
 /// the messages' memory.
 pub(super) async fn read<T: Send + 'static>(
     node: &Context,
-    (parameters, headers, body): (&Parameters, HeaderMap, &RawBody),
+    headers: HeaderMap,
+    body: &RawBody,
     split: Split<T>,
 ) -> Result<(T, Publish, impl Sized + use<T>), Refusal> {
-    if let Some(name) = ["key", "partition"].into_iter().find(|name| parameters.count(name) > 0) {
-        return Err(Refusal::parameter(format!("a batch takes {name} in each message, not in the query")));
-    }
     let (body, compression) = (body.bytes()?.clone(), Compression::from_headers(&headers)?);
     // Every message gets a copy of the request's stored headers, so a small request can become a large batch.
     let size = |(name, value): &(Bytes, Bytes)| size_of::<(Bytes, Bytes)>() + name.len() + value.len();

@@ -7,7 +7,7 @@ use super::batch::{self, BatchAccepted, BatchMessage, Texts};
 use super::options::{ProduceOptions, publish};
 use crate::body::{self, RawBody};
 use crate::intake::Context;
-use crate::parameters::{Headers, Parameters, Segments};
+use crate::parameters::{Headers, Segments};
 use crate::response::RouteResult;
 
 /// The messages to store.
@@ -30,12 +30,10 @@ struct ProduceBatch<'a> {
 pub(crate) async fn answer(
     node: Context,
     Segments(topic): Segments<String>,
-    parameters: Parameters,
     body: RawBody,
     Headers(headers): Headers,
 ) -> RouteResult {
-    let request = (&parameters, headers, &body);
     let ((), messages, _permit) =
-        batch::read(&node, request, |body| Ok(((), body::parse::<ProduceBatch>(body)?.messages))).await?;
+        batch::read(&node, headers, &body, |body| Ok(((), body::parse::<ProduceBatch>(body)?.messages))).await?;
     batch::accepted(publish(&node, &topic, messages).await?)
 }

@@ -49,7 +49,7 @@ pub(crate) async fn answer(
     Headers(headers): Headers,
 ) -> RouteResult {
     let group = group_of(&parameters)?;
-    let ((receipts, target), messages, _permit) = batch::read(&node, (&parameters, headers, &body), split).await?;
+    let ((receipts, target), messages, _permit) = batch::read(&node, headers, &body, split).await?;
     refuse_if_draining(&node)?;
     let acks = Acks { topic: &topic, group: &group, receipts: &receipts };
     match node.queue().transact(&node.caller, acks, &target, &messages).await? {

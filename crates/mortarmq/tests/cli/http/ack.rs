@@ -168,7 +168,7 @@ fn a_batch_ack_has_one_result_per_handle_in_order() {
     orders.settle_batch(&[other; 101], "").expect_refused(400, "100");
     orders.settle_batch(&[], "").expect_refused(400, "receipt_handle");
     orders.settle_batch(&[other, &"9".repeat(64 << 10)], "").expect(413);
-    // With a handle in the query, the body is ignored.
+    // With a handle in the query, a body that asks for nothing is ignored.
     orders.post(&format!("/ack?receipt_handle={other}"), "not JSON").expect(204);
     assert_eq!(column(&json!(orders.drain("")), "payload"), json!([leased[1]["payload"]]));
 }

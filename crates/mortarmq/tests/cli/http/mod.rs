@@ -17,6 +17,7 @@ mod schemas;
 mod summary;
 mod topics;
 mod transactions;
+mod unknown_input;
 mod uploads;
 mod users;
 
