@@ -224,3 +224,23 @@ tests:
             exp_annotations: {summary: "the link from orders to stalled is stalled or more than a minute behind"}
           - exp_labels: {instance: a, parent: orders, child: slow, severity: ticket, runbook: RB-6}
             exp_annotations: {summary: "the link from orders to slow is stalled or more than a minute behind"}
+
+  - name: a certificate nears its end, and its first replacement is unusable
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_tls_certificate_expiry_timestamp_seconds{instance="a", certificate="tls_cert"}', values: '1210200x40 9e6x20'}
+      - {series: 'mortarmq_tls_reload_failed{instance="a", certificate="tls_cert"}', values: '0x20 1x19 0x20'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MortarMQCertificateExpires}
+      - eval_time: 11m
+        alertname: MortarMQCertificateExpires
+        exp_alerts:
+          - exp_labels: {instance: a, certificate: tls_cert, severity: ticket}
+            exp_annotations: {summary: "a: tls_cert has expired or expires within 14 days"}
+      - {eval_time: 25m, alertname: MortarMQCertificateReloadFails}
+      - eval_time: 35m
+        alertname: MortarMQCertificateReloadFails
+        exp_alerts:
+          - exp_labels: {instance: a, certificate: tls_cert, severity: ticket}
+            exp_annotations: {summary: "a cannot reload tls_cert; see its log before you restart it"}
+      - {eval_time: 45m, alertname: MortarMQCertificateExpires}

@@ -99,3 +99,15 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} is rejecting clients at its connection limit; run mortarmq doctor"
+      # Lower the threshold if your certificates are renewed later than 14 days before they expire.
+      - alert: MortarMQCertificateExpires
+        expr: mortarmq_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $labels.certificate }} has expired or expires within 14 days"
+      - alert: MortarMQCertificateReloadFails
+        expr: mortarmq_tls_reload_failed == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload {{ $labels.certificate }}; see its log before you restart it"

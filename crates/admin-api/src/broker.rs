@@ -3,6 +3,19 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The certificates that a node has loaded from one file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct CertificateStatus {
+    /// The file's configuration key: `tls_cert`, `peer_tls_cert` or `peer_tls_ca`.
+    pub name: String,
+    /// The time from which all of them are valid, in Unix seconds.
+    pub not_before: u64,
+    /// The time at which the first of them expires, in Unix seconds.
+    pub not_after: u64,
+    /// Whether this file, or one that is loaded with it, has changed and cannot be used.
+    pub reload_failed: bool,
+}
+
 /// The status of one node. Missing fields get defaults, so that `doctor` can report the version of any release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]
@@ -11,8 +24,11 @@ pub struct BrokerStatus {
     pub node_id: u16,
     /// Seconds since the process began to serve.
     pub uptime_s: u64,
-    /// Open client connections.
+    /// Open wire protocol connections.
     pub connections: u64,
+    /// The TLS certificates in use.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateStatus>,
     /// The version of the binary.
     pub version: String,
     /// 0 healthy, 1 degraded, 2 read-only.

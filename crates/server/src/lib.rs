@@ -9,6 +9,7 @@
 //! | scrub | `disk/scrub.rs` | slowly rereads all data and reports corruption |
 //! | read pool | `disk/read_pool.rs` | reads payloads for deliveries, peeks and traces |
 //! | disk watch | `disk/space_watch.rs` | checks free disk space once a second |
+//! | certificates | `cluster/certificates/watch.rs` | reloads changed TLS files |
 //! | tokio | `listener.rs`, `client/`, `admin/`, `cluster/` | client sockets, frames and WebSocket; the admin API; peer links and proxying |
 //!
 //! Reading order: [`server`] (start and stop), `disk/recovery.rs` (journal to node), `event.rs`, `inbox.rs` and `shard_loop.rs`

@@ -198,6 +198,11 @@ impl Metrics {
         let mut add = |series: Series| of_scrape.register_collector(Box::new(series));
         process_series(scrape).into_iter().for_each(&mut add);
         replication::series(scrape.broker).into_iter().for_each(&mut add);
+        if !scrape.broker.certificates.is_empty() {
+            for series in certificate_series(scrape.broker) {
+                add(series);
+            }
+        }
         add(replication::sent(scrape.sent_to_peers));
         self.requests.series().into_iter().for_each(&mut add);
         if let Some(stats) = scrape.stats {
@@ -214,6 +219,21 @@ impl Default for Metrics {
     fn default() -> Self {
         Self::new()
     }
+}
+
+fn certificate_series(broker: &BrokerStatus) -> [Series; 2] {
+    let mut expiry = Series::gauge(
+        "mortarmq_tls_certificate_expiry_timestamp_seconds",
+        "Unix time of the earliest expiry among the certificates in use from a file",
+    );
+    let mut failed = Series::gauge("mortarmq_tls_reload_failed", "1 while changed TLS files cannot be loaded");
+
+    for certificate in &broker.certificates {
+        let labels = [("certificate", certificate.name.as_str())];
+        expiry.add(&labels, certificate.not_after);
+        failed.add(&labels, certificate.reload_failed.into());
+    }
+    [expiry, failed]
 }
 
 fn process_series(scrape: &Scrape<'_>) -> Vec<Series> {

@@ -158,7 +158,7 @@ impl Server {
         // A cluster node does not wait here. It serves once there is a leader, and reports its own readiness.
         let counted = if has_peers { Ok(found) } else { is_ready.recv_timeout(READY_TIME) };
         let listeners =
-            Listeners { process: &process, config: &config, cluster_id, acceptor: certificates.acceptor(), permits };
+            Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits };
         let counted = counted.map_err(|_| not_ready(&config, &process.space));
         let (messages, (mut addresses, handlers)) =
             match counted.and_then(|count| Ok((count, listeners.open(alive, peer.as_ref())?))) {

@@ -12,10 +12,19 @@ use crate::connector::provider;
 use crate::fault::{FileFault, TlsFault};
 use crate::pem;
 use crate::stream::Stream;
+use crate::validity::Validity;
 
 /// Creates server-side TLS streams. Clones share one certificate, including after a reload.
 #[derive(Clone, Debug)]
-pub struct Acceptor(Arc<RwLock<Arc<ServerConfig>>>);
+pub struct Acceptor(Arc<RwLock<Loaded>>);
+
+#[derive(Clone, Debug)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    chain: Validity,
+    /// The server's own certificate. Unlike an intermediate, a client cannot replace it with one that it knows.
+    leaf: Validity,
+}
 
 impl Acceptor {
     /// Reads a certificate chain, the server's own first, and its private key, both in PEM form.
@@ -24,6 +33,9 @@ impl Acceptor {
     /// If a file is unreadable or not PEM, or the key does not match the certificate.
     pub fn from_files(certificate: &Path, key: &Path) -> Result<Self, FileFault> {
         let Pair { chain, key: private_key } = Pair::read(certificate, key)?;
+        let validity = Validity::from_certificates(&chain);
+        let leaf = Validity::from_certificates(&chain[..1]);
+
         let unusable = |error| pair_unusable(certificate, key, &error);
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -31,21 +43,32 @@ impl Acceptor {
             .with_no_client_auth()
             .with_single_cert(chain, private_key)
             .map_err(unusable)?;
-        Ok(Self(Arc::new(RwLock::new(Arc::new(config)))))
+        Ok(Self(Arc::new(RwLock::new(Loaded { config: Arc::new(config), chain: validity, leaf }))))
     }
 
     /// Reloads both files. New connections use them; open connections are unaffected.
     ///
     /// # Errors
-    /// As for [`Acceptor::from_files`]. The previous certificate then stays in use.
+    /// As for [`Acceptor::from_files`], or if only the previous certificate is valid now. That one then stays in use.
     pub fn reload(&self, certificate: &Path, key: &Path) -> Result<(), FileFault> {
         let read = Self::from_files(certificate, key)?.current();
+        if !read.leaf.is_current() && self.current().leaf.is_current() {
+            let reason = format!("it {}", read.leaf.warning().unwrap_or_default());
+            return Err(FileFault::Unusable { origin: certificate.display().to_string(), reason });
+        }
+
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = read;
         Ok(())
     }
 
-    fn current(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    /// The dates of the certificate chain in use.
+    #[must_use]
+    pub fn validity(&self) -> Validity {
+        self.current().chain
+    }
+
+    fn current(&self) -> Loaded {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Wraps an accepted connection in TLS. The handshake runs as the stream is read.
@@ -53,7 +76,8 @@ impl Acceptor {
     /// # Errors
     /// Any error from rustls; none is known to occur.
     pub fn accept(&self, socket: TcpStream) -> io::Result<Stream> {
-        let connection = ServerConnection::new(self.current()).map_err(|error| TlsFault::from(error).into_io())?;
+        let connection =
+            ServerConnection::new(self.current().config).map_err(|error| TlsFault::from(error).into_io())?;
         Ok(Stream::with_tls(socket, connection.into()))
     }
 }

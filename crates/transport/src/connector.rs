@@ -44,10 +44,10 @@ impl Roots {
         }
     }
 
-    /// The CA certificates as a rustls root store.
-    pub(crate) fn store(&self) -> Result<RootCertStore, FileFault> {
+    /// The result of [`Self::certificates`] as a rustls root store.
+    pub(crate) fn store(&self, certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, FileFault> {
         let mut store = RootCertStore::empty();
-        let (usable, _) = store.add_parsable_certificates(self.certificates()?);
+        let (usable, _) = store.add_parsable_certificates(certificates);
         if usable == 0 { Err(self.unusable("none of its certificates can be parsed")) } else { Ok(store) }
     }
 
@@ -84,7 +84,7 @@ impl Connector {
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| roots.unusable(&error.to_string()))?
-            .with_root_certificates(roots.store()?)
+            .with_root_certificates(roots.store(roots.certificates()?)?)
             .with_no_client_auth();
         Ok(Self(Arc::new(config)))
     }

@@ -17,6 +17,7 @@ mod mutual;
 mod pem;
 mod session;
 mod stream;
+mod validity;
 
 pub mod mac;
 
@@ -25,3 +26,4 @@ pub use connector::{Connector, Roots, is_host, provider};
 pub use fault::{FileFault, TlsFault};
 pub use mutual::{Mutual, MutualFiles};
 pub use stream::Stream;
+pub use validity::Validity;

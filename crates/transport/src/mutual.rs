@@ -6,7 +6,6 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
 
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -21,6 +20,7 @@ use crate::acceptor::{Pair, pair_unusable};
 use crate::connector::{Roots, provider, server_name};
 use crate::fault::{FileFault, TlsFault};
 use crate::stream::Stream;
+use crate::validity::Validity;
 
 /// The paths of a node's certificate, key and trusted CAs, all in PEM form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +41,8 @@ pub struct Mutual(Arc<RwLock<Arc<Sides>>>);
 struct Sides {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    validity: Validity,
+    ca_validity: Validity,
 }
 
 impl Mutual {
@@ -49,15 +51,7 @@ impl Mutual {
     /// # Errors
     /// If a file is unusable, the files do not match, or peers would reject the certificate.
     pub fn from_files(files: &MutualFiles, host: &str) -> Result<Self, FileFault> {
-        Sides::read(files, host, Duration::ZERO).map(|sides| Self(Arc::new(RwLock::new(Arc::new(sides)))))
-    }
-
-    /// Checks that [`from_files`](Self::from_files) would still accept the files after `from_now` has passed.
-    ///
-    /// # Errors
-    /// As for `from_files`.
-    pub fn check(files: &MutualFiles, host: &str, from_now: Duration) -> Result<(), FileFault> {
-        Sides::read(files, host, from_now).map(|_| ())
+        Sides::read(files, host).map(|sides| Self(Arc::new(RwLock::new(Arc::new(sides)))))
     }
 
     /// Reloads the files. New connections use them; open connections are unaffected.
@@ -65,9 +59,21 @@ impl Mutual {
     /// # Errors
     /// As for [`from_files`](Self::from_files). The previous certificates then stay in use.
     pub fn reload(&self, files: &MutualFiles, host: &str) -> Result<(), FileFault> {
-        let read = Sides::read(files, host, Duration::ZERO)?;
+        let read = Sides::read(files, host)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(read);
         Ok(())
+    }
+
+    /// The dates of the certificate chain in use.
+    #[must_use]
+    pub fn validity(&self) -> Validity {
+        self.current().validity
+    }
+
+    /// The dates of the CAs in use.
+    #[must_use]
+    pub fn ca_validity(&self) -> Validity {
+        self.current().ca_validity
     }
 
     fn current(&self) -> Arc<Sides> {
@@ -96,10 +102,14 @@ impl Mutual {
 }
 
 impl Sides {
-    fn read(files: &MutualFiles, host: &str, from_now: Duration) -> Result<Self, FileFault> {
+    fn read(files: &MutualFiles, host: &str) -> Result<Self, FileFault> {
         let pair = Pair::read(&files.certificate, &files.key)?;
         let roots = Roots::File(files.ca.clone());
-        let store = Arc::new(roots.store()?);
+        let cas = roots.certificates()?;
+        let validity = Validity::from_certificates(&pair.chain);
+        let ca_validity = Validity::from_certificates(&cas);
+
+        let store = Arc::new(roots.store(cas)?);
         let unusable = |error| pair_unusable(&files.certificate, &files.key, &error);
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&store), provider()).build();
         let verifier = verifier.map_err(|error| roots.unusable(&error.to_string()))?;
@@ -118,35 +128,29 @@ impl Sides {
             .with_client_auth_cert(pair.chain.clone(), pair.key.clone_key())
             .map_err(unusable)?;
         client.resumption = Resumption::disabled();
-        check(&pair, store, &*verifier, host, from_now).map_err(|reason| FileFault::Unusable {
+        check(&pair, store, &*verifier, host).map_err(|reason| FileFault::Unusable {
             origin: format!("{} with {}", files.certificate.display(), files.ca.display()),
             reason: format!("the other nodes would not accept the certificate: {reason}"),
         })?;
-        Ok(Self { server: Arc::new(server), client: Arc::new(client) })
+        Ok(Self { server: Arc::new(server), client: Arc::new(client), validity, ca_validity })
     }
 }
 
 /// Verifies a node's own certificate as its peers will, both as a server and as a client.
-fn check(
-    pair: &Pair,
-    store: Arc<RootCertStore>,
-    as_client: &dyn ClientCertVerifier,
-    host: &str,
-    from_now: Duration,
-) -> Result<(), String> {
+fn check(pair: &Pair, store: Arc<RootCertStore>, as_client: &dyn ClientCertVerifier, host: &str) -> Result<(), String> {
     let said = |error: rustls::Error| match TlsFault::from(error) {
         TlsFault::Certificate { reason } => reason,
         other => other.to_string(),
     };
     let name = server_name(host).map_err(|error| error.to_string())?;
-    let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()).saturating_add(from_now));
+    let now = UnixTime::now();
     let Some((own, issuers)) = pair.chain.split_first() else {
         return Err("the certificate chain is empty".to_owned());
     };
     let as_server = WebPkiServerVerifier::builder_with_provider(store, provider()).build();
     let as_server = as_server.map_err(|error| error.to_string())?;
-    as_server.verify_server_cert(own, issuers, &name, &[], then).map_err(said)?;
-    as_client.verify_client_cert(own, issuers, then).map_err(said)?;
+    as_server.verify_server_cert(own, issuers, &name, &[], now).map_err(said)?;
+    as_client.verify_client_cert(own, issuers, now).map_err(said)?;
     Ok(())
 }
 

@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use mortarmq_server::{Origin, Source};
 
@@ -60,7 +59,7 @@ fn check(args: &CheckArgs) -> Result<(), Failure> {
         read.map_err(|error| Failure::arguments(chain(&error), "fix tls_cert and tls_key"))?;
     }
     if let Some((files, host)) = config.cluster.as_ref().and_then(|cluster| cluster.tls_of(config.node_id)) {
-        let right = mortarmq_transport::Mutual::check(files, host, Duration::ZERO);
+        let right = mortarmq_transport::Mutual::from_files(files, host);
         let remedy = "fix peer_tls_cert, peer_tls_key and peer_tls_ca";
         right.map_err(|error| Failure::arguments(chain(&error), remedy))?;
     }

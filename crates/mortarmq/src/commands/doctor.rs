@@ -1,6 +1,7 @@
 //! `doctor`: checks a machine or a running broker for likely future problems, and suggests a command to fix each one.
 
 mod broker;
+mod certificates;
 mod cluster;
 mod here;
 mod histogram;
@@ -15,11 +16,11 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// Check a machine or a running broker for operational problems
 ///
 /// By default, queries the broker at --admin for version skew, access control, readiness, open file limit, file system,
-/// free space, fsync latency, rejected connections and corruption. In a cluster it also checks peer reachability,
+/// free space, fsync latency, rejected connections, certificates in use and corruption. In a cluster it also checks peer reachability,
 /// `peers` lists, clock skew, shared disks and versions; query the leader to include replication.
 ///
 /// With --config or --data-dir, checks this machine instead and needs no running broker: access control, TLS files,
-/// peer certificates that expire within 14 days, open file limit, file system, free space and fsync latency.
+/// certificates that expire within 14 days, open file limit, file system, free space and fsync latency.
 ///
 /// Columns: check, state (`ok`, `finding` or `unknown`), detail, and a suggested command. Changes nothing, and exits
 /// with 1 if there is a finding.

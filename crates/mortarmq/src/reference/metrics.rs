@@ -81,7 +81,7 @@ fn scrape() -> String {
     };
     let follower = Replication { state: "current".to_owned(), lag_entries: 0, lag_bytes: Some(0), silent_ms: Some(0) };
     let peers = vec![PeerStatus { id: 1, link: None, replication: Some(follower) }];
-    let broker = BrokerStatus { peers, ..BrokerStatus::single(0, "0.1.0") };
+    let broker = BrokerStatus { peers, certificates: vec![Default::default()], ..BrokerStatus::single(0, "0.1.0") };
     metrics.render(&Scrape {
         stats: Some(&stats),
         broker: &broker,

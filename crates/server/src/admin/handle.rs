@@ -15,6 +15,7 @@ use mortarmq_types::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::admin::health::{self, role};
+use crate::cluster::certificates::CertificatesInUse;
 use crate::cluster::peers::Peers;
 use crate::host::file_system::file_system;
 use crate::host::machine;
@@ -31,6 +32,7 @@ pub(crate) struct AdminHandle {
     pub(crate) shared: Arc<Shared>,
     /// Limits concurrent scrapes: the counters of thousands of topics are large and expensive to collect.
     pub(crate) scrapes: Semaphore,
+    pub(crate) certificates: CertificatesInUse,
     pub(crate) metrics_enabled: bool,
     pub(crate) metrics_per_partition: bool,
     pub(crate) data_dir: PathBuf,
@@ -47,6 +49,7 @@ impl Process for AdminHandle {
             node_id: self.node_id.get(),
             uptime_s: status.started.elapsed().as_secs(),
             connections: self.shared.metrics.connections(),
+            certificates: self.certificates.statuses(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             quorum_state: status.quorum_state.load(Ordering::Relaxed),
             role: role(self.node_id, leadership.leader),

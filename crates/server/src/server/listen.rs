@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mortarmq_http::{Api, Listener};
-use mortarmq_transport::Acceptor;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -16,6 +15,7 @@ use crate::admin::serve::{self, HttpServer};
 use crate::admin::sqs::SqsHandle;
 use crate::client::connection::session::Identity;
 use crate::client::listener::{ClientHandler, ClientListener};
+use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::PeerEndpoint;
 use crate::cluster::relay::Handlers;
 use crate::config::Config;
@@ -27,7 +27,7 @@ pub(super) struct Listeners<'a> {
     pub(super) process: &'a Process,
     pub(super) config: &'a Config,
     pub(super) cluster_id: [u8; 16],
-    pub(super) acceptor: Option<Acceptor>,
+    pub(super) certificates: &'a Certificates,
     pub(super) permits: Permits,
 }
 
@@ -87,6 +87,7 @@ impl Listeners<'_> {
             cluster_id: *cluster_id,
             peers: peers.clone(),
             shared: Arc::clone(shared),
+            certificates: self.certificates.in_use(),
             metrics_enabled: config.metrics_enabled,
             metrics_per_partition: config.metrics_per_partition,
             data_dir: config.data_dir.clone(),
@@ -117,7 +118,7 @@ impl Listeners<'_> {
 
     fn serve_sqs(&self, listener: TcpListener) {
         let Self { process: Process { shared, .. }, config, cluster_id, .. } = *self;
-        let has_tls = self.acceptor.is_some();
+        let has_tls = config.tls.is_some();
         let handle = SqsHandle { shared: Arc::clone(shared), cluster_id, has_tls, hosts: self.hosts() };
         let server = HttpServer {
             router: mortarmq_sqs::router(mortarmq_sqs::Api::new(Arc::clone(&shared.queue), handle, config.sqs.clone())),
@@ -145,7 +146,7 @@ impl Listeners<'_> {
     fn listener(&self, socket: TcpListener, kind: ListenerKind) -> listener::Listener {
         let limit = if kind == ListenerKind::Admin { self.permits.admins } else { self.permits.clients };
         let meters = self.process.shared.metrics.listener(kind.name());
-        listener::Listener::new(socket, kind, self.acceptor.clone(), limit, meters)
+        listener::Listener::new(socket, kind, self.certificates.acceptor(), limit, meters)
     }
 
     /// Binds an address unless it is off. With a `fallback`, a failure only logs a warning that ends with that text.

@@ -134,9 +134,8 @@ fn what_the_other_nodes_would_not_accept_is_found_before_they_are_asked() {
     let other_key = MutualFiles { key: expired.key.clone(), ..right.clone() };
     assert!(told(&other_key, "right").contains("use a matching pair"));
     let soon = ca.issue("soon", |params| params.not_after = (std::time::SystemTime::now() + DAY).into());
-    Mutual::check(&soon, "soon", Duration::ZERO).expect("today it is");
-    let late = Mutual::check(&soon, "soon", 2 * DAY).expect_err("the day after tomorrow it is not");
-    assert!(late.to_string().contains("it has expired"), "{late}");
+    let loaded = Mutual::from_files(&soon, "soon").expect("it is valid today");
+    assert_eq!(loaded.validity().warning().as_deref(), Some("expires within a day"));
 }
 
 #[tokio::test]

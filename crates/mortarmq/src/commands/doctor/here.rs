@@ -6,6 +6,7 @@ use std::time::Duration;
 use mortarmq_server::{Config, ConfigError, file_system, free_bytes};
 use mortarmq_transport::{Acceptor, Mutual};
 
+use super::certificates::expiry;
 use super::{Row, limits};
 use crate::bench::measure_disk_in;
 use crate::commands::serve;
@@ -73,7 +74,8 @@ fn tls(config: &Config) -> Option<Row> {
     const CHECK: &str = "tls";
     let files = config.tls.as_ref()?;
     Some(match Acceptor::from_files(&files.certificate, &files.key) {
-        Ok(_) => Row::ok(CHECK, "the certificate and key are usable"),
+        Ok(acceptor) => expiry(CHECK, "tls_cert", acceptor.validity())
+            .unwrap_or_else(|| Row::ok(CHECK, "the certificate and key are usable")),
         Err(error) => Row::finding(
             CHECK,
             chain(&error),
@@ -100,12 +102,11 @@ fn peer_tls(config: &Config) -> Option<Row> {
         "openssl x509 -in {} -noout -enddate -ext subjectAltName,extendedKeyUsage",
         crate::output::shell_word(&files.certificate)
     );
-    Some(match (Mutual::check(files, host, Duration::ZERO), Mutual::check(files, host, SOON)) {
-        (Err(error), _) => Row::finding(CHECK, chain(&error), remedy),
-        (Ok(()), Err(error)) => {
-            Row::finding(CHECK, format!("in {} days: {}", SOON.as_secs() / DAY_S, chain(&error)), remedy)
-        }
-        (Ok(()), Ok(())) => Row::ok(CHECK, format!("the other nodes accept the certificate for {host}")),
+    Some(match Mutual::from_files(files, host) {
+        Err(error) => Row::finding(CHECK, chain(&error), remedy),
+        Ok(mutual) => expiry(CHECK, "peer_tls_cert", mutual.validity())
+            .or_else(|| expiry(CHECK, "peer_tls_ca", mutual.ca_validity()))
+            .unwrap_or_else(|| Row::ok(CHECK, format!("the other nodes accept the certificate for {host}"))),
     })
 }
 
@@ -184,6 +185,3 @@ fn nearest(folder: &Path) -> Result<(PathBuf, bool), Failure> {
 /// 1 MiB in total, which is small enough for a nearly full disk.
 const BLOCKS: u64 = 256;
 const LIMIT: Duration = Duration::from_millis(500);
-const DAY_S: u64 = 24 * 3600;
-/// A certificate that expires within this time is a finding, which leaves time to replace it.
-const SOON: Duration = Duration::from_secs(14 * DAY_S);

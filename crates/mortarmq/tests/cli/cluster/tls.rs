@@ -175,6 +175,28 @@ async fn nodes_take_a_new_ca_one_after_the_other_and_publishes_go_on() {
     client.close().await;
 }
 
+#[test]
+fn renewed_peer_files_need_no_signal() {
+    let mut cluster = start_over_tls(&Ca::new(), &[]);
+    let mut next = Ca::new();
+    next.params.not_after = rcgen::date_time_ymd(2100, 1, 1);
+    for node in 0..3 {
+        next.issue(cluster.folder.path(), &format!("node{node}"));
+    }
+
+    let row = "mortarmq_tls_certificate_expiry_timestamp_seconds{certificate=\"peer_tls_ca\"} 4102444800";
+    for node in &cluster.nodes {
+        wait_for(LONG, || node.get("/metrics").expect("it responds").1.contains(row).then_some(()));
+    }
+
+    // The restarted node knows only the new CA.
+    cluster.nodes[0].kill();
+    cluster.restart(0);
+    cluster.wait_until_ready(&[0]);
+    let doctor = cluster.nodes[1].run(&["doctor"]);
+    assert!(doctor.stdout.contains("peer_tls_ca\tok\tthe peer_tls_ca in use is valid until 2100-01-01"), "{doctor:?}");
+}
+
 /// The value that `init` printed after `word`.
 fn printed<'a>(text: &'a str, word: &str) -> &'a str {
     let line = text.lines().find(|line| line.starts_with(word)).expect("a line for it");

@@ -2,5 +2,6 @@
 
 mod access;
 mod headers;
+mod renewal;
 mod secrets;
 mod tls;

@@ -250,8 +250,6 @@ fn a_new_certificate_is_used_by_new_connections_and_open_ones_go_on() {
         std::fs::copy(other.path().join(name), begun.folder.path().join(name)).expect("ours");
     }
     let new_ca = other.path().join("mortarmq-ca.pem").to_str().expect("a path of text").to_owned();
-    // Nothing changes before the signal.
-    assert_eq!(asked(&["broker", "status"], &old_ca).code, Some(0));
     begun.broker.signal(rustix::process::Signal::HUP);
     has_logged("reloaded certificates and keys");
     for args in [&["broker", "status"][..], &["pub", "orders", "hello"]] {
