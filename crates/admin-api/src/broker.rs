@@ -16,6 +16,9 @@ pub struct CertificateStatus {
     pub reload_failed: bool,
 }
 
+/// The response header of `GET /healthz` that holds the cluster's id, as 32 hex digits.
+pub const CLUSTER_ID_HEADER: &str = "mortar-cluster-id";
+
 /// The status of one node. Missing fields get defaults, so that `doctor` can report the version of any release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]

@@ -23,7 +23,9 @@ mod users;
 
 pub use backups::BackupView;
 pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
-pub use broker::{BrokerStatus, CertificateStatus, LinkStatus, NodeHealth, PeerStatus, Ready, Replication, Role};
+pub use broker::{
+    BrokerStatus, CLUSTER_ID_HEADER, CertificateStatus, LinkStatus, NodeHealth, PeerStatus, Ready, Replication, Role,
+};
 pub use cluster::{
     AddressRequest, ClusterView, LeaderView, ListedNode, MembersRequest, NewNode, NodeList, NodeView, Objection,
     PendingChange, PendingReadmission, ReadmitRequest, TransferRequest,

@@ -7,7 +7,7 @@ mod remedy;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mortarmq_admin_api::{ErrorBody, Staleness, StatsView, TopicPage, TopicSummary};
+use mortarmq_admin_api::{CLUSTER_ID_HEADER, ErrorBody, Staleness, StatsView, TopicPage, TopicSummary};
 use mortarmq_transport::TlsFault;
 use mortarmq_wire::{ErrorCode, Outcome};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -18,7 +18,7 @@ use ureq::tls::TlsConfig;
 use crate::errors::{Failure, PASS_A_TOKEN};
 use crate::output::note;
 
-pub(crate) use args::{AdminArgs, BothArgs, DEFAULT_ADMIN_PORT, url};
+pub(crate) use args::{AdminArgs, BothArgs, DEFAULT_ADMIN, DEFAULT_ADMIN_PORT, url};
 
 /// A client for the admin API of one node, or of the first ready one among several.
 #[derive(Debug)]
@@ -70,6 +70,17 @@ impl Admin {
     pub(crate) fn of_health(base: String) -> Self {
         let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(mortarmq_transport::provider());
         Self::with(vec![base], tls.disable_verification(true).build(), None, Some(ANSWER_LIMIT))
+    }
+
+    /// Asks a node for the id of its cluster; `None` if its response has none.
+    ///
+    /// # Errors
+    /// Unreachable if no response arrives within `limit`.
+    pub(crate) fn cluster_id(args: &AdminArgs, limit: Duration) -> Result<Option<u128>, Failure> {
+        let response =
+            Self::waiting(args, Some(limit))?.begin(Route { path: &["healthz"], query: &[] }, Method::Get)?;
+        let header = response.headers().get(CLUSTER_ID_HEADER).and_then(|value| value.to_str().ok());
+        Ok(header.and_then(|digits| u128::from_str_radix(digits, 16).ok()))
     }
 
     fn waiting(args: &AdminArgs, limit: Option<Duration>) -> Result<Self, Failure> {

@@ -2,9 +2,12 @@
 //! tokens.
 //!
 //! A context supplies defaults for `--server`, `--admin`, `--token` and `--tls-ca`. Precedence, highest first: flag,
-//! environment, context, built-in default. Commands that do not contact a broker never read the file.
+//! environment, context, built-in default. Commands that do not contact a broker never read the file. [`addresses`] keeps
+//! a mix of these sources from selecting two brokers.
 
+mod addresses;
 mod defaults;
+mod probe;
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};

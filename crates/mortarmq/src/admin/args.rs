@@ -6,11 +6,11 @@ use ureq::http::Uri;
 
 use crate::contexts::ContextArg;
 use crate::errors::Failure;
-use crate::session::{DEFAULT_SERVER, ServerArgs};
+use crate::session::ServerArgs;
 use crate::tls::TlsArgs;
 
 /// The address of the admin API of a local broker.
-const DEFAULT_ADMIN: &str = "127.0.0.1:7190";
+pub(crate) const DEFAULT_ADMIN: &str = "127.0.0.1:7190";
 /// The port of an address that has neither a port nor a scheme.
 pub(crate) const DEFAULT_ADMIN_PORT: u16 = 7190;
 
@@ -61,38 +61,18 @@ impl AdminArgs {
 /// Connection flags of commands that use both the wire protocol and the admin API.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BothArgs {
-    /// Address of the admin API; required if --server is not the default
-    #[arg(long, short, env = "MORTARMQ_ADMIN", value_name = "URL", value_parser = url)]
-    admin: Option<String>,
+    /// Address of the admin API, in the same cluster as --server
+    #[arg(long, short, env = "MORTARMQ_ADMIN", default_value = DEFAULT_ADMIN, value_name = "URL", value_parser = url)]
+    admin: String,
     #[command(flatten)]
     pub(crate) server: ServerArgs,
 }
 
 impl BothArgs {
     /// The flags for the admin API.
-    ///
-    /// # Errors
-    /// If only `--server` names a broker. The default address would reach another one.
-    pub(crate) fn admin(&self) -> Result<AdminArgs, Failure> {
-        let ServerArgs { server, token, tls, context } = self.server.clone();
-        let admin = self.admin.clone().or_else(|| (server == [DEFAULT_SERVER]).then(|| DEFAULT_ADMIN.to_owned()));
-        let missing =
-            || Failure::arguments("this uses the admin API, not only --server", "pass its address: --admin URL");
-        Ok(AdminArgs { admin: admin.ok_or_else(missing)?, token, tls, context })
-    }
-
-    /// As [`Self::admin`], for a command that also connects to `--server`.
-    ///
-    /// # Errors
-    /// If only one of the two names a broker.
-    pub(crate) fn admin_with_server(&self) -> Result<AdminArgs, Failure> {
-        let admin = self.admin()?;
-        let is_default = admin.is_loopback() && admin.admin.contains(&format!(":{DEFAULT_ADMIN_PORT}"));
-        if self.server.server == [DEFAULT_SERVER] && !is_default {
-            let what = "this uses the wire protocol, not only --admin";
-            return Err(Failure::arguments(what, "pass the same broker's client address: --server HOST:PORT"));
-        }
-        Ok(admin)
+    pub(crate) fn admin(&self) -> AdminArgs {
+        let ServerArgs { token, tls, context, .. } = self.server.clone();
+        AdminArgs { admin: self.admin.clone(), token, tls, context }
     }
 }
 
@@ -124,7 +104,7 @@ fn one_url(text: &str) -> Result<String, String> {
 mod tests {
     use clap::Parser;
 
-    use super::{AdminArgs, BothArgs, DEFAULT_ADMIN, DEFAULT_SERVER, ServerArgs};
+    use super::AdminArgs;
 
     #[derive(Parser)]
     struct Requested {
@@ -150,18 +130,5 @@ mod tests {
         for text in ["", "a b", "a,", "https://127.0.0.1:7190", "ftp://host"] {
             assert_eq!(bases(text, &[]), None, "{text}");
         }
-    }
-
-    #[test]
-    fn the_default_admin_address_goes_only_with_the_default_server() {
-        let resolve = |server: &str, admin: Option<&str>| {
-            let args = BothArgs { admin: admin.map(str::to_owned), server: ServerArgs::at(server) };
-            args.admin().ok().map(|args| args.admin)
-        };
-        assert_eq!(resolve(DEFAULT_SERVER, None).as_deref(), Some(DEFAULT_ADMIN));
-        assert_eq!(resolve("a:1", Some("a:2")).as_deref(), Some("a:2"));
-        assert_eq!(resolve("a:1", None), None);
-        let only_admin = BothArgs { admin: Some("a:2".to_owned()), server: ServerArgs::at(DEFAULT_SERVER) };
-        assert!(only_admin.admin().is_ok() && only_admin.admin_with_server().is_err());
     }
 }

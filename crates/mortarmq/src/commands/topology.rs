@@ -77,7 +77,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
             Ok(())
         }
         Command::Apply { file, broker, rows } => {
-            let admin = Admin::new(&broker.admin_with_server()?)?;
+            let admin = Admin::new(&broker.admin())?;
             apply::run(changes(file, &admin)?, &admin, &broker.server, *rows)
         }
     }

@@ -1,44 +1,88 @@
 //! Applies a context as a command's argument defaults. The command line takes precedence, then the environment.
 
-use clap::{ArgMatches, Command, FromArgMatches};
+use clap::builder::ValueParser;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
+use super::addresses::{Listener, Selection};
 use super::{Context, Contexts};
 use crate::cli::Cli;
 use crate::errors::Failure;
 use crate::help;
+use crate::output::warn;
 
 /// Parses the command line. For commands that contact a broker, the selected context supplies defaults.
 ///
 /// # Errors
-/// If the context does not exist or the contexts file cannot be read. On a usage error, clap prints a message and exits
-/// the process.
+/// If the context does not exist, the contexts file cannot be read, or the addresses may be those of two brokers. On a usage
+/// error, clap prints a message and exits the process.
 pub(crate) fn parse() -> Result<Cli, Failure> {
-    let command = help::command();
-    let words = crate::arguments::reorder(&command, std::env::args_os());
-    let matches = command.get_matches_from(&words);
-    let (path, leaf) = leaf(&matches);
-    if !asks_a_broker(leaf) {
-        return Ok(typed(&matches));
+    let declared = help::command();
+    let root = with_both_addresses(declared.clone());
+    let words = crate::arguments::reorder(&root, std::env::args_os());
+    let given = root.clone().get_matches_from(&words);
+    let (path, flags) = leaf(&given);
+    let used = used_listeners(&declared, &path, flags);
+    if used.is_empty() {
+        return Ok(typed(&given));
     }
-    let contexts = Contexts::read()?;
-    match contexts.pick(wanted(leaf).as_deref())? {
-        Some(context) => Ok(typed(&with_defaults(help::command(), &path, context).get_matches_from(words))),
-        None => Ok(typed(&matches)),
+
+    let name = flags.get_one::<String>("context").map(String::as_str);
+    let context = Contexts::read()?.pick(name)?.cloned().unwrap_or_default();
+    let parse_with = |context: &Context| with_defaults(root.clone(), &path, context).get_matches_from(&words);
+    let matches = parse_with(&context);
+    let selection = Selection { matches: flags, context: &context, tls: typed(leaf(&matches).1), used };
+    selection.check()?;
+
+    if flags.value_source("context") == Some(ValueSource::CommandLine)
+        && let Some(address) = selection.environment_override()
+    {
+        warn(format_args!("{address} overrides the address of --context"));
+    }
+    if context.token.is_some()
+        && !flags.contains_id("token")
+        && let Some(reason) = selection.reason_to_withhold_token()
+    {
+        warn(format_args!("the context's token is not sent, because {reason}"));
+        return Ok(typed(&parse_with(&Context { token: None, ..context })));
+    }
+    Ok(typed(&matches))
+}
+
+/// Lets every command that contacts a broker accept the address that it does not connect to, which also selects the broker.
+fn with_both_addresses(mut command: Command) -> Command {
+    for listener in Listener::ALL {
+        let id = listener.to_string();
+        if has_argument(&command, "context") && !has_argument(&command, &id) {
+            let argument = Arg::new(&id).long(&id).short(id.chars().next()).env(listener.variable());
+            command = command.arg(argument.value_parser(ValueParser::os_string()).hide(true));
+        }
+    }
+    command.mut_subcommands(with_both_addresses)
+}
+
+/// The listeners that a command line connects to, at the addresses that a context can supply.
+fn used_listeners(root: &Command, path: &[String], flags: &ArgMatches) -> &'static [Listener] {
+    let command = path.iter().fold(root, |command, name| command.find_subcommand(name).expect("clap has matched it"));
+    match path.join(" ").as_str() {
+        _ if !has_argument(command, "context") => &[],
+        "doctor" if flags.contains_id("config") || flags.contains_id("data_dir") => &[],
+        "broker ready" if flags.get_flag("local") => &[],
+        "topics create" if flags.contains_id("parent") => &[Listener::Admin],
+        "topics create" => &[Listener::Server],
+        _ if !has_argument(command, "server") => &[Listener::Admin],
+        _ if !has_argument(command, "admin") => &[Listener::Server],
+        _ => &Listener::ALL,
     }
 }
 
-/// The context named on the command line or in the environment.
-fn wanted(leaf: &ArgMatches) -> Option<String> {
-    leaf.try_get_one::<String>("context").ok().flatten().cloned()
+/// `ArgMatches` cannot tell this: it rejects an unknown id only in a build with debug assertions.
+fn has_argument(command: &Command, id: &str) -> bool {
+    command.get_arguments().any(|argument| argument.get_id() == id)
 }
 
-/// Only commands that contact a broker have `--context`.
-fn asks_a_broker(leaf: &ArgMatches) -> bool {
-    leaf.try_contains_id("context").is_ok()
-}
-
-fn typed(matches: &ArgMatches) -> Cli {
-    Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
+fn typed<T: FromArgMatches>(matches: &ArgMatches) -> T {
+    T::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
 }
 
 /// The path of subcommand names, and the matches of the innermost subcommand.
@@ -72,7 +116,7 @@ fn with_defaults(command: Command, path: &[String], context: &Context) -> Comman
 
 #[cfg(test)]
 mod tests {
-    use super::{asks_a_broker, leaf, with_defaults};
+    use super::{leaf, used_listeners, with_both_addresses, with_defaults};
     use crate::contexts::Context;
     use crate::help;
 
@@ -97,10 +141,16 @@ mod tests {
     }
 
     #[test]
+    fn added_address_flags_do_not_collide() {
+        with_both_addresses(help::command()).debug_assert();
+    }
+
+    #[test]
     fn only_commands_that_ask_a_broker_read_contexts() {
         let asks = |args: &[&str]| {
             let matches = help::command().get_matches_from(args);
-            asks_a_broker(leaf(&matches).1)
+            let (path, flags) = leaf(&matches);
+            !used_listeners(&help::command(), &path, flags).is_empty()
         };
         for args in [&["mortarmq", "balance"][..], &["mortarmq", "pub", "a", "b"], &["mortarmq", "topics", "list"]] {
             assert!(asks(args), "{args:?}");

@@ -24,6 +24,11 @@ pub(crate) fn note(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
+/// Prints a warning on stderr. It may quote user input or a server response.
+pub(crate) fn warn(text: impl std::fmt::Display) {
+    note(format_args!("warning: {}", one_line(&text.to_string())));
+}
+
 /// Quotes a path for use in a printed shell command.
 pub(crate) fn shell_word(path: &std::path::Path) -> String {
     let text = path.display().to_string();

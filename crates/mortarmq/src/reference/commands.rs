@@ -47,6 +47,16 @@ These forms also work in the configuration, in settings and in a topology.
 | 3 | The broker is unreachable, or the outcome is unknown |
 | 4 | The broker rejected the request |
 
+## Selecting a broker
+
+A broker has a client address (`--server`) and an admin address (`--admin`). Each comes from a flag, else the environment, else the
+[context](#context), else the default. Every command with client or admin flags accepts both, and the one that ranks higher selects the broker.
+
+- A command that needs the other address first checks, without a token, that both are one cluster. It exits with 2 if they are not,
+  and with 3 if one does not respond.
+- A context's token goes only to the context's addresses and to other nodes of their cluster, unless the context has no address.
+- Brokers up to 0.2.0 cannot be compared. Give both of their addresses, and the token, in the same way.
+
 ## Shared flags
 
 Each usage line names the sets that the command accepts. The client and admin flags may also precede the command.

@@ -56,6 +56,7 @@ impl Listeners<'_> {
             peers: peers.directory.clone(),
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
             is_proxied: false,
+            cluster_id: self.cluster_id,
         };
         let handler = ClientHandler::new(identity, Arc::clone(shared), shared.stop.subscribe(), &alive);
         let listener = self.listener(listener, ListenerKind::Client);

@@ -32,7 +32,7 @@ pub use metadata::{Metadata, MetadataNode, MetadataOk, MetadataTopic, TopicState
 pub use nack::{Nack, NackOk, NackReason};
 pub use notice::{Notice, NoticeKind};
 pub use ok::OkAnswer;
-pub use ping::{Ping, PingOk};
+pub use ping::{Identify, IdentifyOk, Ping, PingOk};
 pub use publish::{Publish, PublishOk, PublishOptions};
 pub use publish_batch::{PublishBatch, PublishBatchOk, PublishRecord, RecordOk};
 pub use pull::{Pull, PullOk};

@@ -26,3 +26,55 @@ impl PingOk {
         SizedFrame::ok(out, Op::Ping, 0).finish();
     }
 }
+
+/// A PING that asks for the cluster's id. It needs no token, so a client can identify a broker before it sends one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identify;
+
+impl Identify {
+    /// The payload that distinguishes it from a keepalive.
+    pub const PAYLOAD: &[u8] = b"cluster_id";
+
+    /// Appends the complete frame to `out`.
+    pub fn encode(&self, out: &mut BytesMut) {
+        SizedFrame::new(out, Op::Ping, Self::PAYLOAD.len()).raw(Self::PAYLOAD).finish();
+    }
+}
+
+/// The OK result of [`Identify`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdentifyOk {
+    /// The id that all nodes of the cluster share.
+    pub cluster_id: [u8; 16],
+}
+
+impl IdentifyOk {
+    /// Decodes the result. Returns `None` for the empty result of a broker up to 0.2.0.
+    #[must_use]
+    pub fn decode(result: &[u8]) -> Option<Self> {
+        result.first_chunk().map(|id| Self { cluster_id: *id })
+    }
+
+    /// Appends the complete OK frame to `out`.
+    pub fn encode(&self, out: &mut BytesMut) {
+        SizedFrame::ok(out, Op::Ping, self.cluster_id.len()).raw(&self.cluster_id).finish();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BytesMut, Identify, IdentifyOk};
+
+    #[test]
+    fn identify_golden_bytes() {
+        let mut out = BytesMut::new();
+        Identify.encode(&mut out);
+        assert_eq!(&out.split()[..], b"\0\0\0\x0b\x07cluster_id");
+
+        let result = IdentifyOk { cluster_id: *b"abcdefghijklmnop" };
+        result.encode(&mut out);
+        assert_eq!(&out[..], b"\0\0\0\x16\x09\x07\0\0\0\x10abcdefghijklmnop");
+        assert_eq!(IdentifyOk::decode(&out[10..]), Some(result));
+        assert_eq!(IdentifyOk::decode(b""), None);
+    }
+}

@@ -62,7 +62,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 
 /// Creates and attaches a topic in one change, which the wire protocol cannot do.
 fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
-    let admin = Admin::new(&args.broker.admin()?)?;
+    let admin = Admin::new(&args.broker.admin())?;
     let mut body = settings::to_object(&args.settings);
     body["name"] = args.name.as_str().into();
     body["parent"] = parent.into();

@@ -6,14 +6,14 @@ use std::path::Path;
 use crate::support::{Broker, Done, mortarmq};
 
 /// Runs a command with `home` as the user's config directory.
-fn run(home: &Path, args: &[&str], environment: &[(&str, &str)]) -> Done {
+pub(super) fn run(home: &Path, args: &[&str], environment: &[(&str, &str)]) -> Done {
     let mut command = mortarmq();
     command.env("XDG_CONFIG_HOME", home).envs(environment.iter().copied()).args(args);
     command.stdin(std::process::Stdio::null());
     Done::of(command.output().expect("the binary runs"))
 }
 
-fn is_done(done: &Done) {
+pub(super) fn is_done(done: &Done) {
     assert_eq!(done.code, Some(0), "{}{}", done.stdout, done.stderr);
 }
 

@@ -1,5 +1,6 @@
 //! Tests of individual commands: output, errors and exit codes.
 
+mod addresses;
 mod banner;
 mod changes;
 mod check;

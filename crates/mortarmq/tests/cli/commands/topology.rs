@@ -39,8 +39,7 @@ fn a_file_is_applied_once_and_its_export_rebuilds_it_on_another_broker() {
     let other = Broker::start(&folder.path().join("other"));
     assert_eq!(topology(&other, "apply", &exported).code, Some(0));
     assert_eq!(other.rows(&["topology", "export"]), exported);
-    let split =
-        broker.run_with_stdin(&["topology", "apply", "-", "--admin", &other.admin_addr], b"[topics.a]\n[topics.b]");
+    let split = broker.run(&["topology", "apply", "-", "--admin", &other.admin_addr]);
     assert!(split.code == Some(2) && split.stderr.contains("same cluster"), "{split:?}");
     let changed = topology(&other, "apply", &FILE.replace("\"2m\"", "\"3m\""));
     assert_eq!(changed.stdout, "update\tgroup\torders/billing\tlease_ms: 120000 -> 180000\n");

@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::{Buf, BytesMut};
 use mortarmq_node::{Failure, Request};
 use mortarmq_types::NodeId;
-use mortarmq_wire::ops::{ControlAck, Transaction};
+use mortarmq_wire::ops::{ControlAck, Identify, Transaction};
 use mortarmq_wire::{DecodeError, ErrorCode, Op, Split, split_frame};
 
 use super::requests;
@@ -128,7 +128,10 @@ fn handle_request(
         Wire::Subscribe(subscribe) => requests::consume::subscribe(session, frame_bytes, &subscribe),
         Wire::Declare(declare) => requests::topics::declare(session, frame_bytes, &declare),
         Wire::Metadata(metadata) => requests::topics::metadata(session, frame_bytes, &metadata),
-        Wire::Ping(_) => session.enqueue(op, frame_bytes, Request::Ping),
+        Wire::Ping(_) => {
+            session.wants_cluster_id |= payload == Identify::PAYLOAD;
+            session.enqueue(op, frame_bytes, Request::Ping);
+        }
         Wire::Connect(connect) => requests::connect(session, frame_bytes, &connect),
         Wire::ClientError => {}
     }
@@ -157,6 +160,7 @@ mod tests {
             peers: Default::default(),
             poll_max_wait_ms: 0,
             is_proxied: false,
+            cluster_id: [0; 16],
         };
         let mut session = Session::for_tests(identity);
         let mut input = BytesMut::new();

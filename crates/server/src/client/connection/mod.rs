@@ -486,6 +486,7 @@ mod tests {
             peers: Default::default(),
             poll_max_wait_ms: 1000,
             is_proxied: false,
+            cluster_id: [0; 16],
         };
         let line = FrameStream::plain(Stream::plain(socket));
         let connection = Connection::new(line, ConnectionId::new(1), identity, shared, receiver);

@@ -7,9 +7,9 @@ use mortarmq_shard::{Notice, Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::{MAX_BATCH_ITEMS, WIRE_VERSION};
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, ItemCode, Message, MetadataNode,
-    MetadataOk, MetadataTopic, NackOk, NoticeKind, PingOk, PublishBatchOk, PublishOk, PullOk, RecordOk, SettleOk,
-    SubscribeOk, TopicState, TransactionOk,
+    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, IdentifyOk, ItemCode, Message,
+    MetadataNode, MetadataOk, MetadataTopic, NackOk, NoticeKind, PingOk, PublishBatchOk, PublishOk, PullOk, RecordOk,
+    SettleOk, SubscribeOk, TopicState, TransactionOk,
 };
 use mortarmq_wire::{EncodeError, List, Op, RecordBody};
 
@@ -143,6 +143,9 @@ fn write_response(
         Response::PublishedBatch(records) => return write_batch(acks, &records, position, out),
         Response::Settled(codes) => return write_settled(op, &codes, position, out),
         Response::Pong if op == Op::Connect.number() => return write_connected(&session.identity, out),
+        Response::Pong if session.wants_cluster_id => {
+            IdentifyOk { cluster_id: session.identity.cluster_id }.encode(out)
+        }
         Response::Pong => PingOk.encode(out),
         Response::Declared { topic, name, partitions, existed } => {
             let topic_id = handle_of(session, topic, &name)?;

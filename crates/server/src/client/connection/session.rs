@@ -29,6 +29,8 @@ pub(crate) struct Session {
     pub(crate) validation: Validation,
     /// Whether any topic had a schema when the current input was read.
     pub(crate) has_schemas: bool,
+    /// Whether the client has asked for the cluster's id in the results of PING.
+    pub(crate) wants_cluster_id: bool,
     pub(crate) handles: Handles,
     /// The client's permissions on each topic that has a handle.
     topic_permissions: BTreeMap<TopicIncarnation, TopicPermissions>,
@@ -54,6 +56,7 @@ pub(crate) struct Identity {
     pub(crate) poll_max_wait_ms: u16,
     /// Whether another node proxies this connection.
     pub(crate) is_proxied: bool,
+    pub(crate) cluster_id: [u8; 16],
 }
 
 impl Identity {
@@ -108,6 +111,7 @@ impl Session {
             queue,
             validation: Validation::Idle,
             has_schemas: false,
+            wants_cluster_id: false,
             handles: Handles::default(),
             topic_permissions: BTreeMap::new(),
             subscriptions: BTreeMap::new(),

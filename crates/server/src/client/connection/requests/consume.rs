@@ -139,6 +139,7 @@ mod tests {
             peers: Default::default(),
             poll_max_wait_ms: 0,
             is_proxied: false,
+            cluster_id: [0; 16],
         };
         let mut session = Session::for_tests(identity);
         session.permissions = session.queue.access().rights_of(b"");
