@@ -17,6 +17,8 @@ pub(crate) struct GroupOptions {
     pub(crate) start: Option<StartPolicy>,
     /// The session to resume.
     pub(crate) resume: Option<Resume>,
+    /// Whether to become a member. Otherwise the group is only created or compared.
+    pub(crate) joins: bool,
 }
 
 /// A session to resume, with the secret that proves ownership.
@@ -48,6 +50,13 @@ pub(crate) fn topic(text: &str, partitions: u16) -> Result<SettingsPatch, Failur
 pub(crate) fn group(text: &str, is_exclusive: bool) -> Result<GroupOptions, Failure> {
     let mut object = object(text)?;
     let resume = object.remove("resume").map(|value| resume(&value)).transpose()?;
+    let joins = match object.remove("join") {
+        None => true,
+        Some(Value::Bool(joins)) if resume.is_none() => joins,
+        Some(_) => {
+            return Err(Failure::new(ErrorCode::InvalidTopic, "join must be true or false, and excludes resume"));
+        }
+    };
     let start = object.remove("start").map(|value| start(&value)).transpose().map_err(refused)?;
     let mut settings = SettingsPatch::from_json(&object, Scope::Group).map_err(refused)?;
     if is_exclusive {
@@ -57,7 +66,7 @@ pub(crate) fn group(text: &str, is_exclusive: bool) -> Result<GroupOptions, Fail
         let text = "options.type contradicts bit 0 of SUB's flags, which is set for a shared group and clear for an exclusive one";
         return Err(Failure::new(ErrorCode::InvalidTopic, text));
     }
-    Ok(GroupOptions { settings, start, resume })
+    Ok(GroupOptions { settings, start, resume, joins })
 }
 
 /// Parses the settings of a change. A key that is fixed at creation is rejected, whatever its value.

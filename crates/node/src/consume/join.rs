@@ -1,8 +1,8 @@
 //! Joining a group: a subscribe request becomes a command, and its outcome opens a session.
 
 use mortarmq_calls::Failure;
-use mortarmq_shard::{Command, JoinGroup, Outcome, Setting, StartPolicy};
-use mortarmq_types::{ConnectionId, Mutant};
+use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Setting, StartPolicy};
+use mortarmq_types::{ConnectionId, MemberId, Mutant, PathId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
@@ -18,12 +18,12 @@ use crate::write::open_batch::{NewSession, WaiterKind};
 
 impl Node {
     pub(crate) fn add_subscribe(&mut self, now: Now, connection: ConnectionId, slot: u64, subscribe: Subscribe) {
-        let GroupOptions { settings, start, resume } = match options::group(&subscribe.options, subscribe.is_exclusive)
-        {
-            Ok(read) => read,
-            Err(failure) => return self.respond(connection, slot, Err(failure)),
-        };
-        if let Some(failure) = self.refusal_for_version().filter(|_| subscribe.is_exclusive) {
+        let GroupOptions { settings, start, resume, joins } =
+            match options::group(&subscribe.options, subscribe.is_exclusive) {
+                Ok(read) => read,
+                Err(failure) => return self.respond(connection, slot, Err(failure)),
+            };
+        if let Some(failure) = self.refusal_for_version().filter(|_| subscribe.is_exclusive || !joins) {
             return self.respond(connection, slot, Err(failure));
         }
         if let Some(resume) = resume {
@@ -48,8 +48,15 @@ impl Node {
             credit_messages: subscribe.credit_messages,
             credit_bytes: subscribe.credit_bytes,
             resumed: None,
+            declared: (!joins).then(|| Box::new(join.settings.clone())),
         };
-        self.add_command(&Command::JoinGroup(join), WaiterKind::Join { connection, slot, session });
+        let command = if joins {
+            Command::JoinGroup(join)
+        } else {
+            let JoinGroup { topic, group, settings, start, .. } = join;
+            Command::CreateGroup(CreateGroup { topic, group, settings, start })
+        };
+        self.add_command(&command, WaiterKind::Join { connection, slot, session });
     }
 
     pub(crate) fn open_session(
@@ -61,6 +68,13 @@ impl Node {
     ) -> Result<Response, Failure> {
         let (path, member) = match outcome {
             Outcome::Joined { path, member } => (path, member),
+            Outcome::GroupDeclared { path, existed } => {
+                if existed {
+                    self.compare_group(path, wanted)?;
+                }
+                // No member has this id, so no session opens.
+                (path, MemberId::ZERO)
+            }
             Outcome::Refused(refusal) => return Err(failure(&refusal)),
             other => unreachable!("a join ends in Joined or Refused, not {other:?}"),
         };
@@ -90,6 +104,21 @@ impl Node {
             }
         }
         Ok(response)
+    }
+
+    /// Checks that an existing group has the settings of a request that does not join.
+    fn compare_group(&self, path: PathId, wanted: &NewSession) -> Result<(), Failure> {
+        let mut settings = wanted.declared.clone().expect("only a request that does not join proposes CreateGroup");
+        settings.add(Setting::Type, 0);
+
+        // The same batch may have deleted the group.
+        if let Some(group) = self.shard.state().paths.get(&path) {
+            let differences = settings.differences(|setting| group.settings.get(setting));
+            if !differences.is_empty() {
+                return Err(failure(&Refusal::GroupMismatch { differences }));
+            }
+        }
+        Ok(())
     }
 
     /// Opens a session for a member whose join has no waiter any more, so that the member expires instead of staying forever.

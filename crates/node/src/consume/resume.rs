@@ -42,6 +42,7 @@ impl Node {
             credit_messages: subscribe.credit_messages,
             credit_bytes: subscribe.credit_bytes,
             resumed: Some(Arc::new(resume.held)),
+            declared: None,
         };
         let command = Command::ResumeMember(ResumeMember { topic, group, member, secret_hash });
         self.add_command(&command, WaiterKind::Join { connection, slot, session });

@@ -59,6 +59,8 @@ pub(crate) struct NewSession {
     pub(crate) credit_bytes: u32,
     /// For a resume: the deliveries that the client already has. The member's other leases are sent again.
     pub(crate) resumed: Option<Arc<BTreeSet<DeliveryId>>>,
+    /// For a request that does not join: the settings that the group must have.
+    pub(crate) declared: Option<Box<mortarmq_shard::SettingsPatch>>,
 }
 
 /// The batch that is being collected.

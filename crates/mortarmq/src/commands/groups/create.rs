@@ -1,6 +1,7 @@
 //! `groups create TOPIC/GROUP`.
 
-use mortarmq_client::{Client, ConsumerOptions, StartPolicy};
+use mortarmq_client::{Client, ConsumerOptions, ErrorCode, StartPolicy};
+use serde_json::Value;
 
 use super::{PathName, path_name};
 use crate::errors::Failure;
@@ -41,7 +42,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     rows.finish()
 }
 
-/// Creates a group by joining it without credit, which leases nothing, and leaving again.
+/// Creates a group or compares its settings, with a subscription that has no credit and so leases nothing.
 pub(crate) async fn declare(
     client: &Client,
     topic: &str,
@@ -49,7 +50,21 @@ pub(crate) async fn declare(
     options: ConsumerOptions,
 ) -> Result<(), Failure> {
     let options = ConsumerOptions { credit_messages: Some(0), ..options };
-    match async { client.consumer(topic, group, options).await?.close().await }.await {
+    let subscribe = async |options| client.consumer(topic, group, options).await?.close().await;
+
+    // Even a brief member of an exclusive group would take partitions from the others.
+    let settings: Value = serde_json::from_str(&options.options_json).unwrap_or_default();
+    let result = if settings["type"] == "exclusive" {
+        match subscribe(options.clone().set("join", false)).await {
+            // Version 0.2.0 does not know the option. Any other invalid setting fails again.
+            Err(error) if error.code() == Some(ErrorCode::InvalidTopic) => subscribe(options).await,
+            result => result,
+        }
+    } else {
+        subscribe(options).await
+    };
+
+    match result {
         Ok(()) => Ok(()),
         Err(error) => Err(session::failure_of_topic(client, topic, &error).await),
     }

@@ -8,6 +8,7 @@ mod contexts;
 mod dead_letters;
 mod doctor;
 mod files;
+mod groups;
 mod history;
 mod links;
 mod publish;
