@@ -15,6 +15,9 @@ pub struct Committed<T> {
     /// The fields of the route's own response.
     #[serde(flatten)]
     pub view: T,
+    /// Signs that the request did not do what its caller meant, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The marker that a node without a majority adds to its responses.

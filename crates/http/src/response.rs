@@ -72,7 +72,7 @@ pub(crate) async fn change(
 
 /// Adds the log position to a response.
 pub(crate) fn committed<T>(position: mortarmq_types::Position, view: T) -> Committed<T> {
-    Committed { commit_index: position.commit_index.get(), epoch: position.epoch.get(), view }
+    Committed { commit_index: position.commit_index.get(), epoch: position.epoch.get(), view, warnings: Vec::new() }
 }
 
 /// Serializes a view as one line of JSON.

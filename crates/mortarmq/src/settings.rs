@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, RowArgs, Rows, warn};
 
 /// One `KEY=VALUE`.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,8 +55,11 @@ pub(crate) fn to_json(settings: &[Setting]) -> String {
 
 /// The settings as a JSON request body.
 pub(crate) fn to_object(settings: &[Setting]) -> Value {
-    let object: Map<_, _> = settings.iter().map(|setting| (setting.key.clone(), setting.value.clone())).collect();
-    Value::Object(object)
+    Value::Object(to_map(settings))
+}
+
+fn to_map(settings: &[Setting]) -> Map<String, Value> {
+    settings.iter().map(|setting| (setting.key.clone(), setting.value.clone())).collect()
 }
 
 /// Whether every given setting has its value in `settings`.
@@ -64,8 +67,17 @@ pub(crate) fn are_in(given: &[Setting], settings: &Map<String, Value>) -> bool {
     given.iter().all(|setting| settings.get(&setting.key) == Some(&setting.value))
 }
 
+/// Warns of given settings that cancel each other. `current` has the other settings, as far as they are known.
+pub(crate) fn warn_of_conflicts(given: &[Setting], current: &Map<String, Value>) {
+    if let Some(warning) = mortarmq_server::backoff_warning(&to_map(given), current) {
+        warn(warning);
+    }
+}
+
 /// Prints the new value of each setting that was given.
 pub(crate) fn print(settings: &Map<String, Value>, given: &[Setting], args: RowArgs) -> Result<(), Failure> {
+    warn_of_conflicts(given, settings);
+
     let mut rows = Rows::listed(&["setting", "value"], args);
     for (key, value) in settings.iter().filter(|(key, _)| given.iter().any(|setting| setting.key == **key)) {
         rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;

@@ -382,7 +382,7 @@ fn require<'a>(condition: bool, keyword: &'a str, problem: &str) -> Outcome<'a> 
 
 static ANYTHING: Value = Value::Bool(true);
 
-const ANNOTATIONS: [&str; 8] =
+pub(crate) const ANNOTATIONS: [&str; 8] =
     ["title", "description", "examples", "$comment", "default", "deprecated", "readOnly", "writeOnly"];
 
 /// The keywords that matter only through references, which are resolved.

@@ -7,6 +7,7 @@ mod compare;
 mod error;
 mod expansion;
 mod json;
+mod lint;
 mod metered;
 mod number;
 mod outline;
@@ -16,5 +17,6 @@ mod stack;
 
 pub use compare::{Change, compare, is_same_value};
 pub use error::{Incompatible, SchemaError, Violation};
+pub use lint::warnings;
 pub use outline::DOCUMENT_BYTES_MAX;
 pub use schema::Schema;

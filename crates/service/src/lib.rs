@@ -23,6 +23,7 @@ mod schemas;
 mod topics;
 mod transactions;
 mod users;
+mod warnings;
 
 pub use backend::{Backend, Responder};
 pub use limits::{Limits, Permit};
@@ -34,3 +35,4 @@ pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
+pub use warnings::backoff_warning;

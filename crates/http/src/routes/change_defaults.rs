@@ -2,6 +2,7 @@
 
 use mortarmq_admin_api::{Committed, DefaultsView};
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};
+use mortarmq_service::backoff_warning;
 
 use crate::body::JsonBody;
 use crate::intake::Context;
@@ -14,9 +15,10 @@ use crate::response::{RouteResult, change, committed, json};
     responses((status = 200, description = "The defaults after the change.", body = Committed<DefaultsView>)),
 )]
 pub(crate) async fn answer(node: Context, JsonBody(values): JsonBody<Settings>) -> RouteResult {
-    let (position, QueryResponse::Defaults(view)) = change(&node, AdminOperation::ChangeDefaults { values }).await?
-    else {
+    let operation = AdminOperation::ChangeDefaults { values: values.clone() };
+    let (position, QueryResponse::Defaults(view)) = change(&node, operation).await? else {
         return Err(Refusal::other_answer());
     };
-    json(&committed(position, view))
+    let warnings = Vec::from_iter(backoff_warning(&values, &view.defaults));
+    json(&Committed { warnings, ..committed(position, view) })
 }

@@ -2,6 +2,7 @@
 
 use mortarmq_admin_api::{Committed, GroupView};
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};
+use mortarmq_service::backoff_warning;
 use mortarmq_shard::settings::Scope;
 
 use super::topic_fields::{documented_body, settings_schema};
@@ -23,7 +24,8 @@ pub(crate) async fn answer(
     Segments((topic, group)): Segments<(String, String)>,
     JsonBody(settings): JsonBody<Settings>,
 ) -> RouteResult {
-    let changed = change(&node, AdminOperation::ChangeGroup { topic, group, settings }).await?;
+    let changed = change(&node, AdminOperation::ChangeGroup { topic, group, settings: settings.clone() }).await?;
     let (position, QueryResponse::Group(view)) = changed else { return Err(Refusal::other_answer()) };
-    json(&committed(position, view))
+    let warnings = Vec::from_iter(backoff_warning(&settings, &view.settings));
+    json(&Committed { warnings, ..committed(position, view) })
 }

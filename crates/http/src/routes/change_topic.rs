@@ -1,7 +1,7 @@
 //! `PATCH /v1/topics/{topic}`: changes a topic's settings, partitions, queue caps and schema, or its owner.
 
 use mortarmq_admin_api::{Committed, TopicView};
-use mortarmq_service::TopicChange;
+use mortarmq_service::{TopicChange, backoff_warning};
 use mortarmq_shard::queue::QUEUE_DEFAULTS;
 
 use super::topic_fields::{TopicFields, documented_body, integer, topic_schema};
@@ -44,8 +44,11 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, bod
         return Err(Refusal::parameter("schema_base_version needs a schema"));
     }
     let change = TopicChange { settings: fields.into_settings()?, queue, schema, schema_base_version };
-    let (position, view) = node.queue().change_topic(&node.caller, &topic, change).await?;
-    json(&committed(position, view))
+    let (position, view) = node.queue().change_topic(&node.caller, &topic, change.clone()).await?;
+
+    let mut warnings = node.queue().schema_warnings(change.schema).await;
+    warnings.extend(backoff_warning(&change.settings, &view.settings));
+    json(&Committed { warnings, ..committed(position, view) })
 }
 
 async fn transfer(node: &Context, topic: &str, owner: &str, others: TopicFields<'_>) -> RouteResult {

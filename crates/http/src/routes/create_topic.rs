@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use mortarmq_admin_api::{Committed, TopicView};
-use mortarmq_service::{NewTopic, Parent};
+use mortarmq_service::{NewTopic, Parent, backoff_warning};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
@@ -51,6 +51,9 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     settings.retain(|key, value| !(value.is_null() && Setting::ALL.iter().any(|setting| setting.key() == key)));
     settings.retain(|key, value| !(key == Setting::Partitions.key() && *value == 0));
     let topic = NewTopic { name, settings, queue, schema, parent, profile: None };
-    let (position, view) = node.queue().create_topic(&node.caller, topic).await?;
-    json_with_status(StatusCode::CREATED, &committed(position, view))
+    let (position, view) = node.queue().create_topic(&node.caller, topic.clone()).await?;
+
+    let mut warnings = node.queue().schema_warnings(topic.schema).await;
+    warnings.extend(backoff_warning(&topic.settings, &view.settings));
+    json_with_status(StatusCode::CREATED, &Committed { warnings, ..committed(position, view) })
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use self::source::{Item, Source};
 use crate::errors::Failure;
-use crate::output::{Cell, Progress, RowArgs, Rows, grouped, note};
+use crate::output::{Cell, Progress, RowArgs, Rows, grouped, note, warn};
 use crate::session::{self, ServerArgs, patiently};
 use crate::values::{period, within};
 
@@ -94,6 +94,15 @@ struct Tally {
 /// Publishes all messages and prints the position of each.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let source = Source::new(args)?;
+    if let Some((delay_ms, ttl_ms @ 1..)) = args.delay.zip(args.ttl)
+        && ttl_ms <= delay_ms
+    {
+        warn(format_args!(
+            "--ttl ({ttl_ms} ms) counts from the publish and is not longer than --delay ({delay_ms} ms), so the message \
+             expires and is never delivered"
+        ));
+    }
+
     session::warn_on_stderr();
     session::block_on(publish(args, source))
 }

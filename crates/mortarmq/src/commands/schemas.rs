@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, RowArgs, Rows, warn};
 
 /// Set and show the JSON Schema of a topic
 #[derive(Debug, clap::Subcommand)]
@@ -115,6 +115,10 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
     let change = Change { schema: file::read(&args.file)?, schema_base_version: args.base_version };
     let route = Route { path: &["v1", "topics", &args.topic], query: &[] };
     let topic: TopicView = Admin::new(&args.admin)?.patch_of_topic(&args.topic, route, &change)?;
+    for warning in mortarmq_server::schema::warnings(change.schema.get()) {
+        warn(warning);
+    }
+
     let mut rows = Rows::listed(&["version"], args.rows);
     rows.push(vec![Cell::Number(topic.schema_version.into())])?;
     rows.finish()

@@ -78,6 +78,7 @@ pub(crate) struct Args {
 
 /// Consumes until a stop signal arrives or `--count` is reached.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    settings::warn_of_conflicts(&args.settings, &serde_json::Map::new());
     args.exec.as_deref().map_or(Ok(()), exec::check_syntax)?;
     session::warn_on_stderr();
     session::block_on(async {

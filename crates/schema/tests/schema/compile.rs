@@ -125,3 +125,21 @@ fn patterns_must_be_linear_and_small() {
     let payload = format!("\"{}!\"", "a".repeat(100_000));
     assert_refused(compiled(&json!({"pattern": "^(a+)+$"})).validate(payload.as_bytes()), "'pattern'");
 }
+
+#[test]
+fn ignored_keywords_cause_warnings() {
+    let warnings = |document: serde_json::Value| mortarmq_schema::warnings(&document.to_string());
+    for (document, expected) in [
+        (json!({"require": ["id"]}), "'require' at the root is an unknown keyword"),
+        (json!({"properties": {"a": {"maxlength": 1}}}), "'maxlength' at '/properties/a'"),
+        (json!({"$schema": crate::DRAFT_4, "const": 1}), "'const' at the root"),
+        (json!({"items": {"format": "emial"}}), "'emial' is an unknown format"),
+    ] {
+        let found = warnings(document);
+        assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+    }
+
+    let correct = json!({"title": "a", "x-team": 1, "const": {"b": 1}, "properties": {"c": {"format": "email"}}});
+    assert_eq!(warnings(correct), [""; 0]);
+    assert_eq!(warnings(json!({"allOf": vec![json!({"typ": 1}); 50]})).len(), 10);
+}

@@ -32,6 +32,7 @@ pub(crate) struct Args {
 
 /// Prints the result.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    settings::warn_of_conflicts(&args.settings, &serde_json::Map::new());
     session::block_on_question(async {
         let start = if args.tail { StartPolicy::Latest } else { StartPolicy::Earliest };
         let options = ConsumerOptions { options_json: settings::to_json(&args.settings), start, ..Default::default() };

@@ -40,6 +40,7 @@ pub(crate) struct Args {
 
 /// Prints the result and the topic's ID.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    settings::warn_of_conflicts(&args.settings, &serde_json::Map::new());
     if let Some(parent) = &args.parent {
         return create_child(args, parent);
     }

@@ -1,14 +1,16 @@
 //! `topics purge TOPIC [--group G]`.
 
-use mortarmq_admin_api::{Dropped, PurgeRequest};
+use mortarmq_admin_api::{Committed, Dropped, PurgeRequest};
 use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, RowArgs, Rows, warn};
 
 /// Drop a topic's unsettled messages, including leased ones
+///
+/// Only existing groups are purged. A group that is created later still receives the retained messages.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics purge orders --group billing")]
 pub(crate) struct Args {
@@ -31,8 +33,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.confirm.ask(&format!("Drop the unsettled messages of {name}"), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", &args.topic, "purge"], query: &[] };
     let body = json!(PurgeRequest { group: args.group.clone() });
-    let purged: Dropped = Admin::new(&args.admin)?.post_of_topic(&args.topic, route, &body)?;
+    let purged: Committed<Dropped> = Admin::new(&args.admin)?.post_of_topic(&args.topic, route, &body)?;
+    for warning in &purged.warnings {
+        warn(warning);
+    }
+
     let mut rows = Rows::listed(&["dropped"], args.rows);
-    rows.push(vec![Cell::Number(purged.dropped)])?;
+    rows.push(vec![Cell::Number(purged.view.dropped)])?;
     rows.finish()
 }

@@ -23,5 +23,6 @@ mod terminal;
 mod topology;
 mod users;
 mod verify;
+mod warnings;
 mod with_broker;
 mod without_broker;

@@ -1,0 +1,50 @@
+//! Valid requests that are probably mistakes succeed with a warning, on the command line and over HTTP.
+
+use serde_json::json;
+
+use crate::support::Cluster;
+
+#[test]
+fn commands_warn_of_mistakes() {
+    let (cluster, _) = Cluster::single();
+    for (line, input, warning) in [
+        ("topics create t", "", ""),
+        ("pub t x --delay 60s --ttl 5s", "", "never delivered"),
+        ("pub t x --delay 5s --ttl 60s", "", ""),
+        ("pub t x --delay 5s --ttl 0", "", ""),
+        ("topics purge t", "", "has no group"),
+        ("groups create t/g --tail --set retry_backoff_base_ms=1m", "", "at most 30000 ms, unless"),
+        ("topics purge t", "", ""),
+        ("groups set t/g lease_ms=1m", "", ""),
+        ("groups set t/g retry_backoff_max_ms=5s", "", "at most 5000 ms"),
+        ("groups set t/g retry_backoff_max_ms=1m", "", ""),
+        ("topics set t retry_backoff_base_ms=1m", "", "at most 30000 ms"),
+        ("topics create u --set retry_backoff_base_ms=2 --set retry_backoff_max_ms=1", "", "at most 1 ms"),
+        ("defaults set retry_backoff_base_ms=1m", "", "at most 30000 ms"),
+        ("schemas set t -", r#"{"require":["id"]}"#, "'require' at the root"),
+    ] {
+        let done = cluster.nodes[0].run_with_stdin(&Vec::from_iter(line.split(' ')), input.as_bytes());
+        assert!(done.code == Some(0) && done.stderr.contains(warning), "{line}: {done:?}");
+        assert_eq!(done.stderr.contains("warning: "), !warning.is_empty(), "{line}: {done:?}");
+    }
+}
+
+#[test]
+fn responses_warn_of_mistakes() {
+    let (cluster, api) = Cluster::single();
+    cluster.nodes[0].rows(&["topics", "create", "bare"]);
+    let backoff = json!({"retry_backoff_base_ms": 60_000});
+    for (method, path, body, warning) in [
+        ("POST", "/v1/topics", &json!({"name": "t", "schema": {"require": ["id"]}}), "'require'"),
+        ("POST", "/v1/topics", &json!({"name": "u", "retry_backoff_base_ms": 60_000}), "at most 30000 ms"),
+        ("PATCH", "/v1/topics/u", &json!({"schema": {"typ": "object"}}), "'typ'"),
+        ("PATCH", "/v1/topics/t", &backoff, "at most 30000 ms"),
+        ("PATCH", "/v1/topics/t/groups/default", &backoff, "at most 0 ms"),
+        ("PATCH", "/v1/defaults", &backoff, "at most 30000 ms"),
+        ("POST", "/v1/topics/bare/purge", &json!({}), "has no group"),
+    ] {
+        let response = api.send(method, path, body.to_string()).expect_any(&[200, 201]).json();
+        assert!(response["warnings"][0].as_str().is_some_and(|text| text.contains(warning)), "{path}: {response}");
+    }
+    assert_eq!(api.post("/v1/topics/t/purge", json!({})).expect(200).json().get("warnings"), None);
+}

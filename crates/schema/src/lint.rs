@@ -1,0 +1,62 @@
+//! Finds the parts of a valid schema that check nothing, which are usually misspellings.
+
+use std::collections::BTreeMap;
+
+use jsonschema::Draft;
+use serde_json::json;
+
+use crate::compare::ANNOTATIONS;
+use crate::error::{describe, quote};
+use crate::json::members;
+use crate::metered::Metered;
+use crate::outline::{Outline, parse_document};
+use crate::stack::on_large_stack;
+
+/// Describes the first ten keywords and formats that validation ignores. An invalid document has no warnings.
+#[must_use]
+pub fn warnings(document: &str) -> Vec<String> {
+    let lint = || Some(ignored_parts(&Outline::new(&parse_document(document).ok()?).ok()?));
+    on_large_stack(lint).ok().flatten().unwrap_or_default()
+}
+
+fn ignored_parts(outline: &Outline<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut formats = BTreeMap::new();
+    for (pointer, schema) in &outline.subschemas {
+        for (keyword, value) in members(schema) {
+            if !is_known_keyword(outline.draft, keyword) {
+                warnings.push(describe(
+                    keyword,
+                    pointer,
+                    "is an unknown keyword in this schema's draft, and is ignored",
+                ));
+            } else if keyword == "format"
+                && let Some(name) = value.as_str()
+                && !*formats.entry(name).or_insert_with(|| is_known_format(outline.draft, name))
+            {
+                warnings.push(describe(keyword, pointer, &format!("is ignored: {} is an unknown format", quote(name))));
+            }
+
+            if warnings.len() == WARNINGS_MAX {
+                return warnings;
+            }
+        }
+    }
+    warnings
+}
+
+/// References reach `$defs` in every draft, and `x-` is the customary prefix of a deliberate extension.
+fn is_known_keyword(draft: Draft, keyword: &str) -> bool {
+    draft.is_known_keyword(keyword)
+        || ANNOTATIONS.contains(&keyword)
+        || matches!(keyword, "$defs" | "$vocabulary")
+        || keyword.starts_with("x-")
+}
+
+fn is_known_format(draft: Draft, name: &str) -> bool {
+    let options = jsonschema::options_for::<Metered>().with_draft(draft).offline();
+    options.should_validate_formats(true).should_ignore_unknown_formats(false).build(&json!({"format": name})).is_ok()
+}
+
+/// Keeps a response small.
+const WARNINGS_MAX: usize = 10;
