@@ -44,6 +44,8 @@ pub struct TopicChange {
     pub schema: Option<String>,
     /// The schema version that the caller expects to be the current one.
     pub schema_base_version: Option<u64>,
+    /// Whether to accept an incompatible schema. Only an admin may.
+    pub schema_force: bool,
 }
 
 impl Queue {
@@ -88,7 +90,10 @@ impl Queue {
         name: &str,
         change: TopicChange,
     ) -> Result<(Position, TopicView), Failure> {
-        let TopicChange { settings, queue, schema, schema_base_version } = change;
+        let TopicChange { settings, queue, schema, schema_base_version, schema_force } = change;
+        if schema_force {
+            caller.require_admin()?;
+        }
         if caller.rights.is_admin() && queue.is_empty() && schema.is_none() {
             // This form also works while a cluster is being upgraded.
             return described(
@@ -103,7 +108,7 @@ impl Queue {
         }
         let topic = listing.id;
         let schema = match schema {
-            Some(document) => self.schemas.run(move || next_schema(&listing, document)).await?,
+            Some(document) => self.schemas.run(move || next_schema(&listing, document, schema_force)).await?,
             None => None,
         };
 
@@ -144,9 +149,12 @@ impl Queue {
 }
 
 /// Checks a document as a topic's next schema. Returns `None` if it means the same as the current one.
-fn next_schema(listing: &Listing, document: String) -> Result<Option<NextSchema>, Failure> {
+fn next_schema(listing: &Listing, document: String, is_forced: bool) -> Result<Option<NextSchema>, Failure> {
     Schema::compile(&document).map_err(refused)?;
-    let change = listing.schemas.last().map(|current| compare(current, &document)).transpose().map_err(refused)?;
+    let change = match listing.schemas.last().map(|current| compare(current, &document)).transpose() {
+        Err(_) if is_forced => None,
+        result => result.map_err(refused)?,
+    };
     Ok((!matches!(change, Some(Change::Same))).then(|| NextSchema { base_version: listing.schema_version(), document }))
 }
 

@@ -3,6 +3,7 @@
 use mortarmq_admin_api::{Committed, TopicView};
 use mortarmq_service::{TopicChange, backoff_warning};
 use mortarmq_shard::queue::QUEUE_DEFAULTS;
+use utoipa::openapi::schema::{ObjectBuilder, Type};
 
 use super::topic_fields::{TopicFields, documented_body, integer, topic_schema};
 use crate::body::RawBody;
@@ -16,7 +17,14 @@ documented_body!(
     topic_schema()
         .property("owner", Option::<String>::schema())
         .property("schema_base_version", integer(1000, "Rejects `schema` unless this is the current version."))
+        .property("schema_force", force_schema())
 );
+
+fn force_schema() -> ObjectBuilder {
+    ObjectBuilder::new()
+        .schema_type(Type::Boolean)
+        .description(Some("Accepts an incompatible `schema`; needs `admin`."))
+}
 
 /// Change a topic
 ///
@@ -43,7 +51,12 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, bod
     if schema.is_none() && schema_base_version.is_some() {
         return Err(Refusal::parameter("schema_base_version needs a schema"));
     }
-    let change = TopicChange { settings: fields.into_settings()?, queue, schema, schema_base_version };
+    let schema_force = match fields.raw("schema_force") {
+        None | Some("false" | "null") => false,
+        Some("true") if schema.is_some() => true,
+        Some(_) => return Err(Refusal::parameter("schema_force must be true or false, and needs a schema")),
+    };
+    let change = TopicChange { settings: fields.into_settings()?, queue, schema, schema_base_version, schema_force };
     let (position, view) = node.queue().change_topic(&node.caller, &topic, change.clone()).await?;
 
     let mut warnings = node.queue().schema_warnings(change.schema).await;

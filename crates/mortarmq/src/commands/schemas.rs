@@ -19,7 +19,7 @@ pub(crate) enum Command {
     /// Add a version of a topic's schema
     ///
     /// The broker then rejects messages that do not match, on every protocol. A new version must accept every message
-    /// that the current one accepts, and a schema cannot be removed. Prints the current version, which stays the same
+    /// that the current one accepts, unless you pass --force. Prints the current version, which stays the same
     /// if only annotations such as `description` differ.
     #[command(after_help = "Examples:\n  mortarmq schemas set orders order.json\n  \
         mortarmq schemas set orders - --base-version 1 < order.json")]
@@ -46,6 +46,9 @@ pub(crate) struct SetArgs {
     /// Fail unless this is the current version; 0 means no schema
     #[arg(long, value_name = "N")]
     base_version: Option<u32>,
+    /// Accept a schema that is incompatible with the current one; needs the admin grant
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -81,6 +84,8 @@ pub(crate) struct Change {
     pub(crate) schema: Box<RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) schema_base_version: Option<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) schema_force: bool,
 }
 
 /// The fields of [`mortarmq_admin_api::SchemaHistory`], which does not keep the text of a schema that it reads.
@@ -112,9 +117,11 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 }
 
 fn set(args: &SetArgs) -> Result<(), Failure> {
-    let change = Change { schema: file::read(&args.file)?, schema_base_version: args.base_version };
+    let change =
+        Change { schema: file::read(&args.file)?, schema_base_version: args.base_version, schema_force: args.force };
     let route = Route { path: &["v1", "topics", &args.topic], query: &[] };
-    let topic: TopicView = Admin::new(&args.admin)?.patch_of_topic(&args.topic, route, &change)?;
+    let topic: TopicView =
+        Admin::new(&args.admin)?.patch_of_topic(&args.topic, route, &change).map_err(suggest_force)?;
     for warning in mortarmq_server::schema::warnings(change.schema.get()) {
         warn(warning);
     }
@@ -122,6 +129,13 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(&["version"], args.rows);
     rows.push(vec![Cell::Number(topic.schema_version.into())])?;
     rows.finish()
+}
+
+fn suggest_force(failure: Failure) -> Failure {
+    if !failure.cause().starts_with("schema is not backward compatible") {
+        return failure;
+    }
+    failure.with_remedy("make it accept what the current version does, or as an admin pass --force".to_owned())
 }
 
 fn get(args: &GetArgs) -> Result<(), Failure> {

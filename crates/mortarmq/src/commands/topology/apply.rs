@@ -57,7 +57,11 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
         Subject::Schema(text) => {
             let schema = schemas::file::parse(text).expect("the file's schemas were validated");
             admin
-                .patch_of_topic::<TopicView>(topic, route, &schemas::Change { schema, schema_base_version: None })
+                .patch_of_topic::<TopicView>(
+                    topic,
+                    route,
+                    &schemas::Change { schema, schema_base_version: None, schema_force: false },
+                )
                 .map(drop)
         }
         Subject::Group(group, settings) if is_new => {

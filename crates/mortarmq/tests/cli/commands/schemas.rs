@@ -38,6 +38,7 @@ fn a_rejected_schema_command_names_its_cause_and_changes_nothing() {
         (&["set", "orders", "missing.json"][..], "", 2, "cannot read missing.json"),
         (&["set", "orders", "-"], "{\n,}", 2, "stdin is not valid JSON: key must be a string at line 2"),
         (&["set", "orders", "-"], r#"{"type":"string"}"#, 4, "compatible"),
+        (&["set", "orders", "-"], r#"{"type":"string"}"#, 4, "pass --force"),
         (&["set", "orders", "-", "--base-version", "2"], SECOND, 4, "version"),
         (&["set", "plain", "-"], "[]", 4, "object"),
         (&["set", "ordres", "-"], SECOND, 4, "did you mean \"orders\""),
@@ -49,6 +50,9 @@ fn a_rejected_schema_command_names_its_cause_and_changes_nothing() {
         assert!(done.code == Some(code) && done.stderr.contains(cause), "{args:?}: {done:?}");
     }
     assert_eq!(broker.rows(&["schemas", "get", "orders"]), format!("{FIRST}\n"));
+
+    let forced = broker.run_with_stdin(&["schemas", "set", "orders", "-", "--force"], br#"{"type":"string"}"#);
+    assert_eq!(forced.stdout, "2\n", "{forced:?}");
 }
 
 /// Its key order, line ends and number would not survive parsing and printing.

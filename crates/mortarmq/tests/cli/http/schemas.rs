@@ -167,3 +167,20 @@ async fn the_wire_protocol_enforces_the_schema_and_the_producer_continues() {
         client.close().await;
     }
 }
+
+#[test]
+fn only_an_admin_forces_a_schema() {
+    let cluster = Cluster::secured(1, &[]);
+    let admin = &cluster.apis[0];
+    let owner = admin.create_user("ada", json!([{"action": "create", "patterns": ["*"]}]));
+    let forced = json!({"schema": {"required": ["id"]}, "schema_force": true});
+    owner.create("orders", json!({"schema": {"require": ["id"]}})).patch(forced.clone()).expect(403);
+
+    let orders = admin.topic("orders");
+    orders.patch(json!({"schema_force": true})).expect_refused(400, "needs a schema");
+    orders.patch(json!({"schema": {"type": 1}, "schema_force": true})).expect_refused(400, "invalid schema");
+    for _ in 0..2 {
+        assert_eq!(orders.patch(forced.clone()).expect(200).json()["schema_version"], 2);
+    }
+    orders.produce("", "{}").expect_refused(400, "required");
+}
