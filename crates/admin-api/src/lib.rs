@@ -14,6 +14,7 @@ mod links;
 mod message_id;
 mod messages;
 mod schemas;
+mod sqs;
 mod stats;
 mod summary;
 mod topics;
@@ -41,6 +42,7 @@ pub use messages::{
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,
 };
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
+pub use sqs::{SqsConfig, SqsView};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
 pub use summary::{SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};

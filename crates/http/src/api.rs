@@ -3,9 +3,9 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use mortarmq_admin_api::{BrokerStatus, Role};
+use mortarmq_admin_api::{BrokerStatus, Role, SqsConfig};
 use mortarmq_node::NodeAddresses;
-use mortarmq_service::Queue;
+use mortarmq_service::{Queue, QueueEdit};
 use mortarmq_types::NodeId;
 
 use crate::body::Budgets;
@@ -60,6 +60,12 @@ pub trait Process: Send + Sync + 'static {
     fn reload_error(&self) -> Option<String> {
         None
     }
+
+    /// Applies a change to a queue's SQS configuration, by the rules of the SQS API.
+    ///
+    /// # Errors
+    /// A message that names the invalid value.
+    fn configure_sqs(&self, queue: &str, change: &SqsConfig, edit: &mut QueueEdit) -> Result<(), String>;
 
     /// The cluster's id.
     fn cluster_id(&self) -> [u8; 16];

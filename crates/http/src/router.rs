@@ -45,6 +45,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::topics::answer, to::create_topic::answer))
         .routes(routes!(to::topic::answer, to::change_topic::answer, to::delete_topic::answer))
         .routes(routes!(to::schema::answer))
+        .routes(routes!(to::sqs::describe, to::sqs::change))
         .routes(routes!(to::children::answer, to::attach::answer))
         .routes(routes!(to::detach::answer))
         .routes(routes!(to::groups::answer))

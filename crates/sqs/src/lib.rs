@@ -9,6 +9,7 @@
 
 mod actions;
 mod api;
+pub mod config;
 mod error;
 mod input;
 mod intake;

@@ -32,6 +32,7 @@ pub(crate) mod readyz;
 pub(crate) mod schema;
 pub(crate) mod seek;
 pub(crate) mod settle_dlq;
+pub(crate) mod sqs;
 pub(crate) mod stats;
 pub(crate) mod summary;
 pub(crate) mod topic;

@@ -148,6 +148,15 @@ impl Process for FakeNode {
         Vec::new()
     }
 
+    fn configure_sqs(
+        &self,
+        _queue: &str,
+        _change: &mortarmq_admin_api::SqsConfig,
+        _edit: &mut mortarmq_service::QueueEdit,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+
     fn cluster_id(&self) -> [u8; 16] {
         [7; 16]
     }
@@ -210,7 +219,7 @@ impl FakeNode {
             }
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(Default::default()),
             Query::Trace { .. } => QueryResponse::Trace(trace()),
-            Query::Queue { .. } => unreachable!("no route makes this query"),
+            Query::Queue { .. } => unreachable!("only tests with a real node make this query"),
             Query::Summary(_) => QueryResponse::Summary(mortarmq_admin_api::SummaryView::default()),
             Query::Defaults => QueryResponse::Defaults(defaults()),
             Query::Nodes => QueryResponse::Nodes(cluster(0, 1, "voter")),

@@ -7,15 +7,16 @@ mod apply;
 mod fetch;
 mod model;
 mod plan;
+mod warnings;
 
 use std::io::Write;
 use std::path::PathBuf;
 
-use mortarmq_admin_api::DefaultsView;
+use mortarmq_wire::ErrorCode;
 
-use self::model::Topology;
-use self::plan::{Action, Change};
-use crate::admin::{Admin, AdminArgs, BothArgs, Route};
+use self::model::{Settings, Topology};
+use self::plan::Change;
+use crate::admin::{Admin, AdminArgs, BothArgs};
 use crate::errors::Failure;
 use crate::output::{RowArgs, Rows, note};
 
@@ -27,13 +28,15 @@ use crate::output::{RowArgs, Rows, note};
 pub(crate) enum Command {
     /// Print the broker's topology
     ///
-    /// Includes every setting and the current version of each schema, but no messages, positions, owners or users.
+    /// Includes every setting, SQS attribute and tag, and the current version of each schema, but no messages, positions, owners,
+    /// users or cluster defaults.
     #[command(after_help = "Examples:\n  mortarmq topology export > topology.toml")]
     Export(AdminArgs),
     /// List what `apply` would change
     ///
     /// Columns: action, kind, name, detail. The action is `create`, `update`, `conflict` for a change that `apply` refuses,
-    /// or `extra` for something that only the broker has. Exits with 1 if there is anything but `extra`.
+    /// `extra` for something that only the broker has, or `deferred` for a dead-letter topic that does not exist yet. Exits with 1
+    /// if there is anything but `extra` and `deferred`.
     #[command(after_help = "Examples:\n  mortarmq topology diff topology.toml")]
     Diff {
         /// Topology file, or - for stdin
@@ -61,19 +64,16 @@ pub(crate) enum Command {
 /// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::Export(admin) => {
-            let text = fetch::topology(&Admin::new(admin)?)?.to_toml();
-            std::io::stdout().write_all(text.as_bytes()).map_err(Failure::from_stdout)
-        }
+        Command::Export(admin) => export(&Admin::new(admin)?),
         Command::Diff { file, admin, rows } => {
             let changes = changes(file, &Admin::new(admin)?)?;
             let mut rows = Rows::listed(Change::COLUMNS, *rows);
             changes.iter().try_for_each(|change| rows.push(change.row()))?;
             rows.finish()?;
-            if changes.iter().any(|change| change.action != Action::Extra) {
+            if changes.iter().any(|change| !change.action.is_skipped()) {
                 return Err(Failure::Verdict);
             }
-            note("the broker matches the file");
+            note(format_args!("the broker matches the file{}", plan::exception(&changes)));
             Ok(())
         }
         Command::Apply { file, broker, rows } => {
@@ -83,16 +83,32 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
+fn export(admin: &Admin) -> Result<(), Failure> {
+    let defaults = match fetch::defaults(admin) {
+        Err(failure) if failure.code() == Some(ErrorCode::Forbidden) => Settings::new(),
+        result => result?,
+    };
+    let mut found = fetch::topology(admin)?;
+    found.remove_automatic(&defaults, &Topology::default());
+
+    warnings::print_for_export(&found);
+    std::io::stdout().write_all(found.to_toml().as_bytes()).map_err(Failure::from_stdout)
+}
+
 /// Reads and validates a file, and compares it with the broker.
 fn changes(file: &std::path::Path, admin: &Admin) -> Result<Vec<Change>, Failure> {
     let (name, text) = crate::values::file_or_stdin(file, FILE_BYTES_MAX)?;
     let invalid = |cause| Failure::arguments(format!("{name}: {cause}"), "see the format: mortarmq topology export");
     let wanted = Topology::parse(&text).map_err(invalid)?;
-    let DefaultsView { defaults } = admin.get(Route { path: &["v1", "defaults"], query: &[] })?;
+    let defaults = fetch::defaults(admin)?;
     wanted
         .check_keys(&defaults.keys().cloned().chain(["partitions".to_owned()]).collect::<Vec<_>>())
         .map_err(invalid)?;
-    Ok(plan::changes(&wanted, &fetch::topology(admin)?))
+
+    let mut found = fetch::topology(admin)?;
+    found.remove_automatic(&defaults, &wanted);
+    warnings::print_for_file(&wanted, &found, &defaults);
+    Ok(plan::changes(&wanted, &found))
 }
 
 /// Enough for the most topics and the largest schemas that a cluster can hold.

@@ -6,10 +6,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use mortarmq_admin_api::BrokerStatus;
+use mortarmq_admin_api::{BrokerStatus, SqsConfig};
 use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
 use mortarmq_node::{Gauges, NodeAddresses, Query, QueryReply, QueryResponse};
+use mortarmq_service::QueueEdit;
 use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_types::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -107,6 +108,10 @@ impl Process for AdminHandle {
 
     fn reload_error(&self) -> Option<String> {
         self.peers.reload_error.borrow().clone()
+    }
+
+    fn configure_sqs(&self, queue: &str, change: &SqsConfig, edit: &mut QueueEdit) -> Result<(), String> {
+        mortarmq_sqs::config::apply(queue, change.clone(), edit)
     }
 
     fn cluster_id(&self) -> [u8; 16] {

@@ -23,7 +23,7 @@ pub(crate) struct Changes<'a> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum NewValue {
+pub(crate) enum NewValue {
     Absent,
     Number(u64),
     Text(String),
@@ -123,7 +123,7 @@ impl<'a> Changes<'a> {
     }
 }
 
-fn parse_value(name: Name, text: &str) -> Result<NewValue, Error> {
+pub(crate) fn parse_value(name: Name, text: &str) -> Result<NewValue, Error> {
     let invalid = |expected: &str| {
         Error::new(Code::InvalidAttributeValue, format!("invalid value for {}: expected {expected}", name.as_str()))
     };

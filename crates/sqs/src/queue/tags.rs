@@ -8,7 +8,11 @@ use crate::text::{is_clean, quoted};
 
 /// Reads a map of tags from a request.
 pub(crate) fn parse<'a>(input: &'a Fields<'_>, parameter: &str) -> Result<Vec<(&'a str, &'a str)>, Error> {
-    let tags = input.text_map(parameter)?;
+    check(input.text_map(parameter)?)
+}
+
+/// Returns the tags if all are valid.
+pub(crate) fn check<'a>(tags: Vec<(&'a str, &'a str)>) -> Result<Vec<(&'a str, &'a str)>, Error> {
     let fits = |text: &str, characters| text.chars().nth(characters).is_none() && is_clean(text);
     match tags.iter().find(|(key, value)| key.is_empty() || !fits(key, KEY_MAX) || !fits(value, VALUE_MAX)) {
         Some((key, _)) => Err(Error::invalid(format!(

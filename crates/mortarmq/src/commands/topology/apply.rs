@@ -6,7 +6,7 @@ use mortarmq_admin_api::{AttachRequest, GroupView, TopicView};
 use mortarmq_client::{Client, ConsumerOptions, TopicOptions};
 use serde_json::{Value, json};
 
-use super::plan::{Action, Change, Subject};
+use super::plan::{self, Action, Change, Subject};
 use crate::admin::{Admin, Route};
 use crate::commands::{groups, schemas};
 use crate::errors::Failure;
@@ -19,9 +19,10 @@ pub(super) fn run(mut changes: Vec<Change>, admin: &Admin, server: &ServerArgs, 
         let what = format!("{} {}: {} (nothing was changed)", change.subject, change.name(), change.detail);
         return Err(Failure::refused(what, "list all conflicts: mortarmq topology diff FILE"));
     }
-    changes.retain(|change| change.action != Action::Extra);
+    let exception = plan::exception(&changes);
+    changes.retain(|change| !change.action.is_skipped());
     if changes.is_empty() {
-        note("the broker already matches the file");
+        note(format_args!("the broker already matches the file{exception}"));
         return Ok(());
     }
     session::block_on(async {
@@ -54,6 +55,9 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
             check_visible(admin, route)
         }
         Subject::Topic(settings) => admin.patch_of_topic::<TopicView>(topic, route, settings).map(drop),
+        Subject::Sqs(change) => {
+            admin.patch_of_topic(topic, Route { path: &["v1", "topics", topic, "sqs"], query: &[] }, change)
+        }
         Subject::Schema(text) => {
             let schema = schemas::file::parse(text).expect("the file's schemas were validated");
             admin
@@ -81,7 +85,7 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
     }
 }
 
-/// Stops at the first sign that the two addresses belong to different clusters.
+/// Stops at the first sign that the two addresses belong to different clusters. Brokers up to 0.2.0 cannot be compared beforehand.
 fn check_visible(admin: &Admin, route: Route<'_>) -> Result<(), Failure> {
     match admin.text(route)? {
         (404, _) => Err(Failure::arguments(

@@ -2,16 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_admin_api::SqsConfig;
+use mortarmq_server::sqs_config;
 use mortarmq_wire::names::{NameKind, check_name};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::commands::schemas;
+use crate::commands::subscribe::DEAD_LETTERS;
 use crate::errors::nearest;
 use crate::settings::normalize;
 
 /// Settings by key.
 pub(super) type Settings = Map<String, Value>;
+
+/// The settings that a dead-letter topic takes from its source.
+pub(super) const FROM_SOURCE: [&str; 4] = ["partitions", "retention_ms", "retention_bytes", "keep_settled"];
 
 /// Topics by name.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -37,6 +43,11 @@ pub(super) struct Topic {
     pub(super) schema: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) groups: BTreeMap<String, Settings>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sqs: Option<SqsConfig>,
+    /// The parts of a broker's topic that the file cannot hold.
+    #[serde(skip)]
+    pub(super) omitted: Vec<&'static str>,
 }
 
 impl Topology {
@@ -67,6 +78,13 @@ impl Topology {
         Ok(())
     }
 
+    /// Removes the dead-letter topics that are as the broker creates them, unless `wanted` names them.
+    pub(super) fn remove_automatic(&mut self, defaults: &Settings, wanted: &Self) {
+        self.topics.retain(|name, topic| {
+            !name.starts_with(DEAD_LETTERS) || wanted.topics.contains_key(name) || !topic.is_automatic(defaults)
+        });
+    }
+
     pub(super) fn to_toml(&self) -> String {
         toml::to_string_pretty(self).expect("settings are booleans, strings and integers below 2^63")
     }
@@ -78,8 +96,40 @@ impl Topic {
         self.fanout_delay_ms.as_ref().and_then(Value::as_u64).unwrap_or(0)
     }
 
+    /// Its retention, if that is so short that it must be set with the SQS configuration.
+    pub(super) fn short_retention_ms(&self) -> Option<u64> {
+        let retention_ms = self.settings.get("retention_ms")?.as_u64()?;
+        (self.sqs.is_some() && sqs_config::SHORT_RETENTION_MS.contains(&retention_ms)).then_some(retention_ms)
+    }
+
+    /// Whether a dead-letter topic has only the group and the settings that it is created with.
+    fn is_automatic(&self, defaults: &Settings) -> bool {
+        let is_inherited = |settings: &Settings, base: &Settings, zeroed: &str| {
+            settings.iter().all(|(key, value)| {
+                if key == zeroed { *value == 0 } else { base.get(key).is_none_or(|inherited| inherited == value) }
+            })
+        };
+        is_inherited(&self.settings, defaults, "max_attempts")
+            && self.groups.keys().all(|name| name == "default")
+            && self.groups.values().all(|group| is_inherited(group, &self.settings, "expire_idle_ms"))
+    }
+
     fn normalize(&mut self, name: &str) -> Result<(), String> {
-        let topics = [Some(name), self.parent.as_deref()].into_iter().flatten().map(|name| (NameKind::Topic, name));
+        if let Some(config) = &mut self.sqs {
+            if config.retention_ms.is_some() {
+                return Err("sqs: retention_ms belongs in the topic's table".to_owned());
+            }
+            sqs_config::normalize(name, config).map_err(|cause| format!("sqs: {cause}"))?;
+        }
+
+        let source = name.strip_prefix(DEAD_LETTERS);
+        let sets_inherited = FROM_SOURCE.iter().any(|key| self.settings.contains_key(*key));
+        if source.is_some() && (sets_inherited || self.parent.is_some() || self.schema.is_some()) {
+            return Err(format!("a dead-letter topic cannot set parent, schema, {}", FROM_SOURCE.join(", ")));
+        }
+
+        let topics =
+            [source.or(Some(name)), self.parent.as_deref()].into_iter().flatten().map(|name| (NameKind::Topic, name));
         for (kind, name) in topics.chain(self.groups.keys().map(|group| (NameKind::Group, group.as_str()))) {
             check_name(kind, name.as_bytes()).map_err(|rule| rule.to_string())?;
         }

@@ -1,9 +1,11 @@
 //! Compares the topology of a file with that of a broker.
 
-use mortarmq_server::schema;
-use serde_json::Value;
+use mortarmq_admin_api::SqsConfig;
+use mortarmq_server::{schema, sqs_config};
+use serde_json::{Value, json};
 
 use super::model::{Settings, Topic, Topology};
+use crate::commands::subscribe::DEAD_LETTERS;
 use crate::output::Cell;
 
 /// One difference.
@@ -24,6 +26,15 @@ pub(super) enum Action {
     Conflict,
     /// Only the broker has it.
     Extra,
+    /// It is on a dead-letter topic that does not exist yet.
+    Deferred,
+}
+
+impl Action {
+    /// Whether `apply` leaves the difference as it is.
+    pub(super) const fn is_skipped(self) -> bool {
+        matches!(self, Self::Extra | Self::Deferred)
+    }
 }
 
 /// The part of a topic that differs, with the values to set. The order of the variants is the order of applying them: a
@@ -33,6 +44,7 @@ pub(super) enum Action {
 pub(super) enum Subject {
     Topic(Settings),
     Schema(String),
+    Sqs(SqsConfig),
     Group(String, Settings),
     Link { parent: String, delay_ms: u64 },
 }
@@ -46,7 +58,7 @@ impl Change {
 
     pub(super) fn name(&self) -> String {
         match &self.subject {
-            Subject::Topic(_) | Subject::Schema(_) => self.topic.clone(),
+            Subject::Topic(_) | Subject::Schema(_) | Subject::Sqs(_) => self.topic.clone(),
             Subject::Group(group, _) => format!("{}/{group}", self.topic),
             Subject::Link { parent, .. } => format!("{parent}->{}", self.topic),
         }
@@ -62,23 +74,43 @@ pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
     let mut add = |topic: &String, (action, subject, detail)| {
         changes.push(Change { action, topic: topic.clone(), subject, detail })
     };
+    let exists = |name: &str| wanted.topics.contains_key(name) || found.topics.contains_key(name);
     for (name, topic) in &wanted.topics {
         let old = found.topics.get(name);
-        let has_parent =
-            topic.parent.as_ref().is_none_or(|it| wanted.topics.contains_key(it) || found.topics.contains_key(it));
+        if old.is_none()
+            && let Some(source) = name.strip_prefix(DEAD_LETTERS)
+        {
+            let (action, detail) = if exists(source) {
+                (Action::Deferred, "it exists only after its first dead letter")
+            } else {
+                (Action::Conflict, "its source does not exist")
+            };
+            add(name, (action, Subject::Topic(Settings::new()), detail.to_owned()));
+            continue;
+        }
+
+        let has_parent = topic.parent.as_deref().is_none_or(exists);
         let parts = [settings(topic, old), schema(topic, old), link(topic, old, has_parent)];
-        parts.into_iter().flatten().chain(groups(topic, old)).for_each(|difference| add(name, difference));
+        for difference in parts.into_iter().flatten().chain(sqs(name, topic, old)).chain(groups(topic, old)) {
+            add(name, difference);
+        }
     }
+
     for name in found.topics.keys().filter(|name| !wanted.topics.contains_key(*name)) {
         add(name, (Action::Extra, Subject::Topic(Settings::new()), String::new()));
     }
     changes.sort_by_key(|change| match change.subject {
         Subject::Topic(_) => 0,
-        Subject::Schema(_) => 1,
+        Subject::Schema(_) | Subject::Sqs(_) => 1,
         Subject::Group(..) => 2,
         Subject::Link { .. } => 3,
     });
     changes
+}
+
+/// Qualifies the statement that the broker matches the file.
+pub(super) fn exception(changes: &[Change]) -> &'static str {
+    if changes.iter().any(|change| change.action == Action::Deferred) { ", except for what is deferred" } else { "" }
 }
 
 /// The action and the settings that turn `old` into `new`, with their description; `None` if there is nothing to do.
@@ -92,7 +124,12 @@ fn compare(new: &Settings, old: Option<&Settings>) -> Option<(Action, Settings, 
 }
 
 fn settings(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
-    let (action, changed, detail) = compare(&topic.settings, old.map(|old| &old.settings))?;
+    let mut settings = topic.settings.clone();
+    if topic.short_retention_ms().is_some() {
+        settings.remove("retention_ms");
+    }
+
+    let (action, changed, detail) = compare(&settings, old.map(|old| &old.settings))?;
     let partitions = |topic: &Topic| topic.settings.get("partitions")?.as_u64();
     if partitions(topic).zip(old.and_then(partitions)).is_some_and(|(new, old)| new < old) {
         return Some((Action::Conflict, Subject::Topic(changed), format!("{detail}; partitions can only grow")));
@@ -112,6 +149,45 @@ fn schema(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
         (None, None) => return None,
     };
     Some((action, Subject::Schema(text.clone()), String::new()))
+}
+
+fn sqs(name: &str, topic: &Topic, old: Option<&Topic>) -> Vec<Difference> {
+    let stored = old.and_then(|old| old.sqs.as_ref());
+    let mut current = stored.cloned().unwrap_or_default();
+    sqs_config::complete(name, &mut current);
+    current.retention_ms = old.and_then(|old| old.settings.get("retention_ms")?.as_u64());
+    let mut wanted = SqsConfig { retention_ms: topic.short_retention_ms(), ..topic.sqs.clone().unwrap_or_default() };
+    let new_values = flatten(&wanted);
+    let old_values = flatten(&current);
+
+    let mut differences = Vec::new();
+    if topic.sqs.is_some()
+        && let Some((action, _, detail)) = compare(&new_values, stored.and(Some(&old_values)))
+    {
+        wanted.attributes.retain(|key, value| current.attributes.get(key) != Some(value));
+        differences.push((action, Subject::Sqs(wanted), detail));
+    }
+
+    for (key, value) in old_values {
+        let is_set = key.starts_with("tags.") || (key != "retention_ms" && value != "" && value != false);
+        if is_set && !new_values.contains_key(&key) {
+            differences.push((Action::Extra, Subject::Sqs(SqsConfig::default()), key));
+        }
+    }
+    differences
+}
+
+/// The values of an SQS configuration under dotted keys, such as `tags.team`.
+fn flatten(config: &SqsConfig) -> Settings {
+    let mut values = Settings::new();
+    for (key, value) in json!(config).as_object().expect("a struct is an object") {
+        if let Value::Object(table) = value {
+            values.extend(table.iter().map(|(name, value)| (format!("{key}.{name}"), value.clone())));
+        } else {
+            values.insert(key.clone(), value.clone());
+        }
+    }
+    values
 }
 
 fn groups(topic: &Topic, old: Option<&Topic>) -> Vec<Difference> {

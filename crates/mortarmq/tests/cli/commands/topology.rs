@@ -1,5 +1,9 @@
 //! Tests of `topology export`, `diff` and `apply`.
 
+use serde_json::json;
+
+use crate::http::client::Api;
+use crate::sqs::{LISTEN, call};
 use crate::support::{Broker, Done, broker_with_topic};
 
 const FILE: &str = r#"
@@ -65,10 +69,87 @@ fn nothing_is_deleted_and_a_conflict_or_a_mistake_changes_nothing() {
         ("[topics.new.v2]", 2, "quote a name that has a dot"),
         ("[topics.new]\nschema = '{'", 2, "the schema is not valid JSON"),
         ("[topics.new]\nparent = 'orders'\nschema = '{}'", 2, "the schema of its parent"),
+        ("[topics.new.sqs.attributes]\nDelaySeconds = '901'", 2, "an integer from 0 to 900"),
+        ("[topics.new.sqs.attributes]\nVisibilityTimeout = '5'", 2, "lease_ms"),
+        ("[topics.new.sqs.attributes]\nRedrivePolicy = '{}'", 2, "dead_letter_queue"),
+        ("[topics.new.sqs]\ndead_letter_queue = 'new'", 2, "another queue"),
+        ("[topics.new.sqs]\nDelaySeconds = '5'", 2, "unknown field `DelaySeconds`"),
+        ("[topics.'$dlq.orders']\npartitions = 9", 2, "a dead-letter topic cannot set"),
+        ("[topics.'$dlq.none']", 4, "its source does not exist"),
         ("\n[topic.new]", 2, "line 2: unknown field `topic`"),
     ] {
         let done = topology(&broker, "apply", text);
         assert!(done.code == Some(code) && done.stderr.contains(cause), "{text}: {done:?}");
     }
     assert_eq!(broker.rows(&["topology", "export"]), before);
+}
+
+#[test]
+fn export_reproduces_sqs_queues() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let [old, new] = ["old", "new"].map(|name| Broker::start_with(&folder.path().join(name), &LISTEN));
+    let redrive = r#"{"deadLetterTargetArn":"arn:aws:sqs:us-east-1:000000000000:z","maxReceiveCount":2}"#;
+    let queues = [
+        ("z", json!({"MessageRetentionPeriod": "60", "VisibilityTimeout": "0", "Policy": "{\r\n\"Id\": \"'\"}"})),
+        ("work", json!({"RedrivePolicy": redrive, "DelaySeconds": "5", "ReceiveMessageWaitTimeSeconds": "20"})),
+        ("kms", json!({"KmsMasterKeyId": "K", "KmsDataKeyReusePeriodSeconds": "60", "SqsManagedSseEnabled": "false"})),
+        (
+            "q.fifo",
+            json!({"FifoQueue": "true", "ContentBasedDeduplication": "true", "DeduplicationScope": "messageGroup"}),
+        ),
+    ];
+    let tags = json!({"Cost Center.é": "A \"b\"", "empty": ""});
+    for (name, attributes) in &queues {
+        call(&old, "CreateQueue", json!({"QueueName": name, "Attributes": attributes, "tags": tags}));
+    }
+    let deny = json!({"RedriveAllowPolicy": r#"{"redrivePermission":"denyAll"}"#});
+    call(&old, "SetQueueAttributes", json!({"QueueUrl": "z", "Attributes": deny}));
+
+    let exported = old.rows(&["topology", "export"]);
+    assert!(exported.contains("strict_deduplication = true"), "{exported}");
+    let applied = topology(&new, "apply", &exported);
+    assert_eq!((applied.code, &*applied.stderr), (Some(0), ""));
+    assert_eq!(new.rows(&["topology", "export"]), exported);
+    for (name, attributes) in queues.iter().chain([&("z", deny)]) {
+        let names = Vec::from_iter(attributes.as_object().expect("an object").keys());
+        let found = call(&new, "GetQueueAttributes", json!({"QueueUrl": name, "AttributeNames": names}));
+        assert_eq!(&found["Attributes"], attributes);
+        assert_eq!(call(&new, "ListQueueTags", json!({"QueueUrl": name}))["Tags"], tags);
+    }
+
+    let drift = json!({"DelaySeconds": "9", "MessageRetentionPeriod": "61"});
+    call(&new, "SetQueueAttributes", json!({"QueueUrl": "z", "Attributes": drift}));
+    call(&new, "TagQueue", json!({"QueueUrl": "z", "Tags": {"more": "1"}}));
+    let update = "update\tsqs\tz\tattributes.DelaySeconds: \"9\" -> \"\", retention_ms: 61000 -> 60000\n";
+    let extra = "extra\tsqs\tz\ttags.more\n";
+    for (command, code, rows) in [("diff", 1, &*format!("{update}{extra}")), ("apply", 0, update), ("diff", 0, extra)] {
+        let done = topology(&new, command, &exported);
+        assert_eq!((done.code, &*done.stdout), (Some(code), rows), "{command}: {}", done.stderr);
+    }
+
+    let invalid = r#"{"attributes":{"DelaySeconds":"901"}}"#;
+    Api::new(&new.admin_addr).send("PATCH", "/v1/topics/z/sqs", invalid).expect_refused(400, "from 0 to 900");
+}
+
+#[test]
+fn export_keeps_dead_letter_groups() {
+    let (folder, old) = broker_with_topic(&[]);
+    let new = Broker::start(&folder.path().join("new"));
+    let dead_letter = |broker: &Broker| {
+        let orders = Api::new(&broker.admin_addr).topic("orders");
+        orders.fill(1);
+        orders.settle(&orders.take(""), "settle=dead").expect(204);
+    };
+    dead_letter(&old);
+    assert!(!old.rows(&["topology", "export"]).contains("$dlq"));
+
+    old.rows(&["groups", "create", "$dlq.orders/alerts", "--set", "lease_ms=2m"]);
+    let exported = old.rows(&["topology", "export"]);
+    let early = topology(&new, "apply", &exported);
+    assert!(early.code == Some(0) && early.stderr.contains("run apply again"), "{early:?}");
+    assert!(topology(&new, "diff", &exported).stdout.starts_with("deferred\ttopic\t$dlq.orders\t"));
+
+    dead_letter(&new);
+    assert_eq!(topology(&new, "apply", &exported).stdout, "create\tgroup\t$dlq.orders/alerts\t\n");
+    assert_eq!(new.rows(&["topology", "export"]), exported);
 }

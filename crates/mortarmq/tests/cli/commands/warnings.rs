@@ -20,6 +20,11 @@ fn commands_warn_of_mistakes() {
         ("groups set t/g retry_backoff_max_ms=1m", "", ""),
         ("topics set t retry_backoff_base_ms=1m", "", "at most 30000 ms"),
         ("topics create u --set retry_backoff_base_ms=2 --set retry_backoff_max_ms=1", "", "at most 1 ms"),
+        ("topology apply -", "[topics.v.groups.g]\nretry_backoff_base_ms = '1m'", "topic v: group g: retry_backoff"),
+        ("topology apply -", "[topics.v]\nschema = '{\"typ\": 1}'", "topic v: 'typ' at the root"),
+        ("topology apply -", "[topics.v.sqs]\ndead_letter_queue = 'gone'", "gone does not exist"),
+        ("schemas set v - --force", "true", ""),
+        ("topology export", "", "earlier schema versions (topic v)"),
         ("defaults set retry_backoff_base_ms=1m", "", "at most 30000 ms"),
         ("schemas set t -", r#"{"require":["id"]}"#, "'require' at the root"),
     ] {
