@@ -174,6 +174,15 @@ pub(crate) fn address_transaction(
     address(&mut frame[4 + items * ACK_ITEM_BYTES..], topic_id, producer_id, number);
 }
 
+/// Sets the message sequence of every ack in a TXN to 0, so that it matches no lease. The broker still recognizes a repeat, by
+/// its delivery ids.
+pub(crate) fn clear_ack_seqs(frame: &mut [u8], items: usize) {
+    // The items follow the length, opcode, subscription_id and count. Each starts with kind u8, partition u16 and seq u64.
+    for item in frame[9..].chunks_exact_mut(ACK_ITEM_BYTES).take(items) {
+        item[3..11].fill(0);
+    }
+}
+
 /// Patches the fields that change on reconnect or renumbering. PUB and PUB_BATCH have them at the same offsets.
 ///
 /// # Source

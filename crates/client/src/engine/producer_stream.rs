@@ -37,7 +37,9 @@ use super::subscription::Subscription;
 use super::topic::TopicUse;
 use crate::backoff::{Backoff, WARN_AFTER, WARN_EVERY, random_producer_id};
 use crate::errors::{ClientError, PublishError, ServerError};
-use crate::message::{Message, address, address_transaction, encode_publish, encode_publish_batch, encode_transaction};
+use crate::message::{
+    Message, address, address_transaction, clear_ack_seqs, encode_publish, encode_publish_batch, encode_transaction,
+};
 use crate::options::{ProducerOptions, ReconnectOptions};
 use crate::recording::Scribe;
 
@@ -214,10 +216,13 @@ impl ProducerStream {
             if entry.reply.is_some() {
                 let frame = &mut self.frames[offset..offset + entry.frame_len];
                 if let Some(acks) = &entry.acks {
-                    let Some(handle) = subscriptions.get(&acks.subscription).map_or(Some(0), Subscription::handle)
-                    else {
-                        return;
-                    };
+                    let source = subscriptions.get(&acks.subscription);
+                    let Some(handle) = source.map_or(Some(0), Subscription::handle) else { return };
+
+                    // The ids of a lost session may name other messages by now.
+                    if source.is_some_and(|source| source.session() != acks.session) {
+                        clear_ack_seqs(frame, acks.items.len());
+                    }
                     address_transaction(frame, (handle, acks.items.len()), topic_id, self.producer_id, entry.number);
                 } else {
                     address(frame, topic_id, self.producer_id, entry.number);

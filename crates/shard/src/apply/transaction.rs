@@ -56,7 +56,8 @@ fn deliveries(acks: &Settle) -> impl Iterator<Item = (Partition, Seq, DeliveryId
     })
 }
 
-/// Delivery ids are unique in the shard, so they identify the acks.
+/// Delivery ids are unique in the shard, so they identify the acks. Sequences must not count: a client that has lost its
+/// session repeats a transaction without them.
 fn hash(acks: &Settle) -> u64 {
     deliveries(acks).fold(1, |hash, (.., id)| xxh3_64_with_seed(&id.get().to_be_bytes(), hash))
 }

@@ -41,6 +41,8 @@ pub(super) enum Reply {
 #[derive(Debug)]
 pub(crate) struct Acks {
     pub(crate) subscription: u32,
+    /// The session that received the deliveries.
+    pub(super) session: u32,
     pub(crate) items: Vec<Item>,
     /// The subscription's recorder.
     scribe: Option<Scribe>,
@@ -53,10 +55,10 @@ pub(super) enum Decoded {
 }
 
 impl Acks {
-    pub(crate) fn new(subscription: u32, deliveries: &[&Delivery], scribe: Option<Scribe>) -> Self {
+    pub(crate) fn new(subscription: u32, session: u32, deliveries: &[&Delivery], scribe: Option<Scribe>) -> Self {
         let call_ns = scribe.as_ref().map_or(0, Scribe::now_ns);
         let items = deliveries.iter().map(|delivery| Item { call_ns, ..Item::of(delivery, SettleKind::Ack) });
-        Self { subscription, items: items.collect(), scribe, queued_at: Instant::now() }
+        Self { subscription, session, items: items.collect(), scribe, queued_at: Instant::now() }
     }
 }
 

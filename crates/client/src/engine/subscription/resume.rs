@@ -42,7 +42,7 @@ impl Subscription {
         Value::Object(options).to_string().into_bytes()
     }
 
-    /// Gives up the deliveries of a session that the broker does not know. Their ids are never sent again: the broker may have
+    /// Gives up the deliveries of a session that the broker does not know. They are never settled: the broker may have
     /// been replaced by one that uses the same ids for other messages.
     pub(super) fn lose_deliveries(&mut self, effects: &mut Effects) {
         self.home.session = self.home.session.wrapping_add(1);
@@ -50,6 +50,11 @@ impl Subscription {
         for item in self.settles.take_all() {
             self.reject(item, effects);
         }
+    }
+
+    /// The number of the current session.
+    pub(crate) const fn session(&self) -> u32 {
+        self.home.session
     }
 
     /// Whether a delivery belongs to the current session.

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use mortarmq_types::{MemberId, Partition, Position, Seq};
 use mortarmq_wire::ops::{
     ErrorAnswer, ItemCode, Notice, NoticeKind, PublishBatchOk, RecordOk, SettleKind, SettleOk, SubscribeOk,
-    TransactionOk,
+    Transaction, TransactionOk,
 };
 use mortarmq_wire::{ErrorCode, List, Op, Outcome, Request, Split, split_frame};
 use tokio::sync::oneshot;
@@ -45,6 +45,10 @@ impl Fixture {
 
     fn join(&mut self) {
         resolve(&mut self.engine, self.now);
+        self.confirm_join();
+    }
+
+    fn confirm_join(&mut self) {
         let joined = SubscribeOk {
             subscription_id: 1,
             member_id: MemberId::new(1),
@@ -164,6 +168,30 @@ fn p2_transaction_resent_after_the_window_stays_unknown() {
     fixture.refuse(Op::Transaction, ErrorCode::StaleOwner);
 
     assert_eq!(result.try_recv().unwrap().unwrap_err().outcome(), Outcome::Unknown);
+}
+
+#[test]
+fn transaction_of_a_lost_session_matches_no_lease() {
+    for (is_lost, seq) in [(false, 1), (true, 0)] {
+        let mut fixture = Fixture::new(ConsumerOptions::default());
+        let _pending = fixture.transact();
+        fixture.engine.disconnected();
+        fixture.engine.connected(fixture.now);
+        resolve(&mut fixture.engine, fixture.now);
+        if is_lost {
+            fixture.refuse(Op::Subscribe, ErrorCode::UnknownMember);
+        }
+        outgoing(&mut fixture.engine);
+
+        fixture.confirm_join();
+
+        let Ok(Split::Frame { payload, .. }) = split_frame(&fixture.engine.link.out) else {
+            panic!("nothing is resent")
+        };
+        let resent = Transaction::decode(payload).unwrap();
+        let acks: Vec<_> = resent.acks.items.iter().map(|item| (item.seq.get(), item.delivery_id.get())).collect();
+        assert_eq!(acks, [(seq, 1)]);
+    }
 }
 
 #[test]
