@@ -28,6 +28,7 @@ def assert_logged(node, caller, expected):
     until(lambda: len(read()) >= len(expected))
     assert [f"{line['message']} {line['fields']['subject']}" for line in read()] == expected
     assert {(line["fields"]["caller"], line["fields"]["outcome"]) for line in read()} == {(caller, "done")}
+    return read()
 
 
 def test_http(node):
@@ -54,6 +55,15 @@ def test_http(node):
 
     assert_logged(node, "admin", [line for *_, line in steps if line])
     assert not any(secret in (node.directory / "log").read_text() for secret in ("hunter", "argon2"))
+
+
+def test_forced_schema(node):
+    node.http("POST", "/v1/topics", {"name": "a"})
+    node.http("PATCH", "/v1/topics/a", {"schema": {"type": "string"}})
+    node.http("PATCH", "/v1/topics/a", {"schema": {"type": "integer"}, "schema_force": True})
+
+    _, *changes = assert_logged(node, "admin", ["create topic a", "change topic a", "change topic a"])
+    assert [json.loads(line["fields"]["details"])["schema_force"] for line in changes] == [False, True]
 
 
 def test_wire(node):

@@ -112,7 +112,12 @@ impl Queue {
             None => None,
         };
 
-        let details = json!({"settings": settings, "queue": queue, "new_schema": schema.is_some()});
+        let details = json!({
+            "settings": settings,
+            "queue": queue,
+            "new_schema": schema.is_some(),
+            "schema_force": schema_force,
+        });
         let audit = Audit::new(&caller.rights, "change topic", name).with(&details);
         let change = CatalogChange::ChangeTopic { topic, settings, queue, schema, profile: None };
         described(self.change_catalog(change, audit).await?)
