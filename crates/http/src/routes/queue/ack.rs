@@ -75,6 +75,9 @@ pub(crate) async fn answer(
     let is_single = single.is_some();
     let handles = match single {
         Some(handle) => Vec::from_iter((!handle.is_empty()).then_some(handle)),
+        None if body.bytes()?.len() > body::SMALL_BYTES => {
+            return Err(body::too_large(ErrorCode::TooLarge, body::SMALL_BYTES));
+        }
         None => body::parse::<AckBatch>(body.bytes()?)?.receipt_handles.map(|handles| handles.0).unwrap_or_default(),
     };
     if handles.is_empty() {

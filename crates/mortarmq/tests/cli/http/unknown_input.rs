@@ -44,6 +44,18 @@ fn mistaken_settle_is_no_ack() {
 }
 
 #[test]
+fn ack_may_echo_a_large_message() {
+    let (_node, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({}));
+    jobs.produce("", "x".repeat(100 << 10)).expect(202);
+    let message = jobs.take("");
+    let ack = format!("/ack?receipt_handle={}", handle(&message));
+
+    jobs.post(&ack, json!({"message": message, "settle": "nack"}).to_string()).expect_refused(400, "in the body");
+    jobs.post(&ack, message.to_string()).expect(204);
+}
+
+#[test]
 fn misplaced_option_changes_nothing() {
     let (_node, api) = Cluster::single();
     let jobs = api.create("jobs", json!({}));
