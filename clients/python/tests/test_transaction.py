@@ -1,5 +1,6 @@
 """Acking and publishing in one commit: from a handler, and with the plain call."""
 
+import json
 import threading
 import time
 from contextlib import suppress
@@ -16,6 +17,7 @@ from test_worker import TRACE, counters
 
 BUSY = httpx.Response(503, json={"error": "busy", "code": "BACKPRESSURE", "outcome": "refused"})
 BAD_GATEWAY = httpx.Response(502)
+ACKED = {"error": "stale", "code": "STALE_OWNER", "outcome": "refused", "acked": True}
 
 
 @pytest.fixture
@@ -199,3 +201,32 @@ def test_p4_an_idempotent_function_that_returns_output_records_nothing(tmp_path)
         once(lambda *_: Publish("next", [1]))(Delivery(b""))
     once(lambda message, _: calls.append(message))(Delivery(b""))
     assert len(calls) == 1
+
+
+@pytest.mark.parametrize("fields", [{}, {"committed": True}, {"committed": False}])
+def test_plain_ack_confirms_no_commit(connect, stub, fields):
+    stub.responses = [(502, {}, ""), (410, {}, json.dumps(ACKED | fields))]
+    client = connect(stub.url)
+    if fields.get("committed", True):
+        assert client.ack_and_publish("in", ["handle"], "out", [1]) is None
+
+    with pytest.raises(StaleLeaseError) as caught:
+        client.ack_and_publish("in", ["handle"], "out", [1])
+    assert (caught.value.acked, caught.value.committed) == (True, fields.get("committed"))
+
+
+def test_worker_warns_of_plain_ack(client, connect, relay, topic, target, drain, caplog):
+    client.publish(topic, 1)
+
+    def intercept(route, forward):
+        if route != "transaction":
+            return forward()
+        if "commit a transaction" not in caplog.text:
+            return BAD_GATEWAY
+
+        client.purge(topic)
+        return httpx.Response(410, json=ACKED | {"committed": False})
+
+    relay.intercept = intercept
+    drain(topic, lambda _: Publish(target, [1]), client=connect(relay.url, timeout=2))
+    assert "dropped the output" in caplog.text

@@ -95,7 +95,7 @@ export class Client {
    *
    * @returns The locations, or `undefined` if the response with them was lost and a retry has confirmed the commit.
    * @throws {RefusedError} This call acked and stored nothing. It is a `StaleLeaseError` if a lease has ended.
-   * @throws {OutcomeUnknownError} It may be committed. If so, a repeat throws a `StaleLeaseError` with `acked`.
+   * @throws {OutcomeUnknownError} It may be committed. Repeat the call, and see `StaleLeaseError.committed`.
    */
   async ackAndPublish(
     source: string,

@@ -104,7 +104,9 @@ export class Consumer {
             this.#warn("lost a lease: it ended before its transaction, so the message may be handled again");
             return RELEASE;
           }
-          if (!mayBeCommitted) this.#warn("dropped the output of a handler: its message was already acked");
+          if (error.committed === false || !mayBeCommitted) {
+            this.#warn("dropped the output of a handler: its message was already acked");
+          }
           return COMMITTED;
         }
         if (!isTransient(error)) throw error;

@@ -90,6 +90,8 @@ export class StaleLeaseError extends RefusedError {
   protected static override remedy = "Drop the output: a message that is not acked is delivered again.";
   /** Whether every handle had already acked its message, as after an earlier call that succeeded. */
   acked = false;
+  /** With `acked`: false if a plain ack came first, so the output is not stored. `undefined` from an older broker. */
+  committed?: boolean;
 }
 
 /** The reason with which the `signal` of a delivery is aborted. */

@@ -67,8 +67,13 @@ export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
     const result = await attempt(url, target, init, timeoutMs / 3 + (request.waitMs ?? 0), signal);
     if ("body" in result) return result.body as T;
     let { error } = result;
-    // The attempt with the unknown outcome has committed the transaction.
-    if (unknown && error instanceof StaleLeaseError && error.acked) return undefined as T;
+    if (unknown && error instanceof StaleLeaseError && error.acked) {
+      // A plain ack proves that no attempt has committed, so the outcome is known.
+      if (error.committed === false) throw error;
+
+      // The attempt with the unknown outcome has committed the transaction.
+      return undefined as T;
+    }
     if (error.outcome === "unknown" && method === "GET") {
       const { code, status, cause } = error;
       error = new (code ? UnavailableError : UnreachableError)(error.problem, { code, status, cause });
@@ -186,13 +191,18 @@ interface Body {
   outcome?: string;
   stale?: boolean;
   acked?: boolean;
+  committed?: boolean;
 }
 
 function errorOfResponse(url: string, status: number, body: Body | undefined, text: string): MortarMQError {
   const Refusal = BY_STATUS[status] ?? (status >= 500 ? UnavailableError : InvalidRequestError);
   if (Refusal === StaleLeaseError && body?.error && body.acked) {
-    const remedy = "Do not repeat it: an earlier request has acked the messages.";
-    return Object.assign(new StaleLeaseError(body.error, { code: body.code, status, remedy }), { acked: true });
+    const { code, committed } = body;
+    const remedy =
+      committed === false
+        ? "Publish the output if you need it: the messages were acked without it."
+        : "Do not repeat it: an earlier request has acked the messages.";
+    return Object.assign(new StaleLeaseError(body.error, { code, status, remedy }), { acked: true, committed });
   }
   if (body?.error && body.code && body.outcome) {
     return new (body.outcome === "refused" ? Refusal : OutcomeUnknownError)(body.error, { code: body.code, status });

@@ -6,10 +6,11 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, NotFoundError, Publish } from "mortarmq";
 
-import { batchOf, broker, client, counters, drain, failure, newTopic, serve, start, until } from "./support.js";
+import { batchOf, broker, client, counters, drain, failure, newTopic, serve, start, stub, until } from "./support.js";
 
 const BUSY = failure(503, "BACKPRESSURE", "refused");
 const BAD_GATEWAY = [502, ""];
+const alreadyAcked = (committed) => failure(410, "STALE_OWNER", "refused", { acked: true, committed });
 
 /** A source topic with `count` messages of one key, and an empty target. */
 async function topics(count, settings) {
@@ -160,4 +161,30 @@ test("the plain call commits all or nothing, and only once", async (t) => {
   const losing = await relayed(t, (_route, forward) => forward().then((response) => losses.pop() ?? response));
   assert.equal(await losing.ackAndPublish(topic, [third, fourth], target, [{ value: 2 }]), undefined);
   assert.deepEqual([await texts(target), await counters(topic)], [["0", "1", "2"], { delivered: 4 }]);
+});
+
+test("a plain ack confirms no commit", async (t) => {
+  for (const committed of [false, true, undefined]) {
+    const { url } = await stub(t, BAD_GATEWAY, alreadyAcked(committed));
+    const call = () => new Client(url).ackAndPublish("in", ["handle"], "out", batchOf(1));
+
+    if (committed !== false) assert.equal(await call(), undefined);
+    await assert.rejects(call, { name: "StaleLeaseError", acked: true, committed });
+  }
+});
+
+test("a worker warns of a plain ack", async (t) => {
+  const [topic, target] = await topics(1);
+  const intercept = async (route, forward) => {
+    if (route !== "transaction") return forward();
+    if (!log.join().includes("commit a transaction")) return BAD_GATEWAY;
+
+    await client.purge(topic);
+    return alreadyAcked(false);
+  };
+
+  const options = { client: await relayed(t, intercept, { timeoutMs: 2000 }), untilEmpty: true };
+  const { log, done } = start(t, topic, () => new Publish(target, batchOf(1)), options);
+  await done;
+  assert.match(log.join(), /dropped the output/);
 });

@@ -99,7 +99,7 @@ class Consumer:
                 if not error.acked:
                     self._warn("lost a lease: it ended before its transaction, so the message may be handled again")
                     return RELEASE
-                if not may_be_committed:
+                if error.committed is False or not may_be_committed:
                     self._warn("dropped the output of a handler: its message was already acked")
                 return COMMITTED
             except _TRANSIENT as error:

@@ -94,7 +94,7 @@ def ack_and_publish(
 
     Raises:
         RefusedError: This call acked and stored nothing. It is a `StaleLeaseError` if a lease has ended.
-        OutcomeUnknownError: It may be committed. Repeat the call: a `StaleLeaseError` with `acked` means that it was.
+        OutcomeUnknownError: It may be committed. Repeat the call, and see `StaleLeaseError.committed`.
     """
     if isinstance(receipt_handles, str):
         raise TypeError("receipt_handles must be a list of handles, not a str")

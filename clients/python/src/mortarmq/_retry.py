@@ -83,6 +83,10 @@ class Attempts:
                 return True
             error = _error_of_response(self._url, result, self.body or {})
             if self._unknown and isinstance(error, errors.StaleLeaseError) and error.acked:
+                # A plain ack proves that no attempt has committed, so the outcome is known.
+                if error.committed is False:
+                    raise error
+
                 # The attempt with the unknown outcome has committed the transaction.
                 return True
             is_stale = self.body is not None and "stale" in self.body
@@ -152,6 +156,9 @@ def _error_of_response(url: str, response: httpx.Response, body: dict[str, Any])
         error.code = body["code"]
         if isinstance(error, errors.StaleLeaseError) and body.get("acked"):
             error.acked, error.remedy = True, "Do not repeat it: an earlier request has acked the messages."
+            error.committed = body.get("committed")
+            if error.committed is False:
+                error.remedy = "Publish the output if you need it: the messages were acked without it."
     else:
         text = f"{url} responded with status {status}, but not as a broker does: {response.text[:200]!r}"
         # A proxy can fail after it has passed the request on.

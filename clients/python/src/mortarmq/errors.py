@@ -84,6 +84,8 @@ class StaleLeaseError(RefusedError):
     remedy = "Drop the output: a message that is not acked is delivered again."
     acked = False
     """Whether every handle had already acked its message, as after an earlier call that succeeded."""
+    committed: bool | None = None
+    """With `acked`: false if a plain ack came first, so the output is not stored. `None` from an older broker."""
 
 
 class LeaseLostError(Exception):
