@@ -5,9 +5,10 @@ import json
 import sqlite3
 import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -366,10 +367,33 @@ def test_bad_function_fails_at_decoration(database):
 def test_bad_database_fails_at_decoration():
     with closing(sqlite3.connect(":memory:")) as connection:
         for idempotent, database in [
-            (sqlite.idempotent, ":memory:"),
             (sqlite.idempotent, connection),
             (postgres.idempotent, AsyncConnectionPool(open=False)),
             (postgres.async_idempotent, ConnectionPool(open=False)),
         ]:
-            with pytest.raises((TypeError, ValueError), match="a file|Pool, not"):
+            with pytest.raises(TypeError, match="a file|Pool, not"):
                 idempotent(database, key=Delivery.json)
+
+
+def test_memory_database_warns(caplog):
+    calls = []
+    handler = sqlite.idempotent(":memory:", key=Delivery.json)(lambda message, _: calls.append(message.text))
+
+    handler(Delivery(b"1"))
+    assert calls == ["1"]
+    assert "pass a file" in caplog.text
+
+
+def test_wrapped_pool_works():
+    calls = []
+    with ConnectionPool(min_size=1) as pool:
+        once = postgres.idempotent(SimpleNamespace(connection=pool.connection), key=Delivery.json, scope="wrapped")
+        once(lambda message, _: calls.append(message.text))(Delivery(b"1"))
+    assert calls == ["1"]
+
+
+def test_pending_future_records_nothing(tmp_path):
+    handler = sqlite.idempotent(tmp_path / "db", key=Delivery.json)(lambda *_: [Future()])
+    for _ in range(2):
+        with pytest.raises(TypeError, match="instead of doing its work"):
+            handler(Delivery(b"1"))

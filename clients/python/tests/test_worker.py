@@ -397,8 +397,7 @@ def test_a_bad_option_is_named(option):
         (Reject, "instead of raising"),
         ([Publish("next", [1])], "output would be lost"),
         (Outgoing(1), "output would be lost"),
-        (Future(), "instead of doing its work"),
-        (counters, "instead of doing its work"),
+        (map(print, [1]), "instead of doing its work"),
     ],
 )
 def test_p4_mistaken_result_acks_nothing(client, topic, drain, result, mistake):
@@ -408,13 +407,26 @@ def test_p4_mistaken_result_acks_nothing(client, topic, drain, result, mistake):
     assert counters(client, topic) == {"depth": 1}
 
 
-def test_p4_bad_group_or_handler_settles_nothing(client, topic, drain, broker):
-    client.publish(topic, 1)
-    for group in ["", None]:
-        with pytest.raises((TypeError, ValueError), match="group"):
-            drain(topic, print, group=group)
-    assert counters(client, topic) == {"depth": 1}
+@pytest.mark.parametrize("result", [ValueError(), counters, Future(), [Future()]])
+def test_suspicious_result_warns_once(client, topic, drain, caplog, result):
+    client.publish_batch(topic, [1, 2])
+    drain(topic, lambda _: result)
+    assert counters(client, topic) == {"delivered": 2}
+    assert caplog.text.count("counts as success") == 1
 
+
+@pytest.mark.parametrize("group", ["", None])
+def test_empty_group_warns(client, topic, drain, caplog, group):
+    client.publish(topic, 1, key="k")
+    messages = []
+
+    drain(topic, messages.append, group=group)
+    assert [message.group for message in messages] == [group]
+    assert counters(client, topic) == {"delivered": 1}
+    assert "group is empty" in caplog.text
+
+
+def test_bad_handler_fails_at_once(topic, broker):
     for handler in [None, lambda: None, lambda message, ack: None]:
         with pytest.raises(TypeError, match="handler must be a function"):
             Worker(Client(broker.url), topic, handler)

@@ -13,10 +13,26 @@ export function checkNames<T extends object>(
   }
 }
 
-/** Throws if an argument after the last parameter has options, such as `dryRun`. `Array.map` passes an index there. */
+/** For a call that drops messages: throws if an argument after the last parameter has options, such as `dryRun`. */
 export function checkNoOptions(surplus: unknown): void {
+  const problem = describeSurplus(surplus);
+  if (problem) throw new TypeError(problem);
+}
+
+/** As `checkNoOptions`, for a call that can go ahead without them. */
+export function warnOfOptions(surplus: unknown): void {
+  const problem = describeSurplus(surplus);
+  if (problem) warn(problem);
+}
+
+export function warn(text: string): void {
+  process.emitWarning(text, "MortarMQWarning");
+}
+
+/** Only an object counts, because `Array.map` passes an index there. */
+function describeSurplus(surplus: unknown): string | undefined {
   const [name] = kindOf(surplus) === "Object" ? Object.keys(surplus as object) : [];
-  if (name !== undefined) throw new TypeError(`${JSON.stringify(name)} is in an argument that this call does not take`);
+  return name && `${JSON.stringify(name)} is in an argument that this call does not take`;
 }
 
 /** Throws if JSON would lose a part of the value: it turns a `Map` into `{}`, and `NaN` into `null`, or "not set". */

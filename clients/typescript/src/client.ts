@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 
-import { checkJson, checkNames, checkNoOptions } from "./checks.js";
+import { checkJson, checkNames, checkNoOptions, warnOfOptions } from "./checks.js";
 import { ConflictError, OutcomeUnknownError } from "./errors.js";
 import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS } from "./message.js";
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
@@ -74,7 +74,7 @@ export class Client {
    * @throws {OutcomeUnknownError} It may be stored. Publish it again with the error's `idempotencyKey`.
    */
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
-    checkNoOptions(arguments[3]);
+    warnOfOptions(arguments[3]);
     checkNames(options, PUBLISH_OPTIONS);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
     const [published] = await this.#produce(topic, [{ ...options, value, idempotencyKey }], idempotencyKey, {});
@@ -158,7 +158,7 @@ export class Client {
 
   /** Changes settings of a topic, all or none. Group settings apply only to groups that are created later. */
   async updateTopic(name: string, settings: Settings): Promise<Topic> {
-    checkNoOptions(arguments[2]);
+    warnOfOptions(arguments[2]);
     return this.#send({ method: "PATCH", path: path(name), body: settings });
   }
 
@@ -180,7 +180,7 @@ export class Client {
 
   /** Changes settings of a group, all or none. */
   async updateGroup(topic: string, group: string, settings: Settings): Promise<Group> {
-    checkNoOptions(arguments[3]);
+    warnOfOptions(arguments[3]);
     return this.#send({ method: "PATCH", path: path(topic, "groups", group), body: settings });
   }
 
@@ -213,7 +213,7 @@ export class Client {
 
   /** Returns dead letters to the groups in which they failed. Resolves when all are processed. */
   async redrive(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
-    checkNoOptions(arguments[2]);
+    warnOfOptions(arguments[2]);
     return this.#settleDeadLetters(topic, "redrive", selection);
   }
 

@@ -183,7 +183,8 @@ export class Consumer {
 
   #group(): Promise<Group & { stale?: true }> {
     const { topic, group } = this.#options;
-    return send(this.#nodes, { method: "GET", path: path(topic, "groups", group), signal: this.#polling.signal });
+    const target = path(topic, "groups", group || "default");
+    return send(this.#nodes, { method: "GET", path: target, signal: this.#polling.signal });
   }
 
   async #settle(): Promise<void> {

@@ -2,22 +2,41 @@
 
 import { types } from "node:util";
 
+import { Reject, Retry } from "./errors.js";
 import { Publish } from "./message.js";
 
 /** An error if a handler's result shows that it did not mean a plain ack. */
 export function findMistake(result: unknown): TypeError | undefined {
   if (result === undefined) return undefined;
-  if (result instanceof Error) return new TypeError(`the handler returned ${result.name} instead of throwing it`);
-  if (typeof result === "function") return new TypeError("the handler returned a function instead of doing its work");
+  if (result instanceof Reject || result instanceof Retry)
+    return new TypeError(`the handler returned ${result.name} instead of throwing it`);
+  if (result === Reject || result === Retry)
+    return new TypeError("the handler returned an error class instead of throwing an instance");
   if (types.isGeneratorObject(result))
     return new TypeError("the handler returned a generator instead of doing its work");
 
   for (const item of Array.isArray(result) ? result : []) {
     if (item instanceof Publish) return new TypeError("the handler's output would be lost; return one Publish");
-    if (item instanceof Promise) {
-      return new TypeError("the handler returned promises instead of doing its work; use Promise.all");
-    }
   }
+  return undefined;
+}
+
+/** Returns a check that warns once of a result that is probably a mistake, but that a correct handler can return too. */
+export function suspiciousResultCheck(warn: (text: string) => void): (result: unknown) => void {
+  let hasWarned = false;
+  return (result) => {
+    const kind = suspiciousKind(result);
+    if (!kind || hasWarned) return;
+
+    hasWarned = true;
+    warn(`the handler returned ${kind}, which counts as success`);
+  };
+}
+
+function suspiciousKind(result: unknown): string | undefined {
+  if (result instanceof Error) return "an error";
+  if (typeof result === "function") return "a function";
+  if (Array.isArray(result) && result.some(types.isPromise)) return "promises without Promise.all";
   return undefined;
 }
 

@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { checkJson, checkNames, checkNoOptions } from "./checks.js";
+import { checkJson, checkNames, warn, warnOfOptions } from "./checks.js";
 
 export interface PublishOptions {
   /** Messages with the same key are handled in order. */
@@ -30,7 +30,7 @@ export class Publish {
   readonly messages: readonly Outgoing[];
 
   constructor(topic: string, messages: readonly Outgoing[]) {
-    checkNoOptions(arguments[2]);
+    warnOfOptions(arguments[2]);
     this.topic = topic;
     this.messages = messages;
   }
@@ -185,7 +185,7 @@ export function encodeBatch(messages: readonly Outgoing[]): object[] {
 
   const encoded = messages.map(encode);
   const warning = encoded.map(warningFor).find(Boolean);
-  if (warning) process.emitWarning(warning, "MortarMQWarning");
+  if (warning) warn(warning);
   return encoded;
 }
 

@@ -6,12 +6,12 @@
 
 import { EventEmitter } from "node:events";
 import { setImmediate } from "node:timers/promises";
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
-import { checkNames } from "./checks.js";
-import { findMistake, markOutage } from "./handler.js";
+import { checkNames, warn } from "./checks.js";
+import { findMistake, markOutage, suspiciousResultCheck } from "./handler.js";
 import { Publish, type Delivery } from "./message.js";
 import { findTransactionControl } from "./sql.js";
 
@@ -45,6 +45,7 @@ export function idempotent(
   // Without a listener, an idle connection that breaks would end the process. The pool replaces it.
   if (pool instanceof EventEmitter && pool.listenerCount("error") === 0) pool.on("error", ignore);
 
+  const warnIfSuspicious = suspiciousResultCheck(warn);
   let hasTable = false;
   return async (message) => {
     const record = [scope ?? `${message.topic}/${message.group}`, checked(key(message))];
@@ -55,6 +56,8 @@ export function idempotent(
       const result = isNew && (await confineToTransaction(db, (confined) => apply(message, confined)));
       const mistake = findMistake(result);
       if (mistake) throw mistake;
+      warnIfSuspicious(result);
+
       // After a crash between the two commits, the function would be skipped and its output lost.
       if (result instanceof Publish)
         throw new TypeError(
@@ -140,7 +143,9 @@ async function confineToTransaction(db: PoolClient, apply: (db: PoolClient) => u
   });
 
   try {
-    const result = await apply(confined);
+    let result = await apply(confined);
+    // The writes of `items.map(async ...)` must commit with the key.
+    if (Array.isArray(result) && result.some(types.isPromise)) result = await Promise.all(result);
 
     // If an `await` is missing, a query that is still running can be followed by others. They belong to the effect.
     for (let awaited; awaited !== lastQuery;) {

@@ -8,10 +8,9 @@ import { checkNames } from "./checks.js";
 import { nodesOf, type Client } from "./client.js";
 import { Consumer, LEASE_MIN_MS, type Options } from "./consumer.js";
 import { Reject, Retry } from "./errors.js";
-import { findMistake, isOutage } from "./handler.js";
+import { findMistake, isOutage, suspiciousResultCheck } from "./handler.js";
 import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
 import { Publish, traced, type Delivery } from "./message.js";
-import { path } from "./request.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`. */
 export type Handler = (message: Delivery) => unknown;
@@ -45,6 +44,7 @@ export class Worker {
   readonly #handler: Handler;
   readonly #options: Options;
   readonly #duplicates: number;
+  readonly #warnIfSuspicious: (result: unknown) => void;
   #current: { consumer: Consumer; done: Promise<void> } | undefined;
   /** Whether `stop` was called while the worker was not running. */
   #isStopped = false;
@@ -67,8 +67,8 @@ export class Worker {
       if (!isValid) throw new RangeError(rule);
     }
 
-    // The broker takes an empty group for `default`.
-    path(topic, group);
+    // The name stays as given, because it is part of the scope of recorded `idempotent` keys.
+    if (group === "") logger.warn(`mortarmq ${topic}: the group is empty, so the worker consumes from \`default\``);
     if (handler.length > 1) {
       logger.warn(
         `mortarmq ${topic}/${group}: the handler gets only a message, and no callback; its return is the ack`,
@@ -77,6 +77,9 @@ export class Worker {
 
     this.#client = client;
     this.#handler = handler;
+    this.#warnIfSuspicious = suspiciousResultCheck((text) => {
+      logger.warn(`mortarmq ${topic}/${group}: ${text}`);
+    });
     this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, logger };
     this.#duplicates = duplicates;
   }
@@ -158,6 +161,8 @@ export class Worker {
         consumer.stop({ error: mistake });
         return RELEASE;
       }
+      this.#warnIfSuspicious(result);
+
       if (Math.random() < this.#duplicates && !lease.isLost) result = await traced.run(context, this.#handler, message);
       const output = result;
       return output instanceof Publish ? await traced.run(context, () => consumer.commit(lease, output)) : ACK;

@@ -172,3 +172,9 @@ test("a bad argument fails at once", async (t) => {
   assert.throws(() => handler(), /third argument/);
   assert.throws(() => idempotent(new pg.Client(), { key: () => 1 }, insert), /needs a pg.Pool/);
 });
+
+test("an array of promises commits with the key", async (t) => {
+  const { handler, effects } = await database(t);
+  await handler((message, db) => [insert(message, db), sleep(50).then(() => insert(message, db))])(delivery(1));
+  assert.deepEqual(await effects(), ["g", "g"]);
+});

@@ -204,11 +204,18 @@ test("a likely mistake is stored with a warning", async (t) => {
   assert.deepEqual(warnings, ["dropped", "dropped", "only stored"]);
 });
 
-test("surplus options are rejected", async () => {
+test("a publish warns of surplus options", async (t) => {
+  const topic = await newTopic();
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+
+  assert.deepEqual(await client.publish(topic, 1, { key: "k" }, { delayMs: 1 }), at(1, false));
+  assert.equal(new Publish(topic, batchOf(1), { delayMs: 1 }).topic, topic);
+  assert.equal(mock.callCount(), 2);
+});
+
+test("a destructive call rejects surplus options", async () => {
   const topic = await newTopic();
   for (const call of [
-    () => client.publish(topic, 1, { key: "k" }, { delayMs: 1 }),
-    async () => new Publish(topic, batchOf(1), { delayMs: 1 }),
     () => client.seek(topic, "default", "latest", { partition: 1 }),
     () => client.purge(topic, "default", { dryRun: true }),
     () => client.purgeDeadLetters(topic, {}, { dryRun: true }),

@@ -297,26 +297,35 @@ test("an unknown option is named", async () => {
   await assert.rejects(new Worker(client, "jobs", () => {}).run({ until_empty: true }), /unknown name "until_empty"/);
 });
 
-test("P4: a mistaken result or an empty group acks nothing", async (t) => {
+test("P4: a mistaken result acks nothing", async (t) => {
   const topic = await newTopic();
   await client.publish(topic, 1);
 
   for (const [result, mistake] of [
     [new Retry("later", { delayMs: 1 }), /instead of throwing/],
     [[new Publish(topic, batchOf(1))], /output would be lost/],
-    [[sleep(1)], /Promise.all/],
-    [() => {}, /instead of doing its work/],
   ]) {
     await assert.rejects(
       drain(t, topic, () => result),
       mistake,
     );
   }
-  assert.throws(() => new Worker(client, topic, () => {}, { group: "" }), /not the name/);
   assert.deepEqual(await counters(topic), { depth: 1 });
 });
 
 test("a handler with a callback gets a warning", async (t) => {
   const { log } = start(t, await newTopic(), (_message, done) => done());
   assert.match(log[0], /no callback/);
+});
+
+test("a suspicious result or an empty group warns once", async (t) => {
+  for (const [result, group] of [[new Error()], [() => {}], [[sleep(1)]], [undefined, ""]]) {
+    const topic = await newTopic();
+    await client.publishBatch(topic, batchOf(2));
+
+    const { log, done } = start(t, topic, () => result, { group, untilEmpty: true });
+    await done;
+    assert.deepEqual(await counters(topic), { delivered: 2 });
+    assert.equal(log.filter((line) => /counts as success|group is empty/.test(line)).length, 1);
+  }
 });

@@ -132,7 +132,7 @@ class Consumer:
                 wait = _TICK if self._until_empty else _POLL_WAIT
                 await self._accept(received)
                 if self._until_empty and not received and self.leases.is_empty():
-                    group = await self._read("groups", self._options.group)
+                    group = await self._read("groups", self._options.group or "default")
                     if group["depth"] == 0 and "stale" not in group:
                         self.stop()
             except _TRANSIENT as error:
@@ -171,7 +171,7 @@ class Consumer:
             self.leases.add(received)
 
     async def _learn_order(self) -> None:
-        topic, group = self._options.topic, self._options.group
+        topic, group = self._options.topic, self._options.group or "default"
         self.leases.is_ordered = (await self._read("groups", group))["settings"]["order"] == "key"
         self._is_order_known = True
         if not self.leases.is_ordered:

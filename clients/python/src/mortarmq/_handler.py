@@ -4,13 +4,15 @@ import asyncio
 import concurrent.futures
 import functools
 import inspect
+from collections.abc import Sequence
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
 from .errors import Reject, Retry
-from .message import Outgoing, Publish
+from .message import Delivery, Outgoing, Publish, log
 
 _FUNCTIONS = (FunctionType, MethodType, functools.partial)
-_UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, asyncio.Future, concurrent.futures.Future, map)
+_UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, map)
+_FUTURES = (asyncio.Future, concurrent.futures.Future)
 _OUTAGE_NOTE = "The database was unavailable, so the idempotent function did not run."
 
 
@@ -47,12 +49,41 @@ def find_mistake(result: object) -> TypeError | None:
     """An error if a handler's result shows that it did not mean a plain ack."""
     if result is None or isinstance(result, Publish):
         return None
-    if isinstance(result, BaseException) or result is Reject or result is Retry:
+    if isinstance(result, Reject | Retry) or result is Reject or result is Retry:
         return TypeError(f"the handler returned {result!r} instead of raising it")
 
-    for item in result if isinstance(result, list | tuple) else [result]:
+    if isinstance(result, _UNFINISHED):
+        return TypeError(f"the handler returned {result!r} instead of doing its work")
+
+    for item in _items(result):
         if isinstance(item, Publish | Outgoing):
             return TypeError("the handler's output would be lost; return one Publish(topic, messages)")
-        if isinstance(item, _UNFINISHED) or isinstance(result, _FUNCTIONS):
+        if inspect.iscoroutine(item) and inspect.getcoroutinestate(item) == inspect.CORO_CREATED:
             return TypeError(f"the handler returned {item!r} instead of doing its work")
     return None
+
+
+def warn_if_suspicious(message: Delivery, result: object) -> None:
+    """Reports a result that is probably a mistake, but that a correct handler can return too."""
+    if result is None:
+        return
+
+    if isinstance(result, BaseException):
+        _warn_once(message.topic, message.group, "an exception")
+    elif isinstance(result, _FUNCTIONS):
+        _warn_once(message.topic, message.group, "a function")
+    elif has_pending_future(result):
+        _warn_once(message.topic, message.group, "a pending future")
+
+
+def has_pending_future(result: object) -> bool:
+    return any(isinstance(item, _FUTURES) and not item.done() for item in _items(result))
+
+
+def _items(result: object) -> Sequence[object]:
+    return result if isinstance(result, list | tuple) else [result]
+
+
+@functools.lru_cache(1024)
+def _warn_once(topic: str, group: str, kind: str) -> None:
+    log.warning("%s/%s: the handler returned %s, which counts as success", topic, group, kind)

@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Callable
 from uuid import UUID
 
-from ._handler import find_mistake
+from ._handler import find_mistake, has_pending_future, warn_if_suspicious
 from .message import Delivery, Publish
 
 BusinessKey = Callable[[Delivery], str | int | UUID]
@@ -29,3 +29,8 @@ def check_finished(message: Delivery, result: object) -> None:
         if inspect.iscoroutine(result):
             result.close()
         raise mistake
+
+    # The key would commit without the future's writes.
+    if has_pending_future(result):
+        raise TypeError("the handler returned a pending future instead of doing its work")
+    warn_if_suspicious(message, result)

@@ -269,7 +269,7 @@ def _dead_letter(fields: dict[str, Any]) -> DeadLetter:
 
 
 def _settle_dead_letters(topic: str, action: str, selection: Selection) -> Operation[views.DeadLetterCounts]:
-    if "action" in selection:
+    if selection.get("action", action) != action:
         raise TypeError("action is not an option: call `redrive` or `purge_dead_letters`")
 
     body = {**selection, "action": action}

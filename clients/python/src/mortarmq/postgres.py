@@ -169,7 +169,8 @@ def _checkouts(pool: _AnyPool) -> Iterator[_Checkout]:
     if _is_inherited(pool):
         raise InheritedPoolError("the pool was opened in another process or event loop; open it where it is used")
 
-    for remaining in range(pool.max_size, -1, -1):
+    # A wrapper of a pool may have only `connection`.
+    for remaining in range(getattr(pool, "max_size", 1), -1, -1):
         yield _Checkout(is_last=remaining == 0)
 
 

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from ._fork import ExitInChild
 from ._handler import check_callable, mark_outage
 from ._idempotent import BusinessKey, check_finished, record_of
-from .message import Delivery
+from .message import Delivery, log
 
 _CREATE = """
 CREATE TABLE IF NOT EXISTS _mortarmq_handled (
@@ -43,7 +43,7 @@ def idempotent(
     if isinstance(database, sqlite3.Connection):
         raise TypeError("database must be a file or a function that opens a connection, not a Connection")
     if database in ("", ":memory:"):
-        raise ValueError(f"the database {database!r} would lose each effect when its connection closes; pass a file")
+        log.warning("the database %r forgets each effect and key at once; outside a test, pass a file", database)
 
     connect = database if callable(database) else functools.partial(sqlite3.connect, database, timeout=_BUSY_TIMEOUT)
 

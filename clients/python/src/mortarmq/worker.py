@@ -14,14 +14,13 @@ from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options
 from ._fork import ExitInChild, ProcessId, process_id
-from ._handler import InheritedPoolError, check_callable, find_mistake, is_outage
+from ._handler import InheritedPoolError, check_callable, find_mistake, is_outage, warn_if_suspicious
 from ._leases import ACK, RELEASE, Lease, Settlement
-from ._operations import path
 from ._runtime import Tasks, Threads
 from ._signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from .client import AsyncClient, Client
 from .errors import Reject, Retry
-from .message import Delivery, Publish, check_str, handled, log, milliseconds
+from .message import Delivery, Publish, handled, log, milliseconds
 
 C = TypeVar("C", Client, AsyncClient)
 R = TypeVar("R")
@@ -67,9 +66,9 @@ class _BaseWorker(Generic[C, R]):
                 raise ValueError(rule)
 
         check_callable("handler", handler, "message")
-        # The broker takes a missing or empty group for `default`.
-        check_str("group", group)
-        path(topic, group)
+        # The name stays as given, because it is part of the scope of recorded `idempotent` keys.
+        if not group:
+            log.warning("%s: the group is empty, so the worker consumes from the group `default`", topic)
 
         self._client: C = client
         self._handler, self._duplicates = handler, duplicates
@@ -188,6 +187,7 @@ class Worker(_BaseWorker[Client, object]):
                 return self._stop_and_release(TypeError(f"the handler returned {result!r} instead of doing its work"))
             if mistake := find_mistake(result):
                 return self._stop_and_release(mistake)
+            warn_if_suspicious(message, result)
 
             if self._is_duplicated(message):
                 with ExitInChild():
@@ -260,6 +260,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
                 returned = await result
             if mistake := find_mistake(returned):
                 return self._stop_and_release(mistake)
+            warn_if_suspicious(message, returned)
 
             if self._is_duplicated(message):
                 with ExitInChild():
