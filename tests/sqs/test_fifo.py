@@ -104,6 +104,15 @@ def test_ids_keep_their_scope(create, old, new):
     assert queue.counts() == (3, 0, 0)
 
 
+def test_ids_survive_a_cleared_scope(node, create_json):
+    queue = create_json(fifo=True, DeduplicationScope="messageGroup")
+    first = queue.send()
+
+    node.http("PATCH", f"/v1/topics/{queue.name}/sqs", {"attributes": {"DeduplicationScope": ""}})
+
+    assert queue.send() == first
+
+
 def test_ids_survive_attribute_changes(create):
     queue = create(fifo=True)
     first = queue.send()

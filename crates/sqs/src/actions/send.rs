@@ -117,14 +117,14 @@ impl<'a> Target<'a> {
         Ok(record)
     }
 
-    /// The key of a deduplication id in the queue's scope, and its key in the other scope if the queue may have had that one.
+    /// The key of a deduplication id in the queue's scope, and its key in the other scope, which the queue may have had.
     fn deduplication_keys(&self, message: &Outgoing<'_>, id: &str) -> (IdempotencyKey, Option<IdempotencyKey>) {
         let in_queue = IdempotencyKey::of(id.as_bytes());
-        let Some(scope) = Name::DeduplicationScope.stored(&self.listing.profile) else { return (in_queue, None) };
+        let scope = Name::DeduplicationScope.stored(&self.listing.profile);
 
         // An id has no spaces, so these keys are unambiguous.
         let in_group = IdempotencyKey::of(format!("{} {id}", message.group_id.unwrap_or("")).as_bytes());
-        let (key, alternate) = if scope == "messageGroup" { (in_group, in_queue) } else { (in_queue, in_group) };
+        let (key, alternate) = if scope == Some("messageGroup") { (in_group, in_queue) } else { (in_queue, in_group) };
 
         let has_apply_version_3 = self.request.service().catalog().lineage.cluster_id().is_some();
         (key, has_apply_version_3.then_some(alternate))
