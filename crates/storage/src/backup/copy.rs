@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
+
 use super::{BackupError, PIECE_BYTES, failed, read_with_gaps, require_only};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointFile, LoadedCheckpoint, encode_head};
 use crate::disk::{Disk, DiskFile, UnsyncedFiles, create_dir_durable};
@@ -80,7 +82,7 @@ impl Copier<'_> {
                 return Ok(listed.crc);
             }
             Ok(source) => read_with_gaps(&*source, listed.bytes),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(failed("read", &from)(error)),
+            Err(error) if !is_damage(&error) => return Err(failed("read", &from)(error)),
             Err(_) => vec![0; listed.bytes as usize],
         };
 
@@ -99,6 +101,12 @@ impl Copier<'_> {
     }
 }
 
+/// Whether a file cannot be opened because it is lost, and not because this process lacks a permission or a resource.
+fn is_damage(error: &io::Error) -> bool {
+    !matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::OutOfMemory)
+        && !matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
 /// Copies a file piece by piece. Returns whether it was readable and had the listed checksum.
 fn copy_intact(source: &dyn DiskFile, listed: &CheckpointFile, target: &dyn DiskFile) -> io::Result<bool> {
     let mut crc = 0;
@@ -112,4 +120,15 @@ fn copy_intact(source: &dyn DiskFile, listed: &CheckpointFile, target: &dyn Disk
         crc = crc32c::crc32c_append(crc, &piece);
     }
     Ok(crc == listed.crc)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Errno, is_damage};
+
+    #[test]
+    fn lack_of_resources_is_no_damage() {
+        let errors = [Errno::NOENT, Errno::IO, Errno::ACCESS, Errno::MFILE, Errno::NOMEM];
+        assert_eq!(errors.map(|errno| is_damage(&errno.into())), [true, true, false, false, false]);
+    }
 }
