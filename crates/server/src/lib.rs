@@ -34,7 +34,7 @@ pub use mortarmq_storage::{
 
 pub use mortarmq_service::access;
 /// Access control, for the commands that create tokens.
-pub use mortarmq_service::audit::TARGET as AUDIT_TARGET;
+pub use mortarmq_service::access::audit::TARGET as AUDIT_TARGET;
 
 /// Schema comparison, so that `topology` sees a change only where the broker does.
 pub use mortarmq_service::schema;

@@ -6,6 +6,10 @@
 //! # Source
 //! docs/operating/security.md.
 
+pub mod audit;
+pub mod headers;
+pub(crate) mod login;
+pub(crate) mod ownership;
 mod passwords;
 mod read;
 
@@ -103,7 +107,7 @@ impl Access {
 
         for (holders, others, operation) in [(&old, &*new, "remove credential"), (&*new, &old, "add credential")] {
             for holder in holders.iter().filter(|holder| !others.contains(holder)) {
-                crate::audit::log_reload(operation, &holder.name, &holder.grants);
+                crate::access::audit::log_reload(operation, &holder.name, &holder.grants);
             }
         }
     }

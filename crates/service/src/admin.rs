@@ -9,8 +9,8 @@ use mortarmq_types::Position;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::access::Action;
-use crate::audit::Audit;
-use crate::login::{Caller, forbidden};
+use crate::access::audit::Audit;
+use crate::access::login::{Caller, forbidden};
 use crate::queue::{Queue, mismatch};
 
 /// Limits on concurrent queries and operations. They are separate, so that one slow kind does not block the others.

@@ -5,18 +5,14 @@
 //! to the leader. The wire protocol keeps its own sessions, but uses the same [`access`] rules and schema validation.
 //!
 //! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links` and `users`.
-//! `ownership` decides who may manage a topic.
+//! `access::ownership` decides who may manage a topic.
 
 pub mod access;
 mod admin;
-pub mod audit;
 mod backend;
-pub mod headers;
 mod limits;
 mod links;
-mod login;
 mod messages;
-mod ownership;
 mod profiles;
 mod queue;
 mod schemas;
@@ -25,10 +21,10 @@ mod transactions;
 mod users;
 mod warnings;
 
+pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
-pub use login::{Caller, Credentials};
 pub use messages::{Contents, Message, Messages, Publish, Receive, Visibility};
 pub use mortarmq_schema as schema;
 pub use profiles::QueueEdit;

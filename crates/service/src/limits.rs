@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use mortarmq_node::{ErrorCode, Failure};
 
-use crate::login::Caller;
+use crate::access::login::Caller;
 use crate::queue::lock;
 
 /// The limits per identity. A batch counts as its number of messages, and 0 means no limit.

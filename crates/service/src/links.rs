@@ -10,9 +10,9 @@ use mortarmq_shard::{LinkError, Listing, NewLink, Refusal};
 use mortarmq_types::Position;
 use serde_json::json;
 
-use crate::audit::Audit;
-use crate::login::Caller;
-use crate::ownership::not_owner;
+use crate::access::audit::Audit;
+use crate::access::login::Caller;
+use crate::access::ownership::not_owner;
 use crate::queue::{Queue, mismatch, unknown_topic};
 use crate::schemas::refused;
 use crate::topics::described;

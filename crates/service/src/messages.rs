@@ -17,10 +17,10 @@ use mortarmq_shard::{
 use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
 use mortarmq_wire::{RecordBody, write_body};
 
+use crate::access::headers::strip_reserved;
+use crate::access::login::Caller;
 use crate::access::{Action, digest_of};
-use crate::headers::strip_reserved;
 use crate::limits::Permit;
-use crate::login::Caller;
 use crate::queue::{Queue, mismatch, stopping};
 use crate::schemas::in_message;
 

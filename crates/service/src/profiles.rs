@@ -10,8 +10,8 @@ use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Catalog, EndMove, Listing, MoveStatus, Profile, Setting, StartMove};
 use serde_json::json;
 
-use crate::audit::Audit;
-use crate::login::{Caller, forbidden};
+use crate::access::audit::Audit;
+use crate::access::login::{Caller, forbidden};
 use crate::queue::{Queue, SYNC_TURN_MAX, mismatch};
 
 /// A change of a topic, its queue and its profile, which is applied entirely or not at all.

@@ -10,9 +10,9 @@ use mortarmq_types::Position;
 use serde_json::json;
 
 use crate::access::Action;
-use crate::audit::Audit;
+use crate::access::audit::Audit;
+use crate::access::login::Caller;
 use crate::links::Parent;
-use crate::login::Caller;
 use crate::queue::{Queue, mismatch};
 use crate::schemas::refused;
 

@@ -7,7 +7,7 @@ use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{Listing, Published};
 use mortarmq_types::Position;
 
-use crate::login::Caller;
+use crate::access::login::Caller;
 use crate::messages::{Publish, check_group, encode_bodies};
 use crate::queue::{Queue, mismatch};
 

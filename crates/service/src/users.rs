@@ -7,9 +7,9 @@ use mortarmq_shard::names::check_name;
 use mortarmq_shard::{Catalog, ChangeUser, UserChange};
 use serde_json::json;
 
+use crate::access::audit::Audit;
+use crate::access::login::{Caller, forbidden};
 use crate::access::{Action, Grant, NAME_BYTES_MAX, ROOT, check_grant, stored_grants};
-use crate::audit::Audit;
-use crate::login::{Caller, forbidden};
 use crate::queue::Queue;
 
 impl Queue {

@@ -121,7 +121,7 @@ fn attributes_in<'a>(headers: &[(&'a [u8], &'a [u8])], types: Option<&str>) -> V
 const RESERVED: &str = "mortarmq-";
 /// A JSON object with the type of each attribute that is not a plain `String`.
 const TYPES: &str = "mortarmq-sqs-types";
-const SENDER: &str = mortarmq_service::headers::SENDER_HEADER;
+const SENDER: &str = mortarmq_service::access::headers::SENDER_HEADER;
 const SENT_AT: &str = "mortarmq-sqs-sent-at";
 const DEDUPLICATION_ID: &str = "mortarmq-sqs-deduplication-id";
 const TRACE: &str = "mortarmq-sqs-trace";

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use mortarmq_service::audit::Audit;
+use mortarmq_service::access::audit::Audit;
 
 /// The outstanding requests, oldest first. Pulls are answered out of order, so they are only counted.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::BytesMut;
 use mortarmq_node::{Failure, Request, Source};
 use mortarmq_service::access::Action;
-use mortarmq_service::headers::strip_reserved;
+use mortarmq_service::access::headers::strip_reserved;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, Times};

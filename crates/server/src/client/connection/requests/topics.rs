@@ -1,8 +1,8 @@
 //! DECLARE and METADATA.
 
 use mortarmq_node::{Failure, Request};
+use mortarmq_service::access::audit::Audit;
 use mortarmq_service::access::{Action, Rights};
-use mortarmq_service::audit::Audit;
 use mortarmq_wire::ops::{Declare, Metadata};
 use mortarmq_wire::{DecodeError, ErrorCode, Op};
 

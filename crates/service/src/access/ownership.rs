@@ -14,9 +14,9 @@ use mortarmq_shard::{Catalog, Listing, Refusal};
 use mortarmq_types::Position;
 use serde_json::json;
 
+use crate::access::audit::Audit;
+use crate::access::login::{Caller, forbidden};
 use crate::access::{Action, Rights};
-use crate::audit::Audit;
-use crate::login::{Caller, forbidden};
 use crate::queue::{Queue, unknown_topic};
 use crate::topics::described;
 
