@@ -71,6 +71,8 @@ pub struct Config {
     pub limits: mortarmq_service::Limits,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The directory that the file names, if only the same path in the working directory holds data.
+    pub unused_data_dir: Option<PathBuf>,
     /// The size at which a new journal file is started.
     ///
     /// # Units
@@ -296,7 +298,7 @@ impl Settings {
         let checked = |name, address| addresses::check(name, address, find(name).is_some(), reach);
         let address = |name: &'static str| checked(name, value(name).address());
         let optional = |name| value(name).optional_address().map(|address| checked(name, address)).transpose();
-        let data_dir = paths::data_dir(value("data_dir").path(), find("data_dir").map(|(.., source)| source))?;
+        let (data_dir, unused_data_dir) = paths::data_dir(value("data_dir").path(), Some(&self.source("data_dir")))?;
         let file = |name| Some(paths::file(value(name).file()?, find(name).map(|(.., source)| source)));
         let count = |name| u32::try_from(value(name).number()).expect("the key's range fits in 32 bits");
         let node_id = NodeId::new(u16::try_from(value("node_id").number()).expect("the key's range fits in 16 bits"));
@@ -332,6 +334,7 @@ impl Settings {
             ws_origins: value("ws_origins").origins(),
             listen_admin: address("listen_admin")?,
             data_dir,
+            unused_data_dir,
             journal_file_bytes: value("journal_file_bytes").number(),
             journal_keep_bytes: value("journal_keep_bytes").number(),
             snapshot_journal_bytes: value("snapshot_journal_bytes").number(),

@@ -89,7 +89,13 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
         let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()));
         (Stop::new()?, reload::Wish::new()?)
     };
+
     warn_of_readable_secrets(config, origins);
+    if let Some(unused) = &config.unused_data_dir {
+        let used = &config.data_dir;
+        tracing::warn!("using {used:?} in the working directory, as {unused:?} has no data; make data_dir absolute");
+    }
+
     let Some(started) = start(config, &runtime, &mut stop)? else {
         tracing::info!("stopped during startup");
         return Ok(());

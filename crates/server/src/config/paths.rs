@@ -12,11 +12,11 @@ pub(super) fn file(path: PathBuf, source: Option<&Source>) -> PathBuf {
     if !resolved.exists() && path.exists() { path } else { resolved }
 }
 
-/// Resolves the data directory.
+/// Resolves the data directory. Also returns the one beside the configuration file, if it is passed over.
 ///
 /// # Errors
 /// If both places hold a node's data. The wrong choice would look like a loss of messages.
-pub(super) fn data_dir(path: PathBuf, source: Option<&Source>) -> Result<PathBuf, ConfigError> {
+pub(super) fn data_dir(path: PathBuf, source: Option<&Source>) -> Result<(PathBuf, Option<PathBuf>), ConfigError> {
     let resolved = resolve_relative(&path, source);
     match [&path, &resolved].map(|dir| dir.join("identity").canonicalize().ok()) {
         [Some(here), Some(there)] if here != there => Err(ConfigError::Value {
@@ -29,8 +29,8 @@ pub(super) fn data_dir(path: PathBuf, source: Option<&Source>) -> Result<PathBuf
                 resolved.display()
             ),
         }),
-        [Some(_), None] => Ok(path),
-        [Some(_) | None, _] => Ok(resolved),
+        [Some(_), None] => Ok((path, Some(resolved))),
+        [Some(_) | None, _] => Ok((resolved, None)),
     }
 }
 

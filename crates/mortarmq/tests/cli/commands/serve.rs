@@ -50,6 +50,21 @@ fn a_port_in_use_fails_the_start_before_anything_is_written() {
 }
 
 #[test]
+fn data_in_the_working_directory_gives_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    drop(Started::of(&mut serve(dir, "127.0.0.1:0")));
+    std::fs::create_dir(dir.join("new")).unwrap();
+    std::fs::write(dir.join("new/node.toml"), "data_dir = 'data'").unwrap();
+
+    let log = std::fs::File::create(dir.join("log")).unwrap();
+    drop(Started::of(serve(dir, "127.0.0.1:0").args(["--config", "new/node.toml"]).stderr(log)));
+
+    let log = std::fs::read_to_string(dir.join("log")).unwrap();
+    assert!(log.contains(r#"using "data" in the working directory, as "new/data" has no data"#), "{log}");
+}
+
+#[test]
 fn dev_keeps_a_loopback_address_from_the_environment_and_systemd_is_notified() {
     let (folder, admin) = (tempfile::tempdir().unwrap(), format!("127.0.0.1:{}", free_port()));
     let systemd = UnixDatagram::bind(folder.path().join("notify")).unwrap();
