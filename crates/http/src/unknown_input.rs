@@ -75,6 +75,11 @@ impl KnownInputs {
     fn check_headers(&self, inputs: &RouteInputs, headers: &HeaderMap) -> Result<(), Refusal> {
         for name in headers.keys() {
             let name = name.as_str();
+            if name.starts_with("ide") && resembles(name, "idempotency-key") && !headers.contains_key("idempotency-key")
+            {
+                return Err(Refusal::parameter(format!("unknown header {name}; did you mean Idempotency-Key?")));
+            }
+
             let bare = name.strip_prefix("x-").unwrap_or(name);
             if !bare.starts_with("mortar") || name.starts_with("mortar-header-") {
                 continue;
@@ -210,6 +215,7 @@ fn resembles(given: &str, known: &str) -> bool {
 /// The options, of any route, that select messages or decide what happens to them.
 const OPTIONS: &[&str] = &[
     "delay_ms",
+    "dry",
     "dry_run",
     "extend",
     "from",

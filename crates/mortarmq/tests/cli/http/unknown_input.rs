@@ -74,6 +74,7 @@ fn misplaced_option_changes_nothing() {
         ("GET", "/consume?partition=0&sequence=1", "", "sequence"),
         ("GET", "/peek?offset=5", "", "offset"),
         ("GET", "/dlq?reason=rejected", "", "reason"),
+        ("POST", "/purge?dry=1", "", "dry"),
         ("POST", "/purge?group=other", "", "JSON body"),
         ("POST", "/dlq?dry_run=true", r#"{"action":"purge"}"#, "dry_run"),
         ("POST", "/dlq?sequences=1", r#"{"action":"purge"}"#, "sequences"),
@@ -83,7 +84,15 @@ fn misplaced_option_changes_nothing() {
     ] {
         api.send(method, &format!("{}{suffix}", jobs.path), body).expect_refused(400, cause);
     }
-    for header in ["mortar-delay", "x-mortar-delay-ms", "mortarmq-delay-ms", "mortar_delay_ms", "mortar-key"] {
+    for header in [
+        "mortar-delay",
+        "x-mortar-delay-ms",
+        "mortarmq-delay-ms",
+        "mortar_delay_ms",
+        "mortar-key",
+        "idempotency_key",
+        "idempotence-key",
+    ] {
         jobs.with(header, "5").produce("", "1").expect_refused(400, header);
         jobs.with(header, "5").post("/produce/batch", batch).expect_refused(400, header);
     }
