@@ -12,6 +12,7 @@ use clap::parser::ValueSource;
 use super::{Context, probe};
 use crate::admin::{self, DEFAULT_ADMIN};
 use crate::errors::Failure;
+use crate::output::warn;
 use crate::session::{self, DEFAULT_SERVER};
 use crate::tls::TlsArgs;
 
@@ -94,14 +95,25 @@ impl Selection<'_> {
         None
     }
 
-    /// Describes an address in use that the environment has put in place of the context's.
-    pub(super) fn environment_override(&self) -> Option<String> {
-        let mut addresses = self.used.iter().map(|listener| self.address(*listener));
-        let found = addresses.find(|address| {
-            address.source == Source::Environment
-                && self.stored(address.listener).is_some_and(|stored| !address.is_within(&stored))
-        });
-        found.map(|address| address.to_string())
+    /// Checks the addresses that the environment has put in place of those of an explicit `--context`, and warns of each.
+    ///
+    /// # Errors
+    /// If one belongs to another cluster.
+    pub(super) fn check_environment(&self) -> Result<(), Failure> {
+        for &listener in self.used {
+            let address = self.address(listener);
+            let Some(stored) = self.stored(listener) else { continue };
+            if address.source != Source::Environment || address.is_within(&stored) {
+                continue;
+            }
+
+            if matches!(self.is_one_cluster(&address, &stored), Ok(false)) {
+                let cause = format!("--context selects {stored}, but {address} is another cluster");
+                return Err(Failure::arguments(cause, "unset MORTARMQ_SERVER and MORTARMQ_ADMIN, or omit --context"));
+            }
+            warn(format_args!("{address} overrides the address of --context"));
+        }
+        Ok(())
     }
 
     /// Both addresses, the one of lower precedence first; `None` if they need no comparison.

@@ -34,10 +34,8 @@ pub(crate) fn parse() -> Result<Cli, Failure> {
     let selection = Selection { matches: flags, context: &context, tls: typed(leaf(&matches).1), used };
     selection.check()?;
 
-    if flags.value_source("context") == Some(ValueSource::CommandLine)
-        && let Some(address) = selection.environment_override()
-    {
-        warn(format_args!("{address} overrides the address of --context"));
+    if flags.value_source("context") == Some(ValueSource::CommandLine) {
+        selection.check_environment()?;
     }
     if context.token.is_some()
         && !flags.contains_id("token")

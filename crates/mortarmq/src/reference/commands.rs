@@ -54,6 +54,7 @@ A broker has a client address (`--server`) and an admin address (`--admin`). Eac
 
 - A command that needs the other address first checks, without a token, that both are one cluster. It exits with 2 if they are not,
   and with 3 if one does not respond.
+- With `--context`, it also exits with 2 if the environment names another cluster.
 - A context's token goes only to the context's addresses and to other nodes of their cluster, unless the context has no address.
 - Brokers up to 0.2.0 cannot be compared. Give both of their addresses, and the token, in the same way.
 

@@ -20,6 +20,7 @@ fn mixed_addresses_must_be_one_cluster() {
         (&["topics", "purge", "orders"][..], &dev_server[..]),
         (&["topics", "create", "child", "--parent", "orders"], &dev_server),
         (&["topics", "delete", "orders"], &dev_admin),
+        (&["-c", "prod", "topics", "delete", "orders"], &[dev_server[0], dev_admin[0]]),
         (&["topics", "create", "new", "-a", &dev.admin_addr], &[]),
         (&["-s", &dev.client_addr, "groups", "delete", "orders/g"], &prod_admin),
         (&["topology", "apply", "-", "-s", &prod.client_addr, "-a", &dev.admin_addr], &[]),
@@ -31,7 +32,7 @@ fn mixed_addresses_must_be_one_cluster() {
     // One address is enough for a command that uses only that one.
     is_done(&run(home, &["topics", "create", "new"], &dev_server));
     is_done(&run(home, &["topics", "describe", "new"], &dev_admin));
-    let overridden = run(home, &["topics", "list", "-c", "prod"], &dev_server);
+    let overridden = run(home, &["groups", "list", "-c", "prod"], &[("MORTARMQ_ADMIN", &prod.listen.http)]);
     assert!(overridden.stderr.contains("overrides the address of --context"), "{overridden:?}");
 
     let down = Broker::new(&home.join("down"), &[]);
