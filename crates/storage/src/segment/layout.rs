@@ -267,14 +267,19 @@ impl IndexRow {
         line
     }
 
-    /// Parses the entry of `seq`. Returns `None` if it fails its checksum.
+    /// Parses the stored entry of `seq`. Returns `None` if it is damaged.
     pub(super) fn parse(line: &[u8], seq: Seq, topic: TopicIncarnation, partition: Partition) -> Option<Self> {
+        // One zeroed entry in 65,536 passes the checksum, but no stored record starts at offset 0.
+        Self::parse_received(line, seq, topic, partition).filter(|row| row.offset != 0)
+    }
+
+    /// Parses an entry from a peer, whose offset is 0 if the peer has not written the record yet.
+    pub(super) fn parse_received(line: &[u8], seq: Seq, topic: TopicIncarnation, partition: Partition) -> Option<Self> {
         let mut fields = line;
         let (key_hash, payload_bytes) = (KeyHash::new(fields.get_u64_le()), fields.get_u32_le());
         let (offset, expires_at_ms) = (fields.get_u32_le(), fields.get_uint_le(6));
         let parsed = Self { entry: IndexEntry { seq, key_hash, payload_bytes, expires_at_ms }, offset };
-        // One zeroed entry in 65,536 passes the check, but no record starts at offset 0.
-        (offset != 0 && parsed.encode(topic, partition) == line).then_some(parsed)
+        (parsed.encode(topic, partition) == line).then_some(parsed)
     }
 }
 

@@ -130,7 +130,7 @@ impl SegmentRecord {
             return Err("the range does not hold records");
         };
         let given = Given::parse(data, (topic, partition), seq)?;
-        let line = IndexRow::parse(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
+        let line = IndexRow::parse_received(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
         let position = PositionHeader::parse(&given.records, topic, partition);
         let (Some(line), Some(position)) = (line, position) else {
             return Err("the received record fails its checksum");
@@ -225,8 +225,8 @@ impl Given {
         let (mut begin, mut ends, mut rest) = (0, Vec::new(), &records[..]);
         for (line, seq) in lines.chunks_exact(INDEX_ENTRY_BYTES).zip(first.get()..) {
             let seq = Seq::new(seq);
-            let line =
-                IndexRow::parse(line, seq, topic, partition).ok_or("a received index entry fails its checksum")?;
+            let line = IndexRow::parse_received(line, seq, topic, partition)
+                .ok_or("a received index entry fails its checksum")?;
             let position =
                 PositionHeader::parse(rest, topic, partition).ok_or("a received position header fails its checksum")?;
             let record = rest.get(POSITION_BYTES..).and_then(|rest| rest.get(..position.record_bytes as usize));
@@ -283,7 +283,7 @@ impl Own<'_> {
     fn place(&self, seq: Seq, given: Given) -> Result<Given, &'static str> {
         let (topic, partition) = self.key;
         let begin = self.walk(seq).or_else(|| self.line(seq)).ok_or("the local record cannot be located")?;
-        let row = IndexRow::parse(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
+        let row = IndexRow::parse_received(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
         let row = row.zip(u32::try_from(begin).ok()).map(|(row, offset)| IndexRow { offset, ..row });
         let lines = Bytes::copy_from_slice(&row.ok_or("the local record cannot be located")?.encode(topic, partition));
         Ok(Given { begin, ends: vec![begin + given.ends[0]], lines, records: given.records })
