@@ -135,7 +135,10 @@ impl RouteInputs {
             if let Some(known) = self.parameters.iter().find(|known| resembles(&name, known)) {
                 return Err(Refusal::parameter(format!("unknown query parameter {name:?}; did you mean {known}?")));
             }
-            if self.is_strict && self.is_option(&name) {
+
+            // A client may repeat the group and the partition of its consume. A receipt handle names its partition anyway.
+            let is_redundant = self.is_ack && name == "partition";
+            if self.is_strict && !is_redundant && self.is_option(&name) {
                 return Err(self.refuse(&format!("{name:?} in the query")));
             }
         }
