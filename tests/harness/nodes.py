@@ -18,7 +18,8 @@ from . import until
 
 # Below the ephemeral range, so that no outgoing connection takes the port of a node while it is down.
 # Also below the ports of the Rust tests, which start at 20000 and may run at the same time.
-_PORTS = itertools.count(random.randrange(10000, 16000))
+# Above 10080, the highest port that browsers refuse.
+_PORTS = itertools.count(random.randrange(10081, 16000))
 
 
 class Response(NamedTuple):
