@@ -24,7 +24,7 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::LeaderRemovesItself, 4, "goes on leading after its removal"),
     (Mutant::PinnedFileDeleted, 1, "a file that a backup has pinned"),
     (Mutant::AckWithoutPublish, 4, "sequence, torn-transaction"),
-    (Mutant::AssignedBeforeRevoked, 16, "P5: two members hold leases in partition"),
+    (Mutant::AssignedBeforeRevoked, 3, "P5: the owners of"),
 ];
 
 #[test]
