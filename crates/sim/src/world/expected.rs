@@ -57,8 +57,14 @@ impl World {
         let leased = self.leased_to(link.node, member);
         let is_lost = |delivery: &&DeliveryId| leased.contains(*delivery) && !link.handed.contains(*delivery);
         let Some(lost) = owed.iter().find(is_lost) else { return };
-        if machine.damages.iter().any(|damage| damage.is_there(&machine.disk)) {
-            // The record may be corrupt, and either its hold is not in the log yet or it is being repaired.
+
+        // The record may be corrupt, and either its hold is not in the log yet or it is being repaired.
+        let may_be_corrupt = machine.damages.iter().any(|damage| damage.is_there(&machine.disk));
+        // A leave stops sending at once, but releases the leases only when it is committed.
+        let is_leaving = self.is_leaving(connection);
+        self.tally.reach_times("left before a resend", is_leaving.into());
+
+        if may_be_corrupt || is_leaving {
             let again = Event::LookResumed { connection, era, member, owed: owed.to_vec() };
             self.at(self.now_us + SENT_WITHIN_US, again);
         } else {

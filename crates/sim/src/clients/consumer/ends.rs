@@ -2,7 +2,7 @@
 
 use mortarmq_history::{OperateKind, Outcome};
 use mortarmq_node::{ErrorCode, Failure, Request};
-use mortarmq_types::{Position, TopicIncarnation};
+use mortarmq_types::{ConnectionId, Position, TopicIncarnation};
 
 use super::{Expect, SUBSCRIPTION};
 use crate::world::World;
@@ -76,6 +76,12 @@ impl World {
         if is_back_at_once {
             self.join_as(number, None);
         }
+    }
+
+    /// Whether the consumer on a connection waits for the response to a leave.
+    pub(crate) fn is_leaving(&self, connection: ConnectionId) -> bool {
+        let consumer = self.consumers.iter().find(|consumer| consumer.connection == Some(connection));
+        consumer.is_some_and(|consumer| consumer.expects.iter().any(|expect| matches!(expect, Expect::Left { .. })))
     }
 
     /// Handles the response to a leave, which has a position if it succeeded.
