@@ -42,6 +42,13 @@ impl Node {
         let Some(leader) = &mut self.leading else { return };
         let applied: Vec<_> =
             leader.dispatch.in_flight.extract_if(.., |_, found| found.log_index <= log_index).collect();
+
+        if self.shard.state().has_room() {
+            leader.dispatch.woken.append(&mut leader.dispatch.awaiting_capacity);
+        } else {
+            leader.dispatch.awaiting_capacity.extend(applied.iter().map(|(path, _)| *path));
+        }
+
         for (path, found) in applied {
             if !self.dispatch().woken.contains(&path)
                 && (found.is_woken || self.lagging_partitions(path) > found.lagging)

@@ -48,6 +48,8 @@ pub(crate) struct Dispatch {
     /// Paths that had nothing to deliver while batches were still in flight. They are checked again when one is applied.
     checked_early: BTreeSet<PathId>,
     in_flight: BTreeMap<PathId, InFlight>,
+    /// Paths whose last commands left the state at `state_entries_max`. They are checked again once it has capacity.
+    awaiting_capacity: BTreeSet<PathId>,
     /// The path that the next batch serves first, because the last one had no capacity for it.
     first_path: PathId,
 }

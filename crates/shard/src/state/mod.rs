@@ -222,7 +222,8 @@ impl State {
     }
 
     /// Whether the number of entries is below the limit.
-    pub(crate) fn has_room(&self) -> bool {
+    #[must_use]
+    pub fn has_room(&self) -> bool {
         self.entries() < self.defaults().state_entries_max
     }
 
@@ -306,7 +307,8 @@ impl State {
 
 impl PartitionState {
     /// A view of the partition's index, for a group to query.
-    pub(crate) fn facts(&self) -> IndexView<'_> {
+    #[must_use]
+    pub fn facts(&self) -> IndexView<'_> {
         IndexView { range: None, window: &self.facts, schedule: &self.schedule }
     }
 
