@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use crate::GroupStats;
+use crate::{GroupStats, WaitView};
 
 /// All groups of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -26,6 +26,9 @@ pub struct GroupView {
     /// The owners of its partitions, if it is exclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assignment: Option<AssignmentView>,
+    /// Why partitions with unsettled messages deliver none, most serious reason first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<WaitView>,
 }
 
 /// The owners of an exclusive group's partitions.

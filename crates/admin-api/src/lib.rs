@@ -21,6 +21,7 @@ mod topics;
 mod trace;
 mod upgrade;
 mod users;
+mod waiting;
 
 pub use backups::BackupView;
 pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
@@ -49,3 +50,4 @@ pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, Topi
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use upgrade::release;
 pub use users::{Action, Grant, GrantsRequest, Identity, PasswordRequest, UserRequest, UserView};
+pub use waiting::WaitView;

@@ -95,6 +95,9 @@ pub struct GroupStats {
     pub oldest_leased_s: u64,
     /// Redeliveries by cause; zeros are omitted.
     pub retries_by: BTreeMap<String, u64>,
+    /// Partitions that have unsettled messages and deliver none, by reason; zeros are omitted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub waiting_by: BTreeMap<String, u64>,
     /// `active` if it has members, otherwise `empty`.
     pub state: String,
     /// Its partitions.

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::WaitView;
+
 /// The history of a message, in log order.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TraceView {
@@ -64,4 +66,7 @@ pub struct TraceStanding {
     /// `settled` if `retention_bytes` has removed that history.
     /// In a link: `pending`, `scheduled` (waiting for the delay), `copied` or `not_owed`.
     pub standing: String,
+    /// Why a group is not delivering the message. Absent if it is settled, or only has to wait for its turn.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<WaitView>,
 }

@@ -43,6 +43,7 @@ pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, State};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta};
+pub use ordering::blockers::{Limit, ReachedLimit};
 pub use path_partition::PathPartition;
 pub use rules::{Grant, Now, Order, PathRules};
 pub use settle::{Settle, SettleError, Settled};

@@ -7,6 +7,7 @@
 //! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
 //! - `write`: admission, group commit (one batch collects commands while the journal writes the previous one), and apply.
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
+//! - `waiting`: the reasons why a group delivers nothing.
 //! - `calls`: routing and retries of [`Call`]s, the requests that belong to no connection.
 //! - `read`: caches of records and index entries, read-ahead, and unreadable records.
 //! - `dead_letters`: building and reading dead letters, redrives, and move tasks.
@@ -31,6 +32,7 @@ mod node;
 mod read;
 mod recovery;
 mod tasks;
+mod waiting;
 mod write;
 
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError};
@@ -60,5 +62,6 @@ pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::{Node, TICK_MS};
 pub use recovery::{NodeError, NodeRecovery};
 pub use tasks::disk_space::DiskState;
+pub use waiting::{Diagnosis, Wait, WaitReason};
 pub use write::copies::{Copied, CopyWork};
 pub use write::fold::{SingleSettle, fold};

@@ -189,6 +189,10 @@ mutants! {
     ReleaseRecordedAsNack = "release-recorded-as-nack";
     /// The end of a delivery does not wake its group, so the next messages wait.
     EndWakesNobody = "end-wakes-nobody";
+    /// A partition offers no new message while a retry is in backoff, as if it had reached `max_passed_over` (P4).
+    RetryBlocksPartition = "retry-blocks-partition";
+    /// A group whose messages are all in backoff states no reason.
+    BackoffUnexplained = "backoff-unexplained";
     /// A learner's acknowledgment counts toward the quorum (P1).
     LearnerCounts = "learner-counts";
     /// The leader makes two changes of the voters at once, so that two majorities may not overlap (P1, P10).

@@ -13,7 +13,7 @@ mod packed;
 
 use std::ops::Range;
 
-use mortarmq_types::{Cause, DeliveryId, KeyHash, Seq};
+use mortarmq_types::{Cause, DeliveryId, KeyHash, Seq, mutant};
 
 use crate::collections::pair_set::PairSet;
 use crate::entry::Entry;
@@ -46,7 +46,10 @@ impl PathPartition {
     /// Whether one more message may be passed over.
     #[must_use]
     pub fn has_room(&self, rules: &PathRules) -> bool {
-        self.passed_over() < u64::from(rules.max_passed_over) && self.packed.len() < PACKED_MAX
+        let mut limit = u64::from(rules.max_passed_over);
+        mutant!(RetryBlocksPartition, limit *= u64::from(self.scheduled() == 0));
+
+        self.passed_over() < limit && self.packed.len() < PACKED_MAX
     }
 
     /// Stores a message that waits for its key: as an entry, or packed if the key is hot.

@@ -1,5 +1,6 @@
 //! Per-key ordering, hot keys, and isolation of poison messages.
 
+pub(crate) mod blockers;
 mod due;
 pub(crate) mod hot_keys;
 pub(crate) mod isolation;

@@ -298,6 +298,7 @@ fn group_stats() -> GroupStats {
         unreadable: 0,
         oldest_ready_s: 0,
         oldest_leased_s: 0,
+        waiting_by: BTreeMap::new(),
         retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),
         state: "active".to_owned(),
         partitions: vec![GroupPartitionStats { partition: 0, floor: 376, depth: 125 }],
@@ -307,7 +308,9 @@ fn group_stats() -> GroupStats {
 fn groups() -> GroupsView {
     let settings = [("lease_ms".to_owned(), serde_json::json!(30_000))].into_iter().collect();
     let members = vec![MemberView { member: "00000000000000b2".to_owned(), held_messages: 12, held_bytes: 3000 }];
-    GroupsView { groups: vec![GroupView { stats: group_stats(), settings, members, assignment: None }] }
+    GroupsView {
+        groups: vec![GroupView { stats: group_stats(), settings, members, assignment: None, waiting: Vec::new() }],
+    }
 }
 
 fn stats() -> StatsView {
@@ -371,7 +374,11 @@ fn trace() -> TraceView {
     TraceView {
         events: vec![event],
         message_id: None,
-        standing: vec![TraceStanding { path: "orders/billing".to_owned(), standing: "acked".to_owned() }],
+        standing: vec![TraceStanding {
+            path: "orders/billing".to_owned(),
+            standing: "acked".to_owned(),
+            waiting: None,
+        }],
     }
 }
 

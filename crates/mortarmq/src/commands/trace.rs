@@ -5,13 +5,13 @@ use mortarmq_wire::ErrorCode;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
+use crate::output::{Cell, RowArgs, Rows, note, note_wait, one_line, utc};
 
 /// Show one message's history, with the cause of every delivery
 ///
 /// Columns: time, commit_index, path (`TOPIC/GROUP`), stage (stored, leased, extended, lease_ended, acked, dead,
 /// dropped, redriven, replayed or copied), delivery_id, attempt, member (the consumer), cause, detail. The message's
-/// current state in each group follows on stderr; `gone` means past retention.
+/// current state in each group follows on stderr, with the reason if it waits; `gone` means past retention.
 ///
 /// The trace follows links (path `PARENT->CHILD`) to the message's copy in each child, or to its original in the parent.
 /// The `stored` row of such a message has its topic as the path.
@@ -123,6 +123,9 @@ pub(crate) fn print(trace: &TraceView, args: RowArgs) -> Result<(), Failure> {
     // These lines go to stderr, because stdout carries only rows.
     for standing in &trace.standing {
         note(format_args!("{}: {}", standing.path, standing.standing));
+        if let Some(wait) = &standing.waiting {
+            note_wait(wait);
+        }
     }
     if trace.standing.is_empty() {
         note("no consumer group has this message yet");

@@ -9,6 +9,7 @@ mod messages;
 mod numbers;
 mod progress;
 mod rows;
+mod waiting;
 
 pub(crate) use cell::{Cell, json_for_terminal, json_line};
 pub(crate) use file::check_not_input;
@@ -17,6 +18,7 @@ pub(crate) use mortarmq_text::one_line;
 pub(crate) use numbers::{YEAR_10000_MS, grouped, utc};
 pub(crate) use progress::Progress;
 pub(crate) use rows::{RowArgs, Rows};
+pub(crate) use waiting::note_wait;
 
 /// Prints one line on stderr. Write errors are ignored, because they could not be reported anywhere.
 pub(crate) fn note(line: impl std::fmt::Display) {

@@ -40,50 +40,12 @@ fn scrape() -> String {
     metrics.count_http_request("GET", "/v1/topics", 200);
     metrics.count_sqs_request("SendMessage", "OK");
     metrics.listener("http");
-    let group = GroupStats {
-        group: "g".to_owned(),
-        produced: 1,
-        delivered: 0,
-        dropped: 0,
-        dlq: 0,
-        depth: 1,
-        dropped_by: BTreeMap::new(),
-        in_flight: 0,
-        unreadable: 0,
-        oldest_ready_s: 0,
-        oldest_leased_s: 0,
-        scheduled: 0,
-        retries_by: BTreeMap::new(),
-        state: "active".to_owned(),
-        partitions: vec![GroupPartitionStats { partition: 0, floor: 1, depth: 1 }],
-    };
-    let partition =
-        PartitionStats { partition: 0, leader: Some(0), first_seq: 1, last_seq: 1, bytes: 1, stored_bytes: 1 };
-    let topic = TopicStats {
-        topic: "t".to_owned(),
-        id: "0000000000000001".to_owned(),
-        produced: 1,
-        partitions: vec![partition],
-        groups: vec![group],
-    };
-    let (parent, child) = ("t".to_owned(), "c".to_owned());
-    let link = LinkBalance { parent, child, attached: true, enqueued: 1, copied: 1, dropped: 0, lag: 0, due: 0 };
-    let stats = StatsView {
-        node: 0,
-        shard: 0,
-        epoch: 1,
-        commit_index: 1,
-        quorum_state: 0,
-        stale: false,
-        groups_expired: 0,
-        topics: vec![topic],
-        links: vec![link],
-    };
+
     let follower = Replication { state: "current".to_owned(), lag_entries: 0, lag_bytes: Some(0), silent_ms: Some(0) };
     let peers = vec![PeerStatus { id: 1, link: None, replication: Some(follower) }];
     let broker = BrokerStatus { peers, certificates: vec![Default::default()], ..BrokerStatus::single(0, "0.1.0") };
     metrics.render(&Scrape {
-        stats: Some(&stats),
+        stats: Some(&stats()),
         broker: &broker,
         pending_bytes: 0,
         unwritten_bytes: 0,
@@ -101,6 +63,51 @@ fn scrape() -> String {
         memory_bytes: Some(0),
         per_partition: true,
     })
+}
+
+/// Statistics with one row of each kind.
+fn stats() -> StatsView {
+    let group = GroupStats {
+        group: "g".to_owned(),
+        produced: 1,
+        delivered: 0,
+        dropped: 0,
+        dlq: 0,
+        depth: 1,
+        dropped_by: BTreeMap::new(),
+        in_flight: 0,
+        unreadable: 0,
+        oldest_ready_s: 0,
+        oldest_leased_s: 0,
+        scheduled: 0,
+        waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
+        retries_by: BTreeMap::new(),
+        state: "active".to_owned(),
+        partitions: vec![GroupPartitionStats { partition: 0, floor: 1, depth: 1 }],
+    };
+    let partition =
+        PartitionStats { partition: 0, leader: Some(0), first_seq: 1, last_seq: 1, bytes: 1, stored_bytes: 1 };
+    let topic = TopicStats {
+        topic: "t".to_owned(),
+        id: "0000000000000001".to_owned(),
+        produced: 1,
+        partitions: vec![partition],
+        groups: vec![group],
+    };
+    let (parent, child) = ("t".to_owned(), "c".to_owned());
+    let link = LinkBalance { parent, child, attached: true, enqueued: 1, copied: 1, dropped: 0, lag: 0, due: 0 };
+
+    StatsView {
+        node: 0,
+        shard: 0,
+        epoch: 1,
+        commit_index: 1,
+        quorum_state: 0,
+        stale: false,
+        groups_expired: 0,
+        topics: vec![topic],
+        links: vec![link],
+    }
 }
 
 /// The type, labels and description of each metric, by name. Histogram names have no `_bucket` suffix.

@@ -13,6 +13,7 @@ use crate::api::options;
 use crate::api::refusal::{failure, unknown};
 use crate::api::views::{defaults, groups, topics};
 use crate::node::Node;
+use crate::waiting::Diagnosis;
 use crate::write::open_batch::WaiterKind;
 
 /// A change in flight.
@@ -110,6 +111,7 @@ impl Node {
     fn describe_group(&self, path: PathId) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
-        Ok(QueryResponse::Group(groups::group(state, found, &self.admin.ages)))
+        let diagnosis = Diagnosis::for_topic(self, &state.topics[&found.topic]);
+        Ok(QueryResponse::Group(groups::group(state, path, &self.admin.ages, &diagnosis)))
     }
 }

@@ -17,6 +17,7 @@ use crate::api::views::{balance, dead_letters, defaults, groups, links, metadata
 use crate::cluster::leadership::LeaderState;
 use crate::node::Node;
 use crate::read::recent::Stored;
+use crate::waiting::Diagnosis;
 
 /// Limits of one peek: messages, and approximate bytes.
 const PEEK_MAX: u32 = 1000;
@@ -281,7 +282,10 @@ impl Node {
             Query::Summary(selection) => QueryResponse::Summary(summary::view(state, selection, self.time())),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
-            Query::Groups { .. } => QueryResponse::Groups(groups::view(state, named().1, &self.admin.ages)),
+            Query::Groups { .. } => {
+                let diagnosis = Diagnosis::for_topic(self, named().1);
+                QueryResponse::Groups(groups::view(state, named().1, &self.admin.ages, &diagnosis))
+            }
             Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
             Query::Queue { .. } => QueryResponse::Queue(views::queue::view(state, named().0, named().1)),
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(self.run_progress(named().0)),
@@ -330,10 +334,12 @@ impl Node {
         let every = || state.topics.iter().map(|(id, topic)| (*id, &**topic)).collect();
         let shown: Vec<_> = only.map_or_else(every, |one| vec![one]);
         let lease_scan_limit = lease_scan_limit(shown.iter().map(|(_, topic)| *topic));
+        let diagnosis = Diagnosis::new(self, lease_scan_limit);
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
             let mut row = stats::topic_stats(state, id, topic, leader);
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
                 self.admin.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
+                group.waiting_by = diagnosis.counts(*path);
             }
             row
         };
@@ -351,7 +357,7 @@ impl Node {
     }
 
     /// The cluster time at the last input. The time in the state advances only when a batch is applied.
-    pub(super) fn time(&self) -> ClusterTime {
+    pub(crate) fn time(&self) -> ClusterTime {
         self.clock.time(self.clock.last_turn())
     }
 

@@ -7,14 +7,16 @@ use mortarmq_shard::ledger::{LedgerEvent, LedgerKind};
 use mortarmq_shard::link_event::{LinkEvent, LinkEventKind};
 use mortarmq_shard::record::open_record;
 use mortarmq_storage::StoredRecord;
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{KeyHash, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{Freshness, PendingRead, ResponseKind};
 use crate::api::output::ReadJob;
 use crate::api::views::trace;
+use crate::dead_letters::envelope::key_and_size;
 use crate::node::Node;
 use crate::read::recent::Stored;
+use crate::waiting::Diagnosis;
 
 impl Node {
     /// The first retained sequence of a partition, or `Seq::FIRST` if the topic does not exist.
@@ -48,6 +50,8 @@ impl Node {
         };
         let mut events = Vec::with_capacity(payloads.len() + 1);
         let kept_from = self.first_retained(reading.topic, reading.partition);
+        let stored = record.as_ref().ok().and_then(Option::as_ref);
+        let key = stored.and_then(|stored| key_and_size(&stored.record)).map_or(KeyHash::NONE, |(key, _)| key);
         match record {
             Ok(Some(record)) => events.push(stored_event(&Stored::from(record))),
             Ok(None) if seq < kept_from => events.push(trimmed_event(kept_from)),
@@ -67,6 +71,13 @@ impl Node {
         let mut status = trace::statuses(self.shard.state(), (reading.topic, reading.partition, seq), self.time());
         for row in &mut status {
             trace::resolve_settled(row, &events, seq >= kept_from);
+        }
+
+        if let Some(topic) = self.shard.state().topics.get(&reading.topic) {
+            let diagnosis = Diagnosis::for_topic(self, topic);
+            for (row, id) in status.iter_mut().zip(topic.paths.values()) {
+                row.waiting = diagnosis.message_view(*id, reading.partition, seq, key);
+            }
         }
 
         let PendingRead { topic, partition, .. } = *reading;

@@ -1,7 +1,8 @@
-//! Introspection of waiting consumers, for the simulator's liveness check.
+//! Introspection of waiting consumers, for the reasons why messages wait and the simulator's liveness check.
 
 use mortarmq_types::{MemberId, Partition, PathId};
 
+use crate::consume::sessions::Session;
 use crate::node::Node;
 
 impl Node {
@@ -34,6 +35,16 @@ impl Node {
             }
         }
         waiting
+    }
+
+    /// A member's session, on the leader.
+    pub(crate) fn session_of(&self, path: PathId, member: MemberId) -> Option<&Session> {
+        self.leading.as_ref()?.dispatch.sessions.get((path, member))
+    }
+
+    /// The group and member of each parked pull.
+    pub(crate) fn parked_pulls(&self) -> impl Iterator<Item = (PathId, MemberId)> {
+        self.leading.iter().flat_map(|leader| leader.dispatch.pulls.iter()).map(|pull| (pull.path, pull.member))
     }
 
     /// The group of each parked receive, and its partition or [`Partition::ANY`].

@@ -51,6 +51,8 @@ struct Prefetched {
     first: Seq,
     entries: VecDeque<MessageMeta>,
     reading: bool,
+    /// The last message whose index entry could be read neither from the index nor from its record.
+    unreadable: Option<Seq>,
 }
 
 impl IndexRanges {
@@ -102,6 +104,9 @@ impl IndexRanges {
         let record_reads = self.record_reads.remove(&ticket);
         if let Some(ahead) = self.partitions.get_mut(&read.key) {
             ahead.reading = false;
+            if record_reads {
+                ahead.unreadable = Some(read.from);
+            }
         }
         Some(match record_reads {
             _ if self.has_moved(read) => FailedRead::Moved(read.key.0),
@@ -144,6 +149,7 @@ impl IndexRanges {
         let (key, has_moved) = (read.key, self.has_moved(read));
         let ahead = self.partitions.get_mut(&key)?;
         ahead.reading = false;
+        ahead.unreadable = entries.is_empty().then_some(read.from);
         for entry in entries {
             let next = ahead.first.plus(ahead.entries.len() as u64);
             if entry.seq == next {
@@ -209,6 +215,11 @@ impl Reads {
             return None;
         }
         self.ranges.next_read(key, position, end)
+    }
+
+    /// The message at which a path's last read of index entries failed.
+    pub(crate) fn unreadable_index(&self, key: PathPartitionId) -> Option<Seq> {
+        self.ranges.partitions.get(&key)?.unreadable
     }
 
     /// The number of index entries that some readers hold or are reading.

@@ -3,6 +3,7 @@
 //! # Invariants
 //! 1. Within one scrape, for every topic and group: obliged = delivered + dropped (summed over reasons) + dlq + lag (P9).
 //! 2. Every group has every row, even at zero: a query that adds or compares series returns nothing if one is missing.
+//!    The reasons for waiting are the exception, because their zeros would double the size of a scrape.
 //! 3. Within one scrape, for every link: enqueued = copied + dropped + lag (P9).
 
 use mortarmq_admin_api::{GroupStats, LinkBalance, StatsView, TopicStats};
@@ -80,6 +81,7 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
         .collect();
     all.push(dropped_series(topics));
     all.push(retries_series(topics));
+    all.push(waiting_series(topics));
     all
 }
 
@@ -104,6 +106,17 @@ fn retries_series(topics: &[TopicStats]) -> Series {
         }
     }
     retries
+}
+
+fn waiting_series(topics: &[TopicStats]) -> Series {
+    let help = "Partitions that have unsettled messages and deliver none, by reason; zeros are omitted";
+    let mut waiting = Series::gauge("mortarmq_group_waiting_partitions", help);
+    for (topic, group) in paths(topics) {
+        for (reason, count) in &group.waiting_by {
+            waiting.add(&[("topic", &topic.topic), ("group", &group.group), ("reason", reason)], *count);
+        }
+    }
+    waiting
 }
 
 fn link_series(links: &[LinkBalance]) -> [Series; 5] {

@@ -96,13 +96,21 @@ impl Path {
     }
 
     /// The member that holds an isolated message. Holders of takes, and members whose session has ended, do not count.
-    pub(crate) fn alone_with(&self) -> Option<MemberId> {
+    #[must_use]
+    pub fn alone_with(&self) -> Option<MemberId> {
         let all = self.partitions.made().flat_map(|(_, partition)| partition.alone_with());
         all.into_iter().find(|member| self.members.contains_key(member))
     }
 
+    /// Whether the member is draining so that it can receive an isolated message.
+    #[must_use]
+    pub fn is_reserved(&self, member: MemberId) -> bool {
+        self.reserved.is_some_and(|reserved| reserved.member == member)
+    }
+
     /// Whether the member holds no message, in any partition.
-    pub(crate) fn holds_nothing(&self, member: MemberId) -> bool {
+    #[must_use]
+    pub fn holds_nothing(&self, member: MemberId) -> bool {
         !self.partitions.made().any(|(_, partition)| partition.holds(member))
     }
 

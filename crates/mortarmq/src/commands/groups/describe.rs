@@ -5,12 +5,14 @@ use mortarmq_admin_api::{AssignmentView, GroupView, MemberView};
 use super::{PathName, path_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, RowArgs, Rows, note, note_wait};
 
-/// List a group's consumers
+/// List a group's consumers, and say why its messages wait
 ///
 /// Columns: member, assignment_epoch, ownership_epoch, lag. A shared group has no epochs, and lag is that of the whole group. An
 /// exclusive group has a row for each partition, and two more columns: partition and state (owned, revoking or unowned).
+///
+/// If a partition has unsettled messages and delivers none, the reasons and their remedies follow on stderr.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq groups describe orders/billing")]
 pub(crate) struct Args {
@@ -23,17 +25,31 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
-/// Prints one row per consumer, or one row without a member if there is none. A shared group assigns no partitions, so
-/// both epochs are absent.
+/// Prints the consumers, and then the reasons why messages wait.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let found: GroupView = Admin::new(&args.admin)?.get_of_topic(topic, route)?;
-    if let Some(assignment) = &found.assignment {
-        return print_owners(assignment, &found.members, args.rows);
+
+    match &found.assignment {
+        Some(assignment) => print_owners(assignment, &found.members, args.rows)?,
+        None => print_members(&found, args.rows)?,
     }
-    let mut rows = Rows::listed(&COLUMNS[..4], args.rows);
-    let mut members: Vec<Cell> = found.members.into_iter().map(|member| Cell::Text(member.member)).collect();
+
+    if !found.waiting.is_empty() {
+        note(format_args!("{topic}/{group} is waiting:"));
+    }
+    for wait in &found.waiting {
+        note_wait(wait);
+    }
+    Ok(())
+}
+
+/// Prints one row per consumer, or one row without a member if there is none. A shared group assigns no partitions, so
+/// both epochs are absent.
+fn print_members(found: &GroupView, args: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(&COLUMNS[..4], args);
+    let mut members: Vec<Cell> = found.members.iter().map(|member| Cell::Text(member.member.clone())).collect();
     if members.is_empty() {
         members.push(Cell::Absent);
     }

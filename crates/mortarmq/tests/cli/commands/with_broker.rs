@@ -193,7 +193,7 @@ fn p4_delayed_messages_come_in_time_over_a_kill_and_expired_ones_are_counted() {
     assert!(rows.ends_with("\tnow\n"), "{rows}");
     let standing = broker.run(&["trace", "orders", "0", "1"]).stderr;
     let is_early = published.elapsed() < Duration::from_millis(3000);
-    assert!(!is_early || standing.ends_with("orders/g: scheduled\n"), "{standing}");
+    assert!(!is_early || standing.contains("orders/g: scheduled\n  delayed: "), "{standing}");
     let rows = broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
     assert!(rows.ends_with("\tlater\n"), "{rows}");
     assert!(published.elapsed() >= Duration::from_millis(3900), "it came after {:?}", published.elapsed());

@@ -9,9 +9,13 @@ use super::MIB;
 use super::client::{assert_fields, column, handle, read_response};
 use crate::support::Cluster;
 
-/// Removes the value of `oldest_leased_s`, which changes with time alone.
+/// Removes the age and the end of a lease, which change with time alone.
 fn without_lease_age(json: &str) -> String {
-    json.split(r#""oldest_leased_s":"#).map(|part| part.trim_start_matches(char::is_numeric)).collect()
+    let mut json = json.to_owned();
+    for key in [r#""oldest_leased_s":"#, r#""due_in_ms":"#, r#""due_at_ms":"#] {
+        json = json.split(key).map(|part| part.trim_start_matches(char::is_numeric)).collect();
+    }
+    json
 }
 
 #[test]

@@ -3,16 +3,22 @@
 use mortarmq_admin_api::{AssignmentView, GroupView, GroupsView, MemberView, OwnerView};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Assignment, Path, Setting, State, Topic};
+use mortarmq_types::PathId;
 
 use super::stats::group_stats;
 use crate::admin::ages::{Ages, lease_scan_limit};
+use crate::waiting::Diagnosis;
 
-pub(crate) fn view(state: &State, topic: &Topic, ages: &Ages) -> GroupsView {
-    GroupsView { groups: topic.paths.values().map(|id| group(state, &state.paths[id], ages)).collect() }
+pub(crate) fn view(state: &State, topic: &Topic, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupsView {
+    GroupsView { groups: topic.paths.values().map(|id| group(state, *id, ages, diagnosis)).collect() }
 }
 
-pub(crate) fn group(state: &State, path: &Path, ages: &Ages) -> GroupView {
+pub(crate) fn group(state: &State, id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
+    let path = &state.paths[&id];
+    let waiting = diagnosis.group_view(id);
+
     let mut stats = group_stats(state, path);
+    stats.waiting_by = waiting.iter().map(|wait| (wait.reason.clone(), wait.partitions)).collect();
     ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let settings = Setting::ALL
         .iter()
@@ -28,7 +34,7 @@ pub(crate) fn group(state: &State, path: &Path, ages: &Ages) -> GroupView {
             held_bytes: member.held_bytes,
         })
         .collect();
-    GroupView { stats, settings, members, assignment: assignment(state, path) }
+    GroupView { stats, settings, members, assignment: assignment(state, path), waiting }
 }
 
 fn assignment(state: &State, path: &Path) -> Option<AssignmentView> {

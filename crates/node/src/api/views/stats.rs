@@ -1,5 +1,7 @@
 //! Builds `GET /stats`: topic and group counters from one consistent state, so the balance holds in every response.
 
+use std::collections::BTreeMap;
+
 use mortarmq_admin_api::{GroupPartitionStats, GroupStats, PartitionStats, TopicStats};
 use mortarmq_shard::{Path, State, Topic};
 use mortarmq_types::{Cause, DropReason, TopicIncarnation};
@@ -60,9 +62,10 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
             .map(|(partition, found)| partition.scheduled() + found.delayed(partition))
             .sum(),
         unreadable: path.partitions.made().map(|(_, partition)| partition.unreadable()).sum(),
-        // The state has no clock, so the caller fills these in.
+        // The state has no clock and no connections, so the caller fills these in.
         oldest_ready_s: 0,
         oldest_leased_s: 0,
+        waiting_by: BTreeMap::new(),
         retries_by: Cause::ALL
             .iter()
             .filter(|cause| **cause != Cause::First && retries(**cause) > 0)

@@ -19,7 +19,7 @@ pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is
     }
 }
 
-/// A message's status in every group and link of its topic.
+/// A message's status in every group of its topic, by name, and then in every link.
 pub(crate) fn statuses(
     state: &State,
     (topic, partition, seq): (TopicIncarnation, Partition, Seq),
@@ -39,7 +39,10 @@ pub(crate) fn statuses(
     };
     let name = |link: &Link| link_name(&topic.name, &state.topics[&link.child].name);
     let links = state.links_from(topic).map(|link| (name(link), in_link(link)));
-    groups.chain(links).map(|(path, status)| TraceStanding { path, standing: status.to_owned() }).collect()
+    groups
+        .chain(links)
+        .map(|(path, status)| TraceStanding { path, standing: status.to_owned(), waiting: None })
+        .collect()
 }
 
 /// A message's status in one group; `acked` for every settled message. `due` is its due time, if it is in the

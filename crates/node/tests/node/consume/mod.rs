@@ -3,6 +3,7 @@
 mod delay;
 mod hot_keys;
 mod isolation;
+mod reasons;
 mod resume;
 mod sessions;
 mod waiting;

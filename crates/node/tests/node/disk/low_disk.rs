@@ -5,7 +5,7 @@ use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
 
-use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe};
+use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, reasons_of, settle, subscribe};
 
 const LOW: DiskState = DiskState { is_low: true, free_bytes: 3 << 20, missing_bytes: 125 << 20 };
 const FINE: DiskState = DiskState { is_low: false, free_bytes: 9 << 30, missing_bytes: 0 };
@@ -283,6 +283,7 @@ fn rule_8_full_backlog_pauses_deliveries_not_settles() {
     }
     let unwritten_bytes = rig.node.gauges().unwritten_bytes;
     assert!((20_000..40_000).contains(&unwritten_bytes), "{unwritten_bytes} bytes wait in memory");
+    assert_eq!(reasons_of(&mut rig), ["disk"]);
     rig.no_space = false;
     rig.catch_up().expect("no crash");
     rig.pump().expect("no crash");

@@ -8,7 +8,7 @@ use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, MemberId, Partition, Seq, TopicIncarnation};
 
-use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of};
+use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of, waits_of};
 
 const NO_MEMORY: RigOptions = RigOptions { recent_bytes: 0, ..DEFAULT };
 const DEFAULT: RigOptions = RigOptions::DEFAULT;
@@ -197,6 +197,28 @@ fn rule_3_corrupt_index_does_not_block_delivery() {
         let position = |number| seen.iter().position(|seen| *seen == number).expect("it came");
         assert!(position(1) < position(3) && position(3) < position(5) && position(2) < position(4), "P8: {seen:?}");
         assert_eq!(rig.node.gauges().unreadable, 0);
+    }
+}
+
+#[test]
+fn rule_3_group_names_corrupt_message() {
+    for (reason, delivered) in [("unreadable", &[1, 3][..]), ("unreadable_index", &[1])] {
+        let disk = MemoryDisk::new();
+        let mut rig = start(&disk);
+        let topic = rig.declare("orders", 1).expect("no crash");
+        for number in 1..4 {
+            rig.request(CONNECTION, vec![publish(topic, 9, number..number + 1, b"")]).expect("no crash");
+        }
+
+        flip(&disk, &file(&disk, ".segment"), end_of_record(&disk, 2) - 1);
+        if reason == "unreadable_index" {
+            flip(&disk, &file(&disk, ".index"), 33 + 24);
+        }
+        rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+        assert_eq!(drain(&mut rig), delivered);
+
+        let wait = waits_of(&mut rig).remove(0);
+        assert_eq!((&*wait.reason, wait.sequence), (reason, Some(2)));
     }
 }
 

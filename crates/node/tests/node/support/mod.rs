@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
-use mortarmq_admin_api::TraceView;
+use mortarmq_admin_api::{TraceView, WaitView};
 use mortarmq_node::{
     AdminOperation, CallReply, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query,
     QueryReply, QueryResponse, ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
@@ -708,6 +708,23 @@ pub(crate) fn trace_of(rig: &mut Rig, topic: &str, seq: u64) -> &'static TraceVi
         Ok(QueryResponse::Trace(view)) => Box::leak(Box::new(view)),
         other => panic!("a trace, not {other:?}"),
     }
+}
+
+/// The reasons why the first group of `orders` waits. Asserts that `/stats` has the same.
+pub(crate) fn waits_of(rig: &mut Rig) -> Vec<WaitView> {
+    let topic = "orders".to_owned();
+    let stats = rig.query(Query::Stats { topic: Some(topic.clone()) }).expect("no crash").result;
+    let groups = rig.query(Query::Groups { topic }).expect("no crash").result;
+    let Ok(QueryResponse::Stats(stats)) = stats else { panic!("stats, not {stats:?}") };
+    let Ok(QueryResponse::Groups(mut view)) = groups else { panic!("groups, not {groups:?}") };
+
+    assert_eq!(stats.topics[0].groups[0].waiting_by, view.groups[0].stats.waiting_by);
+    view.groups.remove(0).waiting
+}
+
+/// The names of [`waits_of`].
+pub(crate) fn reasons_of(rig: &mut Rig) -> Vec<String> {
+    waits_of(rig).into_iter().map(|wait| wait.reason).collect()
 }
 
 fn crashed(error: impl std::error::Error) -> Crashed {

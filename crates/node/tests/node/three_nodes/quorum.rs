@@ -44,6 +44,8 @@ fn p12_writes_and_leases_need_majority() {
     let reply = &world.answers[&number];
     let Ok(QueryResponse::Stats(stats)) = &reply.result else { panic!("{:?}", reply.result) };
     assert!(reply.is_stale && stats.stale && stats.quorum_state == 2 && stats.topics[0].produced > 0);
+    let group = &stats.topics[0].groups[0];
+    assert_eq!(group.waiting_by.contains_key("unavailable"), group.depth > 0, "{group:?}");
     world.run_for(2000);
     assert_eq!(confirmed, world.record.published_us.len(), "P1");
     assert_eq!(delivered, world.record.deliveries(), "no new lease");

@@ -1,0 +1,113 @@
+//! Read-only queries for the limits and messages that hold back delivery. Each costs a few lookups, or takes a scan limit.
+
+use mortarmq_types::{KeyHash, Seq};
+
+use crate::ordering::hot_keys::PACKED_MAX;
+use crate::path_partition::PathPartition;
+use crate::rules::PathRules;
+
+/// A limit of a group in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// `max_in_flight`.
+    InFlight,
+    /// The fixed limit on the holders of live leases.
+    Holders,
+    /// `max_passed_over`.
+    PassedOver,
+    /// The fixed limit on the packed messages of hot keys.
+    Packed,
+    /// `max_acked_ahead`.
+    AckedAhead,
+}
+
+/// A limit that is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReachedLimit {
+    /// Which one.
+    pub limit: Limit,
+    /// Its value.
+    pub value: u64,
+    /// The message to settle first.
+    pub blocker: Option<Seq>,
+}
+
+impl PathPartition {
+    /// The limit that prevents any further lease.
+    #[must_use]
+    pub fn lease_limit(&self, rules: &PathRules) -> Option<ReachedLimit> {
+        if !self.is_in_flight_full(rules) {
+            return None;
+        }
+
+        let blocker = self.next_expiring();
+        if self.entries.tenures().is_full() {
+            return Some(ReachedLimit { limit: Limit::Holders, value: 1 << u16::BITS, blocker });
+        }
+        Some(ReachedLimit { limit: Limit::InFlight, value: rules.max_in_flight.into(), blocker })
+    }
+
+    /// The limit that prevents a new message from being offered.
+    #[must_use]
+    pub fn offer_limit(&self, rules: &PathRules) -> Option<ReachedLimit> {
+        if self.may_offer(rules) {
+            return None;
+        }
+
+        if self.packed() >= PACKED_MAX {
+            return Some(ReachedLimit { limit: Limit::Packed, value: PACKED_MAX, blocker: self.first_key_blocker(0) });
+        }
+
+        let oldest = self.entries.first();
+        let blocker = oldest.map(|(seq, entry)| self.key_blocker(entry.key_hash, *seq).unwrap_or(*seq));
+        if self.has_room(rules) {
+            return Some(ReachedLimit { limit: Limit::AckedAhead, value: rules.max_acked_ahead.into(), blocker });
+        }
+        Some(ReachedLimit { limit: Limit::PassedOver, value: rules.max_passed_over.into(), blocker })
+    }
+
+    /// The number of offered messages that wait for another message of their key.
+    #[must_use]
+    pub fn blocked_by_key(&self) -> u64 {
+        let others = self.in_flight() + self.scheduled() + self.unreadable() + self.ready_messages();
+        self.all_passed().saturating_sub(others)
+    }
+
+    /// The message of the same key that must be settled before `seq` can be leased (P8).
+    #[must_use]
+    pub fn key_blocker(&self, key: KeyHash, seq: Seq) -> Option<Seq> {
+        self.leased_of_key(key).or_else(|| self.head_of_key(key).filter(|head| *head < seq))
+    }
+
+    /// A message that blocks its key: that of a hot key, or else the first found among `scan_limit` keyed messages.
+    #[must_use]
+    pub fn first_key_blocker(&self, scan_limit: usize) -> Option<Seq> {
+        let hot = self.packed.keys().next().map(|key| (key, Seq::MAX));
+        let waiting = self.keyed.iter().take(scan_limit).filter(|(_, seq)| self.entry(*seq).is_waiting());
+        hot.into_iter().chain(waiting).find_map(|(key, seq)| self.key_blocker(key, seq))
+    }
+
+    /// The offered message that is leased next, unless it is isolated.
+    #[must_use]
+    pub fn next_ready(&self) -> Option<Seq> {
+        self.ready.first().map(|(_, seq)| seq)
+    }
+
+    /// The isolated message that is leased next.
+    #[must_use]
+    pub fn next_isolated(&self) -> Option<Seq> {
+        self.lone.first().copied()
+    }
+
+    /// The message whose backoff ends first.
+    #[must_use]
+    pub fn next_retry(&self) -> Option<Seq> {
+        self.schedule.first().map(|(_, seq)| seq)
+    }
+
+    /// The message whose lease ends first.
+    #[must_use]
+    pub fn next_expiring(&self) -> Option<Seq> {
+        self.deadlines.first().map(|(_, seq)| seq)
+    }
+}

@@ -1,0 +1,237 @@
+//! The reasons of one group in one partition.
+//!
+//! A message is either held by its own state (leased, not due, unreadable, or behind its key), or it is a candidate for the next
+//! lease. [`PartitionDiagnosis::obstacle`] finds what stops a candidate.
+
+use mortarmq_delivery::{
+    DuePosition, Limit, MessageIndex, MessageMeta, PathPartition, PathRules, State as MessageState,
+};
+use mortarmq_shard::State;
+use mortarmq_shard::state::PartitionState;
+use mortarmq_types::{KeyHash, Partition, PathId, Seq, mutant};
+
+use super::consumers::{Demand, Need};
+use super::{Diagnosis, Wait, WaitReason};
+
+/// A [`Diagnosis`] narrowed to one group and partition.
+pub(super) struct PartitionDiagnosis<'a> {
+    diagnosis: &'a Diagnosis<'a>,
+    demand: &'a Demand<'a>,
+    state: &'a State,
+    id: PathId,
+    partition: Partition,
+    rules: PathRules,
+    deliveries: &'a PathPartition,
+    stored: &'a PartitionState,
+}
+
+/// A message that could be leased next.
+#[derive(Clone, Copy)]
+enum Candidate {
+    /// It was offered before, and is ready.
+    Ready,
+    /// Likewise, but it must be delivered on its own.
+    Isolated(Seq),
+    /// The group skipped it because of its delay, which is now over.
+    Due,
+    /// The group's position has not passed it.
+    New(Seq),
+}
+
+impl<'a> PartitionDiagnosis<'a> {
+    pub(super) fn new(diagnosis: &'a Diagnosis<'a>, demand: &'a Demand<'a>, id: PathId, partition: Partition) -> Self {
+        let state = diagnosis.node.shard.state();
+        let path = &state.paths[&id];
+        let deliveries = &path.partitions[partition.index()];
+        let stored = &state.topics[&path.topic].partitions[partition.index()];
+        Self { diagnosis, demand, state, id, partition, rules: path.settings.rules(), deliveries, stored }
+    }
+
+    /// The reasons why the partition delivers nothing, each once; none if a consumer can be given a message.
+    pub(super) fn waits(&self) -> Vec<Wait> {
+        if let Some(wait) = self.pause() {
+            return vec![wait];
+        }
+
+        let next_delayed = self.next_delayed();
+        let obstacles = self.candidates(next_delayed).into_iter().map(|candidate| self.obstacle(candidate));
+        let Some(mut waits) = obstacles.collect::<Option<Vec<Wait>>>() else { return Vec::new() };
+
+        let deliveries = self.deliveries;
+        if waits.is_empty() && deliveries.in_flight() > 0 {
+            waits.push(self.wait(WaitReason::Leased, deliveries.next_expiring()));
+        }
+        if let Some((seq, _)) = deliveries.held().next() {
+            waits.push(self.wait(WaitReason::Unreadable, Some(seq)));
+        }
+        if deliveries.blocked_by_key() > 0 {
+            waits.push(self.wait(WaitReason::KeyOrder, deliveries.first_key_blocker(self.diagnosis.scan_limit)));
+        }
+        if deliveries.scheduled() > 0 {
+            waits.push(self.wait(WaitReason::Backoff, deliveries.next_retry()));
+        }
+        // If the scan has found no delayed message, one may still be the only kind left.
+        if next_delayed.map_or(waits.is_empty(), |at| !self.is_due(at)) {
+            waits.push(self.wait(WaitReason::Delayed, next_delayed.map(|at| at.seq)));
+        }
+        mutant!(BackoffUnexplained, waits.retain(|wait| wait.reason != WaitReason::Backoff));
+
+        waits.sort_by_key(|wait| wait.reason);
+        waits.dedup_by_key(|wait| wait.reason);
+        waits
+    }
+
+    /// The reason why one message is not delivered; `None` if it is settled, or only has to wait for its turn.
+    pub(super) fn message_wait(&self, seq: Seq, key: KeyHash) -> Option<Wait> {
+        if !self.deliveries.owes(seq, self.stored.schedule.due_of(seq)) {
+            return None;
+        }
+        if let Some(reason) = self.own_reason(seq) {
+            return Some(self.wait(reason, Some(seq)));
+        }
+        if let Some(wait) = self.pause() {
+            return Some(wait);
+        }
+
+        let entry = self.deliveries.lease_of(seq);
+        if let Some(blocker) = self.deliveries.key_blocker(entry.map_or(key, |entry| entry.key_hash), seq) {
+            return Some(self.wait(WaitReason::KeyOrder, Some(blocker)));
+        }
+
+        self.obstacle(match entry {
+            Some(entry) if entry.alone => Candidate::Isolated(seq),
+            Some(_) => Candidate::Ready,
+            None if self.deliveries.is_packed(seq) => return Some(self.wait(WaitReason::KeyOrder, None)),
+            None if seq < self.deliveries.position() => Candidate::Due,
+            None => Candidate::New(self.next_new().unwrap_or(seq)),
+        })
+    }
+
+    /// The reason that stops the whole partition, whatever its messages and consumers.
+    fn pause(&self) -> Option<Wait> {
+        let reason = self.diagnosis.outage.or(self.deliveries.is_moving().then_some(WaitReason::Moving))?;
+        Some(self.wait(reason, None))
+    }
+
+    /// The reason that follows from an unsettled message's own state.
+    fn own_reason(&self, seq: Seq) -> Option<WaitReason> {
+        match self.deliveries.lease_of(seq).map(|entry| &entry.state) {
+            Some(MessageState::Leased(_)) => Some(WaitReason::Leased),
+            Some(MessageState::Scheduled { .. }) => Some(WaitReason::Backoff),
+            Some(MessageState::Held) => Some(WaitReason::Unreadable),
+            Some(MessageState::Waiting { .. }) => None,
+            None => {
+                let due = self.stored.schedule.due_of(seq)?;
+                (!self.is_due(DuePosition { due, seq })).then_some(WaitReason::Delayed)
+            }
+        }
+    }
+
+    /// The first candidate of each kind.
+    fn candidates(&self, next_delayed: Option<DuePosition>) -> Vec<Candidate> {
+        let position = self.deliveries.position();
+        let new = self.next_new();
+
+        // After a seek backwards, offered messages wait for the replay, unless a limit has stopped it.
+        let has_turn = |seq: Seq| seq < position || new.is_none_or(|new| self.offer_limit(new).is_some());
+
+        let mut candidates = Vec::from_iter(new.map(Candidate::New));
+        if self.deliveries.next_ready().is_some_and(has_turn) {
+            candidates.push(Candidate::Ready);
+        }
+        if let Some(seq) = self.deliveries.next_isolated()
+            && has_turn(seq)
+        {
+            candidates.push(Candidate::Isolated(seq));
+        }
+        if next_delayed.is_some_and(|at| at.seq < position && self.is_due(at)) {
+            candidates.push(Candidate::Due);
+        }
+        candidates
+    }
+
+    /// The first thing that keeps a candidate from being leased. Limits come before consumers, because a consumer that polls
+    /// without waiting is never seen.
+    fn obstacle(&self, candidate: Candidate) -> Option<Wait> {
+        if let Some(reached) = self.deliveries.lease_limit(&self.rules) {
+            return Some(Wait::at_limit(reached, self.partition));
+        }
+
+        // Nothing overtakes a ready message that is too large for the consumer's credit.
+        let ready = self.deliveries.next_ready().and_then(|seq| self.deliveries.lease_of(seq));
+        let ready_bytes = ready.map(|entry| entry.size_bytes);
+
+        let need = match candidate {
+            Candidate::Ready => Need::Bytes(ready_bytes.unwrap_or(0)),
+            Candidate::Isolated(seq) => Need::Isolation(seq),
+            Candidate::Due => {
+                if let Some(reached) = self.deliveries.offer_limit(&self.rules)
+                    && reached.limit != Limit::AckedAhead
+                {
+                    return Some(Wait::at_limit(reached, self.partition));
+                }
+                Need::Bytes(ready_bytes.unwrap_or(0))
+            }
+            Candidate::New(seq) => {
+                if let Some(wait) = self.offer_limit(seq).or_else(|| self.unreadable_index(seq)) {
+                    return Some(wait);
+                }
+                Need::Bytes(ready_bytes.max(self.index_entry(seq).map(|entry| entry.size_bytes)).unwrap_or(0))
+            }
+        };
+        self.demand.obstacle(self.partition, need)
+    }
+
+    /// The limit that keeps the position from passing the next new message.
+    fn offer_limit(&self, seq: Seq) -> Option<Wait> {
+        if let Some(reached) = self.deliveries.offer_limit(&self.rules) {
+            return Some(Wait::at_limit(reached, self.partition));
+        }
+        if self.state.has_room() {
+            return None;
+        }
+
+        let blocker = self.deliveries.key_blocker(self.index_entry(seq)?.key_hash, seq)?;
+        let limit = Some(self.state.defaults().state_entries_max);
+        Some(Wait { limit, ..self.wait(WaitReason::StateEntriesMax, Some(blocker)) })
+    }
+
+    fn unreadable_index(&self, seq: Seq) -> Option<Wait> {
+        let has_failed = self.diagnosis.node.reads.unreadable_index((self.id, self.partition)) == Some(seq);
+        (has_failed && self.index_entry(seq).is_none()).then(|| self.wait(WaitReason::UnreadableIndex, Some(seq)))
+    }
+
+    /// A message's index entry, if it is in memory.
+    fn index_entry(&self, seq: Seq) -> Option<MessageMeta> {
+        let topic = self.state.paths[&self.id].topic;
+        let read = || self.diagnosis.node.reads.index_entries(topic, (self.id, self.partition), seq).next();
+        self.stored.facts().fact(seq).or_else(read)
+    }
+
+    /// The first message that the position will not skip, or the one at which the scan gives up.
+    fn next_new(&self) -> Option<Seq> {
+        let mut seq = self.deliveries.position();
+        for _ in 0..self.diagnosis.scan_limit {
+            let is_offered = self.deliveries.lease_of(seq).is_some() || self.deliveries.is_packed(seq);
+            if !is_offered && self.deliveries.owes(seq, None) && self.own_reason(seq).is_none() {
+                break;
+            }
+            seq = seq.next();
+        }
+        (seq <= self.stored.last_seq).then_some(seq)
+    }
+
+    /// The group's delayed message that is due first. The schedule also holds messages that only other groups are owed.
+    fn next_delayed(&self) -> Option<DuePosition> {
+        let scheduled = self.stored.schedule.places_after(self.deliveries.due_position());
+        scheduled.take(self.diagnosis.scan_limit).find(|at| self.deliveries.is_delayed(at.due, at.seq))
+    }
+
+    fn is_due(&self, at: DuePosition) -> bool {
+        at.due <= self.state.now().delay
+    }
+
+    fn wait(&self, reason: WaitReason, seq: Option<Seq>) -> Wait {
+        Wait { seq, ..Wait::new(reason, self.partition) }
+    }
+}

@@ -1,0 +1,200 @@
+//! Presents the reasons: their counts, their due times, and the sentences and remedies that every interface shows.
+
+use std::collections::BTreeMap;
+
+use mortarmq_admin_api::WaitView;
+use mortarmq_delivery::State as MessageState;
+use mortarmq_shard::{Path, State};
+use mortarmq_types::{ClusterTime, KeyHash, LeaseTime, MemberId, Partition, PathId, Seq};
+
+use super::consumers::Demand;
+use super::partition::PartitionDiagnosis;
+use super::{Diagnosis, Wait, WaitReason};
+
+impl Diagnosis<'_> {
+    /// The number of a group's partitions that have each reason.
+    pub(crate) fn counts(&self, id: PathId) -> BTreeMap<String, u64> {
+        let reasons = self.by_reason(id).into_iter();
+        reasons.map(|(reason, waits)| (reason.name().to_owned(), waits.len() as u64)).collect()
+    }
+
+    /// A group's reasons, most serious first. Each describes the partition whose wait ends first.
+    pub(crate) fn group_view(&self, id: PathId) -> Vec<WaitView> {
+        let state = self.node.shard.state();
+        let due = |wait: &&Wait| Awaited::new(state, &state.paths[&id], wait).due.map_or(u64::MAX, ClusterTime::get);
+
+        let mut views = Vec::new();
+        for waits in self.by_reason(id).into_values() {
+            let first = waits.iter().min_by_key(due).expect("a reason is listed with its first partition");
+            views.push(WaitView { partitions: waits.len() as u64, ..self.view(id, first) });
+        }
+        views
+    }
+
+    /// The reason why a message waits in a group. `key` is [`KeyHash::NONE`] if its record is unreadable.
+    pub(crate) fn message_view(&self, id: PathId, partition: Partition, seq: Seq, key: KeyHash) -> Option<WaitView> {
+        let demand = Demand::new(self, id);
+        let wait = PartitionDiagnosis::new(self, &demand, id, partition).message_wait(seq, key)?;
+        Some(self.view(id, &wait))
+    }
+
+    fn by_reason(&self, id: PathId) -> BTreeMap<WaitReason, Vec<Wait>> {
+        let mut reasons: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for wait in self.waits(id) {
+            reasons.entry(wait.reason).or_default().push(wait);
+        }
+        reasons
+    }
+
+    fn view(&self, id: PathId, wait: &Wait) -> WaitView {
+        let state = self.node.shard.state();
+        let path = &state.paths[&id];
+        let awaited = Awaited::new(state, path, wait);
+        let due_in_ms = awaited.due.map(|due| due.since_ms(self.node.time()));
+        let member = awaited.member.map(|member| format!("{:016x}", member.get()));
+
+        let subject = match (wait.seq, &member) {
+            (Some(seq), _) => format!("; message {seq} of partition {}", wait.partition),
+            (None, Some(member)) => format!("; waiting for consumer {member}"),
+            (None, None) => String::new(),
+        };
+        let time = due_in_ms.map(duration).unwrap_or_default();
+
+        WaitView {
+            reason: wait.reason.name().to_owned(),
+            blocking: wait.reason.is_blocking(),
+            partitions: 1,
+            partition: wait.partition.get(),
+            sequence: wait.seq.map(Seq::get),
+            limit: wait.limit,
+            member,
+            due_in_ms,
+            due_at_ms: awaited.due.map(|due| state.wall.after_ms(due.since_ms(state.time)).get()),
+            detail: format!("{}{subject}{}{time}", summary(wait), awaited.status),
+            remedy: remedy(wait, &state.topics[&path.topic].name, &path.group),
+        }
+    }
+}
+
+/// The state of the message or consumer that a wait names.
+struct Awaited {
+    /// The words between its name and the time until `due`.
+    status: &'static str,
+    due: Option<ClusterTime>,
+    member: Option<MemberId>,
+}
+
+impl Awaited {
+    fn new(state: &State, path: &Path, wait: &Wait) -> Self {
+        let number = wait.partition.index();
+        let untimed = |status| Self { status, due: None, member: wait.member };
+        let timed = |status, due| Self { status, due: Some(due), member: wait.member };
+        let cluster_time = |time: LeaseTime| ClusterTime::new(time.get()).after_ms(state.gaps_ms);
+
+        let Some(seq) = wait.seq else {
+            return match path.assignment.as_ref().and_then(|assignment| assignment.owners[number]?.ends_at) {
+                Some(end) if wait.reason == WaitReason::Handover => timed(" for at most ", cluster_time(end)),
+                _ => untimed(""),
+            };
+        };
+
+        let deliveries = &path.partitions[number];
+        match deliveries.lease_of(seq).map(|entry| &entry.state) {
+            Some(MessageState::Leased(lease)) => {
+                let member = Some(deliveries.granted(lease).member);
+                Self { member, ..timed(" is leased for another ", cluster_time(lease.deadline)) }
+            }
+            Some(MessageState::Scheduled { due }) => timed(" is retried in ", *due),
+            Some(MessageState::Held) => untimed(" is unreadable"),
+            Some(MessageState::Waiting { .. }) => untimed(" is waiting to be delivered"),
+            None => match state.topics[&path.topic].partitions[number].schedule.due_of(seq) {
+                Some(due) if wait.reason == WaitReason::Delayed => {
+                    timed(" is due in ", state.time.after_ms(due.since_ms(state.now().delay)))
+                }
+                _ => untimed(" is next"),
+            },
+        }
+    }
+}
+
+fn summary(wait: &Wait) -> String {
+    let limit = |what: &str| format!("the limit of {} on {what} is reached", wait.limit.unwrap_or_default());
+
+    match wait.reason {
+        WaitReason::Unavailable => "this node cannot commit: it has no leader or majority, or is fenced".into(),
+        WaitReason::Disk => "deliveries are paused because the disk is full or too slow".into(),
+        WaitReason::UnreadableIndex => "nothing may pass a message whose record and index entry are unreadable".into(),
+        WaitReason::Unreadable => "a message with a corrupt record is held".into(),
+        WaitReason::StateEntriesMax => limit("the cluster's state entries") + ", so a blocked key cannot be passed",
+        WaitReason::MaxAckedAhead => limit("messages settled past the oldest unsettled one"),
+        WaitReason::MaxPassedOver => limit("messages that are leased or wait for a retry or their key"),
+        WaitReason::HotKeyLimit => limit("waiting messages of hot keys"),
+        WaitReason::HolderLimit => limit("receives that hold leases"),
+        WaitReason::MaxInFlight => limit("leased messages"),
+        WaitReason::Moving => "a seek, a purge, retention or a change of order is being applied".into(),
+        WaitReason::Handover => format!("partition {} is moving to another consumer", wait.partition),
+        WaitReason::Isolation => "a message that may crash its consumer needs a consumer to itself".into(),
+        WaitReason::NoConsumer => "no consumer is connected or waiting for messages".into(),
+        WaitReason::Disconnected => "a consumer has lost its connection, and its session has not ended yet".into(),
+        WaitReason::SlowConsumer => "a consumer is not reading the messages that were sent to it".into(),
+        WaitReason::NoCredit => "no consumer has enough credit for the next message".into(),
+        WaitReason::NotPolling => "the consumers are not asking for more messages".into(),
+        WaitReason::KeyOrder => "another message of the same key must be settled first".into(),
+        WaitReason::Backoff => "a retry is not due yet".into(),
+        WaitReason::Delayed => "a delay is not over yet".into(),
+        WaitReason::Leased => "a delivery is not settled yet".into(),
+    }
+}
+
+fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
+    let path = argument(&format!("{topic}/{group}"));
+    let set = |advice: &str, setting: &str| format!("{advice}: mortarmq groups set {path} {setting}");
+
+    Some(match wait.reason {
+        WaitReason::Unavailable => "check the nodes: mortarmq broker status".into(),
+        WaitReason::Disk => "check the leader's disk: mortarmq doctor".into(),
+        WaitReason::UnreadableIndex | WaitReason::Unreadable => {
+            "a cluster repairs it from another node; a single node needs a backup, or a seek past the message".into()
+        }
+        WaitReason::StateEntriesMax => {
+            "settle that message, or raise the limit: mortarmq defaults set state_entries_max=N".into()
+        }
+        WaitReason::MaxAckedAhead => set("settle that message, or remove the limit", "max_acked_ahead=0"),
+        WaitReason::MaxPassedOver if wait.limit < Some(PASSED_OVER_MAX) => {
+            set("settle messages, or raise the limit", &format!("max_passed_over={PASSED_OVER_MAX}"))
+        }
+        WaitReason::MaxPassedOver => "settle messages, or add partitions for new ones".into(),
+        WaitReason::HotKeyLimit | WaitReason::KeyOrder => "settle the key's first message".into(),
+        WaitReason::HolderLimit => "settle messages, or receive more of them with each request".into(),
+        WaitReason::MaxInFlight => set("settle messages, or remove the limit", "max_in_flight=0"),
+        WaitReason::NoConsumer => "start a consumer".into(),
+        WaitReason::Disconnected | WaitReason::SlowConsumer => "check that consumer and its network".into(),
+        WaitReason::NoCredit => "settle messages, add consumers, or raise their credit_count or credit_bytes".into(),
+        WaitReason::Isolation | WaitReason::NotPolling => "check for stuck handlers, or add consumers".into(),
+        WaitReason::Moving | WaitReason::Handover | WaitReason::Backoff | WaitReason::Delayed | WaitReason::Leased => {
+            return None;
+        }
+    })
+}
+
+/// Writes a name as a positional argument. Only its first character can be special, to a shell or as the start of a flag.
+fn argument(name: &str) -> String {
+    match name.chars().next() {
+        Some('$') => format!("'{name}'"),
+        Some('-') => format!("-- {name}"),
+        _ => name.to_owned(),
+    }
+}
+
+/// Formats a duration in its two largest units, after rounding it up to a second.
+fn duration(ms: u64) -> String {
+    match ms.div_ceil(1000) {
+        seconds @ ..60 => format!("{seconds}s"),
+        seconds @ 60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        seconds @ 3600..86_400 => format!("{}h {}m", seconds / 3600, seconds % 3600 / 60),
+        seconds => format!("{}d {}h", seconds / 86_400, seconds % 86_400 / 3600),
+    }
+}
+
+/// The highest value of `max_passed_over`.
+const PASSED_OVER_MAX: u64 = 1_000_000;
