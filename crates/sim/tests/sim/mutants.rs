@@ -18,6 +18,8 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::RejectRetried, 2, "dead-letter, "),
     (Mutant::ReleaseRecordedAsNack, 2, "found: false-cause"),
     (Mutant::EndWakesNobody, 2, "is idle while"),
+    (Mutant::RetryBlocksPartition, 2, "for a false reason"),
+    (Mutant::BackoffUnexplained, 2, "without a stated reason"),
     (Mutant::LateDeleteIgnored, 7, "found: redelivered-after-ack"),
     (Mutant::OldHandleHides, 7, "changed a later delivery"),
     (Mutant::MoveKeepsSource, 14, "P4: job"),

@@ -2,12 +2,21 @@
 //!
 //! Such a consumer therefore waits only for the commits and disk reads that are in flight. Unlike a time limit, this bound
 //! holds under every fault, and it exposes a lost wake-up even if the next publish or pull would hide it.
+//!
+//! If the consumer's partitions have other unsettled messages, the leader must state true reasons that account for them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_node::{Diagnosis, Node, Wait};
 use mortarmq_shard::state::PartitionState;
 use mortarmq_shard::{Path, State};
-use mortarmq_types::{MemberId, Partition};
+use mortarmq_types::{MemberId, Partition, PathId};
 
+use super::reasons::Waiter;
 use crate::world::World;
+
+/// A waiting consumer: its group, its member unless it is a receive, and its partition or [`Partition::ANY`].
+type Consumer = (PathId, Option<MemberId>, Partition);
 
 impl World {
     /// After a node's turn, checks that it has not gone idle with a message that a waiting consumer could get.
@@ -20,12 +29,14 @@ impl World {
         let state = process.node.shard().state();
         let members = process.node.waiting_members().into_iter().map(|(id, member)| (id, Some(member), Partition::ANY));
         let receives = process.node.waiting_receives().map(|(id, partition)| (id, None, partition));
+        let consumers: BTreeSet<Consumer> = members.chain(receives).collect();
+
         // If a message's index entry and record are both corrupt, its key is unknown and its partition must wait (P8, P11).
         let is_corrupt = self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty());
         let is_readable = |path: &Path, number: usize| {
             !is_corrupt || path.partitions[number].position() >= stored(state, path, number).facts.base()
         };
-        let starved = members.chain(receives).find_map(|(id, member, only)| {
+        let starved = consumers.iter().find_map(|&(id, member, only)| {
             let path = state.paths.get(&id)?;
             let topic = &state.topics[&path.topic];
             let number = (0..topic.partitions.len())
@@ -37,10 +48,49 @@ impl World {
                 topic.name, path.group
             ))
         });
-        if let Some(starved) = starved {
+
+        if let Some(starved) = starved.or_else(|| find_unexplained(&process.node, &consumers, is_corrupt)) {
             self.fail(format!("P4, P12: leader {} is idle while {starved}", node + 1));
         }
     }
+}
+
+/// Describes a partition that keeps a consumer waiting, and whose stated reasons are missing, false or incomplete.
+fn find_unexplained(node: &Node, consumers: &BTreeSet<Consumer>, is_corrupt: bool) -> Option<String> {
+    let state = node.shard().state();
+    let diagnosis = Diagnosis::new(node, usize::MAX);
+    let mut stated = BTreeMap::new();
+
+    for &(id, member, only) in consumers {
+        let Some(path) = state.paths.get(&id) else { continue };
+        let topic = &state.topics[&path.topic];
+        let stated = stated.entry(id).or_insert_with(|| diagnosis.waits(id));
+
+        for (number, (deliveries, stored)) in path.partitions_of(topic).enumerate() {
+            let owner = path.assignment.as_ref().and_then(|assignment| assignment.receiver(number));
+            let is_wanted = (only == Partition::ANY || only.index() == number) && (owner.is_none() || owner == member);
+            if !is_wanted || deliveries.counters(stored.last_seq).depth == 0 {
+                continue;
+            }
+
+            let waiter = Waiter { node, path, deliveries, stored, member, is_corrupt };
+            let waits: Vec<Wait> = stated.iter().copied().filter(|wait| wait.partition.index() == number).collect();
+            let fault = if waits.is_empty() {
+                "without a stated reason".to_owned()
+            } else if let Some(wait) = waits.iter().find(|wait| !waiter.is_true(wait)) {
+                format!("for a false reason: {wait:?}")
+            } else if let Some(seq) = waiter.unexplained(&waits) {
+                format!("for reasons that leave out message {seq}: {waits:?}")
+            } else {
+                continue;
+            };
+            return Some(format!(
+                "partition {number} of {}/{} keeps a consumer waiting {fault}",
+                topic.name, path.group
+            ));
+        }
+    }
+    None
 }
 
 /// Whether a `Deliver` for a member, or for a receive if there is none, would make progress in a partition.

@@ -1,0 +1,128 @@
+//! Verifies the reasons that an idle leader states for not serving a waiting consumer.
+//!
+//! Each reason is recomputed from the group's settings and the states of its messages, without the indexes and predicates that
+//! delivery and its diagnosis share. A limit that the broker applies by mistake therefore excuses nothing.
+
+use std::collections::BTreeMap;
+
+use mortarmq_delivery::{Entry, Order, PathPartition, State as MessageState};
+use mortarmq_node::{Node, Wait, WaitReason};
+use mortarmq_shard::state::PartitionState;
+use mortarmq_shard::{Path, Setting};
+use mortarmq_types::{KeyHash, MemberId, Seq};
+
+/// A consumer that waits for the messages of one partition.
+pub(super) struct Waiter<'a> {
+    pub(super) node: &'a Node,
+    pub(super) path: &'a Path,
+    pub(super) deliveries: &'a PathPartition,
+    pub(super) stored: &'a PartitionState,
+    /// `None` for a receive.
+    pub(super) member: Option<MemberId>,
+    /// Whether the simulator has corrupted any data.
+    pub(super) is_corrupt: bool,
+}
+
+impl Waiter<'_> {
+    /// Whether a stated reason holds.
+    pub(super) fn is_true(&self, wait: &Wait) -> bool {
+        let state = self.node.shard().state();
+        let named = wait.seq.and_then(|seq| self.deliveries.lease_of(seq)).map(|entry| &entry.state);
+        let leases = || self.entries().filter(|entry| entry.lease().is_some()).count() as u64;
+        let setting = |setting| self.path.settings.get(setting);
+        let reaches = |count, limit| limit != 0 && count >= limit && wait.limit == Some(limit) && named.is_some();
+
+        match wait.reason {
+            WaitReason::Unavailable => self.node.fence().is_some(),
+            WaitReason::UnreadableIndex => self.is_corrupt && wait.seq == Some(self.deliveries.position()),
+            WaitReason::Unreadable => named == Some(&MessageState::Held),
+            WaitReason::StateEntriesMax => reaches(state.entries(), state.defaults().state_entries_max),
+            WaitReason::MaxAckedAhead => reaches(self.settled_ahead(), setting(Setting::MaxAckedAhead)),
+            WaitReason::MaxPassedOver => reaches(self.entries().count() as u64, setting(Setting::MaxPassedOver)),
+            WaitReason::HotKeyLimit => reaches(self.deliveries.packed(), 1 << 20),
+            WaitReason::HolderLimit => reaches(leases(), 1 << 16),
+            WaitReason::MaxInFlight => reaches(leases(), setting(Setting::MaxInFlight)),
+            WaitReason::Moving => self.deliveries.is_moving(),
+            WaitReason::Handover => self.path.assignment.as_ref().is_some_and(|assignment| {
+                assignment.owners[wait.partition.index()].is_none_or(|owner| owner.ends_at.is_some())
+            }),
+            WaitReason::Isolation => self.is_excluded_by_isolation(wait.seq.is_some()),
+            WaitReason::KeyOrder => wait.seq.is_some_and(|seq| self.blocks_key(seq)),
+            WaitReason::Backoff => {
+                let has_timer = |due| state.next_due().is_some_and(|timer| timer <= due);
+                matches!(named, Some(MessageState::Scheduled { due }) if has_timer(*due))
+            }
+            WaitReason::Delayed => wait.seq.and_then(|seq| self.stored.schedule.due_of(seq)) > Some(state.now().delay),
+            WaitReason::Leased => matches!(named, Some(MessageState::Leased(_))),
+            // The leader is idle, and this consumer is connected and asks for messages.
+            WaitReason::Disk
+            | WaitReason::NoConsumer
+            | WaitReason::Disconnected
+            | WaitReason::SlowConsumer
+            | WaitReason::NoCredit
+            | WaitReason::NotPolling => false,
+        }
+    }
+
+    /// A message that none of the reasons accounts for. Those from `KeyOrder` on say nothing about a message that is ready.
+    pub(super) fn unexplained(&self, waits: &[Wait]) -> Option<Seq> {
+        if waits.iter().any(|wait| wait.reason < WaitReason::KeyOrder && wait.reason != WaitReason::Unreadable) {
+            return None;
+        }
+
+        // The first message of each key, unless the key is busy.
+        let mut heads: BTreeMap<KeyHash, Option<Seq>> = BTreeMap::new();
+        let is_ordered = self.path.settings.rules().order == Order::Key;
+        for (seq, entry) in self.deliveries.unsettled() {
+            let is_waiting = matches!(entry.state, MessageState::Waiting { .. });
+            if is_waiting && !(is_ordered && entry.key_hash.is_some()) {
+                return Some(seq);
+            }
+
+            let head = heads.entry(entry.key_hash).or_insert(is_waiting.then_some(seq));
+            if entry.lease().is_some() {
+                *head = None;
+            }
+        }
+
+        let now = self.node.shard().state().now().delay;
+        let is_new = |seq: &Seq| {
+            let is_offered = self.deliveries.lease_of(*seq).is_some() || self.deliveries.is_packed(*seq);
+            !is_offered && self.deliveries.owes(*seq, None) && self.stored.schedule.due_of(*seq) <= Some(now)
+        };
+        let mut backlog = (self.deliveries.position().get()..=self.stored.last_seq.get()).map(Seq::new);
+        heads.into_values().flatten().next().or_else(|| backlog.find(is_new))
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.deliveries.unsettled().map(|(_, entry)| entry)
+    }
+
+    /// The number of settled messages between the oldest offered one and the position.
+    fn settled_ahead(&self) -> u64 {
+        let Some((oldest, _)) = self.deliveries.unsettled().next() else { return 0 };
+        let passed = (oldest.get()..self.deliveries.position().get()).map(Seq::new);
+        passed.filter(|seq| !self.deliveries.owes(*seq, self.stored.schedule.due_of(*seq))).count() as u64
+    }
+
+    /// Whether another message of the same key waits. The keys of packed messages are not visible here.
+    fn blocks_key(&self, blocker: Seq) -> bool {
+        let Some(key) = self.deliveries.lease_of(blocker).map(|entry| entry.key_hash) else { return false };
+        let follows = |(seq, entry): (Seq, &Entry)| seq != blocker && entry.key_hash == key && entry.lease().is_none();
+
+        key.is_some() && (self.deliveries.packed() > 0 || self.deliveries.unsettled().any(follows))
+    }
+
+    /// Whether wire rule 6 can keep this consumer from a message: the group has an isolated one, and the consumer is not empty.
+    /// An isolated message also waits while another is leased.
+    fn is_excluded_by_isolation(&self, is_message_isolated: bool) -> bool {
+        let Some(member) = self.member else { return false };
+        let partitions = || self.path.partitions.made().map(|(_, partition)| partition);
+        let mut isolated = partitions().flat_map(PathPartition::unsettled).filter(|(_, entry)| entry.alone);
+
+        if partitions().any(|partition| partition.holds(member)) {
+            return isolated.next().is_some();
+        }
+        is_message_isolated && isolated.any(|(_, entry)| entry.lease().is_some())
+    }
+}
