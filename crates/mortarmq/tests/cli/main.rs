@@ -18,3 +18,4 @@ mod security;
 mod sqs;
 mod stop;
 mod support;
+mod waiting;
