@@ -96,6 +96,7 @@ pub(super) fn insert(
     }
     state.paths.insert(state.last_path, path);
     state.retime_idle(state.last_path);
+    state.refresh_activity(state.last_path);
     state.last_path
 }
 

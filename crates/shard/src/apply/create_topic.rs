@@ -10,6 +10,7 @@ use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::TopicSettings;
 use crate::state::index_window::IndexWindow;
+use crate::state::path_partitions::ChangedPartitions;
 use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
 use imbl::OrdMap;
 use mortarmq_types::{Seq, TopicIncarnation};
@@ -71,6 +72,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         producers: Producers::default(),
         keys: Keys::default(),
         round_robin: 0,
+        changed: ChangedPartitions::default(),
         facts: 0,
         delayed: 0,
         schema_version: 0,

@@ -16,6 +16,8 @@ use mortarmq_types::{
 };
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
+    state.refresh_activity(deliver.path);
+
     let nothing = Outcome::Delivered { count: 0, too_large: None };
     let Some(path) = state.paths.get(&deliver.path) else { return nothing };
     let Some(member) = path.members.get(&deliver.member) else { return nothing };
@@ -44,14 +46,15 @@ pub(super) fn lease_next(
     let path = &state.paths[&deliver.path];
     let partitions = state.topics[&path.topic].partitions.len();
     let pinned = deliver.grant.as_take().and_then(|take| take.partition);
-    let (first, visits) =
-        pinned.map_or((path.cursor_of(deliver.member), partitions), |partition| (partition.index(), 1));
+    let candidates = match pinned {
+        Some(partition) => std::iter::once(partition.index()).collect(),
+        None => path.partitions_to_visit(&state.topics[&path.topic], deliver.member),
+    };
     let (granted_at, mut count) = (state.position(), 0);
-    for offset in 0..visits {
+    for number in candidates.rotated(path.cursor_of(deliver.member)) {
         if budget.is_spent() {
             break;
         }
-        let number = (first + offset) % partitions;
         let LeaseOutcome { leased, dropped, .. } = lease(state, deliver, number, &mut budget);
         report_dropped(state, deliver.path, Partition::from_index(number), &dropped, effects);
         if leased.is_empty() {

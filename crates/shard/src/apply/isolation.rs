@@ -51,7 +51,7 @@ fn decide(path: &Path, asking: MemberId, now: LeaseTime, has_room: bool) -> (Sha
         return (of(alone), None);
     }
     let rules = path.settings.rules();
-    let mut isolating = path.partitions.made().filter(|(_, partition)| partition.has_alone(&rules, has_room));
+    let mut isolating = path.partitions.isolating().filter(|(_, partition)| partition.has_alone(&rules, has_room));
     let owners: Option<BTreeSet<MemberId>> = match &path.assignment {
         Some(assignment) => Some(isolating.filter_map(|(number, _)| assignment.receiver(number)).collect()),
         None if isolating.next().is_some() => None,

@@ -14,6 +14,7 @@ use mortarmq_types::{Cause, MemberId, Partition, PathId, Position};
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, take: Take, effects: &mut Vec<Effect>) -> Outcome {
     let (id, holder) = (deliver.path, deliver.member);
+    state.refresh_activity(id);
     if let Err(refusal) = check(state, id, holder, take) {
         return Outcome::Refused(refusal);
     }
@@ -55,7 +56,7 @@ fn restart(state: &mut State, id: PathId, holder: MemberId, take: Take, effects:
 }
 
 fn partitions_held(path: &Path, holder: MemberId) -> Vec<Partition> {
-    let held = path.partitions.made().filter(|(_, partition)| partition.holds(holder));
+    let held = path.partitions.leased().filter(|(_, partition)| partition.holds(holder));
     held.map(|(number, _)| Partition::from_index(number)).collect()
 }
 
@@ -69,7 +70,7 @@ fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), 
         let partitions = u16::try_from(partitions).expect("at most 1024 partitions");
         return Err(Refusal::UnknownPartition { requested, partitions });
     }
-    let has_changed = || path.partitions.made().any(|(_, partition)| !partition.may_repeat(holder, state.now()));
+    let has_changed = || path.partitions.leased().any(|(_, partition)| !partition.may_repeat(holder, state.now()));
     let is_member = path.members.contains_key(&holder) || state.is_ending(id, holder);
     if holder == MemberId::ZERO || is_member || (take.style == LeaseStyle::Repeatable && has_changed()) {
         return Err(Refusal::HolderInUse);
@@ -79,7 +80,7 @@ fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), 
 
 /// The command that granted a holder's leases, if it has any. They all come from one command.
 fn first_granted(path: &Path, holder: MemberId) -> Option<Position> {
-    path.partitions.made().find_map(|(_, partition)| {
+    path.partitions.leased().find_map(|(_, partition)| {
         let (_, entry) = partition.held_by(holder).next()?;
         Some(partition.granted(entry.lease()?).granted_at)
     })
@@ -90,7 +91,7 @@ fn has_isolated(state: &State, id: PathId, take: Take) -> bool {
     let path = &state.paths[&id];
     let (rules, has_room) = (path.settings.rules(), state.has_room());
     let is_wanted = |number: usize| take.partition.is_none_or(|partition| partition.index() == number);
-    path.partitions.made().any(|(number, partition)| is_wanted(number) && partition.has_alone(&rules, has_room))
+    path.partitions.isolating().any(|(number, partition)| is_wanted(number) && partition.has_alone(&rules, has_room))
 }
 
 /// Expires the leases that were just granted for 0 ms. Their messages are available again at once.

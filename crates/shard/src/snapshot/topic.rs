@@ -54,6 +54,7 @@ use crate::schedule::Schedule;
 use crate::settings::{Setting, TopicSettings};
 use crate::state::index_window::IndexWindow;
 use crate::state::marks::{Mark, Marks};
+use crate::state::path_partitions::ChangedPartitions;
 use crate::state::{PartitionState, Topic};
 use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
@@ -92,6 +93,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         producers: Producers::default(),
         keys: Keys::default(),
         round_robin: body.u64_in("round_robin", 0, u64::from(partitions) - 1)?,
+        changed: ChangedPartitions::default(),
         facts: 0,
         delayed: 0,
         schema_version: 0,

@@ -76,6 +76,7 @@ impl State {
         let topic = &self.topics[&path.topic];
         assert_eq!(topic.paths.get(&path.group), Some(&id), "invariant 1");
         path.partitions.check(topic.partitions.len());
+        path.check_activity(topic);
         for (partition, state) in path.partitions_of(topic) {
             partition.check(state.last_seq);
             partition.check_delayed(state.schedule.places());

@@ -74,6 +74,7 @@ impl State {
         for id in paths {
             self.retime_idle(id);
             self.retime_handover(id);
+            self.refresh_activity(id);
         }
         let partitions: Vec<_> = self
             .topics

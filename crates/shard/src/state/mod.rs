@@ -55,6 +55,7 @@ use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, Position, Seq,
     TopicIncarnation, WallTime,
 };
+use path_partitions::ChangedPartitions;
 use paths::Paths;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -161,6 +162,7 @@ pub struct Topic {
     pub(crate) producers: Producers,
     pub(crate) keys: Keys,
     pub(crate) round_robin: u64,
+    pub(crate) changed: ChangedPartitions,
     /// The number of cached index entries in all partitions.
     pub(crate) facts: u64,
     /// The number of delayed messages in all partitions.
@@ -385,7 +387,9 @@ impl Topic {
 
     /// Mutable access to a partition.
     pub(crate) fn partition_mut(&mut self, number: usize) -> Option<&mut PartitionState> {
-        self.partitions.get_mut(number).map(Arc::make_mut)
+        let partition = self.partitions.get_mut(number)?;
+        self.changed.0.insert(number);
+        Some(Arc::make_mut(partition))
     }
 }
 

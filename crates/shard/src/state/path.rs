@@ -98,7 +98,7 @@ impl Path {
     /// The member that holds an isolated message. Holders of takes, and members whose session has ended, do not count.
     #[must_use]
     pub fn alone_with(&self) -> Option<MemberId> {
-        let all = self.partitions.made().flat_map(|(_, partition)| partition.alone_with());
+        let all = self.partitions.isolating().flat_map(|(_, partition)| partition.alone_with());
         all.into_iter().find(|member| self.members.contains_key(member))
     }
 
@@ -111,7 +111,7 @@ impl Path {
     /// Whether the member holds no message, in any partition.
     #[must_use]
     pub fn holds_nothing(&self, member: MemberId) -> bool {
-        !self.partitions.made().any(|(_, partition)| partition.holds(member))
+        !self.partitions.leased().any(|(_, partition)| partition.holds(member))
     }
 
     /// The part of invariant 11 that the group violates, if any.

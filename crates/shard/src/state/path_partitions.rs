@@ -7,11 +7,18 @@
 //! # Invariants
 //! 1. The partition numbers in `later` are above those in `first`.
 
+mod activity;
+mod partition_set;
+
+use activity::Activity;
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::Seq;
 use std::collections::BTreeMap;
 use std::ops::Index;
 use std::sync::LazyLock;
+
+pub(crate) use activity::ChangedPartitions;
+pub use partition_set::PartitionSet;
 
 /// The per-partition state of one group.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +27,7 @@ pub struct PathPartitions {
     first: Vec<Materialized>,
     /// The partitions added since then for which state has been allocated.
     later: BTreeMap<usize, Materialized>,
+    activity: Box<Activity>,
 }
 
 /// The group's state in one partition.
@@ -36,7 +44,7 @@ static UNTOUCHED: LazyLock<PathPartition> = LazyLock::new(|| PathPartition::new(
 impl PathPartitions {
     /// Creates the state of a new group.
     pub(crate) fn new(first: impl Iterator<Item = PathPartition>) -> Self {
-        Self { first: first.map(Materialized::new).collect(), later: BTreeMap::new() }
+        Self { first: first.map(Materialized::new).collect(), ..Self::default() }
     }
 
     /// The allocated partitions with their numbers, in ascending order.
@@ -58,11 +66,13 @@ impl PathPartitions {
 
     /// Mutable access to a partition's state, if it is allocated.
     pub(crate) fn get_mut(&mut self, number: usize) -> Option<&mut PathPartition> {
-        self.made_at_mut(number).map(|made| &mut made.here)
+        self.made_at(number)?;
+        Some(self.make(number))
     }
 
     /// Mutable access to a partition's state, allocating it if needed. The caller ensures that the partition exists.
     pub(crate) fn make(&mut self, number: usize) -> &mut PathPartition {
+        self.activity.changed.insert(number);
         if number < self.first.len() {
             return &mut self.first[number].here;
         }
@@ -71,6 +81,7 @@ impl PathPartitions {
 
     /// Adds a partition restored from a snapshot. Partitions must be added in ascending order.
     pub(crate) fn push(&mut self, number: usize, partition: PathPartition) {
+        self.activity.changed.insert(number);
         if number == self.first.len() && self.later.is_empty() {
             self.first.push(Materialized::new(partition));
         } else {
