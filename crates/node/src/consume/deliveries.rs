@@ -30,9 +30,11 @@ impl Node {
             // arrived. Those leases run until they expire, and their handles can be settled on any node.
             return;
         }
+        self.reads.note_leased((deliver.path, deliver.partition), deliver.leases.len());
+
         let pull = match deliver.grant {
             Grant::Pull { node_incarnation, pull_id, .. } if node_incarnation == self.config.node_incarnation => {
-                self.dispatch().pulls.by_deliver_id(pull_id)
+                self.dispatch().pulls.by_deliver_id(deliver.path, pull_id)
             }
             Grant::Take(_) => return self.dispatch_mut().takes.keep_granted(deliver),
             Grant::Push { .. } | Grant::Pull { .. } => None,
@@ -343,7 +345,7 @@ impl Node {
 
     /// Forgets a path that was deleted.
     pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.consumers.turns.remove(&path);
+        self.consumers.rotations.remove(&path);
         self.reads.forget_path(path);
         if !self.is_leader() {
             return;
@@ -351,6 +353,7 @@ impl Node {
         self.leader_state_mut().feeds.forget(path);
         self.end_takes_of(path);
         self.dispatch_mut().woken.remove(&path);
+        self.dispatch_mut().widened.remove(&path);
         for key in self.dispatch().sessions.of_path(path) {
             self.forget_member(key);
         }

@@ -1,7 +1,8 @@
 //! Tracks the paths that have `Deliver` commands in flight, so that no wake-up is lost meanwhile.
 //!
 //! A `Deliver` that makes progress wakes its path. One that makes none must not, or a blocked path would fill the log. It
-//! is followed by another check only if something has changed since it was proposed.
+//! is followed by another check only if something has changed since it was proposed, or if other members were left out:
+//! they may be able to take a message that the chosen ones could not, such as a large or an isolated one.
 
 use mortarmq_types::{Mutant, PathId};
 
@@ -17,15 +18,21 @@ pub(super) struct InFlight {
     lagging: usize,
     /// Whether the path was woken while a pull or receive could not get another command.
     is_woken: bool,
+    /// The number of receivers to try next if the commands make no progress.
+    widen_to: Option<usize>,
 }
 
 impl Node {
     /// Records that the open batch, which is about to be proposed, has `Deliver` commands for a path.
-    pub(super) fn note_delivers(&mut self, path: PathId) {
-        let (log_index, lagging) = (self.replica.last_log_index() + 1, self.lagging_partitions(path));
-        let new = InFlight { log_index, lagging, is_woken: false };
+    pub(super) fn note_delivers(&mut self, path: PathId, widen_to: Option<usize>) {
+        let log_index = self.replica.last_log_index() + 1;
+        let lagging = self.lagging_partitions(path);
+
+        let new = InFlight { log_index, lagging, is_woken: false, widen_to };
         let found = self.dispatch_mut().in_flight.entry(path).or_insert(new);
-        (found.log_index, found.lagging) = (log_index, found.lagging.min(lagging));
+        found.log_index = log_index;
+        found.lagging = found.lagging.min(lagging);
+        found.widen_to = found.widen_to.max(widen_to);
     }
 
     /// Keeps a wake-up for the pulls and receives that have a command in flight. It is repeated only once none has, because
@@ -50,9 +57,14 @@ impl Node {
         }
 
         for (path, found) in applied {
-            if !self.dispatch().woken.contains(&path)
-                && (found.is_woken || self.lagging_partitions(path) > found.lagging)
-            {
+            if self.dispatch().woken.contains(&path) {
+                continue;
+            }
+
+            if let Some(receivers) = found.widen_to {
+                self.dispatch_mut().widened.insert(path, receivers);
+            }
+            if found.widen_to.is_some() || found.is_woken || self.lagging_partitions(path) > found.lagging {
                 self.wake_path(path);
             }
         }
@@ -69,7 +81,9 @@ impl Node {
     fn lagging_partitions(&self, id: PathId) -> usize {
         let state = self.shard.state();
         let Some(path) = state.paths.get(&id) else { return 0 };
-        let partitions = path.partitions_of(&state.topics[&path.topic]);
-        partitions.filter(|(partition, found)| partition.position() < found.facts.base()).count()
+        let topic = &state.topics[&path.topic];
+
+        let is_lagging = |number: &usize| path.partitions[*number].position() < topic.partitions[*number].facts.base();
+        path.pending_partitions(topic).numbers().filter(is_lagging).count()
     }
 }

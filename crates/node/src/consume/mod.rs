@@ -17,11 +17,12 @@ pub(crate) mod takes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::Failure;
-use mortarmq_types::{ConnectionId, MonotonicTime, PathId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, MonotonicTime, PathId, TopicIncarnation, mutant};
 
 use crate::api::config::Now;
 use crate::consume::in_flight::InFlight;
 use crate::consume::pulls::Pulls;
+use crate::consume::scheduler::Rotation;
 use crate::consume::sends::Sends;
 use crate::consume::sessions::Sessions;
 use crate::consume::takes::Takes;
@@ -31,8 +32,7 @@ use crate::node::Node;
 #[derive(Debug, Default)]
 pub(crate) struct Consumers {
     sends: Sends,
-    /// The round-robin position among the receivers of each path.
-    turns: BTreeMap<PathId, u64>,
+    rotations: BTreeMap<PathId, Rotation>,
     /// The last id of a pull or of its `Deliver`. The state deduplicates by it, so a process must never reuse one.
     last_pull_id: u64,
 }
@@ -45,8 +45,8 @@ pub(crate) struct Dispatch {
     takes: Takes,
     /// Paths that may have something to deliver.
     woken: BTreeSet<PathId>,
-    /// Paths that had nothing to deliver while batches were still in flight. They are checked again when one is applied.
-    checked_early: BTreeSet<PathId>,
+    /// The least number of receivers for the next round of a path whose last round made no progress.
+    widened: BTreeMap<PathId, usize>,
     in_flight: BTreeMap<PathId, InFlight>,
     /// Paths whose last commands left the state at `state_entries_max`. They are checked again once it has capacity.
     awaiting_capacity: BTreeSet<PathId>,
@@ -57,14 +57,7 @@ pub(crate) struct Dispatch {
 impl Consumers {
     /// Forgets the paths of a state that a snapshot has replaced.
     pub(crate) fn forget_paths(&mut self) {
-        self.turns.clear();
-    }
-
-    /// Advances a path's round-robin position, and returns it.
-    fn next_turn(&mut self, path: PathId) -> u64 {
-        let turn = self.turns.entry(path).or_default();
-        *turn = turn.wrapping_add(1);
-        *turn
+        self.rotations.clear();
     }
 
     /// Whether messages or pull responses wait to be sent on a connection.
@@ -94,15 +87,15 @@ impl Dispatch {
         (self.sessions.len() as u64, (self.pulls.len() + self.takes.len()) as u64)
     }
 
-    /// A batch was applied: paths that were checked before its messages existed are checked again.
+    /// A batch was applied, and its outcomes are handled.
     pub(crate) fn batch_applied(&mut self) {
-        self.woken.append(&mut self.checked_early);
         self.takes.batch_applied();
     }
 
-    /// Asserts the invariants of the sessions and receives.
+    /// Asserts the invariants of the sessions, pulls and receives.
     pub(crate) fn check(&self) {
         self.sessions.check();
+        self.pulls.check();
         self.takes.check();
     }
 }
@@ -147,6 +140,22 @@ impl Node {
     pub(crate) fn wake_topic(&mut self, topic: TopicIncarnation) {
         if let (Some(leader), Some(topic)) = (&mut self.leading, self.shard.state().topics.get(&topic)) {
             leader.dispatch.woken.extend(topic.paths.values());
+        }
+    }
+
+    /// Wakes the groups of a topic that have members or waiting receives, because messages were stored in it.
+    pub(crate) fn wake_consumers(&mut self, topic: TopicIncarnation) {
+        let Some(dispatch) = self.leading.as_mut().map(|leader| &mut leader.dispatch) else { return };
+        let state = self.shard.state();
+        let Some(topic) = state.topics.get(&topic) else { return };
+
+        for id in topic.paths.values() {
+            let mut has_members = !state.paths[id].members.is_empty();
+            mutant!(LookedEarlyForgotten, has_members = false);
+
+            if has_members || dispatch.takes.has_queued(*id) {
+                dispatch.woken.insert(*id);
+            }
         }
     }
 

@@ -10,19 +10,33 @@ use mortarmq_calls::Failure;
 use mortarmq_shard::{DeliverEffect, Outcome};
 use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, PathId};
 use mortarmq_wire::ErrorCode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admin::queries::PendingQuery;
 use crate::api::config::Now;
 use crate::consume::sends::Destination;
+use crate::consume::sessions::SessionKey;
 use crate::node::Node;
 
 /// The parked pulls, by id.
+///
+/// # Invariants
+/// 1. The index describes exactly the parked pulls.
 #[derive(Debug, Default)]
 pub(crate) struct Pulls {
     waiting: BTreeMap<u64, Pull>,
-    /// Maps the id of each in-flight `Deliver` to its pull.
-    proposed: BTreeMap<u64, u64>,
+    index: Index,
+}
+
+/// The ids of the parked pulls, arranged so that a message visits only the pull that receives it.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Index {
+    by_member: BTreeMap<SessionKey, u64>,
+    /// By the path and the id of their in-flight `Deliver`.
+    proposed: BTreeMap<(PathId, u64), u64>,
+    unchecked: BTreeSet<(PathId, u64)>,
+    /// The pulls that can expire, by the end of their wait.
+    deadlines: BTreeSet<(MonotonicTime, u64)>,
 }
 
 /// One pull.
@@ -62,7 +76,7 @@ impl Pull {
     }
 
     /// Whether it has no `Deliver` in flight and no messages waiting to be sent.
-    const fn is_idle(&self) -> bool {
+    pub(super) const fn is_idle(&self) -> bool {
         self.proposed.is_none() && self.unsent == 0
     }
 
@@ -72,14 +86,39 @@ impl Pull {
     }
 }
 
+impl Index {
+    fn insert(&mut self, id: u64, pull: &Pull) {
+        self.by_member.insert((pull.path, pull.member), id);
+        if let Some(number) = pull.proposed {
+            self.proposed.insert((pull.path, number), id);
+        }
+        if !pull.is_checked {
+            self.unchecked.insert((pull.path, id));
+        }
+        if pull.is_idle() && !pull.awaits_read_index {
+            self.deadlines.insert((pull.ends_at(), id));
+        }
+    }
+
+    fn remove(&mut self, id: u64, pull: &Pull) {
+        self.by_member.remove(&(pull.path, pull.member));
+        if let Some(number) = pull.proposed {
+            self.proposed.remove(&(pull.path, number));
+        }
+        self.unchecked.remove(&(pull.path, id));
+        self.deadlines.remove(&(pull.ends_at(), id));
+    }
+}
+
 impl Pulls {
-    /// Parks a pull and returns its id; `None` if its subscription already has one.
+    /// Parks a pull and returns its id; `None` if its member already has one.
     pub(crate) fn park(&mut self, pull: Pull, last_id: &mut u64) -> Option<u64> {
-        let twin = |other: &Pull| (other.connection, other.subscription) == (pull.connection, pull.subscription);
-        if self.waiting.values().any(twin) {
+        if self.of_member((pull.path, pull.member)).is_some() {
             return None;
         }
+
         *last_id += 1;
+        self.index.insert(*last_id, &pull);
         self.waiting.insert(*last_id, pull);
         Some(*last_id)
     }
@@ -94,54 +133,64 @@ impl Pulls {
 
     pub(crate) fn remove(&mut self, id: u64) -> Option<Pull> {
         let pull = self.waiting.remove(&id)?;
-        pull.proposed.map(|number| self.proposed.remove(&number));
+        self.index.remove(id, &pull);
         Some(pull)
+    }
+
+    /// Changes a pull if it is parked, and returns the result.
+    fn update(&mut self, id: u64, change: impl FnOnce(&mut Pull)) -> Option<Pull> {
+        let pull = self.waiting.get_mut(&id)?;
+        self.index.remove(id, pull);
+        change(pull);
+        self.index.insert(id, pull);
+        Some(*pull)
     }
 
     /// Records that a `Deliver` is in flight for a pull, and returns a new id for that command.
     pub(crate) fn propose(&mut self, id: u64, last_id: &mut u64) -> Option<u64> {
-        let pull = self.waiting.get_mut(&id)?;
         *last_id += 1;
-        pull.proposed = Some(*last_id);
-        self.proposed.insert(*last_id, id);
-        Some(*last_id)
+        self.update(id, |pull| pull.proposed = Some(*last_id))?.proposed
     }
 
     /// Records that a pull's in-flight `Deliver` was applied.
     pub(crate) fn applied(&mut self, id: u64) {
-        if let Some(number) = self.waiting.get_mut(&id).and_then(|pull| pull.proposed.take()) {
-            self.proposed.remove(&number);
-        }
+        self.update(id, |pull| pull.proposed = None);
     }
 
     /// The id and the destination of the pull that the `Deliver` with this id serves.
-    pub(crate) fn by_deliver_id(&self, number: u64) -> Option<(u64, Destination)> {
-        let id = *self.proposed.get(&number)?;
+    pub(crate) fn by_deliver_id(&self, path: PathId, number: u64) -> Option<(u64, Destination)> {
+        let id = *self.index.proposed.get(&(path, number))?;
         self.waiting.get(&id).map(|pull| (id, (pull.connection, pull.subscription)))
     }
 
     /// Records that the leases of one partition are queued for a pull.
     pub(crate) fn note_leased(&mut self, id: u64, deliver: &DeliverEffect) {
-        if let Some(pull) = self.waiting.get_mut(&id) {
+        self.update(id, |pull| {
             pull.unsent += 1;
             pull.leased_bytes += deliver.leases.iter().map(|lease| u64::from(lease.size_bytes)).sum::<u64>();
-        }
+        });
     }
 
-    /// The pulls of a path that can be given a `Deliver`.
-    pub(crate) fn of_path(&self, path: PathId) -> Vec<u64> {
-        self.matching(|pull| pull.path == path && pull.is_idle())
+    /// A member's pull, with its id.
+    pub(crate) fn of_member(&self, key: SessionKey) -> Option<(u64, &Pull)> {
+        self.index.by_member.get(&key).map(|id| (*id, &self.waiting[id]))
+    }
+
+    /// Whether a pull of a path can be given a `Deliver`.
+    pub(crate) fn has_idle(&self, path: PathId) -> bool {
+        let mut pulls = self.index.by_member.range((path, MemberId::ZERO)..=(path, MemberId::MAX));
+        pulls.any(|(_, id)| self.waiting[id].is_idle())
     }
 
     /// Whether a pull of a path has a `Deliver` in flight.
     pub(crate) fn has_proposed(&self, path: PathId) -> bool {
-        self.iter().any(|pull| pull.path == path && pull.proposed.is_some())
+        self.index.proposed.range((path, 0)..=(path, u64::MAX)).next().is_some()
     }
 
     /// Ends the wait of a connection's pulls. They still get the messages that are available when their path is checked.
     pub(crate) fn end_waits(&mut self, connection: ConnectionId, now: MonotonicTime) {
-        for pull in self.waiting.values_mut().filter(|pull| pull.connection == connection) {
-            pull.deadline = pull.deadline.min(now);
+        for id in self.matching(|pull| pull.connection == connection) {
+            self.update(id, |pull| pull.deadline = pull.deadline.min(now));
         }
     }
 
@@ -152,30 +201,37 @@ impl Pulls {
 
     /// Marks all pulls of a path as checked.
     pub(crate) fn mark_checked(&mut self, path: PathId) {
-        for pull in self.waiting.values_mut().filter(|pull| pull.path == path) {
-            pull.is_checked = true;
+        while let Some(&(_, id)) = self.index.unchecked.range((path, 0)..=(path, u64::MAX)).next() {
+            self.set_checked(id, true);
         }
     }
 
-    /// Records that messages may be available to a pull, so that only a `Deliver` completes its check.
-    pub(crate) fn await_check(&mut self, id: u64) {
-        self.waiting.entry(id).and_modify(|pull| pull.is_checked = false);
+    /// Sets [`Pull::is_checked`], and returns the pull.
+    pub(crate) fn set_checked(&mut self, id: u64, is_checked: bool) -> Option<Pull> {
+        self.update(id, |pull| pull.is_checked = is_checked)
     }
 
     /// Records whether a pull waits for a read index.
     pub(crate) fn set_awaits_read_index(&mut self, id: u64, awaits_read_index: bool) {
-        if let Some(pull) = self.waiting.get_mut(&id) {
-            pull.awaits_read_index = awaits_read_index;
-        }
+        self.update(id, |pull| pull.awaits_read_index = awaits_read_index);
     }
 
     /// The idle pulls whose wait is over and that have no read index in flight.
     pub(crate) fn expired(&self, now: MonotonicTime) -> Vec<u64> {
-        self.matching(|pull| pull.is_idle() && !pull.awaits_read_index && pull.ends_at() <= now)
+        self.index.deadlines.range(..=(now, u64::MAX)).map(|(_, id)| *id).collect()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
-        self.iter().filter(|pull| pull.is_idle() && !pull.awaits_read_index).map(Pull::ends_at).min()
+        self.index.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// Asserts invariant 1.
+    pub(super) fn check(&self) {
+        let mut expected = Index::default();
+        for (id, pull) in &self.waiting {
+            expected.insert(*id, pull);
+        }
+        assert_eq!(self.index, expected, "invariant 1");
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -186,19 +242,18 @@ impl Pulls {
 impl Node {
     /// One batch of a pull has left the send queue, and `count` of its messages were sent.
     pub(super) fn pull_sent(&mut self, pull_id: u64, count: usize) {
-        let Some(pull) = self.leading.as_mut().and_then(|leader| leader.dispatch.pulls.waiting.get_mut(&pull_id))
-        else {
-            return;
-        };
-        pull.unsent -= 1;
-        pull.sent_messages += u32::try_from(count).expect("at most STEPS_MAX messages");
-        if pull.sent_messages == 0 && pull.unsent == 0 {
-            pull.leased_bytes = 0;
-        }
-        if pull.is_idle() {
+        let Some(leader) = &mut self.leading else { return };
+        let updated = leader.dispatch.pulls.update(pull_id, |pull| {
+            pull.unsent -= 1;
+            pull.sent_messages += u32::try_from(count).expect("at most STEPS_MAX messages");
+            if pull.sent_messages == 0 && pull.unsent == 0 {
+                pull.leased_bytes = 0;
+            }
+        });
+
+        if let Some(pull) = updated.filter(Pull::is_idle) {
             // Checks of the path have skipped the pull while its messages were queued.
-            let path = pull.path;
-            self.wake_path(path);
+            self.wake_path(pull.path);
             self.finish_pull_if_done(self.clock.last_turn(), pull_id);
         }
     }
@@ -232,10 +287,8 @@ impl Node {
             return;
         };
         // A `Deliver` can miss stored messages: it may have lacked their index entries, or run out of steps.
-        let may_find_more = self.will_check_again(id)
-            && self.shard.state().paths.get(&id).is_some_and(|path| self.leasable(id, path) > 0);
-        let pull = self.dispatch_mut().pulls.waiting.get_mut(&pull_id).expect("looked up above");
-        pull.is_checked = !may_find_more;
+        let may_find_more = self.will_check_again(id) && self.has_supply(id);
+        let pull = self.dispatch_mut().pulls.set_checked(pull_id, !may_find_more).expect("looked up above");
         if pull.is_filled() || pull.ends_at() <= now {
             self.finish_pull(pull_id);
         }

@@ -58,7 +58,7 @@ impl Node {
             self.consumers.sends.end(destination, &gone);
             self.advance(destination);
         }
-        for id in self.dispatch().pulls.matching(|pull| (pull.path, pull.member) == key) {
+        if let Some((id, _)) = self.dispatch().pulls.of_member(key) {
             self.fail_pull(id, &gone);
         }
     }

@@ -80,10 +80,14 @@ impl Sessions {
 
     /// The sessions of one path that messages can be pushed to.
     pub(crate) fn pushable(&self, path: PathId) -> impl Iterator<Item = (MemberId, &Session)> {
-        self.all
-            .range((path, MemberId::ZERO)..=(path, MemberId::MAX))
-            .filter(|(_, session)| session.connection.is_some() && session.window_messages > 0 && !session.ending)
-            .map(|((_, member), session)| (*member, session))
+        self.rotated(path, MemberId::ZERO).filter(|(_, session)| session.is_pushable())
+    }
+
+    /// The sessions of one path: those from the member `first` on, followed by those below it.
+    pub(crate) fn rotated(&self, path: PathId, first: MemberId) -> impl Iterator<Item = (MemberId, &Session)> {
+        let later = self.all.range((path, first)..=(path, MemberId::MAX));
+        let earlier = self.all.range((path, MemberId::ZERO)..(path, first));
+        later.chain(earlier).map(|((_, member), session)| (*member, session))
     }
 
     /// All sessions of one path.
@@ -163,6 +167,11 @@ impl Session {
             deadline,
             ending: false,
         }
+    }
+
+    /// Whether messages can be pushed to it, given credit.
+    pub(crate) const fn is_pushable(&self) -> bool {
+        self.connection.is_some() && self.window_messages > 0 && !self.ending
     }
 
     /// Whether the window has space for more than the member holds.

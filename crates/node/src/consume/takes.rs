@@ -16,13 +16,15 @@ use mortarmq_shard::{
     Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Setting, SettingsPatch,
     StartPolicy, Take,
 };
-use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Partition, PathId, TopicIncarnation};
 
 use crate::admin::queries::{PendingQuery, check_partition};
 use crate::api::config::Now;
 use crate::api::refusal::failure;
 use crate::calls::serve::destination;
 use crate::consume::pulls::CHECK_GRACE_MS;
+use crate::consume::scheduler::supply::{PartitionSupply, Supply, lagging};
+use crate::consume::scheduler::{DELIVERS_MAX, Round};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
@@ -31,6 +33,8 @@ use crate::write::open_batch::WaiterKind;
 pub(crate) struct Takes {
     waits: BTreeMap<u64, Wait>,
     queued: BTreeSet<(QueueKey, u64)>,
+    /// The slots of the repeatable receives in `waits`, by holder.
+    repeatable: BTreeSet<(MemberId, u64)>,
     /// The number of messages that commands in flight are expected to lease.
     reserved: BTreeMap<QueueKey, u64>,
     /// Receives whose leased messages are being read. They wait again if none can be sent.
@@ -74,7 +78,7 @@ impl Takes {
         self.waits.len()
     }
 
-    /// The first queued receive of a group, in this line or a later one.
+    /// The first queued receive of a group, in this queue or a later one.
     fn first_from(&self, queue: QueueKey) -> Option<(QueueKey, u64)> {
         self.queued.range((queue, 0)..).next().copied().filter(|((path, _), _)| *path == queue.0)
     }
@@ -84,8 +88,14 @@ impl Takes {
         if wait.receive.style != LeaseStyle::Repeatable {
             return Vec::new();
         }
-        let slots = self.queued.range((wait.queue, 0)..=(wait.queue, u64::MAX)).map(|(_, slot)| *slot);
-        slots.filter(|slot| self.waits[slot].receive.holder == wait.receive.holder).collect()
+        let holder = wait.receive.holder;
+        let slots = self.repeatable.range((holder, 0)..=(holder, u64::MAX)).map(|(_, slot)| *slot);
+        slots.filter(|slot| self.queued.contains(&(wait.queue, *slot))).collect()
+    }
+
+    /// The oldest receive of a queue.
+    fn first_in(&self, queue: QueueKey) -> Option<u64> {
+        self.queued.range((queue, 0)..=(queue, u64::MAX)).next().map(|(_, slot)| *slot)
     }
 
     pub(super) fn has_queued(&self, path: PathId) -> bool {
@@ -97,7 +107,7 @@ impl Takes {
         self.reserved.range((path, Partition::ZERO)..=(path, Partition::ANY)).next().is_some()
     }
 
-    /// The line of each parked receive.
+    /// The queue of each parked receive.
     pub(super) fn queues(&self) -> impl Iterator<Item = QueueKey> {
         self.waits.values().map(|wait| wait.queue)
     }
@@ -126,12 +136,20 @@ impl Takes {
         Some(wait)
     }
 
+    fn insert(&mut self, slot: u64, wait: Wait) {
+        if wait.receive.style == LeaseStyle::Repeatable {
+            self.repeatable.insert((wait.receive.holder, slot));
+        }
+        self.waits.insert(slot, wait);
+    }
+
     fn remove(&mut self, slot: u64) -> Option<Wait> {
         self.clear_in_flight(slot);
         let wait = self.waits.remove(&slot)?;
         self.queued.remove(&(wait.queue, slot));
         self.deadlines.remove(&(wait.deadline, slot));
         self.overdue.remove(&slot);
+        self.repeatable.remove(&(wait.receive.holder, slot));
         Some(wait)
     }
 
@@ -181,9 +199,7 @@ impl Node {
         } else {
             takes.deadlines.insert((deadline, slot));
         }
-        takes
-            .waits
-            .insert(slot, Wait { receive, queue, deadline, proposed: Some(0), confirmation: Confirmation::Missing });
+        takes.insert(slot, Wait { receive, queue, deadline, proposed: Some(0), confirmation: Confirmation::Missing });
         match create {
             Some(create) => self.add_command(&create, WaiterKind::Take { slot }),
             // A retry must reach the log even if nothing is ready, in order to collect the leases of its first attempt.
@@ -220,56 +236,51 @@ impl Node {
         self.add_command(&command, WaiterKind::Take { slot });
     }
 
-    /// Adds at most `most` commands for the receives that a group has messages for, and returns how many.
-    pub(super) fn add_takes(&mut self, path: PathId, most: usize) -> usize {
-        let (mut next, mut added) = (self.takes().first_from((path, Partition::ZERO)), 0);
-        while let Some((queue @ (_, partition), _)) = next {
-            let (stored, partitions) = self.takeable(queue);
-            let reserved = self.takes().reserved.get(&queue).copied().unwrap_or(0);
-            // The partitions of the open batch's publishes are not known yet. Pinned receives wait until it is applied.
-            let topic =
-                self.shard.state().paths.get(&path).filter(|_| partition == Partition::ANY).map(|path| path.topic);
-            let published = topic.and_then(|topic| self.batch().published().get(&topic)).copied().unwrap_or(0);
-            let (ready, mut planned) = (stored.saturating_sub(reserved) + published, 0);
-            let turn = self.consumers.next_turn(path);
-            while let Some((_, slot)) =
-                self.takes().first_from(queue).filter(|(found, _)| *found == queue && planned < ready)
-            {
-                if added >= most || self.batch().is_full() {
-                    self.wake_path(path);
-                    return added;
-                }
-                let wanted = self.takes().waits[&slot].receive.max_messages.clamp(1, STEPS_MAX);
-                let expected = u64::from(wanted).min(ready - planned);
-                planned += expected;
-                let entries = usize::try_from(reserved + planned).unwrap_or(usize::MAX);
-                let range = self.ranges_among(path, turn, entries, 1, |number| partitions.contains(&number)).pop();
-                self.propose_take(slot, expected, range);
-                added += 1;
-            }
-            next =
-                partition.get().checked_add(1).and_then(|after| self.takes().first_from((path, Partition::new(after))));
+    /// Adds commands for the receives that a group has messages for, and returns how many.
+    pub(super) fn add_takes(&mut self, round: &Round) -> usize {
+        if !self.takes().has_queued(round.path) {
+            return 0;
         }
-        added
+
+        let mut added = 0;
+        for supply in &round.supplies {
+            added += self.serve_queue(round, supply.partition, std::slice::from_ref(supply), DELIVERS_MAX - added);
+        }
+        added + self.serve_queue(round, Partition::ANY, &round.supplies, DELIVERS_MAX - added)
     }
 
-    /// Estimates how many stored messages the receives of a line can lease, and lists the partitions that have any.
-    fn takeable(&self, (id, only): QueueKey) -> (u64, BTreeSet<usize>) {
-        let state = self.shard.state();
-        let Some(path) = state.paths.get(&id) else { return (0, BTreeSet::new()) };
-        let (limit, freed) = (path.settings.get(Setting::MaxInFlight), self.batch().settled().get(&id).copied());
-        let (mut total, mut partitions) = (0, BTreeSet::new());
-        for (number, (partition, found)) in path.partitions_of(&state.topics[&path.topic]).enumerate() {
-            if only != Partition::ANY && only.index() != number {
-                continue;
+    /// Adds at most `most` commands for the oldest receives of one queue, and returns how many.
+    fn serve_queue(&mut self, round: &Round, partition: Partition, supplies: &[PartitionSupply], most: usize) -> usize {
+        let queue = (round.path, partition);
+        let supply: Supply = supplies.iter().sum();
+        let reserved = self.takes().reserved.get(&queue).copied().unwrap_or(0);
+        // The partitions of the open batch's publishes are not known yet. Pinned receives wait until it is applied.
+        let published = if partition == Partition::ANY { round.published } else { 0 };
+        let messages = supply.messages.saturating_sub(reserved) + published;
+        let receives = supply.consumers + supply.isolated + published;
+        let lagging = lagging(supplies);
+
+        let mut planned = 0;
+        let mut added = 0;
+        while planned < messages
+            && (added as u64) < receives
+            && let Some(slot) = self.takes().first_in(queue)
+        {
+            if added >= most || self.batch().is_full() {
+                self.wake_path(round.path);
+                break;
             }
-            let capacity =
-                if limit == 0 { u64::MAX } else { (limit + freed.unwrap_or(0)).saturating_sub(partition.in_flight()) };
-            let count = self.leasable_in(id, path, partition, found).min(capacity);
-            total += count;
-            partitions.extend((count > 0).then_some(number));
+
+            let wanted = self.takes().waits[&slot].receive.max_messages.clamp(1, STEPS_MAX);
+            let expected = u64::from(wanted).min(messages - planned);
+            planned += expected;
+
+            let entries = usize::try_from(reserved + planned).unwrap_or(usize::MAX);
+            let range = self.ranges_among(round.path, round.turn, entries, 1, &lagging).pop();
+            self.propose_take(slot, expected, range);
+            added += 1;
         }
-        (total, partitions)
+        added
     }
 
     /// Handles the applied command of a receive: sends its messages, or parks it again.
@@ -328,7 +339,7 @@ impl Node {
             return false;
         }
         takes.deadlines.insert((wait.deadline, slot));
-        takes.waits.insert(slot, wait);
+        takes.insert(slot, wait);
         self.requeue(slot);
         self.wake_path(path);
         true
@@ -381,14 +392,6 @@ impl Node {
         }
     }
 
-    /// Wakes the groups of a topic that have waiting receives, because messages were stored in it.
-    pub(crate) fn wake_takers(&mut self, topic: TopicIncarnation) {
-        let Some(dispatch) = self.leading.as_mut().map(|leader| &mut leader.dispatch) else { return };
-        if let Some(topic) = self.shard.state().topics.get(&topic).filter(|_| !dispatch.takes.queued.is_empty()) {
-            dispatch.woken.extend(topic.paths.values().filter(|path| dispatch.takes.has_queued(**path)));
-        }
-    }
-
     /// Marks the receives whose wait is over.
     pub(crate) fn expire_takes(&mut self, now: Now) {
         let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return };
@@ -427,10 +430,11 @@ impl Node {
         true
     }
 
-    /// Whether a line has no messages, or the scheduler has done all that it can to lease them.
+    /// Whether a queue has no messages, or the scheduler has done all that it can to lease them.
     fn has_nothing_for(&self, queue: QueueKey) -> bool {
         let is_busy = self.takes().reserved.contains_key(&queue) || self.will_check_again(queue.0);
-        !is_busy || self.takeable(queue).0 == 0
+        let (path, only) = queue;
+        !is_busy || !self.supplies(path).any(|supply| only == Partition::ANY || only == supply.partition)
     }
 
     /// The read index that an overdue receive asked for is confirmed.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::api::output::ReadJob;
 use crate::node::Node;
 use crate::read::Reads;
+use crate::read::scan::{FULL_STEP, Scan};
 
 /// Index entries per read.
 pub(crate) const READ_ENTRIES: u32 = 4096;
@@ -23,6 +24,7 @@ pub(crate) type PathPartitionId = (PathId, Partition);
 #[derive(Debug, Default)]
 pub(crate) struct IndexRanges {
     partitions: BTreeMap<PathPartitionId, Prefetched>,
+    scans: BTreeMap<PathPartitionId, Scan>,
     reads: BTreeMap<u64, PendingRead>,
     /// The tickets of reads that fetch records instead, because the index is damaged.
     record_reads: BTreeSet<u64>,
@@ -171,6 +173,7 @@ impl IndexRanges {
 
     pub(crate) fn forget_path(&mut self, path: PathId) {
         self.partitions.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
+        self.scans.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
     }
 }
 
@@ -202,6 +205,18 @@ impl Prefetched {
 }
 
 impl Reads {
+    /// Records that a command has leased messages of a partition.
+    pub(crate) fn note_leased(&mut self, key: PathPartitionId, count: usize) {
+        if let Some(scan) = self.ranges.scans.get_mut(&key) {
+            scan.note_leased(count);
+        }
+    }
+
+    /// Estimates how many messages of the longest range from `position` on can be leased; at least 1.
+    pub(crate) fn leasable_per_range(&self, key: PathPartitionId, position: Seq) -> u64 {
+        (FULL_STEP / self.ranges.scans.get(&key).map_or(1, |scan| scan.stride(position))) as u64
+    }
+
     /// Where the next index read starts, for a link that needs `position..end`; `None` if enough is in memory or being read.
     pub(crate) fn next_index_read(
         &mut self,
@@ -252,8 +267,8 @@ impl Reads {
 }
 
 impl Node {
-    /// Returns index ranges for the wanted partitions in which the path lags beyond the state's entries, and starts reads where
-    /// the cache runs low. They cover only a little more than `most` messages, if available, because a command's entries are
+    /// Returns index ranges for these partitions, in which the path lags beyond the state's entries, and starts reads where
+    /// the cache runs low. They cover only a little more than `most` leasable messages, if available, because a command's entries are
     /// written, synced and reread even if they are not leased. At most `ranges_max` are returned, as each needs a command.
     pub(crate) fn ranges_among(
         &mut self,
@@ -261,18 +276,18 @@ impl Node {
         turn: u64,
         mut most: usize,
         ranges_max: usize,
-        is_wanted: impl Fn(usize) -> bool,
+        lagging: &[Partition],
     ) -> Vec<IndexRange> {
         let path = &self.shard.state().paths[&id];
         let (topic, now) = (path.topic, self.shard.state().time);
         let rules = path.settings.rules();
-        let mut lagging: Vec<_> = path
-            .partitions_of(&self.shard.state().topics[&topic])
-            .enumerate()
-            .filter(|(number, (partition, found))| partition.position() < found.facts.base() && is_wanted(*number))
-            .map(|(number, (partition, found))| (number, partition, found.facts.base()))
-            .map(|(number, partition, base)| (number, partition.position(), base, is_blocked(partition, &rules)))
-            .collect();
+        let stored = &self.shard.state().topics[&topic].partitions;
+        let describe = |partition: &Partition| {
+            let own = &path.partitions[partition.index()];
+            (*partition, own.position(), stored[partition.index()].facts.base(), is_blocked(own, &rules))
+        };
+
+        let mut lagging: Vec<_> = lagging.iter().map(describe).collect();
         if !lagging.is_empty() {
             // Rotate which partition comes first, because the first range gets the most entries.
             let first = usize::try_from(turn % lagging.len() as u64).expect("less than the number of partitions");
@@ -280,18 +295,21 @@ impl Node {
             // A pull or receive gets only one range, which must not be spent on a partition that cannot use it.
             lagging.sort_by_key(|(.., is_blocked)| *is_blocked);
         }
+
         let mut ranges = Vec::new();
-        for (number, position, base, _) in lagging {
-            let partition = Partition::from_index(number);
+        for (partition, position, base, is_blocked) in lagging {
             if ranges.len() >= ranges_max {
                 break;
             }
             let key = (id, partition);
-            let entries_max = most.clamp(RANGE_MIN, STEPS_MAX as usize);
+            let scan = self.reads.ranges.scans.entry(key).or_insert_with(|| Scan::new(position));
+            let stride = if is_blocked { 1 } else { scan.start_range(position, turn) };
+            let entries_max = most.max(1).saturating_mul(stride).clamp(RANGE_MIN, FULL_STEP);
+
             // Records in memory need no read, and may not be written yet.
             if let Some(entries) = self.reads.recent.index_entries(topic, partition, position) {
                 let entries = take_leasable(entries, entries_max, now);
-                most = most.saturating_sub(entries.len());
+                most = most.saturating_sub(entries.len() / stride);
                 ranges.push(IndexRange { partition, first: position, facts: entries });
                 continue;
             }
@@ -299,7 +317,7 @@ impl Node {
                 self.read_index(topic, key, from, READ_ENTRIES);
             }
             if let Some(range) = self.reads.ranges.range(key, position, entries_max, now) {
-                most = most.saturating_sub(range.facts.len());
+                most = most.saturating_sub(range.facts.len() / stride);
                 ranges.push(range);
             }
         }
@@ -317,15 +335,6 @@ impl Node {
         let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
         let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max });
         self.reads.ranges.reading(ticket, key, from);
-    }
-
-    pub(crate) fn forget_caught_up(&mut self, id: PathId) {
-        let Some(path) = self.shard.state().paths.get(&id) else { return };
-        for number in 0..self.shard.state().topics[&path.topic].partitions.len() {
-            let key = (id, Partition::from_index(number));
-            self.reads.ranges.forget(key);
-            self.reads.ahead.forget(key);
-        }
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod index_ranges;
 pub(crate) mod read_ahead;
 pub(crate) mod recent;
+mod scan;
 pub(crate) mod unreadable;
 
 use std::collections::VecDeque;

@@ -5,7 +5,7 @@
 //! 1. At most [`BUFFERS_MAX`] (path, partition) pairs have a buffer, each of at most 1.5 reads: memory is bounded for any lag.
 //! 2. The records in a buffer are sorted by sequence.
 
-use mortarmq_types::{MonotonicTime, PathId, Seq};
+use mortarmq_types::{MonotonicTime, Partition, PathId, Seq};
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::api::output::ReadResult;
@@ -107,14 +107,9 @@ impl ReadAhead {
         self.buffers.retain(|_, ahead| std::mem::take(&mut ahead.is_used));
     }
 
-    /// Forgets a path that has caught up in a partition.
-    pub(crate) fn forget(&mut self, key: PathPartitionId) {
-        self.buffers.remove(&key);
-    }
-
-    /// Forgets a deleted path.
+    /// Forgets a path that has caught up or was deleted.
     pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.buffers.retain(|key, _| key.0 != path);
+        self.buffers.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
     }
 }
 

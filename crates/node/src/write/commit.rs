@@ -104,7 +104,7 @@ impl Node {
                 }
                 Effect::Append(AppendEffect { topic, .. }) => {
                     if last_topic.replace(topic) != Some(topic) {
-                        self.wake_takers(topic);
+                        self.wake_consumers(topic);
                     }
                 }
                 Effect::Copy(ref copy) => self.wake_topic(copy.to.topic),

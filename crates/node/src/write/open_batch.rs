@@ -5,7 +5,7 @@
 
 use mortarmq_shard::command::Settle;
 use mortarmq_shard::{BatchBuilder, Command, PublishRun, SettleItem, SettleKind};
-use mortarmq_types::{ConnectionId, DeliveryId, MonotonicTime, PathId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, DeliveryId, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -17,6 +17,9 @@ use crate::links::feeds::RoundFeed;
 /// # Units
 /// Bytes.
 pub(crate) const BATCH_MAX_BYTES: usize = 4 << 20;
+
+/// A batch keeps its runs until it has this many publishes. Under a higher load, the next batch follows at once anyway.
+const KEPT_PUBLISHES_MAX: u64 = 64;
 
 /// The recipient of the outcomes of one or more consecutive commands.
 #[derive(Clone, Debug)]
@@ -63,6 +66,22 @@ pub(crate) struct NewSession {
     pub(crate) declared: Option<Box<mortarmq_shard::SettingsPatch>>,
 }
 
+/// The deliveries of one path that a batch ends.
+#[derive(Debug, Default)]
+pub(crate) struct Settles {
+    /// Their number, by partition.
+    pub(crate) by_partition: BTreeMap<usize, u64>,
+    pub(crate) runs: Vec<SettledRun>,
+}
+
+/// Deliveries with consecutive sequences.
+#[derive(Debug)]
+pub(crate) struct SettledRun {
+    pub(crate) partition: Partition,
+    pub(crate) first_seq: Seq,
+    pub(crate) count: u32,
+}
+
 /// The batch that is being collected.
 #[derive(Debug, Default)]
 pub(crate) struct OpenBatch {
@@ -72,10 +91,12 @@ pub(crate) struct OpenBatch {
     published: BTreeMap<TopicIncarnation, u64>,
     /// The number of publishes in it.
     publishes: u64,
+    /// Its first publishes, from which the scheduler predicts their partitions.
+    first_runs: Vec<PublishRun>,
     /// Whether it has anything but publishes and acks.
     has_others: bool,
-    /// The number of deliveries that it settles, by path. Applying it may free their credit.
-    settled: BTreeMap<PathId, u64>,
+    /// The deliveries that it ends, by path. Applying it may free their credit.
+    settled: BTreeMap<PathId, Settles>,
     /// When a tick first found a waiter in it.
     waited_since: Option<MonotonicTime>,
 }
@@ -115,11 +136,25 @@ impl OpenBatch {
     }
 
     fn count_settles(&mut self, settle: &Settle) {
-        *self.settled.entry(settle.path).or_default() +=
-            settle.items.iter().map(|item| u64::from(item.count)).sum::<u64>();
+        for SettleItem { partition, first_seq, count, kind, .. } in &settle.items {
+            if matches!(
+                kind,
+                SettleKind::Extend | SettleKind::ExtendFor { lease_ms: 1.. } | SettleKind::Hide { for_ms: 1.. }
+            ) {
+                continue;
+            }
+
+            let settles = self.settled.entry(settle.path).or_default();
+            *settles.by_partition.entry(partition.index()).or_default() += u64::from(*count);
+            settles.runs.push(SettledRun { partition: *partition, first_seq: *first_seq, count: *count });
+        }
     }
 
     fn count_publishes(&mut self, run: &PublishRun, kind: WaiterKind) {
+        if self.publishes < KEPT_PUBLISHES_MAX {
+            self.first_runs.push(run.clone());
+        }
+
         *self.published.entry(run.topic).or_default() += u64::from(run.count);
         self.publishes += u64::from(run.count);
         self.waiters.push(Waiter { commands: run.count, kind });
@@ -150,13 +185,23 @@ impl OpenBatch {
         &self.published
     }
 
+    /// The number of its publishes to one topic.
+    pub(crate) fn published_to(&self, topic: TopicIncarnation) -> u64 {
+        self.published.get(&topic).copied().unwrap_or(0)
+    }
+
+    /// Those of its first publishes that go to one topic.
+    pub(crate) fn first_runs(&self, topic: TopicIncarnation) -> impl Iterator<Item = &PublishRun> {
+        self.first_runs.iter().filter(move |run| run.topic == topic)
+    }
+
     /// The number of publishes in it.
     pub(crate) const fn publishes(&self) -> u64 {
         self.publishes
     }
 
-    /// The number of deliveries that it settles, by path.
-    pub(crate) const fn settled(&self) -> &BTreeMap<PathId, u64> {
+    /// The deliveries that it ends, by path.
+    pub(crate) const fn settled(&self) -> &BTreeMap<PathId, Settles> {
         &self.settled
     }
 
@@ -171,6 +216,7 @@ impl OpenBatch {
         assert_eq!(awaited, self.builder.count(), "invariant 1: every command has one waiter");
         self.published.clear();
         self.publishes = 0;
+        self.first_runs.clear();
         self.has_others = false;
         self.settled.clear();
         self.waited_since = None;

@@ -2,7 +2,7 @@
 //! backlog is derived from the partition's last sequence.
 
 use super::capacity::{self, IDLE_LEAST_MS};
-use crate::command::{Publish, PublishBatch, PublishRecord};
+use crate::command::{Publish, PublishBatch, PublishRecord, PublishRun};
 use crate::effect::{AppendEffect, Effect};
 use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
 use crate::outcome::{LinkError, Outcome, Published, Refusal};
@@ -10,6 +10,7 @@ use crate::producer::{Remembered, Standing, StreamKey};
 use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
 use crate::state::marks::MarkSteps;
+use crate::state::path_partitions::PartitionSet;
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
 use mortarmq_delivery::{DuePosition, MessageMeta};
@@ -83,6 +84,39 @@ pub(super) fn store_all(state: &mut State, batch: PublishBatch, effects: &mut Ve
 
 fn answer_again(known: Remembered) -> Published {
     Published { partition: known.partition, seq: known.seq, deduplicated: true }
+}
+
+impl Topic {
+    /// The partitions that these publishes would go to if they were applied next and none was rejected or deduplicated.
+    pub fn expected_partitions<'a>(&self, runs: impl Iterator<Item = &'a PublishRun>) -> PartitionSet {
+        let mut round_robin = self.round_robin;
+        let mut expected = PartitionSet::default();
+        for (requested, record) in runs.flat_map(PublishRun::records) {
+            let number = self.place(requested, &record, &mut round_robin).index();
+            if number < self.partitions.len() {
+                expected.insert(number);
+            }
+        }
+        expected
+    }
+
+    /// Chooses the partition: the requested one, else by key, else by idempotency key, else round-robin.
+    fn place(&self, requested: Partition, record: &PublishRecord, round_robin: &mut u64) -> Partition {
+        let requested = record.partition.unwrap_or(requested);
+        if requested != Partition::ANY {
+            return requested;
+        }
+        let partitions = self.partitions.len() as u64;
+        let number = match record.idempotency_key {
+            _ if record.key_hash.is_some() => self.partition_of_key(record.key_hash) as u64,
+            Some(key) => key.placing() % partitions,
+            None => {
+                *round_robin = (*round_robin + 1) % partitions;
+                *round_robin
+            }
+        };
+        Partition::new(u16::try_from(number).expect("less than 1024 partitions"))
+    }
 }
 
 /// One request's view of its topic and its producer stream.
@@ -240,7 +274,7 @@ impl<'a> Admission<'a> {
             if self.first_use(record).is_some() || record.idempotency_key.is_some_and(|key| !keys.insert(key)) {
                 continue;
             }
-            let partition = self.place(record, &mut round_robin);
+            let partition = self.topic.place(self.requested, record, &mut round_robin);
             if record.times.delay_ms == 0 {
                 continue;
             }
@@ -274,7 +308,7 @@ impl<'a> Admission<'a> {
 
     fn store(&mut self, record: PublishRecord, effects: &mut Vec<Effect>) -> Published {
         let mut round_robin = self.topic.round_robin;
-        let partition = self.place(&record, &mut round_robin);
+        let partition = self.topic.place(self.requested, &record, &mut round_robin);
         self.topic.round_robin = round_robin;
         // At the shard's limit, no index entry is kept: it can be read again.
         let has_readers = !self.topic.paths.is_empty() || !self.topic.children.is_empty();
@@ -321,24 +355,6 @@ impl<'a> Admission<'a> {
         let ttl_ms = if ttl_ms == 0 { self.topic.settings.get(Setting::TtlMs) } else { ttl_ms };
         let expires_at_ms = self.now.after_ms(ttl_ms).get();
         if ttl_ms == 0 || expires_at_ms > EXPIRY_MAX_MS { 0 } else { expires_at_ms }
-    }
-
-    /// Chooses the partition: the requested one, else by key, else by idempotency key, else round-robin.
-    fn place(&self, record: &PublishRecord, round_robin: &mut u64) -> Partition {
-        let requested = record.partition.unwrap_or(self.requested);
-        if requested != Partition::ANY {
-            return requested;
-        }
-        let partitions = self.topic.partitions.len() as u64;
-        let number = match record.idempotency_key {
-            _ if record.key_hash.is_some() => self.topic.partition_of_key(record.key_hash) as u64,
-            Some(key) => key.placing() % partitions,
-            None => {
-                *round_robin = (*round_robin + 1) % partitions;
-                *round_robin
-            }
-        };
-        Partition::new(u16::try_from(number).expect("less than 1024 partitions"))
     }
 
     fn remember(&mut self, record: &PublishRecord, partition: Partition, seq: Seq) {

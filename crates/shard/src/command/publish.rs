@@ -29,6 +29,21 @@ impl PublishRun {
         self.count == 1 && self.commands.get(size_of::<u32>()) == Some(&KIND_PUBLISH_BATCH)
     }
 
+    /// Decodes the messages, each with the partition that its command requests.
+    pub(crate) fn records(&self) -> Vec<(Partition, PublishRecord)> {
+        let mut fields = Fields::new(self.commands.clone());
+        let mut records = Vec::new();
+        loop {
+            match fields.long_bytes().and_then(codec::decode) {
+                Ok(Command::Publish(publish)) => records.push((publish.requested, publish.record)),
+                Ok(Command::PublishBatch(batch)) => {
+                    records.extend(batch.records.into_iter().map(|record| (batch.requested, record)));
+                }
+                _ => return records,
+            }
+        }
+    }
+
     /// Validates commands encoded by another node: each must be a publish to the topic. Returns whether every message has a
     /// producer id or an idempotency key, so that retries are deduplicated.
     ///

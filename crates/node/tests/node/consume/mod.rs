@@ -1,5 +1,6 @@
 //! Tests of consumers and delivery.
 
+mod cost;
 mod delay;
 mod hot_keys;
 mod isolation;
