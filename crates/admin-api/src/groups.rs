@@ -1,5 +1,7 @@
 //! `/v1/topics/{topic}/groups`: consumer groups, and the operations that move or empty them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
@@ -19,8 +21,11 @@ pub struct GroupView {
     /// Its counters, as in `/stats`.
     #[serde(flatten)]
     pub stats: GroupStats,
-    /// Its settings.
+    /// Its effective settings.
     pub settings: Map<String, Value>,
+    /// The source of each setting: `group`, `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: BTreeMap<String, String>,
     /// Its consumers.
     pub members: Vec<MemberView>,
     /// The owners of its partitions, if it is exclusive.

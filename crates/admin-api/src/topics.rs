@@ -1,5 +1,7 @@
 //! `/v1/topics` and `/v1/defaults`: topics, their settings, and the defaults for new ones.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
@@ -71,8 +73,14 @@ pub struct TopicView {
     /// Its name and size.
     #[serde(flatten)]
     pub summary: TopicSummary,
-    /// Its settings, and the defaults of its groups.
+    /// Its effective settings, including those that its groups inherit.
     pub settings: Map<String, Value>,
+    /// The source of each setting: `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: BTreeMap<String, String>,
+    /// `standard` or `simple`. Absent whenever `sources` is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preset: Option<String>,
     /// The version of its schema; 0 without one.
     #[serde(default)]
     pub schema_version: u32,
@@ -129,4 +137,7 @@ pub struct TopicPartitionView {
 pub struct DefaultsView {
     /// Values by key.
     pub defaults: Map<String, Value>,
+    /// The source of each setting: `cluster`, or `preset` if it is unset. Absent until every node is newer than 0.2.0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: BTreeMap<String, String>,
 }

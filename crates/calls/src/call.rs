@@ -66,7 +66,7 @@ pub struct Receive {
     pub partition: Option<Partition>,
     /// The kind of leases.
     pub style: LeaseStyle,
-    /// Whether a queue that this receive creates keeps the order of each key.
+    /// Whether a queue that this receive creates keeps the order of each key. Only apply version 2 uses it.
     pub keeps_order: bool,
 }
 

@@ -218,6 +218,7 @@ fn resembles(given: &str, known: &str) -> bool {
 /// The options, of any route, that select messages or decide what happens to them.
 const OPTIONS: &[&str] = &[
     "delay_ms",
+    "delivery_lease_ms",
     "dry",
     "dry_run",
     "extend",
@@ -246,8 +247,19 @@ const OPTIONS: &[&str] = &[
     "wait_ms",
 ];
 /// The names with which a caller asks for something other than a final ack.
-const SETTLE_OPTIONS: &[&str] =
-    &["action", "dead", "delay_ms", "extend", "lease_ms", "nack", "reason", "release", "requeue", "settle"];
+const SETTLE_OPTIONS: &[&str] = &[
+    "action",
+    "dead",
+    "delay_ms",
+    "delivery_lease_ms",
+    "extend",
+    "lease_ms",
+    "nack",
+    "reason",
+    "release",
+    "requeue",
+    "settle",
+];
 /// The parameters for which taking the first of two values would settle or remove the wrong thing.
 const SINGLE_VALUED: &[&str] = &["dry_run", "extend", "group", "receipt_handle", "settle"];
 const SUFFIXES: &[&str] = &["", "id", "messages", "ms", "name", "s", "sec", "seconds", "secs"];

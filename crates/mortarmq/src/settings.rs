@@ -1,6 +1,9 @@
 //! Parses `--set KEY=VALUE` and `set … KEY=VALUE` into the JSON object sent in requests. The server validates keys and
 //! ranges.
 
+use std::collections::BTreeMap;
+use std::io::{IsTerminal, Write};
+
 use serde_json::{Map, Value};
 
 use crate::errors::Failure;
@@ -13,19 +16,23 @@ pub(crate) struct Setting {
     value: Value,
 }
 
-/// Parses `KEY=VALUE`. A value that is not valid JSON is a string, so `order=none` needs no quotes.
+/// Parses `KEY=VALUE`. A value that is not valid JSON is a string, so `order=none` needs no quotes. `unset` is `null`.
 ///
 /// # Errors
 /// A message for the user if the `=` or the key is missing, or as [`normalize`].
 pub(crate) fn parse(text: &str) -> Result<Setting, String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = mortarmq_server::canonical_key(key.trim());
+    let value = value.trim();
     if key.is_empty() {
         return Err("missing key before =".to_owned());
     }
     // The name of a credential keeps its case, and may look like a number.
     if key == "owner" {
         return Ok(Setting { key: key.to_owned(), value: value.into() });
+    }
+    if value.eq_ignore_ascii_case("unset") {
+        return Ok(Setting { key: key.to_owned(), value: Value::Null });
     }
     let value = serde_json::from_str(value).unwrap_or_else(|_| Value::from(value));
     Ok(Setting { key: key.to_owned(), value: normalize(key, value)? })
@@ -74,9 +81,57 @@ pub(crate) fn warn_of_conflicts(given: &[Setting], current: &Map<String, Value>)
     }
 }
 
-/// Prints the new value of each setting that was given.
-pub(crate) fn print(settings: &Map<String, Value>, given: &[Setting], args: RowArgs) -> Result<(), Failure> {
-    warn_of_conflicts(given, settings);
+/// The columns of [`push_all`].
+pub(crate) const COLUMNS: &[&str] = &["setting", "value", "source"];
+
+/// Adds a row for each setting. A broker up to 0.2.0 reports no sources.
+pub(crate) fn push_all<'a>(
+    rows: &mut Rows<impl Write>,
+    settings: impl IntoIterator<Item = (&'a String, &'a Value)>,
+    sources: &BTreeMap<String, String>,
+) -> Result<(), Failure> {
+    for (key, value) in settings {
+        rows.push(vec![Cell::Text(key.clone()), Cell::json(value), Cell::text(sources.get(key).map(String::as_str))])?;
+    }
+    Ok(())
+}
+
+/// Starts a table of settings and their sources. Scripts read the TSV as pairs, so there each source has a row of its own.
+pub(crate) fn table<'a>(
+    settings: impl IntoIterator<Item = (&'a String, &'a Value)>,
+    sources: &BTreeMap<String, String>,
+    args: RowArgs,
+) -> Result<Rows, Failure> {
+    if args.json || std::io::stdout().is_terminal() {
+        let mut rows = Rows::listed(COLUMNS, args);
+        push_all(&mut rows, settings, sources)?;
+        return Ok(rows);
+    }
+
+    let mut rows = Rows::listed(&COLUMNS[..2], args);
+    for (key, value) in settings {
+        rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;
+    }
+    for (key, source) in sources {
+        rows.push(vec![Cell::Text(format!("source.{key}")), Cell::Text(source.clone())])?;
+    }
+    Ok(rows)
+}
+
+/// Prints the broker's warnings, and the new value of each setting that was given.
+pub(crate) fn print(
+    settings: &Map<String, Value>,
+    warnings: &[String],
+    given: &[Setting],
+    args: RowArgs,
+) -> Result<(), Failure> {
+    // A broker up to 0.2.0 sends none.
+    if warnings.is_empty() {
+        warn_of_conflicts(given, settings);
+    }
+    for warning in warnings {
+        warn(warning);
+    }
 
     let mut rows = Rows::listed(&["setting", "value"], args);
     for (key, value) in settings.iter().filter(|(key, _)| given.iter().any(|setting| setting.key == **key)) {

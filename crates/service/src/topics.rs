@@ -36,7 +36,7 @@ pub struct NewTopic {
 /// A change of a topic, which is applied entirely or not at all.
 #[derive(Clone, Debug, Default)]
 pub struct TopicChange {
-    /// Topic settings. Group settings among them apply to groups created later.
+    /// Topic settings. Group settings among them reach the groups that do not set their own.
     pub settings: Settings,
     /// Settings of its queue.
     pub queue: Settings,

@@ -1,7 +1,12 @@
 //! Warnings about requests that are valid, but probably do not do what their caller meant.
 
+use std::collections::BTreeMap;
+
+use mortarmq_admin_api::{GroupView, TopicView};
 use mortarmq_node::{Query, QueryResponse, Settings};
 use mortarmq_shard::Setting;
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::settings::{Scope, Source};
 
 use crate::queue::Queue;
 
@@ -10,6 +15,25 @@ impl Queue {
     pub async fn schema_warnings(&self, document: Option<String>) -> Vec<String> {
         let Some(document) = document else { return Vec::new() };
         self.schemas.run(move || Ok(mortarmq_schema::warnings(&document))).await.unwrap_or_default()
+    }
+
+    /// Names the groups that a change of their topic did not reach, each with the command to change it. It checks no grant.
+    pub async fn override_warnings(&self, topic: &TopicView, given: &Settings) -> Vec<String> {
+        let is_given = |setting| given.keys().any(|key| Setting::named(key) == Some(setting));
+        let changed: Vec<_> = Setting::ALL
+            .iter()
+            .copied()
+            .filter(|setting| setting.scope() == Scope::Group && is_given(*setting))
+            .collect();
+        if changed.is_empty() {
+            return Vec::new();
+        }
+
+        let reply = self.run_query(Query::Groups { topic: topic.summary.name.clone() }).await;
+        let Ok(QueryResponse::Groups(view)) = reply.result else {
+            return vec!["could not list the groups; those that set their own value keep it".to_owned()];
+        };
+        view.groups.iter().filter_map(|group| override_warning(topic, group, &changed)).collect()
     }
 
     /// Warns if a topic that was just purged has no group. It checks no grant.
@@ -36,7 +60,7 @@ pub fn backoff_warning(given: &Settings, current: &Settings) -> Option<String> {
         return None;
     }
 
-    let value = |key: &str| given.get(key).or(current.get(key))?.as_u64();
+    let value = |key: &str| given.get(key).filter(|value| !value.is_null()).or(current.get(key))?.as_u64();
     let base_ms = value(base)?;
     let (max_ms, condition) = match value(max) {
         Some(max_ms) => (max_ms, ""),
@@ -44,4 +68,51 @@ pub fn backoff_warning(given: &Settings, current: &Settings) -> Option<String> {
     };
     (base_ms > max_ms)
         .then(|| format!("{base} ({base_ms}) is above {max}, so a retry waits at most {max_ms} ms{condition}"))
+}
+
+/// Warns if the `given` settings limit attempts where the preset has no backoff.
+#[must_use]
+pub fn attempts_warning(given: &Settings, current: &Settings, sources: &BTreeMap<String, String>) -> Option<String> {
+    let base = Setting::RetryBackoffBaseMs.key();
+    let attempts = given.get(Setting::MaxAttempts.key())?.as_u64()?;
+    let lacks_backoff = *current.get(base)? == 0 && sources.get(base)? == Source::Preset.name();
+
+    (attempts > 1 && lacks_backoff).then(|| {
+        format!("the preset simple has no backoff, so a brief failure can use up all {attempts} attempts; set {base}")
+    })
+}
+
+/// The shell command that applies `KEY=VALUE` arguments to a group.
+#[must_use]
+pub fn group_set_command(topic: &str, group: &str, arguments: &[String]) -> String {
+    // No other character of a valid name is special to a shell or to the argument parser.
+    let escape = match topic.chars().next() {
+        Some('$') => "\\",
+        Some('-') => "-- ",
+        _ => "",
+    };
+    format!("mortarmq groups set {escape}{topic}/{group} {}", arguments.join(" "))
+}
+
+fn override_warning(topic: &TopicView, group: &GroupView, changed: &[Setting]) -> Option<String> {
+    let pair = |key: &str, settings: &Settings| Some(format!("{key}={}", settings.get(key)?).replace('"', ""));
+
+    let mut kept = Vec::new();
+    let mut remedies = Vec::new();
+    for &setting in changed {
+        let key = setting.key();
+        let source = group.sources.get(key).map_or("", String::as_str);
+        let is_own = source == Source::Group.name() || source == Source::Stored.name();
+        let can_inherit = !source.is_empty() && !(setting == Setting::ExpireIdleMs && group.stats.group == QUEUE_GROUP);
+        if group.settings.get(key) == topic.settings.get(key) || (can_inherit && !is_own) {
+            continue;
+        }
+
+        kept.push(pair(key, &group.settings)?);
+        remedies.push(if can_inherit { format!("{key}=unset") } else { pair(key, &topic.settings)? });
+    }
+
+    let name = &group.stats.group;
+    let command = group_set_command(&topic.summary.name, name, &remedies);
+    (!kept.is_empty()).then(|| format!("group {name} keeps {}; to change that: {command}", kept.join(" ")))
 }

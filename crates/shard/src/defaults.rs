@@ -3,11 +3,17 @@
 //! They comprise the settings for topics and groups that specify none, and the shard's limits. One table of keys and ranges
 //! serves the node configuration, `defaults set` and its admin API route.
 
-use crate::settings::{AGE_MAX_MS, Range, Setting, SettingError, TopicSettings, nearest_of};
+use crate::settings::{
+    AGE_MAX_MS, Range, Setting, SettingError, Source, TopicSettings, UNSET, canonical_key, nearest_of,
+};
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 /// The highest apply version that this build supports. A cluster starts at version 1, whatever its builds.
 pub const APPLY_VERSION_MAX: u32 = 3;
+
+/// In a [`DefaultsPatch`], marks a setting's current value as explicit. Needs apply version 3.
+pub const PIN: u64 = UNSET - 1;
 
 /// The cluster defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,10 +63,17 @@ impl Defaults {
         }
     }
 
-    /// Sets the value of a key. The value must be within the key's range.
+    /// Sets the value of a key. The value must be within the key's range, [`UNSET`] or [`PIN`].
     pub fn set(&mut self, key: DefaultKey, value: u64) {
+        let source = if self.has_presets() && value != UNSET { Source::Cluster } else { Source::Stored };
+        let value = match value {
+            UNSET => Self::BUILD.get(key),
+            PIN => self.get(key),
+            _ => value,
+        };
+
         match key {
-            DefaultKey::Setting(setting) => self.settings.set(setting, value),
+            DefaultKey::Setting(setting) => self.settings.0.set(setting, value, source),
             DefaultKey::ProducerWindow => self.producer_window = u32::try_from(value).unwrap_or(u32::MAX),
             DefaultKey::ProducerIdleMs => self.producer_idle_ms = value,
             DefaultKey::IdempotencyWindowMs => self.idempotency_window_ms = value,
@@ -109,7 +122,7 @@ impl DefaultKey {
     /// The key with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        Self::all().find(|key| key.key() == name)
+        Self::all().find(|key| key.key() == canonical_key(name))
     }
 
     /// The key in text and JSON.
@@ -182,22 +195,25 @@ pub struct DefaultsPatch {
 }
 
 impl DefaultsPatch {
-    /// Reads a JSON object of cluster defaults.
+    /// Reads a JSON object of cluster defaults, in which `null` unsets one.
     ///
     /// # Errors
     /// The first key that is unknown or out of range.
     pub fn from_json(object: &Map<String, Value>) -> Result<Self, SettingError> {
-        let mut values = Vec::with_capacity(object.len());
+        let mut values = BTreeMap::new();
         for (name, value) in object {
             let key = DefaultKey::named(name).ok_or_else(|| {
                 let known: Vec<&str> = DefaultKey::all().map(DefaultKey::key).collect();
                 let nearest = nearest_of(&known, name);
                 SettingError::UnknownKey { key: name.clone(), nearest, known: known.join(", ") }
             })?;
-            values.push((key, key.read(value)?));
+
+            let number = if value.is_null() { UNSET } else { key.read(value)? };
+            if values.insert(key, number).is_some_and(|earlier| earlier != number) {
+                return Err(SettingError::Twice { key: key.key() });
+            }
         }
-        values.sort_unstable_by_key(|(key, _)| *key);
-        Ok(Self { values })
+        Ok(Self { values: values.into_iter().collect() })
     }
 }
 

@@ -54,7 +54,7 @@ pub use outcome::{DeadLetterCode, LinkError, Outcome, Published, Refusal, Settle
 pub use profile::Profile;
 pub use retention::Retention;
 pub use schedule::Schedule;
-pub use settings::{GroupSettings, Setting, SettingError, SettingsPatch, TopicSettings};
+pub use settings::{GroupSettings, Preset, Setting, SettingError, SettingsPatch, TopicSettings};
 pub use snapshot::{SnapshotError, StateSnapshot};
 pub use state::assignment::{Assignment, Notice, NoticeKind};
 pub use state::links::Link;

@@ -1,12 +1,15 @@
-//! A topic's queue: the consumer group that callers use when they name none. Its defaults suit a pool of interchangeable workers.
+//! A topic's queue: the consumer group that callers use when they name none.
 
 use crate::settings::{Setting, SettingsPatch, TopicSettings};
 
 /// The name of the group that is a topic's queue.
 pub const QUEUE_GROUP: &str = "default";
 
-/// The settings in which a queue differs from other groups by default.
-pub const QUEUE_DEFAULTS: [(Setting, u64); 6] = [
+/// The default `max_in_flight` of a queue with the preset `simple`.
+pub const QUEUE_IN_FLIGHT: u64 = 1024;
+
+/// The settings in which a queue differs from other groups at apply version 2.
+const DEFAULTS_V2: [(Setting, u64); 6] = [
     (Setting::RetryBackoffBaseMs, 0),
     (Setting::RetryBackoffMaxMs, 0),
     (Setting::Order, 0),
@@ -15,13 +18,12 @@ pub const QUEUE_DEFAULTS: [(Setting, u64); 6] = [
     (Setting::ExpireIdleMs, 0),
 ];
 
-/// Completes the settings of a new queue. Where the topic has a value other than the built-in one, the queue inherits it.
-#[must_use]
-pub fn queue_settings(topic: &TopicSettings, mut given: SettingsPatch) -> SettingsPatch {
+/// Completes the settings of a new queue at apply version 2. It inherits only values other than the built-in ones.
+pub(crate) fn complete_v2(topic: &TopicSettings, mut given: SettingsPatch) -> SettingsPatch {
     // Either backoff setting alone would have no effect with the other at 0.
     let is_set = |setting: Setting| given.get(setting).is_some() || topic.get(setting) != setting.default_value();
     let backs_off = is_set(Setting::RetryBackoffBaseMs) || is_set(Setting::RetryBackoffMaxMs);
-    for (setting, value) in QUEUE_DEFAULTS {
+    for (setting, value) in DEFAULTS_V2 {
         let is_inherited = match setting {
             Setting::RetryBackoffBaseMs | Setting::RetryBackoffMaxMs => backs_off,
             Setting::ExpireIdleMs => false,

@@ -140,8 +140,14 @@ impl State {
     /// The value of a topic's setting. A dead-letter topic takes its retention settings from its source.
     #[must_use]
     pub fn topic_setting(&self, topic: &Topic, setting: Setting) -> u64 {
+        self.settings_with(topic, setting).get(setting)
+    }
+
+    /// The settings that decide one setting of a topic: its own, or its source's.
+    #[must_use]
+    pub fn settings_with<'a>(&'a self, topic: &'a Topic, setting: Setting) -> &'a crate::TopicSettings {
         let is_retention = matches!(setting, Setting::RetentionMs | Setting::RetentionBytes | Setting::KeepSettled);
-        if is_retention { self.retention_source(topic) } else { topic }.settings.get(setting)
+        if is_retention { &self.retention_source(topic).settings } else { &topic.settings }
     }
 
     /// The topic whose retention settings apply to this one.

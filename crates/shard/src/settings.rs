@@ -1,10 +1,14 @@
-//! Topic and group settings: one table of keys, ranges and defaults, and the typed values built from it.
+//! Topic and group settings: one table of keys, ranges and defaults. `resolve` decides which value applies.
 //!
 //! The same keys are used in DECLARE and SUB options, `--set KEY=VALUE`, HTTP bodies and `describe`. Every value is an integer,
 //! `true`/`false`, or one of two names; commands carry them as `(Setting, u64)`.
 
+mod resolve;
+mod values;
+
+pub(crate) use self::values::Values;
+pub use self::values::{GroupSettings, Preset, Source, TopicSettings};
 pub use crate::defaults::Defaults;
-use mortarmq_delivery::{Order, PathRules};
 use serde_json::{Map, Value};
 
 /// Declares the settings with their key, kind and range.
@@ -18,8 +22,11 @@ macro_rules! settings {
         }
 
         impl Setting {
-            /// Every setting, topic keys first.
-            pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
+            /// Every key that a request may specify. The last is [`Self::Preset`].
+            const KEYS: &'static [Self] = &[$(Self::$variant,)+];
+
+            /// Every setting that is resolved, topic keys first.
+            pub const ALL: &'static [Self] = Self::KEYS.split_at(Self::Preset.place()).0;
 
             /// The key in text and JSON.
             #[must_use]
@@ -45,7 +52,7 @@ macro_rules! settings {
                 match self { $(Self::$variant => $range,)+ }
             }
 
-            /// The built-in default.
+            /// Its value in the preset `standard`.
             #[must_use]
             pub const fn default_value(self) -> u64 {
                 match self { $(Self::$variant => $default,)+ }
@@ -79,7 +86,7 @@ settings! {
     MaxMessageBytes = 5, "max_message_bytes", Topic, Range::Between(1, 16 * 1024 * 1024 - 1024), 1_048_576,
         "Maximum size of a message value.";
     LeaseMs = 32, "lease_ms", Group, Range::Between(LEASE_MIN_MS, LEASE_MAX_MS), 30_000,
-        "How long a consumer has to settle or renew a delivery.";
+        "How long a consumer has to settle or renew a delivery. Also accepted as `delivery_lease_ms`.";
     MaxAttempts = 33, "max_attempts", Group, Range::Between(0, 1000), 5,
         "Attempts before a message becomes a dead letter; 0 = no limit. Always 0 on a dead-letter topic.";
     RetryBackoffBaseMs = 34, "retry_backoff_base_ms", Group, Range::Between(0, 43_200_000), 1000,
@@ -90,12 +97,10 @@ settings! {
     Order = 36, "order", Group, Range::Words("none", "key"), 1,
         "With `key`, messages that share a key are delivered in order.";
     MaxPassedOver = 37, "max_passed_over", Group, Range::Between(1, 1_000_000), 65_536,
-        "Limit per partition on unsettled messages behind the group's position; at the limit, only those are \
-         delivered. One key counts for at most 1/64 of it, and at most 1,024; further messages of hot keys have a \
-         separate limit of 1,048,576.";
+        "Limit per partition on messages that are leased, or wait for a retry or their key. At the limit, no new \
+         message is delivered.";
     MaxAckedAhead = 38, "max_acked_ahead", Group, Range::Between(0, 1_000_000), 0,
-        "Limit per partition on messages settled past the oldest unsettled one (delayed messages that are not due \
-         excepted); at the limit, no new message is delivered. 0 = no limit.";
+        "Pauses a partition once this many messages are settled after its oldest unsettled one; 0 = no limit.";
     MaxInFlight = 39, "max_in_flight", Group, Range::Between(0, 1_000_000), 0,
         "Limit per partition on leased messages; 0 = no limit.";
     SessionMs = 40, "session_ms", Group, Range::Between(1000, 600_000), 10_000,
@@ -109,7 +114,12 @@ settings! {
          0 = never.";
     Type = 44, "type", Group, Range::Words("shared", "exclusive"), 0,
         "With `exclusive`, each partition belongs to one consumer. Fixed at creation, and never inherited.";
+    Preset = 64, "preset", Topic, Range::Words("standard", "simple"), 0,
+        "The values of the settings that nobody sets. Fixed at creation.";
 }
+
+/// In a patch, unsets a setting. It lies outside every range, and needs apply version 3.
+pub const UNSET: u64 = u64::MAX;
 
 /// The longest delay and the longest TTL of a message, in milliseconds: a hundred years.
 pub const AGE_MAX_MS: u64 = 3_153_600_000_000;
@@ -185,6 +195,12 @@ pub enum SettingError {
         /// The values that the key accepts.
         accepts: String,
     },
+    /// One setting under both of its names, with different values.
+    #[error("{key} is given under two names, with different values")]
+    Twice {
+        /// The setting's key.
+        key: &'static str,
+    },
     /// A start position that cannot be read.
     #[error("invalid value {value} for start: expected \"earliest\", \"latest\" or an object such as {{\"0\":41}}")]
     Start {
@@ -196,7 +212,7 @@ pub enum SettingError {
 /// The settings that a request specifies. Only these are compared and changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingsPatch {
-    /// Setting and value, in the order of the settings' numbers, each at most once.
+    /// Setting and value or [`UNSET`], in the order of the settings' numbers, each at most once.
     pub values: Vec<(Setting, u64)>,
 }
 
@@ -206,27 +222,55 @@ impl SettingsPatch {
     /// # Errors
     /// The first key that is unknown, misplaced or out of range.
     pub fn from_json(object: &Map<String, Value>, scope: Scope) -> Result<Self, SettingError> {
-        let mut values = Vec::with_capacity(object.len());
+        Self::read(object, scope, |_| false)
+    }
+
+    /// Reads a change of settings, in which `null` unsets one.
+    ///
+    /// # Errors
+    /// As [`Self::from_json`].
+    pub fn change_from_json(object: &Map<String, Value>, scope: Scope) -> Result<Self, SettingError> {
+        Self::read(object, scope, Setting::can_be_unset)
+    }
+
+    fn read(object: &Map<String, Value>, scope: Scope, takes_null: fn(Setting) -> bool) -> Result<Self, SettingError> {
+        let mut patch = Self::default();
         for (key, value) in object {
-            let setting = Setting::ALL.iter().copied().find(|setting| setting.key() == key).ok_or_else(|| {
-                let known: Vec<&str> = Setting::ALL.iter().map(|setting| setting.key()).collect();
+            let setting = Setting::named(key).ok_or_else(|| {
+                let known: Vec<&str> = Setting::KEYS.iter().map(|setting| setting.key()).collect();
                 let nearest = nearest_of(&known, key);
                 SettingError::UnknownKey { key: key.clone(), nearest, known: known.join(", ") }
             })?;
             if scope == Scope::Group && setting.scope() == Scope::Topic {
                 return Err(SettingError::NotHere { key: setting.key() });
             }
+
             let range = if scope == Scope::Topic { setting.inherited_range() } else { setting.range() };
-            values.push((setting, range.read(setting.key(), value)?));
+            let number =
+                if value.is_null() && takes_null(setting) { UNSET } else { range.read(setting.key(), value)? };
+            if patch.entry(setting).is_some_and(|earlier| earlier != number) {
+                return Err(SettingError::Twice { key: setting.key() });
+            }
+            patch.add(setting, number);
         }
-        values.sort_unstable_by_key(|(setting, _)| *setting);
-        Ok(Self { values })
+        Ok(patch)
     }
 
-    /// The value of one setting, if the request specifies it.
+    /// The value of one setting, if the request sets it.
     #[must_use]
     pub fn get(&self, setting: Setting) -> Option<u64> {
+        self.entry(setting).filter(|value| *value != UNSET)
+    }
+
+    /// The value of one setting or [`UNSET`], if the request names it.
+    #[must_use]
+    pub fn entry(&self, setting: Setting) -> Option<u64> {
         self.values.iter().find(|(named, _)| *named == setting).map(|(_, value)| *value)
+    }
+
+    /// Whether it names a preset or unsets a setting.
+    pub(crate) fn is_of_version_3(&self) -> bool {
+        self.values.iter().any(|(setting, value)| *setting == Setting::Preset || *value == UNSET)
     }
 
     /// Whether it asks for an exclusive group.
@@ -242,7 +286,7 @@ impl SettingsPatch {
 
     /// Adds a setting, unless the patch already has a value for it.
     pub fn add(&mut self, setting: Setting, value: u64) {
-        if self.get(setting).is_none() {
+        if self.entry(setting).is_none() {
             self.values.push((setting, value));
             self.values.sort_unstable_by_key(|(setting, _)| *setting);
         }
@@ -262,6 +306,18 @@ impl SettingsPatch {
 }
 
 impl Setting {
+    /// The setting with this key or alias.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::KEYS.iter().copied().find(|setting| setting.key() == canonical_key(name))
+    }
+
+    /// Whether a topic or group can return to the value that it would inherit.
+    #[must_use]
+    pub const fn can_be_unset(self) -> bool {
+        !self.is_fixed() && !matches!(self, Self::Partitions)
+    }
+
     /// Reads a JSON value of this setting.
     ///
     /// # Errors
@@ -279,7 +335,7 @@ impl Setting {
     /// Whether it is fixed when the topic or group is created.
     #[must_use]
     pub const fn is_fixed(self) -> bool {
-        matches!(self, Self::Type)
+        matches!(self, Self::Type | Self::Preset)
     }
 
     /// Whether a stored number is a value of this setting. A topic with a profile may have a retention below the usual range.
@@ -355,89 +411,10 @@ impl Range {
     }
 }
 
-/// The settings of one topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicSettings {
-    values: [u64; Setting::ALL.len()],
-}
-
-impl TopicSettings {
-    /// The built-in defaults.
-    pub const BUILD: Self = {
-        let mut values = [0; Setting::ALL.len()];
-        let mut place = 0;
-        while place < values.len() {
-            values[place] = Setting::ALL[place].default_value();
-            place += 1;
-        }
-        Self { values }
-    };
-
-    /// The cluster defaults, overridden by the patch.
-    #[must_use]
-    pub fn new(defaults: &Self, patch: &SettingsPatch) -> Self {
-        Self { values: overlay(|setting| defaults.get(setting), patch) }
-    }
-
-    pub(crate) fn partitions(&self) -> usize {
-        usize::try_from(self.get(Setting::Partitions)).expect("at most 1024 partitions")
-    }
-
-    pub(crate) fn set(&mut self, setting: Setting, value: u64) {
-        self.values[setting.place()] = value;
-    }
-
-    /// Applies the patch.
-    pub(crate) fn change(&mut self, patch: &SettingsPatch) {
-        self.values = overlay(|setting| self.get(setting), patch);
-    }
-
-    /// The value of a setting; for a group setting, the default of the topic's groups.
-    #[must_use]
-    pub fn get(&self, setting: Setting) -> u64 {
-        self.values[setting.place()]
-    }
-}
-
-/// The settings of one group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupSettings {
-    values: [u64; Setting::ALL.len()],
-}
-
-impl GroupSettings {
-    /// The topic's defaults, overridden by the patch.
-    #[must_use]
-    pub fn new(topic: &TopicSettings, patch: &SettingsPatch) -> Self {
-        Self { values: overlay(|setting| if setting == Setting::Type { 0 } else { topic.get(setting) }, patch) }
-    }
-
-    /// Applies the patch.
-    pub(crate) fn change(&mut self, patch: &SettingsPatch) {
-        self.values = overlay(|setting| self.get(setting), patch);
-    }
-
-    /// The value of a setting.
-    #[must_use]
-    pub fn get(&self, setting: Setting) -> u64 {
-        self.values[setting.place()]
-    }
-
-    /// The group's delivery rules.
-    #[must_use]
-    pub fn rules(&self) -> PathRules {
-        let small = |setting| u32::try_from(self.get(setting)).expect("the ranges of these settings fit 32 bits");
-        PathRules {
-            order: if self.get(Setting::Order) == 0 { Order::None } else { Order::Key },
-            lease_ms: self.get(Setting::LeaseMs),
-            backoff_base_ms: self.get(Setting::RetryBackoffBaseMs),
-            backoff_max_ms: self.get(Setting::RetryBackoffMaxMs),
-            max_passed_over: small(Setting::MaxPassedOver),
-            max_acked_ahead: small(Setting::MaxAckedAhead),
-            max_in_flight: small(Setting::MaxInFlight),
-            max_attempts: small(Setting::MaxAttempts),
-        }
-    }
+/// Replaces an alias with the key that responses use.
+#[must_use]
+pub fn canonical_key(name: &str) -> &str {
+    if name == "delivery_lease_ms" { Setting::LeaseMs.key() } else { name }
 }
 
 /// The known key most similar to `text`, if any is similar enough.
@@ -449,14 +426,6 @@ pub(crate) fn nearest_of(known: &[&'static str], text: &str) -> Option<&'static 
 
 /// Below this, a suggestion confuses more than it helps.
 const NEAR_ENOUGH: f64 = 0.8;
-
-fn overlay(base: impl Fn(Setting) -> u64, patch: &SettingsPatch) -> [u64; Setting::ALL.len()] {
-    let mut values = [0; Setting::ALL.len()];
-    for setting in Setting::ALL {
-        values[setting.place()] = patch.get(*setting).unwrap_or_else(|| base(*setting));
-    }
-    values
-}
 
 #[cfg(test)]
 mod tests {

@@ -14,17 +14,17 @@
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
 //! | version | 1 | 1 to 3, as the apply version; others are rejected | a layout that this build would misread (P11) |
-//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: kinds 7 to 9; version 3: also 10 | |
+//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: kinds 7 to 9; version 3: also 12 and 10 | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links, 9 queues, 10 lineage | misplacement |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links, 9 queues, 10 lineage, 12 sources | misplacement |
 //! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |
-//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`], [`lineage`] | |
+//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`], [`sources`], [`lineage`] | |
 //! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
 //! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
@@ -39,6 +39,7 @@ pub mod links;
 pub mod path;
 pub mod queues;
 pub mod section;
+pub mod sources;
 pub mod topic;
 
 use crate::apply::Shard;
@@ -135,6 +136,7 @@ impl StateSnapshot {
             });
         }
         if version >= 3 {
+            section::put(out, Section::Sources, |out| sources::put(out, self));
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
         }
     }
@@ -196,6 +198,9 @@ impl Shard {
             body.finish()?;
         }
         if reader.version >= 3 {
+            let mut body = reader.section(Section::Sources)?;
+            sources::take(&mut body, &mut state)?;
+            body.finish()?;
             let mut body = reader.section(Section::Lineage)?;
             Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
             body.finish()?;

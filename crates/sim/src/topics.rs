@@ -254,7 +254,10 @@ impl GroupPlan {
     /// A topic's queue. It inherits its options from the topic.
     fn queue(rng: &mut Rng) -> Self {
         let plan = Self::new(0, rng);
-        let options = format!("\"max_attempts\":{},\"lease_ms\":{}", plan.max_attempts, plan.lease_ms);
+        let options = format!(
+            "\"max_attempts\":{},\"lease_ms\":{},\"order\":\"none\",\"retry_backoff_base_ms\":0",
+            plan.max_attempts, plan.lease_ms
+        );
         Self { name: QUEUE_GROUP.to_owned(), by_key: false, options, ..plan }
     }
 

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::{Committed, GroupView};
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};
-use mortarmq_service::backoff_warning;
+use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 
 use super::topic_fields::{documented_body, settings_schema};
@@ -15,6 +15,8 @@ use crate::response::{RouteResult, change, committed, json};
 documented_body!(GroupSettings, settings_schema(Scope::Group));
 
 /// Change a group
+///
+/// `null` unsets a setting, so that the group follows its topic.
 #[utoipa::path(patch, path = "/v1/topics/{topic}/groups/{group}", operation_id = "change_group", tag = "groups",
     request_body = GroupSettings,
     responses((status = 200, description = "The group after the change.", body = Committed<GroupView>)),
@@ -26,6 +28,7 @@ pub(crate) async fn answer(
 ) -> RouteResult {
     let changed = change(&node, AdminOperation::ChangeGroup { topic, group, settings: settings.clone() }).await?;
     let (position, QueryResponse::Group(view)) = changed else { return Err(Refusal::other_answer()) };
-    let warnings = Vec::from_iter(backoff_warning(&settings, &view.settings));
+    let mut warnings = Vec::from_iter(backoff_warning(&settings, &view.settings));
+    warnings.extend(attempts_warning(&settings, &view.settings, &view.sources));
     json(&Committed { warnings, ..committed(position, view) })
 }

@@ -1,8 +1,9 @@
 //! `PATCH /v1/topics/{topic}`: changes a topic's settings, partitions, queue caps and schema, or its owner.
 
 use mortarmq_admin_api::{Committed, TopicView};
-use mortarmq_service::{TopicChange, backoff_warning};
-use mortarmq_shard::queue::QUEUE_DEFAULTS;
+use mortarmq_service::{TopicChange, attempts_warning, backoff_warning};
+use mortarmq_shard::Setting;
+use mortarmq_shard::queue::QUEUE_IN_FLIGHT;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 
 use super::topic_fields::{TopicFields, documented_body, integer, topic_schema};
@@ -28,7 +29,8 @@ fn force_schema() -> ObjectBuilder {
 
 /// Change a topic
 ///
-/// All fields are applied, or none. An admin transfers the topic by sending only `owner`: a user, a token, or `null` for none.
+/// All fields are applied, or none. `null` unsets a setting, and `warnings` names the groups that keep their own value.
+/// An admin transfers the topic by sending only `owner`: a user, a token, or `null` for none.
 #[utoipa::path(patch, path = "/v1/topics/{topic}", operation_id = "change_topic", tag = "topics",
     request_body = ChangeTopic,
     responses((status = 200, description = "The topic after the change.", body = Committed<TopicView>)),
@@ -44,8 +46,7 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, bod
             "visibility_timeout_ms cannot be changed here; set lease_ms on the group default",
         ));
     }
-    let queue =
-        fields.caps(|cap| QUEUE_DEFAULTS.into_iter().find(|(setting, _)| *setting == cap).map(|(_, value)| value))?;
+    let queue = fields.caps(|cap| Some(if cap == Setting::MaxInFlight { QUEUE_IN_FLIGHT } else { 0 }))?;
     let (schema, schema_base_version) =
         (fields.raw("schema").map(str::to_owned), fields.number("schema_base_version")?);
     if schema.is_none() && schema_base_version.is_some() {
@@ -61,6 +62,8 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, bod
 
     let mut warnings = node.queue().schema_warnings(change.schema).await;
     warnings.extend(backoff_warning(&change.settings, &view.settings));
+    warnings.extend(attempts_warning(&change.settings, &view.settings, &view.sources));
+    warnings.extend(node.queue().override_warnings(&view, &change.settings).await);
     json(&Committed { warnings, ..committed(position, view) })
 }
 

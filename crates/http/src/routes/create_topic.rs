@@ -2,13 +2,13 @@
 
 use axum::http::StatusCode;
 use mortarmq_admin_api::{Committed, TopicView};
-use mortarmq_service::{NewTopic, Parent, backoff_warning};
+use mortarmq_service::{NewTopic, Parent, attempts_warning, backoff_warning};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 
-use super::topic_fields::{TopicFields, documented_body, integer, lease_for, topic_schema};
+use super::topic_fields::{TopicFields, documented_body, integer, lease_for, setting_schema, topic_schema};
 use crate::body::RawBody;
 use crate::intake::Context;
 use crate::refusal::Refusal;
@@ -19,6 +19,7 @@ documented_body!(
     topic_schema()
         .property("name", ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[A-Za-z0-9._-]{1,200}$")))
         .required("name")
+        .property("preset", setting_schema(Setting::Preset).default(Some("simple".into())))
         .property("visibility_timeout_ms", integer(LEASE_MAX_MS, "The `lease_ms` of the group `default`; 0 for 30 s."))
         .property(
             "parent",
@@ -48,12 +49,13 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     }
     let schema = fields.raw("schema").map(str::to_owned);
     let mut settings = fields.into_settings()?;
-    settings.retain(|key, value| !(value.is_null() && Setting::ALL.iter().any(|setting| setting.key() == key)));
+    settings.retain(|key, value| !(value.is_null() && Setting::named(key).is_some()));
     settings.retain(|key, value| !(key == Setting::Partitions.key() && *value == 0));
     let topic = NewTopic { name, settings, queue, schema, parent, profile: None };
     let (position, view) = node.queue().create_topic(&node.caller, topic.clone()).await?;
 
     let mut warnings = node.queue().schema_warnings(topic.schema).await;
     warnings.extend(backoff_warning(&topic.settings, &view.settings));
+    warnings.extend(attempts_warning(&topic.settings, &view.settings, &view.sources));
     json_with_status(StatusCode::CREATED, &Committed { warnings, ..committed(position, view) })
 }

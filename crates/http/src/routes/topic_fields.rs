@@ -63,18 +63,20 @@ pub(super) fn settings_schema(scope: Scope) -> ObjectBuilder {
     let settings = Setting::ALL.iter().filter(|setting| scope == Scope::Topic || setting.scope() == scope);
     settings.fold(
         ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(false))),
-        |all, setting| {
-            let kind = match setting.show(setting.default_value()) {
-                Value::Bool(_) => Type::Boolean,
-                Value::String(_) => Type::String,
-                _ => Type::Integer,
-            };
-            let description = format!("{} Accepts {}.", setting.meaning(), setting.range().accepted());
-            let words = if let Range::Words(zero, one) = setting.range() { Some([zero, one]) } else { None };
-            let schema = ObjectBuilder::new().schema_type(kind).enum_values(words).description(Some(description));
-            all.property(setting.key(), schema)
-        },
+        |all, setting| all.property(setting.key(), setting_schema(*setting)),
     )
+}
+
+/// The OpenAPI schema of one setting.
+pub(super) fn setting_schema(setting: Setting) -> ObjectBuilder {
+    let kind = match setting.show(setting.default_value()) {
+        Value::Bool(_) => Type::Boolean,
+        Value::String(_) => Type::String,
+        _ => Type::Integer,
+    };
+    let description = format!("{} Accepts {}.", setting.meaning(), setting.range().accepted());
+    let words = if let Range::Words(zero, one) = setting.range() { Some([zero, one]) } else { None };
+    ObjectBuilder::new().schema_type(kind).enum_values(words).description(Some(description))
 }
 
 /// The OpenAPI schema of the fields that both requests have.
@@ -83,7 +85,13 @@ pub(super) fn topic_schema() -> ObjectBuilder {
     let all =
         settings_schema(Scope::Topic).property("schema", document.description(Some("A JSON Schema for the messages.")));
     CAPS.into_iter().fold(all, |all, (name, setting)| {
-        all.property(name, integer(1_000_000, &format!("The `{}` of the group `default`; 0 for 1024.", setting.key())))
+        all.property(
+            name,
+            integer(
+                1_000_000,
+                &format!("The `{}` of the group `default`; 0 for that of the preset `simple`.", setting.key()),
+            ),
+        )
     })
 }
 

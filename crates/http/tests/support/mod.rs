@@ -275,6 +275,8 @@ fn topic(name: &str) -> TopicView {
         owner_liveness: None,
     };
     TopicView {
+        sources: [].into(),
+        preset: None,
         summary: summary(name),
         settings: [("retention_ms".to_owned(), serde_json::json!(0))].into_iter().collect(),
         partition_stats: vec![partition(0), partition(1)],
@@ -309,7 +311,14 @@ fn groups() -> GroupsView {
     let settings = [("lease_ms".to_owned(), serde_json::json!(30_000))].into_iter().collect();
     let members = vec![MemberView { member: "00000000000000b2".to_owned(), held_messages: 12, held_bytes: 3000 }];
     GroupsView {
-        groups: vec![GroupView { stats: group_stats(), settings, members, assignment: None, waiting: Vec::new() }],
+        groups: vec![GroupView {
+            stats: group_stats(),
+            settings,
+            sources: [].into(),
+            members,
+            assignment: None,
+            waiting: Vec::new(),
+        }],
     }
 }
 
@@ -495,7 +504,10 @@ impl HttpResponse {
 }
 
 fn defaults() -> DefaultsView {
-    DefaultsView { defaults: [("partition_default_count".to_owned(), 4.into())].into_iter().collect() }
+    DefaultsView {
+        sources: [].into(),
+        defaults: [("partition_default_count".to_owned(), 4.into())].into_iter().collect(),
+    }
 }
 
 /// A single-node cluster. The node is the leader if it is a voter.

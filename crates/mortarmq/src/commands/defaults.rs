@@ -4,7 +4,7 @@ use mortarmq_admin_api::DefaultsView;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::RowArgs;
 use crate::settings::{self, Setting};
 
 /// Show or change the cluster's default settings and limits
@@ -12,11 +12,14 @@ use crate::settings::{self, Setting};
 #[command(after_help = "Examples:\n  mortarmq defaults show")]
 pub(crate) enum Command {
     /// List the cluster's default settings and limits
+    ///
+    /// Columns: setting, value, source, as in `topics describe`. An unset default has the source `preset`,
+    /// and shows its value in the preset `standard`.
     #[command(after_help = "Examples:\n  mortarmq defaults show")]
     Show(ShowArgs),
     /// Change the cluster's default settings and limits
     ///
-    /// Existing topics and groups keep their settings. Limits apply at once.
+    /// Existing topics and groups keep their settings. Limits apply at once. `KEY=unset` leaves a setting to each topic's preset.
     #[command(after_help = "Examples:\n  mortarmq defaults set lease_ms=1m")]
     Set(SetArgs),
 }
@@ -49,21 +52,12 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Show(args) => {
             let found: DefaultsView = Admin::new(&args.admin)?.get(ROUTE)?;
-            print(&found, |_| true, args.rows)
+            settings::table(&found.defaults, &found.sources, args.rows)?.finish()
         }
         Command::Set(args) => {
             let body = settings::to_object(&args.values);
             let found: DefaultsView = Admin::new(&args.admin)?.patch(ROUTE, &body)?;
-            settings::warn_of_conflicts(&args.values, &found.defaults);
-            print(&found, |key| body.get(key).is_some(), args.rows)
+            settings::print(&found.defaults, &[], &args.values, args.rows)
         }
     }
-}
-
-fn print(found: &DefaultsView, is_shown: impl Fn(&str) -> bool, args: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(&["setting", "value"], args);
-    for (key, value) in found.defaults.iter().filter(|(key, _)| is_shown(key)) {
-        rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;
-    }
-    rows.finish()
 }

@@ -28,8 +28,8 @@ use crate::output::{RowArgs, Rows, note};
 pub(crate) enum Command {
     /// Print the broker's topology
     ///
-    /// Includes every setting, SQS attribute and tag, and the current version of each schema, but no messages, positions, owners,
-    /// users or cluster defaults.
+    /// Includes presets, the settings that are set, SQS attributes and tags, and the current version of each schema, but no messages,
+    /// positions, owners, users or cluster defaults.
     #[command(after_help = "Examples:\n  mortarmq topology export > topology.toml")]
     Export(AdminArgs),
     /// List what `apply` would change
@@ -90,6 +90,7 @@ fn export(admin: &Admin) -> Result<(), Failure> {
     };
     let mut found = fetch::topology(admin)?;
     found.remove_automatic(&defaults, &Topology::default());
+    found.remove_inherited();
 
     warnings::print_for_export(&found);
     std::io::stdout().write_all(found.to_toml().as_bytes()).map_err(Failure::from_stdout)

@@ -1,19 +1,49 @@
 //! docs/reference/settings.md: every topic and group setting.
 
-use mortarmq_shard::settings::{Scope, Setting};
+use mortarmq_shard::APPLY_VERSION_MAX;
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::settings::{Defaults, Preset, Scope, Setting, SettingsPatch};
 use std::fmt::Write as _;
 
 const HEAD: &str = "# Topic and group settings
 
 The same keys work in `--set KEY=VALUE`, `topics set`, `groups set`, the options of DECLARE and SUB, and the admin API.
-A new topic starts from the cluster defaults (`mortarmq defaults set`). Group keys set on a topic are the defaults for
-its future groups. If the topic or group already exists, DECLARE and SUB compare only the keys that they are given.
+If the topic or group already exists, DECLARE and SUB compare only the keys that they are given.
 
 Topic and group names match `[A-Za-z0-9._-]{1,200}`, except `.` and `..`. Topic names must differ in more than case.
 A dead-letter topic, `$dlq.TOPIC`, uses the partition count, retention limits and `keep_settled` of its source.
 Neither it nor its group `default` counts toward the limits on partitions and groups.
 
 This page is generated from the code.
+
+## Defaults
+
+A setting is either set or unset. The first source that sets it decides:
+
+| source | set by |
+|---|---|
+| `group` | `groups set`, or the options with which the group was created |
+| `topic` | `topics create --set` or `topics set`; existing groups follow a change |
+| `cluster` | `defaults set` or the configuration, as they were when the topic was created or the setting was unset |
+| `preset` | the topic's preset, `standard` or `simple`, which is fixed at creation |
+
+`topics describe`, `groups describe` and the HTTP API show each value with its source. A value from version 0.2.0 or earlier has the
+source `stored`, and counts as set on its topic or group.
+
+The command line, topology files, the wire protocol, the console and the clients create `standard` topics. `POST /v1/topics` and
+[SQS](sqs.md#queues) create `simple` ones. To choose, pass `--preset` or the key `preset`. A consumer's protocol changes no setting.
+The presets differ only here:
+
+| key | `standard` | `simple` |
+|---|---|---|
+";
+
+const EXCEPTIONS: &str = "
+- With `simple`, setting one backoff key gives the other its `standard` value, and a cluster default for `max_attempts` brings the
+  `standard` backoff with it.
+- The group `default` does not inherit `expire_idle_ms`.
+
+The tables below show the defaults of `standard`.
 ";
 
 const TAIL: &str = r#"
@@ -22,7 +52,8 @@ A group also has a `start`, fixed at creation: `earliest` (the default), `latest
 
 ## Changing a setting
 
-A change applies all of its keys or none, as soon as it commits. Existing leases keep running.
+A change applies all of its keys or none, as soon as it commits. Existing leases keep running. To unset a key, use
+`KEY=unset`, or `null` over HTTP. A change of a topic warns of each group that keeps its own value.
 
 - `partitions`: every group consumes the new partitions from their first message. Connected clients continue, and
   retries are still deduplicated. Keys may map to other partitions, so key order is not guaranteed across the change.
@@ -35,21 +66,41 @@ A change applies all of its keys or none, as soon as it commits. Existing leases
   that clients requested when they subscribed: the Rust client derives its heartbeat interval from that value.
 "#;
 
-fn default(setting: Setting) -> String {
-    match setting.range().show(setting.default_value()) {
+fn shown(setting: Setting, value: u64) -> String {
+    match setting.range().show(value) {
         serde_json::Value::String(word) => word,
         other => other.to_string(),
     }
 }
 
+/// The table rows of the settings in which the presets differ.
+fn preset_rows() -> String {
+    let defaults = Defaults { apply_version: APPLY_VERSION_MAX, ..Defaults::BUILD };
+    let topic = defaults.new_topic(Preset::Simple, &SettingsPatch::default());
+    let queue = defaults.new_group(&topic, QUEUE_GROUP, &SettingsPatch::default());
+
+    let mut rows = String::new();
+    for &setting in Setting::ALL.iter().filter(|setting| queue.get(**setting) != setting.default_value()) {
+        let [standard, simple] = [setting.default_value(), queue.get(setting)].map(|value| shown(setting, value));
+        let scope = if queue.get(setting) == topic.get(setting) { "" } else { ", only in the group `default`" };
+        let _ = writeln!(rows, "| `{}` | `{standard}` | `{simple}`{scope} |", setting.key());
+    }
+    rows
+}
+
 #[test]
 fn every_setting_is_on_the_page_and_nothing_else() {
-    let mut page = HEAD.to_owned();
+    let mut page = format!("{HEAD}{}{EXCEPTIONS}", preset_rows());
     for (scope, title) in [(Scope::Topic, "Topic settings"), (Scope::Group, "Group settings")] {
         let _ = write!(page, "\n## {title}\n\n| key | default | values | meaning |\n|---|---|---|---|\n");
         for setting in Setting::ALL.iter().filter(|setting| setting.scope() == scope) {
             let (key, takes) = (setting.key(), super::cell(&setting.range().accepted()));
-            let _ = writeln!(page, "| `{key}` | `{}` | {takes} | {} |", default(*setting), setting.meaning());
+            let _ = writeln!(
+                page,
+                "| `{key}` | `{}` | {takes} | {} |",
+                shown(*setting, setting.default_value()),
+                setting.meaning()
+            );
         }
     }
     page += TAIL;

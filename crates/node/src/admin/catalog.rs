@@ -13,6 +13,16 @@ use crate::api::refusal::failure;
 use crate::node::Node;
 
 impl Node {
+    /// Rejects a preset before its apply version. Version 0.2.0 responds with the same code and quoted key, so that clients need
+    /// only one fallback.
+    pub(crate) fn check_preset(&self, settings: &SettingsPatch) -> Result<(), Failure> {
+        if settings.get(Setting::Preset).is_some() && !self.shard.state().defaults().has_presets() {
+            let text = "\"preset\" needs apply_version 3; upgrade every node first";
+            return Err(Failure::new(ErrorCode::InvalidTopic, text));
+        }
+        Ok(())
+    }
+
     pub(super) fn catalog_change(&self, change: CatalogChange) -> Result<(Command, Change), Failure> {
         if let Some(failure) = self.refusal_for_version() {
             return Err(failure);
@@ -21,6 +31,7 @@ impl Node {
             CatalogChange::CreateTopic { name, settings, queue, owner, schema, link, profile } => {
                 let read = |settings: &_| SettingsPatch::from_json(settings, Scope::Topic).map_err(options::refused);
                 let settings = topic_settings(settings, profile.as_deref(), read)?;
+                self.check_preset(&settings)?;
                 let queue = options::change(&queue, Scope::Group)?;
                 (
                     Command::CreateQueue(CreateQueue { name, settings, queue, owner, schema, link, profile }),

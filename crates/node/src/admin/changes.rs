@@ -61,7 +61,7 @@ impl Node {
             | AdminOperation::Backup(..)
             | AdminOperation::Readmit { .. } => return false,
         };
-        match prepared {
+        match prepared.and_then(|prepared| self.check_apply_version(&prepared.0).map(|()| prepared)) {
             Ok((command, change)) => {
                 self.add_command(&command, WaiterKind::Change { query, change: Box::new(change) });
             }

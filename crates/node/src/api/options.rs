@@ -75,11 +75,11 @@ pub(crate) fn change(settings: &Settings, scope: Scope) -> Result<SettingsPatch,
         let text = format!("{key} is fixed at creation; nothing was changed");
         return Err(Failure::new(ErrorCode::InvalidTopic, text));
     }
-    SettingsPatch::from_json(settings, scope).map_err(refused)
+    SettingsPatch::change_from_json(settings, scope).map_err(refused)
 }
 
-/// Keys that apply only when a group is created.
-const FIXED: [&str; 2] = ["type", "start"];
+/// Keys that apply only when a topic or group is created.
+const FIXED: [&str; 3] = ["type", "start", "preset"];
 
 fn object(text: &str) -> Result<Map<String, Value>, Failure> {
     if text.is_empty() {

@@ -11,10 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::{Failure, Receive};
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
-use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
 use mortarmq_shard::{
-    Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Setting, SettingsPatch,
-    StartPolicy, Take,
+    Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Setting, StartPolicy, Take,
 };
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Partition, PathId, TopicIncarnation};
 
@@ -175,9 +173,8 @@ impl Node {
             return self.fail_served(slot, failure(&Refusal::ExclusiveGroup));
         }
         let create = path.is_none().then(|| {
-            let values = if receive.keeps_order { vec![(Setting::Order, 1)] } else { Vec::new() };
-            let (given, group) = (SettingsPatch { values }, receive.group.name.clone());
-            let settings = if group == QUEUE_GROUP { queue_settings(&topic.settings, given) } else { given };
+            let group = receive.group.name.clone();
+            let settings = state.implicit_settings(topic, &group, receive.keeps_order);
             Command::CreateGroup(CreateGroup {
                 topic: receive.group.topic,
                 group,

@@ -76,6 +76,7 @@ impl Node {
             {
                 self.add_command(&command, WaiterKind::Nobody);
             }
+            self.pin_initial_defaults(version);
         }
     }
 

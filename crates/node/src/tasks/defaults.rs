@@ -1,6 +1,7 @@
 //! The first leader of a cluster writes its initial values to the catalog.
 
-use mortarmq_shard::Command;
+use mortarmq_shard::defaults::PIN;
+use mortarmq_shard::{Command, DefaultKey, DefaultsPatch, Setting};
 
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
@@ -9,6 +10,21 @@ impl Node {
     pub(super) fn add_defaults(&mut self) {
         if self.leader_state().proposer.is_forced() && self.shard.state().defaults.is_none() {
             self.add_command(&Command::SetDefaults(self.config.initial.clone()), WaiterKind::Nobody);
+        }
+    }
+
+    /// Marks the configured defaults that equal the built-in ones as explicit, as soon as the apply `version` can record that.
+    pub(super) fn pin_initial_defaults(&mut self, version: u32) {
+        let mut values = Vec::new();
+        for &setting in Setting::ALL {
+            let key = DefaultKey::Setting(setting);
+            if self.config.initial_set.contains(&key) && self.config.initial.get(key) == setting.default_value() {
+                values.push((key, PIN));
+            }
+        }
+
+        if version >= 3 && !self.shard.state().defaults().has_presets() && !values.is_empty() {
+            self.add_command(&Command::ChangeDefaults(DefaultsPatch { values }), WaiterKind::Nobody);
         }
     }
 }

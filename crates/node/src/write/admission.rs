@@ -118,6 +118,9 @@ impl Node {
                 None => self.proposer_mut().open.add_run(&run, WaiterKind::Connection { connection, slot }),
             },
             Request::Declare { name, partitions, options } => match options::topic(&options, partitions) {
+                Ok(settings) if let Err(failure) = self.check_preset(&settings) => {
+                    self.respond(connection, slot, Err(failure));
+                }
                 Ok(settings) => {
                     let command = Command::CreateTopic(CreateTopic { name, settings });
                     self.add_command(&command, WaiterKind::Connection { connection, slot });
@@ -205,6 +208,13 @@ impl Node {
     pub(crate) fn refusal_for_version(&self) -> Option<Failure> {
         let active = self.shard.state().defaults().apply_version;
         (!self.supports_calls()).then(|| failure(&Refusal::ApplyVersion { needed: 2, active }))
+    }
+
+    /// Rejects a command that an older node of the cluster could not decode.
+    pub(crate) fn check_apply_version(&self, command: &Command) -> Result<(), Failure> {
+        let needed = command.apply_version();
+        let active = self.shard.state().defaults().apply_version;
+        if needed > active { Err(failure(&Refusal::ApplyVersion { needed, active })) } else { Ok(()) }
     }
 
     /// Whether all items ack live leases in the current state. [`Mutant::AckBeforeCommit`] confirms those before the commit.

@@ -1,4 +1,4 @@
-//! `ChangeDefaults`: changes the cluster defaults. They apply to topics and groups created afterwards, and to the shard's limits
+//! `ChangeDefaults`: changes the cluster defaults. They apply to topics created afterwards, and to the shard's limits
 //! immediately. State that exceeds a lowered limit is kept, but cannot grow.
 
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
@@ -11,7 +11,7 @@ pub(super) fn apply(state: &mut State, patch: &DefaultsPatch, effects: &mut Vec<
     for (key, value) in &patch.values {
         defaults.set(*key, *value);
         if *key == DefaultKey::SegmentMaxBytes {
-            effects.push(Effect::SegmentBytes(*value));
+            effects.push(Effect::SegmentBytes(defaults.segment_max_bytes));
         }
     }
     Outcome::Changed

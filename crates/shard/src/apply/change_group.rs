@@ -7,12 +7,12 @@ use super::moves;
 use crate::command::ChangeGroup;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
-use crate::settings::Setting;
+use crate::settings::{GroupSettings, Setting, SettingsPatch};
 use crate::state::State;
-use mortarmq_types::Partition;
+use mortarmq_types::{Partition, PathId, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<Effect>) -> Outcome {
-    let Some(path) = state.paths.get_mut(&change.path) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    let Some(path) = state.paths.get(&change.path) else { return Outcome::Refused(Refusal::UnknownGroup) };
     let other = |(setting, _): &&(Setting, u64)| setting.is_fixed() || *setting == Setting::Partitions;
     if let Some((fixed, _)) = change.settings.values.iter().find(other) {
         return Outcome::Refused(Refusal::Fixed { key: fixed.key() });
@@ -25,18 +25,38 @@ pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<E
     if expires && !path.counts(&state.topics[&path.topic]) {
         return Outcome::Refused(Refusal::DeadLetterGroup);
     }
-    path.settings.change(&change.settings);
-    let order = path.settings.rules().order;
-    let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
-    let mut left = moves::left_of(partitions.len());
-    for number in partitions {
-        let path = state.paths.get_mut(&change.path).expect("looked up above");
-        path.partitions.make(number).follow_order(order, &mut left);
-        state.retime(change.path, Partition::from_index(number));
-    }
-    state.retime_idle(change.path);
-    // The new limits may allow more deliveries, and the session timeout may have changed.
-    effects.push(Effect::PathChanged(change.path));
-    effects.push(Effect::PathMoved(change.path));
+
+    let settings = state.changed_settings(path, &change.settings);
+    store(state, vec![(change.path, settings)], effects);
     Outcome::Changed
+}
+
+/// Passes a topic's changed settings on to the groups that inherit them.
+pub(super) fn follow_topic(state: &mut State, topic: TopicIncarnation, effects: &mut Vec<Effect>) {
+    let groups = state.topics[&topic].paths.values();
+    let resolved = groups.map(|id| (*id, state.changed_settings(&state.paths[id], &SettingsPatch::default())));
+    let changes = resolved.filter(|(id, settings)| state.paths[id].settings != *settings).collect();
+    store(state, changes, effects);
+}
+
+/// Puts the settings of existing groups into effect. They share the steps of one command.
+fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut Vec<Effect>) {
+    let mut left = moves::left_of(changes.iter().map(|(id, _)| state.paths[id].partitions.made().count()).sum());
+    for (id, settings) in changes {
+        let order = settings.rules().order;
+        let path = state.path_mut(id).expect("looked up by the caller");
+        path.settings = settings;
+
+        let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
+        for number in partitions {
+            let path = state.path_mut(id).expect("looked up by the caller");
+            path.partitions.make(number).follow_order(order, &mut left);
+            state.retime(id, Partition::from_index(number));
+        }
+        state.retime_idle(id);
+
+        // The new limits may allow more deliveries, and the session timeout may have changed.
+        effects.push(Effect::PathChanged(id));
+        effects.push(Effect::PathMoved(id));
+    }
 }

@@ -1,13 +1,14 @@
 //! `ChangeTopic`: changes a topic's settings or adds partitions.
 //!
-//! Settings apply from this command on. Group-scoped settings are defaults for groups created later; existing groups keep theirs.
+//! Settings apply from this command on. From apply version 3 on, they also reach the groups that do not set their own.
 //! The partition count only grows, and the dead-letter topic grows with it. Every group of both topics consumes the new
 //! partitions from their first message. A group with no state for a partition does so implicitly, so a new partition costs one
 //! step, however many groups there are (see [`crate::state::path_partitions`]). Exclusive groups assign it in the next batch.
 
-use super::attach;
 use super::create_topic::empty_partition;
+use super::{attach, change_group};
 use crate::command::ChangeTopic;
+use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::links::LinkPartition;
@@ -15,9 +16,9 @@ use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, State, Topic, topic_of};
 use mortarmq_types::{Seq, TopicIncarnation};
 use std::sync::Arc;
 
-pub(super) fn apply(state: &mut State, wanted: &ChangeTopic) -> Outcome {
+pub(super) fn apply(state: &mut State, wanted: &ChangeTopic, effects: &mut Vec<Effect>) -> Outcome {
     match check(state, wanted) {
-        Ok(partitions) => change(state, wanted, partitions),
+        Ok(partitions) => change(state, wanted, partitions, effects),
         Err(refusal) => return Outcome::Refused(refusal),
     }
     Outcome::Changed
@@ -27,7 +28,8 @@ pub(super) fn apply(state: &mut State, wanted: &ChangeTopic) -> Outcome {
 pub(super) fn check(state: &State, change: &ChangeTopic) -> Result<usize, Refusal> {
     let topic = state.topics.get(&change.topic).ok_or(Refusal::UnknownTopic)?;
     check_settings(topic, &change.settings)?;
-    if let Some(retention_ms) = change.settings.get(Setting::RetentionMs) {
+    if change.settings.entry(Setting::RetentionMs).is_some() {
+        let retention_ms = state.defaults().changed_topic(&topic.settings, &change.settings).get(Setting::RetentionMs);
         attach::check_retention(retention_ms, state.links_from(topic).map(|link| link.delay_ms).max().unwrap_or(0))?;
     }
     let have = topic.partitions.len();
@@ -42,14 +44,17 @@ pub(super) fn groups(state: &State, topic: TopicIncarnation) -> usize {
 }
 
 /// Applies a change that [`check`] has accepted.
-pub(super) fn change(state: &mut State, change: &ChangeTopic, partitions: usize) {
+pub(super) fn change(state: &mut State, change: &ChangeTopic, partitions: usize, effects: &mut Vec<Effect>) {
+    let settings = state.defaults().changed_topic(&state.topics[&change.topic].settings, &change.settings);
     let topic = topic_of(&mut state.topics, change.topic).expect("looked up by the check");
-    topic.settings.change(&change.settings);
+    topic.settings = settings;
     state.partitions_total += partitions - topic.partitions.len();
     grow(state, change.topic, partitions);
     if let Some(dead_letters) = state.dead_letters_of(change.topic) {
         grow(state, dead_letters, partitions);
     }
+
+    change_group::follow_topic(state, change.topic, effects);
 }
 
 fn check_settings(topic: &Topic, patch: &SettingsPatch) -> Result<(), Refusal> {
@@ -61,7 +66,7 @@ fn check_settings(topic: &Topic, patch: &SettingsPatch) -> Result<(), Refusal> {
         if patch.get(Setting::Partitions).is_some_and(|wanted| wanted != have) {
             return Err(Refusal::DeadLetterPartitions);
         }
-        if patch.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
+        if patch.entry(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
             return Err(Refusal::DeadLetterAttempts);
         }
     }
@@ -86,12 +91,16 @@ fn check_room(state: &State, groups: usize, added: usize) -> Result<(), Refusal>
 }
 
 fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {
+    let defaults = state.defaults().clone();
     let empty = Arc::new(empty_partition(state));
     let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
     let have = topic.partitions.len();
     // The new partitions share one empty state until they are written, as in a new topic.
     topic.partitions.resize(partitions, empty);
-    topic.settings.change(&SettingsPatch { values: vec![(Setting::Partitions, partitions as u64)] });
+    if partitions > have {
+        let patch = SettingsPatch { values: vec![(Setting::Partitions, partitions as u64)] };
+        topic.settings = defaults.changed_topic(&topic.settings, &patch);
+    }
     state.path_partitions_total += (partitions - have) * topic.counted_paths();
     for link in &topic.children {
         state.links.make(*link).partitions.resize(partitions, LinkPartition::new(Seq::FIRST));

@@ -41,7 +41,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     let kept = |number: usize| topic.partitions[number].kept.first_seq;
     let partition = |number| PathPartition::kept(start(&create.start, topic, number), kept(number));
     let partitions = PathPartitions::new((0..topic.partitions.len()).map(partition));
-    let settings = GroupSettings::new(&topic.settings, &create.settings);
+    let settings = state.defaults().new_group(&topic.settings, &create.group, &create.settings);
     Ok(insert(state, create.topic, create.group, settings, partitions))
 }
 

@@ -8,7 +8,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
-use crate::settings::TopicSettings;
+use crate::settings::{Preset, TopicSettings};
 use crate::state::index_window::IndexWindow;
 use crate::state::path_partitions::ChangedPartitions;
 use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
@@ -31,7 +31,7 @@ pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, R
         }
         return Ok(Outcome::TopicDeclared { topic: incarnation, partitions: count(topic), existed: true });
     }
-    let settings = TopicSettings::new(&state.defaults().settings, &create.settings);
+    let settings = state.defaults().new_topic(Preset::Standard, &create.settings);
     let topic = add(state, create.name, settings)?;
     Ok(Outcome::TopicDeclared { topic, partitions: count(&state.topics[&topic]), existed: false })
 }

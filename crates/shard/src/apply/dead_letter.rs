@@ -10,7 +10,7 @@ use super::{append, create_group, create_topic};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
 use crate::effect::{CopyEffect, Effect, MessageLocation};
 use crate::names::dead_letter_name;
-use crate::settings::{GroupSettings, Setting, SettingsPatch, TopicSettings};
+use crate::settings::{Preset, Setting, SettingsPatch};
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{State, Topic};
 use mortarmq_delivery::{Death, Ended, MessageMeta, PathPartition};
@@ -81,10 +81,10 @@ fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
     let partitions = topic.partitions.len();
     // Dead letters are never dead-lettered again, so the topic's groups have no attempt limit.
     let values = vec![(Setting::Partitions, partitions as u64), (Setting::MaxAttempts, 0)];
-    let settings = TopicSettings::new(&state.defaults().settings, &SettingsPatch { values });
+    let settings = state.defaults().new_topic(Preset::Standard, &SettingsPatch { values });
     // The group lasts as long as its topic, regardless of the cluster's default for idle expiry.
     let stays = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 0)] };
-    let of_group = GroupSettings::new(&settings, &stays);
+    let of_group = state.defaults().new_group(&settings, DEAD_LETTER_GROUP, &stays);
     let target = create_topic::insert(state, name, settings);
     let path_partitions = PathPartitions::new((0..partitions).map(|_| PathPartition::new(Seq::FIRST)));
     create_group::insert(state, target, DEAD_LETTER_GROUP.to_owned(), of_group, path_partitions);

@@ -204,7 +204,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Trim(trim) => trim::apply(state, trim, effects),
         Command::Redrive(redrive) => redrive::apply(state, &redrive, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
-        Command::ChangeTopic(change) => change_topic::apply(state, &change),
+        Command::ChangeTopic(change) => change_topic::apply(state, &change, effects),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::ChangeDefaults(patch) => change_defaults::apply(state, &patch, effects),
         Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version, effects),

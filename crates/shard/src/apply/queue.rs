@@ -8,8 +8,8 @@ use crate::command::{ChangeGroup, ChangeQueue, ChangeTopic, CreateGroup, CreateQ
 use crate::effect::Effect;
 use crate::outcome::{LinkError, Outcome, Refusal};
 use crate::profile::Profile;
-use crate::queue::{QUEUE_GROUP, queue_settings};
-use crate::settings::{Setting, SettingsPatch, TopicSettings};
+use crate::queue::{QUEUE_GROUP, complete_v2};
+use crate::settings::{Preset, Setting, SettingsPatch};
 use crate::state::State;
 use mortarmq_types::TopicIncarnation;
 use std::sync::Arc;
@@ -28,12 +28,8 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
         }
         link_partitions = Some(partitions);
     }
-    // A work queue retries forever and keeps no order, unless the request says otherwise.
-    queue.add(Setting::MaxAttempts, settings.get(Setting::MaxAttempts).unwrap_or(0));
-    for (setting, value) in settings.of_groups() {
-        queue.add(setting, value);
-    }
-    let settings = TopicSettings::new(&state.defaults().settings, &settings);
+    copy_to_queue(state, &settings, &mut queue);
+    let settings = state.defaults().new_topic(Preset::Simple, &settings);
     let groups = 1 + usize::from(link.is_some());
     create_group::check_room(state, groups, settings.partitions() + link_partitions.unwrap_or(0))?;
     if let Some(document) = &schema {
@@ -54,6 +50,20 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
     link.into_iter().for_each(|link| attach::insert(state, topic, link));
     let partitions = u16::try_from(state.topics[&topic].partitions.len()).expect("at most 1024 partitions");
     Ok(Outcome::TopicDeclared { topic, partitions, existed: false })
+}
+
+/// Adds the settings of a new topic that its queue would not inherit.
+fn copy_to_queue(state: &State, topic: &SettingsPatch, queue: &mut SettingsPatch) {
+    let inherits = state.defaults().has_presets();
+    for (setting, value) in topic.of_groups() {
+        if !inherits || setting == Setting::ExpireIdleMs {
+            queue.add(setting, value);
+        }
+    }
+
+    if !inherits {
+        queue.add(Setting::MaxAttempts, 0);
+    }
 }
 
 pub(super) fn change(state: &mut State, change: ChangeQueue, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
@@ -83,7 +93,7 @@ pub(super) fn change(state: &mut State, change: ChangeQueue, effects: &mut Vec<E
             add_queue(state, topic, queue)?;
         }
     }
-    change_topic::change(state, &of_topic, partitions);
+    change_topic::change(state, &of_topic, partitions, effects);
     if let Some(schema) = schema {
         let document: Arc<str> = schema.document.into();
         for id in with_children(state, topic) {
@@ -132,7 +142,8 @@ fn with_children(state: &State, id: TopicIncarnation) -> Vec<TopicIncarnation> {
 }
 
 pub(super) fn add_queue(state: &mut State, topic: TopicIncarnation, given: SettingsPatch) -> Result<(), Refusal> {
-    let settings = queue_settings(&state.topics[&topic].settings, given);
+    let settings =
+        if state.defaults().has_presets() { given } else { complete_v2(&state.topics[&topic].settings, given) };
     let group = CreateGroup { topic, group: QUEUE_GROUP.to_owned(), settings, start: StartPolicy::Earliest };
     create_group::add(state, group).map(|_| ())
 }

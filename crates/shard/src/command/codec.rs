@@ -16,9 +16,9 @@ use super::{
     ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, EndRevocation, ITEMS_MAX, JoinGroup,
     OwnerCommand, ResumeMember, SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
 };
-use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
+use crate::defaults::{DefaultKey, Defaults, DefaultsPatch, PIN};
 use crate::nodes::NodeTable;
-use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings};
+use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings, UNSET};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
 
@@ -311,7 +311,8 @@ pub(super) fn get_settings(fields: &mut Fields) -> Result<SettingsPatch, Command
         let setting =
             Setting::from_number(number).ok_or(CommandError::Field { field: "setting", found: u64::from(number) })?;
         let value = fields.u64()?;
-        if !setting.accepts(value) || patch.get(setting).is_some() {
+        let is_valid = setting.accepts(value) || (value == UNSET && setting.can_be_unset());
+        if !is_valid || patch.entry(setting).is_some() {
             return Err(CommandError::Field { field: setting.key(), found: value });
         }
         patch.add(setting, value);
@@ -362,7 +363,7 @@ fn get_defaults_patch(fields: &mut Fields) -> Result<DefaultsPatch, CommandError
             .filter(rises)
             .ok_or(CommandError::Field { field: "default", found: u64::from(number) })?;
         let value = fields.u64()?;
-        if !key.range().accepts(value) {
+        if !key.range().accepts(value) && !matches!(value, UNSET | PIN) {
             return Err(CommandError::Field { field: key.key(), found: value });
         }
         values.push((key, value));

@@ -16,10 +16,10 @@ pub mod publish;
 mod settle;
 mod transaction;
 
-use crate::defaults::{Defaults, DefaultsPatch};
+use crate::defaults::{Defaults, DefaultsPatch, PIN};
 use crate::idempotency::IdempotencyKey;
 use crate::nodes::NodeTable;
-use crate::settings::SettingsPatch;
+use crate::settings::{SettingsPatch, UNSET};
 use bytes::Bytes;
 use mortarmq_types::{KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 
@@ -158,6 +158,22 @@ impl Command {
     #[must_use]
     pub fn apply_version(&self) -> u32 {
         match self {
+            Self::CreateTopic(CreateTopic { settings, .. })
+            | Self::ChangeTopic(ChangeTopic { settings, .. })
+            | Self::CreateGroup(CreateGroup { settings, .. })
+            | Self::JoinGroup(JoinGroup { settings, .. })
+            | Self::ChangeGroup(ChangeGroup { settings, .. })
+                if settings.is_of_version_3() =>
+            {
+                3
+            }
+            Self::CreateQueue(CreateQueue { settings, queue, .. })
+            | Self::ChangeQueue(ChangeQueue { settings, queue, .. })
+                if settings.is_of_version_3() || queue.is_of_version_3() =>
+            {
+                3
+            }
+            Self::ChangeDefaults(patch) if patch.values.iter().any(|(_, value)| matches!(*value, UNSET | PIN)) => 3,
             Self::CreateGroup(_)
             | Self::CreateQueue(_)
             | Self::ChangeQueue(_)

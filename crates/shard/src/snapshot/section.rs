@@ -26,6 +26,8 @@ pub enum Section {
     Links,
     /// Profiles and move tasks.
     Queues,
+    /// The presets, and the sources of settings.
+    Sources,
     /// The clusters that have held the data.
     Lineage,
 }
@@ -42,6 +44,7 @@ impl std::fmt::Display for Section {
             Self::Catalog => write!(formatter, "the catalog"),
             Self::Links => write!(formatter, "the links"),
             Self::Queues => write!(formatter, "the profiles and move tasks"),
+            Self::Sources => write!(formatter, "the sources of settings"),
             Self::Lineage => write!(formatter, "the lineage"),
         }
     }
@@ -156,6 +159,7 @@ impl Section {
             Self::Catalog => (7, 0, 0),
             Self::Links => (8, 0, 0),
             Self::Queues => (9, 0, 0),
+            Self::Sources => (12, 0, 0),
             Self::Lineage => (10, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
@@ -292,7 +296,9 @@ impl Body {
         for _ in 0..count {
             let number = self.u8()?;
             let rises = |setting: &Setting| patch.values.last().is_none_or(|(before, _)| before < setting);
-            let Some(setting) = Setting::from_number(number).filter(rises) else {
+            let Some(setting) =
+                Setting::from_number(number).filter(|found| Setting::ALL.contains(found) && rises(found))
+            else {
                 return Err(self.wrong("setting", u64::from(number)));
             };
             let value = self.u64()?;

@@ -647,3 +647,24 @@ fn lineage_keeps_its_encoding() {
     assert!(bytes.ends_with(&from_hex(include_str!("lineage.hex"))), "{bytes:x}");
     assert_eq!(Shard::from_snapshot(bytes.freeze()).expect("it is intact").state(), shard.state());
 }
+
+#[test]
+fn sources_keep_their_encoding() {
+    let mut shard = small();
+    let settings = SettingsPatch { values: vec![(Setting::LeaseMs, 30_000), (Setting::Preset, 1)] };
+    let mut builder = BatchBuilder::default();
+    builder.add(&Command::RaiseApplyVersion { version: 3 });
+    builder.add(&Command::CreateTopic(CreateTopic { name: "new".to_owned(), settings }));
+    apply(&mut shard, &mut builder);
+
+    let mut section = BytesMut::new();
+    super::sources::put(&mut section, &shard.snapshot());
+    let state = shard.state();
+    let before = vec![0; 19 + 20 * (state.topics.len() - 1)];
+    let after = vec![0; 19 * state.paths.keys().count()];
+    assert_eq!(section, [before, from_hex("01 010101010101 03010101010101010101010101").to_vec(), after].concat());
+
+    let mut bytes = BytesMut::new();
+    shard.snapshot().encode(&mut bytes);
+    assert_eq!(Shard::from_snapshot(bytes.freeze()).expect("it is intact").state(), state);
+}

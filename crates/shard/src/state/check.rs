@@ -3,7 +3,7 @@
 use super::entries::Entries;
 use super::links::Link;
 use super::{Path, State, dead_letters_fault};
-use crate::settings::Setting;
+use crate::settings::{Setting, SettingsPatch};
 use mortarmq_types::{Partition, PathId, Seq};
 
 impl State {
@@ -40,6 +40,7 @@ impl State {
         assert!(self.paths.keys().all(|path| *path <= self.last_path), "invariant 2");
         for (id, path) in self.paths.iter() {
             self.check_path(*id, path);
+            assert_eq!(self.changed_settings(path, &SettingsPatch::default()), path.settings, "invariant 14");
         }
         self.timers.check();
         self.delays.check();

@@ -16,6 +16,7 @@
 //!     member is reserved. A reserved member is a current member.
 //! 12. Nothing remains of a deleted topic except memory waiting to be freed ([`paths`]).
 //! 13. Exactly the exclusive groups have an [`assignment`], with one place per partition and a timer for its next change.
+//! 14. The settings that a group inherits agree with its topic's.
 //!
 //! Snapshots are copy-on-write and share everything that grows with load. Topics, partitions, producer buckets and producer
 //! streams are behind `Arc`; index entries, unsettled messages and settle runs are in persistent collections. Data that changes
@@ -45,7 +46,7 @@ use crate::nodes::NodeTable;
 use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
-use crate::settings::{Defaults, Setting, TopicSettings};
+use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSettings};
 use crate::state::index_window::{IndexView, IndexWindow};
 use entries::Entries;
 use imbl::OrdMap;
@@ -294,6 +295,11 @@ impl State {
                 depth: sum.depth + counters.depth,
             },
         )
+    }
+
+    /// The settings that a group has after a change, given its topic's current ones.
+    pub(crate) fn changed_settings(&self, path: &Path, patch: &SettingsPatch) -> GroupSettings {
+        self.defaults().changed_group(&self.topics[&path.topic].settings, &path.group, &path.settings, patch)
     }
 
     /// Mutable access to a group.

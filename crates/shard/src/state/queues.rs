@@ -4,8 +4,9 @@ use mortarmq_delivery::{PathPartition, PathRules};
 use mortarmq_types::{Seq, TopicIncarnation};
 
 use super::{PartitionState, Path, State, Topic};
-use crate::queue::QUEUE_GROUP;
+use crate::queue::{QUEUE_GROUP, complete_v2};
 use crate::schedule::all_until;
+use crate::settings::{GroupSettings, Setting, SettingsPatch};
 
 /// The unsettled messages of a queue. Their sum is its depth.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,6 +20,29 @@ pub struct QueueCounts {
 }
 
 impl State {
+    /// The settings of a topic's queue, or those that it will get.
+    #[must_use]
+    pub fn queue_settings(&self, topic: &Topic) -> GroupSettings {
+        if let Some(id) = topic.paths.get(QUEUE_GROUP) {
+            return self.paths[id].settings.clone();
+        }
+        self.defaults().new_group(&topic.settings, QUEUE_GROUP, &self.implicit_settings(topic, QUEUE_GROUP, false))
+    }
+
+    /// The settings with which a receive creates its group. From apply version 3 on, there are none.
+    #[must_use]
+    pub fn implicit_settings(&self, topic: &Topic, group: &str, keeps_order: bool) -> SettingsPatch {
+        let mut patch = SettingsPatch::default();
+        if self.defaults().has_presets() {
+            return patch;
+        }
+
+        if keeps_order {
+            patch.add(Setting::Order, 1);
+        }
+        if group == QUEUE_GROUP { complete_v2(&topic.settings, patch) } else { patch }
+    }
+
     /// Counts the messages of a topic's queue. A queue that does not exist yet will start at the earliest message.
     #[must_use]
     pub fn queue_counts(&self, topic: &Topic) -> QueueCounts {

@@ -58,26 +58,24 @@ pub(super) async fn run(request: &Request<'_>, output: &mut Output) -> Result<()
 
 /// The configuration of a queue that is created without attributes. The cluster's defaults must not change SQS behavior.
 fn defaults(name: &str) -> QueueEdit {
-    let settings = |pairs: &[(&str, u32)]| -> Settings {
-        pairs.iter().map(|&(key, number)| (key.to_owned(), Value::from(number))).collect()
-    };
-    let mut queue = settings(&[
+    let numbers = [
+        ("partitions", 1),
+        ("retention_ms", 345_600_000),
+        ("max_message_bytes", MESSAGE_BYTES_MAX),
         ("lease_ms", 30_000),
         ("max_attempts", 0),
         ("retry_backoff_base_ms", 0),
-        ("retry_backoff_max_ms", 0),
         ("max_passed_over", 120_000),
         ("max_in_flight", 0),
         ("max_acked_ahead", 0),
-    ]);
-    queue.insert("order".to_owned(), if is_fifo(name) { "key" } else { "none" }.into());
+    ];
+    let mut settings: Settings =
+        numbers.into_iter().map(|(key, number)| (key.to_owned(), Value::from(number))).collect();
+    settings.insert("order".to_owned(), if is_fifo(name) { "key" } else { "none" }.into());
+
     QueueEdit {
-        settings: settings(&[
-            ("partitions", 1),
-            ("retention_ms", 345_600_000),
-            ("max_message_bytes", MESSAGE_BYTES_MAX),
-        ]),
-        queue,
+        settings,
+        queue: Settings::new(),
         profile: Profile { has_strict_keys: is_fifo(name), ..Profile::default() },
     }
 }

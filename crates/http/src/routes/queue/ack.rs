@@ -53,6 +53,7 @@ struct AckResult {
         ("settle" = Option<String>, Query, pattern = "^(ack|nack|release|dead)$",
             description = "`nack` retries after the group's backoff, `release` counts no attempt, and `dead` dead-letters."),
         ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The new duration of an extended lease."),
+        ("delivery_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Another name of `lease_ms`."),
         ("delay_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The delay before a nacked message returns."),
         ("reason" = Option<String>, Query, description = "The error text of a nack or dead letter."),
     ),

@@ -45,6 +45,7 @@ struct Format {
         ("max" = Option<u32>, Query, minimum = 1, maximum = 100, description = "Returns a batch. Needs `X-Narad-Client`."),
         ("group" = Option<String>, Query, description = "The consumer group, created on first use; `default` if absent."),
         ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Overrides the group's: 0, or at least 1000."),
+        ("delivery_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Another name of `lease_ms`."),
         ("partition" = Option<u16>, Query, description = "Consumes only from this partition."),
         ("offset" = Option<u64>, Query, description = "Reads this message of `partition` without leasing it."),
         Encoding,

@@ -11,7 +11,7 @@ pub(crate) mod transaction;
 
 use axum::response::Response;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::settings::LEASE_MAX_MS;
+use mortarmq_shard::settings::{LEASE_MAX_MS, SettingError};
 use mortarmq_types::{Partition, Position};
 
 use crate::parameters::Parameters;
@@ -28,10 +28,16 @@ fn partition_of(parameters: &Parameters) -> Result<Option<Partition>, Refusal> {
     Ok(number.map(|number| Partition::new(u16::try_from(number).expect("the range fits in 16 bits"))))
 }
 
-/// The `lease_ms` parameter.
+/// The `lease_ms` parameter, under either of its names.
 fn lease_of(parameters: &Parameters) -> Result<Option<u32>, Refusal> {
-    let lease_ms = parameters.number_unless_empty("lease_ms", 0..=LEASE_MAX_MS)?;
-    Ok(lease_ms.map(|lease_ms| u32::try_from(lease_ms).expect("the range fits in 32 bits")))
+    let read = |name| parameters.number_unless_empty(name, 0..=LEASE_MAX_MS);
+    let lease_ms = read("lease_ms")?;
+    let alias = read("delivery_lease_ms")?;
+    if lease_ms.or(alias) != alias.or(lease_ms) {
+        return Err(Refusal::parameter(SettingError::Twice { key: "lease_ms" }.to_string()));
+    }
+
+    Ok(lease_ms.or(alias).map(|lease_ms| u32::try_from(lease_ms).expect("the range fits in 32 bits")))
 }
 
 /// Adds the log position that a response confirms.

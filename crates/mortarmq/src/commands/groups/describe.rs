@@ -6,8 +6,9 @@ use super::{PathName, path_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note, note_wait};
+use crate::settings;
 
-/// List a group's consumers, and say why its messages wait
+/// Show a group's settings and consumers, and say why its messages wait
 ///
 /// Columns: member, assignment_epoch, ownership_epoch, lag. A shared group has no epochs, and lag is that of the whole group. An
 /// exclusive group has a row for each partition, and two more columns: partition and state (owned, revoking or unowned).
@@ -19,6 +20,9 @@ pub(crate) struct Args {
     /// Topic and group name
     #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
     path: PathName,
+    /// Print only the settings, which otherwise go to stderr. Columns: setting, value, source
+    #[arg(long)]
+    settings: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -30,6 +34,14 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let found: GroupView = Admin::new(&args.admin)?.get_of_topic(topic, route)?;
+    if args.settings {
+        return print_settings(&found, Rows::listed(settings::COLUMNS, args.rows));
+    }
+    if !args.rows.json {
+        // An unwritable stderr must not suppress the rows.
+        _ = print_settings(&found, Rows::table(std::io::stderr(), settings::COLUMNS));
+        note("");
+    }
 
     match &found.assignment {
         Some(assignment) => print_owners(assignment, &found.members, args.rows)?,
@@ -89,6 +101,11 @@ fn print_owners(assignment: &AssignmentView, members: &[MemberView], args: RowAr
             ])?;
         }
     }
+    rows.finish()
+}
+
+fn print_settings(group: &GroupView, mut rows: Rows<impl std::io::Write>) -> Result<(), Failure> {
+    settings::push_all(&mut rows, &group.settings, &group.sources)?;
     rows.finish()
 }
 

@@ -24,7 +24,7 @@ pub(super) fn commands(config: &Config, address: SocketAddr, ca: Option<&Path>) 
     let curl = format!("  curl{trust}{} {scheme}://{host}/v1/topics", credentials(config));
     let json = "-H 'Content-Type: application/json' -d";
     format!(
-        "{curl} {json} '{{\"name\":\"jobs\",\"partitions\":1}}'\n\
+        "{curl} {json} '{{\"name\":\"jobs\",\"preset\":\"standard\",\"partitions\":1}}'\n\
          {curl}/jobs/produce {json} '{{\"id\":1}}'\n\
          {curl}/jobs/consume\n"
     )

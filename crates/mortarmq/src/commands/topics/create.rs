@@ -3,6 +3,7 @@
 use clap::builder::NonEmptyStringValueParser;
 use mortarmq_admin_api::TopicView;
 use mortarmq_client::{Client, ErrorCode, TopicOptions};
+use serde_json::Value;
 
 use crate::admin::{Admin, BothArgs, Method, Route};
 use crate::errors::Failure;
@@ -23,6 +24,9 @@ pub(crate) struct Args {
     /// Number of partitions; defaults to the parent's, or to the cluster's setting
     #[arg(long, short, value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u16,
+    /// Values of unset settings: `standard` (the default) has key order, five attempts and a backoff; `simple` has none of them
+    #[arg(long, value_name = "NAME", value_parser = preset)]
+    preset: Option<Setting>,
     /// Topic setting, or a default for its groups; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = settings::parse)]
     settings: Vec<Setting>,
@@ -38,6 +42,17 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
+impl Args {
+    /// The given settings, including the preset.
+    fn all_settings(&self) -> Vec<Setting> {
+        self.settings.iter().chain(&self.preset).cloned().collect()
+    }
+}
+
+fn preset(name: &str) -> Result<Setting, String> {
+    settings::parse(&format!("preset={name}"))
+}
+
 /// Prints the result and the topic's ID.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     settings::warn_of_conflicts(&args.settings, &serde_json::Map::new());
@@ -46,7 +61,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     session::block_on_question(async {
         let client = args.broker.server.connect().await?;
-        let options = TopicOptions { partitions: args.partitions, options_json: settings::to_json(&args.settings) };
+        let options =
+            TopicOptions { partitions: args.partitions, options_json: settings::to_json(&args.all_settings()) };
         let declared = client.declare_topic(&args.name, options).await;
         let (word, id, failure) = match declared {
             Ok(topic) if topic.existed => ("existed", Some(topic.incarnation.to_hex()), None),
@@ -64,28 +80,47 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 /// Creates and attaches a topic in one change, which the wire protocol cannot do.
 fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
     let admin = Admin::new(&args.broker.admin())?;
-    let mut body = settings::to_object(&args.settings);
+    let mut body = settings::to_object(&args.all_settings());
     body["name"] = args.name.as_str().into();
     body["parent"] = parent.into();
     body["fanout_delay_ms"] = args.delay_ms.into();
     if args.partitions > 0 {
         body["partitions"] = args.partitions.into();
     }
-    let route = Route { path: &["v1", "topics"], query: &[] };
-    let conflict = match admin.send::<TopicView>(route, Method::Post(&body.to_string())) {
+    let conflict = match post(&admin, &body) {
         Ok(topic) => return print("created", Some(&topic.summary.id), args.rows),
         Err(failure) if failure.code() == Some(ErrorCode::TopicExistsMismatch) => failure,
         Err(failure) => return Err(failure),
     };
     let found = admin.get::<TopicView>(Route { path: &["v1", "topics", &args.name], query: &[] }).ok();
-    let is_same = found.as_ref().is_some_and(|TopicView { summary, settings, .. }| {
+    let is_same = found.as_ref().is_some_and(|TopicView { summary, settings, preset, .. }| {
+        let mut settings = settings.clone();
+        settings.insert("preset".to_owned(), preset.clone().into());
         summary.parent.as_deref() == Some(parent)
             && summary.fanout_delay_ms.unwrap_or(0) == args.delay_ms.unwrap_or(0)
             && [0, summary.partitions].contains(&args.partitions)
-            && settings::are_in(&args.settings, settings)
+            && settings::are_in(&args.all_settings(), &settings)
     });
     print(if is_same { "existed" } else { "mismatch" }, found.map(|topic| topic.summary.id).as_deref(), args.rows)?;
     if is_same { Ok(()) } else { Err(conflict) }
+}
+
+/// Creates a topic over HTTP, by default with the preset `standard` if the cluster has presets.
+fn post(admin: &Admin, body: &Value) -> Result<TopicView, Failure> {
+    let send =
+        |body: &Value| admin.send(Route { path: &["v1", "topics"], query: &[] }, Method::Post(&body.to_string()));
+    if body.get("preset").is_some() {
+        return send(body);
+    }
+
+    let mut standard = body.clone();
+    standard["preset"] = "standard".into();
+    match send(&standard) {
+        Err(failure) if failure.code() == Some(ErrorCode::InvalidTopic) && failure.cause().contains("\"preset\"") => {
+            send(body)
+        }
+        result => result,
+    }
 }
 
 fn print(result: &str, id: Option<&str>, args: RowArgs) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! `topics describe NAME`: prints the topic's settings, then its partitions.
 
 use mortarmq_admin_api::TopicView;
+use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -8,9 +9,9 @@ use crate::output::{Cell, RowArgs, Rows};
 
 /// Show a topic's settings and partitions
 ///
-/// Prints two tables: setting, value; then partition, leader, last_seq, depth, bytes. The first table ends with `owner`
-/// and `schema_version` (0 without a schema), then `parent` and `fanout_delay_ms` for a child, or `children` for a
-/// parent.
+/// Prints two tables: setting, value, source; then partition, leader, last_seq, depth, bytes. After the settings come `owner`,
+/// `schema_version` (0 without a schema), `parent` and `fanout_delay_ms` for a child or `children` for a parent, and `preset`.
+/// TSV has rows named `source.SETTING` in place of the third column.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics describe orders")]
 pub(crate) struct Args {
@@ -26,20 +27,23 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.name], query: &[] };
     let topic: TopicView = Admin::new(&args.admin)?.get_of_topic(&args.name, route)?;
-    let mut rows = Rows::listed(&["setting", "value"], args.rows);
-    for (key, value) in &topic.settings {
-        rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;
-    }
-    rows.push(vec![Cell::text(Some("owner")), Cell::text(topic.summary.owner.as_deref())])?;
-    rows.push(vec![Cell::text(Some("schema_version")), Cell::Number(topic.schema_version.into())])?;
+
+    let mut details = Vec::new();
+    let mut add = |name: &str, value| details.push((name.to_owned(), value));
+    add("owner", json!(topic.summary.owner));
+    add("schema_version", json!(topic.schema_version));
     if let Some(parent) = &topic.summary.parent {
-        rows.push(vec![Cell::text(Some("parent")), Cell::text(Some(parent))])?;
-        rows.push(vec![Cell::text(Some("fanout_delay_ms")), Cell::Number(topic.summary.fanout_delay_ms.unwrap_or(0))])?;
+        add("parent", json!(parent));
+        add("fanout_delay_ms", json!(topic.summary.fanout_delay_ms.unwrap_or(0)));
     }
     if !topic.summary.children.is_empty() {
-        rows.push(vec![Cell::text(Some("children")), Cell::Text(topic.summary.children.join(","))])?;
+        add("children", json!(topic.summary.children.join(",")));
     }
-    rows.finish_before_another()?;
+    add("preset", json!(topic.preset));
+
+    let values = topic.settings.iter().chain(details.iter().map(|(name, value)| (name, value)));
+    crate::settings::table(values, &topic.sources, args.rows)?.finish_before_another()?;
+
     let mut rows = Rows::listed(&["partition", "leader", "last_seq", "depth", "bytes"], args.rows);
     for partition in &topic.partition_stats {
         rows.push(vec![

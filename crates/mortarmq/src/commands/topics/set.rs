@@ -1,6 +1,6 @@
 //! `topics set NAME KEY=VALUE …`.
 
-use mortarmq_admin_api::TopicView;
+use mortarmq_admin_api::{Committed, TopicView};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -9,8 +9,9 @@ use crate::settings::{self, Setting};
 
 /// Change a topic's settings
 ///
-/// Group settings apply only to groups created later. `partitions` can only increase. An admin transfers the topic with
-/// `owner=NAME` alone, or removes its owner with `owner=`.
+/// Group settings reach every group that does not set its own; a warning names the others. `KEY=unset` returns to the cluster
+/// default or the preset. `partitions` can only increase. An admin transfers the topic with `owner=NAME` alone, or removes its
+/// owner with `owner=`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics set orders retention_ms=1d retention_bytes=1GiB")]
 pub(crate) struct Args {
@@ -29,8 +30,9 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.name], query: &[] };
     let body = settings::to_object(&args.settings);
-    let mut changed: TopicView = Admin::new(&args.admin)?.patch_of_topic(&args.name, route, &body)?;
+    let Committed::<TopicView> { view: mut changed, warnings, .. } =
+        Admin::new(&args.admin)?.patch_of_topic(&args.name, route, &body)?;
 
     changed.settings.insert("owner".to_owned(), changed.summary.owner.into());
-    settings::print(&changed.settings, &args.settings, args.rows)
+    settings::print(&changed.settings, &warnings, &args.settings, args.rows)
 }

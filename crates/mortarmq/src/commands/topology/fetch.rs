@@ -1,5 +1,7 @@
 //! Reads a broker's topology through the admin API.
 
+use std::collections::BTreeMap;
+
 use mortarmq_admin_api::{DefaultsView, GroupsView, SqsView, TopicView};
 use mortarmq_server::sqs_config;
 use mortarmq_wire::ErrorCode;
@@ -54,11 +56,18 @@ fn collect(names: Vec<String>, read: impl Fn(&str) -> Result<Topic, Failure>) ->
 }
 
 fn topic(admin: &Admin, name: &str) -> Result<Topic, Failure> {
-    let TopicView { summary, settings, schema_version, .. } =
+    let TopicView { summary, settings, sources, preset, schema_version, .. } =
         admin.get(Route { path: &["v1", "topics", name], query: &[] })?;
     let GroupsView { groups } = admin.get(Route { path: &["v1", "topics", name, "groups"], query: &[] })?;
-    let groups = groups.into_iter().map(|group| (group.stats.group, group.settings)).collect();
-    let mut topic = Topic { settings, groups, ..Topic::default() };
+
+    // A topic keeps the cluster defaults that it was created with, so the file must hold those too.
+    let mut topic = Topic { preset, settings, inherited: keys_from(sources, &["preset"]), ..Topic::default() };
+    for group in groups {
+        let inherited = keys_from(group.sources, &["topic", "cluster", "preset"]);
+        topic.inherited_by_groups.insert(group.stats.group.clone(), inherited);
+        topic.groups.insert(group.stats.group, group.settings);
+    }
+
     if name.starts_with(DEAD_LETTERS) {
         topic.settings.retain(|key, _| !FROM_SOURCE.contains(&key.as_str()));
         return Ok(topic);
@@ -86,6 +95,12 @@ fn topic(admin: &Admin, name: &str) -> Result<Topic, Failure> {
         sqs_config::complete(name, config);
     }
     Ok(topic)
+}
+
+/// The keys with one of the `wanted` sources, except those that cannot be unset.
+fn keys_from(mut sources: BTreeMap<String, String>, wanted: &[&str]) -> Vec<String> {
+    sources.retain(|key, source| wanted.contains(&source.as_str()) && key != "partitions" && key != "type");
+    sources.into_keys().collect()
 }
 
 #[cfg(test)]

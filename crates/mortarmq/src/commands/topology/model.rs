@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::SqsConfig;
-use mortarmq_server::sqs_config;
+use mortarmq_server::{canonical_key, sqs_config};
 use mortarmq_wire::names::{NameKind, check_name};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -30,6 +30,9 @@ pub(super) struct Topology {
 /// One topic.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Topic {
+    /// The values of the settings that are not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) preset: Option<String>,
     /// The topic that this one is a child of.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) parent: Option<String>,
@@ -45,6 +48,12 @@ pub(super) struct Topic {
     pub(super) groups: BTreeMap<String, Settings>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) sqs: Option<SqsConfig>,
+    /// The keys of a broker's topic whose values come from its preset.
+    #[serde(skip)]
+    pub(super) inherited: Vec<String>,
+    /// For each group of a broker's topic, the keys that it does not set.
+    #[serde(skip)]
+    pub(super) inherited_by_groups: BTreeMap<String, Vec<String>>,
     /// The parts of a broker's topic that the file cannot hold.
     #[serde(skip)]
     pub(super) omitted: Vec<&'static str>,
@@ -85,6 +94,16 @@ impl Topology {
         });
     }
 
+    /// Removes the inherited values, which `apply` would make explicit.
+    pub(super) fn remove_inherited(&mut self) {
+        for topic in self.topics.values_mut() {
+            topic.settings.retain(|key, _| !topic.inherited.contains(key));
+            for (name, settings) in &mut topic.groups {
+                settings.retain(|key, _| !topic.inherited_by_groups[name].contains(key));
+            }
+        }
+    }
+
     pub(super) fn to_toml(&self) -> String {
         toml::to_string_pretty(self).expect("settings are booleans, strings and integers below 2^63")
     }
@@ -122,6 +141,14 @@ impl Topic {
             sqs_config::normalize(name, config).map_err(|cause| format!("sqs: {cause}"))?;
         }
 
+        if let Some(preset) = &mut self.preset {
+            preset.make_ascii_lowercase();
+            if !matches!(preset.as_str(), "standard" | "simple") {
+                return Err(format!("unknown preset {preset:?}: expected \"standard\" or \"simple\""));
+            }
+        }
+        self.groups.values_mut().chain([&mut self.settings]).try_for_each(replace_aliases)?;
+
         let source = name.strip_prefix(DEAD_LETTERS);
         let sets_inherited = FROM_SOURCE.iter().any(|key| self.settings.contains_key(*key));
         if source.is_some() && (sets_inherited || self.parent.is_some() || self.schema.is_some()) {
@@ -151,4 +178,14 @@ impl Topic {
         schemas::file::parse(schema).map_err(|problem| format!("the schema {problem}"))?;
         mortarmq_server::schema::Schema::compile(schema).map(drop).map_err(|error| error.to_string())
     }
+}
+
+fn replace_aliases(settings: &mut Settings) -> Result<(), String> {
+    for (name, value) in std::mem::take(settings) {
+        let key = canonical_key(&name);
+        if settings.insert(key.to_owned(), value).is_some() {
+            return Err(format!("{key} is given under two names"));
+        }
+    }
+    Ok(())
 }

@@ -114,11 +114,15 @@ pub(super) fn exception(changes: &[Change]) -> &'static str {
 }
 
 /// The action and the settings that turn `old` into `new`, with their description; `None` if there is nothing to do.
-fn compare(new: &Settings, old: Option<&Settings>) -> Option<(Action, Settings, String)> {
+/// An `inherited` key differs even if its value is the same.
+fn compare(new: &Settings, old: Option<&Settings>, inherited: &[String]) -> Option<(Action, Settings, String)> {
     let Some(old) = old else { return Some((Action::Create, new.clone(), String::new())) };
     let mut changed = new.clone();
-    changed.retain(|key, value| old.get(key) != Some(value));
-    let describe = |(key, value)| format!("{key}: {} -> {value}", old.get(key).unwrap_or(&Value::Null));
+    changed.retain(|key, value| old.get(key) != Some(value) || inherited.contains(key));
+    let describe = |(key, value): (&String, &Value)| match old.get(key).unwrap_or(&Value::Null) {
+        before if before == value => format!("{key}: unset -> {value}"),
+        before => format!("{key}: {before} -> {value}"),
+    };
     let detail = changed.iter().map(describe).collect::<Vec<_>>().join(", ");
     (!changed.is_empty()).then_some((Action::Update, changed, detail))
 }
@@ -129,7 +133,18 @@ fn settings(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
         settings.remove("retention_ms");
     }
 
-    let (action, changed, detail) = compare(&settings, old.map(|old| &old.settings))?;
+    // The wire protocol creates `standard` by default, and an older broker has no other preset.
+    let current = old.and_then(|old| old.preset.as_deref()).unwrap_or("standard");
+    if let Some(preset) = topic.preset.as_deref().filter(|preset| *preset != current) {
+        if old.is_some() {
+            let detail = format!("preset: {current} -> {preset}; a topic's preset cannot change");
+            return Some((Action::Conflict, Subject::Topic(settings), detail));
+        }
+        settings.insert("preset".to_owned(), preset.into());
+    }
+
+    let inherited = old.map(|old| old.inherited.as_slice()).unwrap_or_default();
+    let (action, changed, detail) = compare(&settings, old.map(|old| &old.settings), inherited)?;
     let partitions = |topic: &Topic| topic.settings.get("partitions")?.as_u64();
     if partitions(topic).zip(old.and_then(partitions)).is_some_and(|(new, old)| new < old) {
         return Some((Action::Conflict, Subject::Topic(changed), format!("{detail}; partitions can only grow")));
@@ -162,7 +177,7 @@ fn sqs(name: &str, topic: &Topic, old: Option<&Topic>) -> Vec<Difference> {
 
     let mut differences = Vec::new();
     if topic.sqs.is_some()
-        && let Some((action, _, detail)) = compare(&new_values, stored.and(Some(&old_values)))
+        && let Some((action, _, detail)) = compare(&new_values, stored.and(Some(&old_values)), &[])
     {
         wanted.attributes.retain(|key, value| current.attributes.get(key) != Some(value));
         differences.push((action, Subject::Sqs(wanted), detail));
@@ -192,7 +207,8 @@ fn flatten(config: &SqsConfig) -> Settings {
 
 fn groups(topic: &Topic, old: Option<&Topic>) -> Vec<Difference> {
     let wanted = topic.groups.iter().filter_map(|(name, settings)| {
-        let (action, changed, detail) = compare(settings, old.and_then(|old| old.groups.get(name)))?;
+        let inherited = old.and_then(|old| old.inherited_by_groups.get(name)).map(Vec::as_slice).unwrap_or_default();
+        let (action, changed, detail) = compare(settings, old.and_then(|old| old.groups.get(name)), inherited)?;
         if action == Action::Update && changed.contains_key("type") {
             return Some((
                 Action::Conflict,

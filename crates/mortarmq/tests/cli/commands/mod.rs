@@ -15,6 +15,7 @@ mod publish;
 mod refusals;
 mod schemas;
 mod serve;
+mod settings;
 mod shows;
 mod sim;
 mod soak;

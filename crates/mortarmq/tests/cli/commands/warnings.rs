@@ -44,7 +44,7 @@ fn responses_warn_of_mistakes() {
         ("POST", "/v1/topics", &json!({"name": "u", "retry_backoff_base_ms": 60_000}), "at most 30000 ms"),
         ("PATCH", "/v1/topics/u", &json!({"schema": {"typ": "object"}}), "'typ'"),
         ("PATCH", "/v1/topics/t", &backoff, "at most 30000 ms"),
-        ("PATCH", "/v1/topics/t/groups/default", &backoff, "at most 0 ms"),
+        ("PATCH", "/v1/topics/t/groups/default", &backoff, "at most 30000 ms"),
         ("PATCH", "/v1/defaults", &backoff, "at most 30000 ms"),
         ("POST", "/v1/topics/bare/purge", &json!({}), "has no group"),
     ] {

@@ -34,20 +34,18 @@ fn the_group_default_leases_several_messages_of_one_key() {
 }
 
 #[test]
-fn p8_order_by_key_is_a_topic_option_and_the_default_of_named_groups() {
+fn p8_groups_inherit_order() {
     let (_node, api) = Cluster::single();
     let ordered = api.create("ordered", json!({"partitions": 1, "order": "key"}));
     produce_keyed(&ordered);
     assert_ordered_by_key(&ordered, "");
-    let plain = api.create("plain", json!({"partitions": 1}));
-    produce_keyed(&plain);
-    assert_ordered_by_key(&plain, "group=billing");
+    assert_ordered_by_key(&ordered, "group=billing");
 }
 
 #[test]
 fn p4_each_named_group_receives_every_message_from_the_earliest() {
     let (_node, api) = Cluster::single();
-    let orders = api.create("orders", json!({}));
+    let orders = api.create("orders", json!({"preset": "standard"}));
     orders.fill(10);
     for query in ["", "group=billing"] {
         assert_eq!(sorted_payloads(&orders.drain(query)), Vec::from_iter(0..10), "{query}");
@@ -73,7 +71,7 @@ fn the_first_consume_creates_the_group_default_on_a_topic_of_the_wire_protocol()
     let orders = api.topic("orders");
     orders.get("/groups/default").expect(404);
     assert_eq!(orders.take("")["payload"], "from the wire");
-    let settings = json!({"order": "none", "retry_backoff_base_ms": 0, "max_in_flight": 1024, "max_acked_ahead": 1024});
+    let settings = json!({"order": "key", "retry_backoff_base_ms": 1000, "max_in_flight": 0, "max_acked_ahead": 0});
     assert_fields(&orders.get("/groups/default").expect(200).json()["settings"], settings);
     orders.produce("", "from HTTP").expect(202);
     let received = node.nodes[0].rows(&["sub", "orders", "--group", "wire", "--count", "2"]);

@@ -13,7 +13,7 @@ fn a_new_topic_has_the_defaults_and_the_group_default() {
     let created = api.post("/v1/topics", json!({"name": "orders", "owner": "ignored"})).expect(201).json();
     let defaults = json!({
         "name": "orders", "partitions": 4, "retention_ms": 604_800_000, "visibility_timeout_ms": 30_000,
-        "max_in_flight_per_partition": 1024, "max_acked_ahead_per_partition": 1024, "owner": null,
+        "max_in_flight_per_partition": 1024, "max_acked_ahead_per_partition": 0, "owner": null,
     });
     assert_fields(&created, defaults.clone());
     let id = created["id"].as_str().expect("a string");
@@ -29,7 +29,7 @@ fn a_new_topic_has_the_defaults_and_the_group_default() {
     assert_eq!(column(&orders.get("?partition=2").expect(200).json()["partition_stats"], "index"), json!([2]));
     let settings = json!({
         "lease_ms": 30_000, "max_attempts": 0, "retry_backoff_base_ms": 0, "retry_backoff_max_ms": 0, "order": "none",
-        "max_in_flight": 1024, "max_acked_ahead": 1024,
+        "max_in_flight": 1024, "max_acked_ahead": 0,
     });
     assert_fields(&orders.get("/groups/default").expect(200).json()["settings"], settings);
 }
@@ -44,7 +44,7 @@ fn zero_selects_a_default_and_a_short_visibility_timeout_is_raised() {
         ("visibility_timeout_ms", 999, 1000),
         ("visibility_timeout_ms", 43_200_000, 43_200_000),
         ("max_in_flight_per_partition", 0, 1024),
-        ("max_acked_ahead_per_partition", 0, 1024),
+        ("max_acked_ahead_per_partition", 0, 0),
     ] {
         let body = json!({"name": format!("{field}-{given}"), field: given});
         assert_fields(&api.post("/v1/topics", body).expect(201).json(), json!({field: effective}));

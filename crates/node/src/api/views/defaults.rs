@@ -1,10 +1,29 @@
-//! Builds `GET /v1/defaults` from the state: the cluster's default settings.
+//! Builds `GET /v1/defaults` from the state: the cluster's default settings. Also lists the sources of any settings.
+
+use std::collections::BTreeMap;
 
 use mortarmq_admin_api::DefaultsView;
-use mortarmq_shard::{DefaultKey, State};
+use mortarmq_calls::Settings;
+use mortarmq_shard::settings::Source;
+use mortarmq_shard::{DefaultKey, Setting, State};
 
 pub(crate) fn view(state: &State) -> DefaultsView {
     let defaults = state.defaults();
     let shown = DefaultKey::all().map(|key| (key.key().to_owned(), key.show(defaults.get(key)))).collect();
-    DefaultsView { defaults: shown }
+    let source = |setting| if defaults.explicit(setting).is_some() { Source::Cluster } else { Source::Preset };
+    DefaultsView { sources: sources(state, &shown, source), defaults: shown }
+}
+
+/// The source of each setting in `shown`, if the cluster records sources.
+pub(super) fn sources(state: &State, shown: &Settings, source: impl Fn(Setting) -> Source) -> BTreeMap<String, String> {
+    let mut sources = BTreeMap::new();
+    for &setting in Setting::ALL {
+        let key = [setting.key(), DefaultKey::Setting(setting).key()].into_iter().find(|key| shown.contains_key(*key));
+        if let Some(key) = key
+            && state.defaults().has_presets()
+        {
+            sources.insert(key.to_owned(), source(setting).name().to_owned());
+        }
+    }
+    sources
 }

@@ -25,6 +25,7 @@ pub(crate) fn group(state: &State, id: PathId, ages: &Ages, diagnosis: &Diagnosi
         .filter(|setting| setting.scope() == Scope::Group)
         .map(|setting| (setting.key().to_owned(), setting.show(path.settings.get(*setting))))
         .collect();
+    let sources = super::defaults::sources(state, &settings, |setting| path.settings.source(setting));
     let members = path
         .members
         .iter()
@@ -34,7 +35,7 @@ pub(crate) fn group(state: &State, id: PathId, ages: &Ages, diagnosis: &Diagnosi
             held_bytes: member.held_bytes,
         })
         .collect();
-    GroupView { stats, settings, members, assignment: assignment(state, path), waiting }
+    GroupView { stats, settings, sources, members, assignment: assignment(state, path), waiting }
 }
 
 fn assignment(state: &State, path: &Path) -> Option<AssignmentView> {

@@ -1,14 +1,12 @@
 //! Describes a topic's queue, the group `default`, from one consistent state.
 
 use mortarmq_calls::QueueView;
-use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
 use mortarmq_shard::state::queues::QueueCounts;
-use mortarmq_shard::{GroupSettings, Setting, SettingsPatch, State, Topic};
+use mortarmq_shard::{Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
 
 pub(crate) fn view(state: &State, id: TopicIncarnation, topic: &Topic) -> QueueView {
-    let future = || GroupSettings::new(&topic.settings, &queue_settings(&topic.settings, SettingsPatch::default()));
-    let queue = topic.paths.get(QUEUE_GROUP).map_or_else(future, |path| state.paths[path].settings.clone());
+    let queue = state.queue_settings(topic);
     let QueueCounts { visible, hidden, delayed } = state.queue_counts(topic);
     QueueView {
         created_at: topic.created_at,

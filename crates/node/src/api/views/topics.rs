@@ -2,9 +2,8 @@
 
 use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView};
 use mortarmq_calls::TopicsView;
-use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{GroupSettings, Setting, SettingsPatch, State, Topic};
+use mortarmq_shard::{Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
 
 /// Messages ever stored in a topic.
@@ -27,12 +26,17 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         .filter(|setting| setting.scope() == Scope::Topic || **setting != Setting::Type)
         .map(|setting| (setting.key().to_owned(), setting.show(state.topic_setting(topic, *setting))))
         .collect();
+    let preset = Setting::Preset.show(topic.settings.get(Setting::Preset));
     let partition_stats = (0..topic.partitions.len()).map(|number| partition(state, topic, number, leader)).collect();
     let listing = state.catalog.topic(&topic.name).expect("every topic is in the catalog");
     let (schema_version, schema) =
         (listing.schema_version(), listing.schemas.last().map(|text| JsonText::from(&**text)));
     TopicView {
         summary: summary(state, id, topic),
+        preset: state.defaults().has_presets().then(|| preset.as_str().unwrap_or_default().to_owned()),
+        sources: super::defaults::sources(state, &settings, |setting| {
+            state.settings_with(topic, setting).source(setting)
+        }),
         settings,
         schema_version,
         schema,
@@ -62,9 +66,7 @@ fn partition(state: &State, topic: &Topic, number: usize, leader: Option<u16>) -
 }
 
 fn summary(state: &State, id: TopicIncarnation, topic: &Topic) -> TopicSummary {
-    // Until the queue exists, report the settings that it will get.
-    let planned = || GroupSettings::new(&topic.settings, &queue_settings(&topic.settings, SettingsPatch::default()));
-    let queue = topic.paths.get(QUEUE_GROUP).map_or_else(planned, |path| state.paths[path].settings.clone());
+    let queue = state.queue_settings(topic);
     let link = topic.parent.map(|link| &state.links[link]);
     let role = match link {
         Some(_) => "child",

@@ -78,6 +78,7 @@ const CASES_THAT_MATTER: &[&str] = &[
     "topic created with its queue",
     "queue whose name is taken",
     "queue changed",
+    "group follows its topic",
     "queue change rejected",
     "missing queue created by a change",
     "first schema added by a change",

@@ -469,7 +469,11 @@ impl Op {
                 Command::ChangeTopic(ChangeTopic { topic, settings })
             }
             Self::ChangeGroup { path, settings } => {
-                Command::ChangeGroup(ChangeGroup { path: pick_path(model, *path), settings: settings.clone() })
+                let mut settings = settings.clone();
+                if model.defaults().apply_version >= 3 && path % 3 == 1 {
+                    settings.add(Setting::Order, mortarmq_shard::settings::UNSET);
+                }
+                Command::ChangeGroup(ChangeGroup { path: pick_path(model, *path), settings })
             }
             Self::ChangeDefaults { values } => Command::ChangeDefaults(DefaultsPatch { values: values.clone() }),
             Self::CreateGroup { topic, group, settings, start } => Command::CreateGroup(CreateGroup {

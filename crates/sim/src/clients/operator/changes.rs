@@ -101,6 +101,8 @@ fn topic_settings(rng: &mut Rng) -> Settings {
         (Setting::TtlMs, *rng.pick(&[0, 0, 4_000])),
         (Setting::RetentionMs, *rng.pick(&[0, 3_600_000])),
         (Setting::MaxMessageBytes, rng.between(10_000, 1 << 20)),
+        // From apply version 3 on, this reaches the topic's groups.
+        (Setting::MaxAckedAhead, *rng.pick(&[0, 1024])),
     ])
 }
 

@@ -34,6 +34,8 @@ impl World {
                     (Setting::RetentionBytes, self.settings.retention_bytes),
                     (Setting::MaxAttempts, u64::from(group.max_attempts)),
                     (Setting::LeaseMs, group.lease_ms),
+                    (Setting::Order, 0),
+                    (Setting::RetryBackoffBaseMs, 0),
                 ]),
                 queue: Settings::new(),
                 owner: None,

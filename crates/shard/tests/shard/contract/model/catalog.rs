@@ -5,8 +5,8 @@ use super::groups::obligations;
 use super::profiles::profile_refusal;
 use super::{Model, Seen, Topic, Verdict};
 use mortarmq_shard::{
-    ChangeQueue, ChangeUser, CreateQueue, GroupSettings, LinkError, Outcome, Refusal, Setting, SettingsPatch,
-    StartPolicy, StoredUser, TopicSettings, UserChange,
+    ChangeQueue, ChangeUser, CreateQueue, GroupSettings, LinkError, Outcome, Preset, Refusal, Setting, SettingsPatch,
+    StartPolicy, StoredUser, UserChange,
 };
 use mortarmq_types::TopicIncarnation;
 
@@ -32,12 +32,16 @@ impl Model {
         if let Some(refusal) = profile_refusal(create.profile.as_deref(), 0) {
             return seen.expect(&Outcome::Refused(refusal));
         }
-        let settings = TopicSettings::new(&self.defaults().settings, &given);
+        let settings = self.defaults().new_topic(Preset::Simple, &given);
         let partitions = u16::try_from(settings.get(Setting::Partitions)).expect("small");
         let (owner, schemas) = (create.owner.clone(), create.schema.iter().cloned().collect());
         let topic = self.add_topic(Topic { owner, schemas, ..Topic::new(create.name.clone(), settings) });
         // The topic's group settings also configure the queue, which has no attempt limit unless the request sets one.
+        let inherits = self.defaults().apply_version >= 3;
         self.add_queue(topic, |setting| {
+            if inherits && setting != Setting::ExpireIdleMs {
+                return create.queue.get(setting);
+            }
             let unlimited = (setting == Setting::MaxAttempts).then_some(0);
             create.queue.get(setting).or(create.settings.get(setting)).or(unlimited)
         });
@@ -95,7 +99,7 @@ impl Model {
         seen.expect(&Outcome::Changed)
     }
 
-    /// Creates a queue. A setting that is not given has the queue's default, unless an operator has changed the topic's.
+    /// Creates a queue. Before apply version 3, it has defaults of its own where the topic has the built-in value.
     pub(super) fn add_queue(&mut self, id: TopicIncarnation, given: impl Fn(Setting) -> Option<u64>) {
         let topic = &self.topics[&id];
         let is_built_in = |setting: Setting| topic.settings.get(setting) == setting.default_value();
@@ -107,8 +111,13 @@ impl Model {
             Setting::MaxAckedAhead | Setting::MaxInFlight if is_built_in(setting) => 1024,
             _ => topic.settings.get(setting),
         };
-        let values = Setting::ALL.iter().map(|it| (*it, given(*it).unwrap_or_else(|| default(*it)))).collect();
-        let settings = GroupSettings::new(&topic.settings, &SettingsPatch { values });
+        let settings = if self.defaults().apply_version >= 3 {
+            let values = Setting::ALL.iter().filter_map(|it| Some((*it, given(*it)?))).collect();
+            self.defaults().new_group(&topic.settings, QUEUE, &SettingsPatch { values })
+        } else {
+            let values = Setting::ALL.iter().map(|it| (*it, given(*it).unwrap_or_else(|| default(*it)))).collect();
+            GroupSettings::new(&topic.settings, &SettingsPatch { values })
+        };
         let partitions = obligations(topic, &StartPolicy::Earliest);
         self.add_path(id, QUEUE.to_owned(), settings, partitions);
     }

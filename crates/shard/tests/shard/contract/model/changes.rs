@@ -3,9 +3,7 @@
 use super::links::retention_refusal;
 use super::{Messages, Model, Obligation, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
-use mortarmq_shard::{
-    Applied, DefaultsPatch, Effect, GroupSettings, Outcome, Refusal, Setting, SettingsPatch, TopicSettings,
-};
+use mortarmq_shard::{Applied, DefaultsPatch, Effect, GroupSettings, Outcome, Refusal, Setting, SettingsPatch};
 use mortarmq_types::{PathId, TopicIncarnation};
 
 impl Model {
@@ -23,25 +21,40 @@ impl Model {
 
     pub(super) fn set_topic_settings(&mut self, id: TopicIncarnation, patch: &SettingsPatch) {
         let dead_letters = self.topic_named(&format!("$dlq.{}", self.topics[&id].name));
+        let settings = self.defaults().changed_topic(&self.topics[&id].settings, patch);
         let topic = self.topics.get_mut(&id).expect("the caller found it");
-        topic.settings = TopicSettings::new(&topic.settings, patch);
+        topic.settings = settings;
         let by = [Setting::RetentionMs, Setting::RetentionBytes, Setting::KeepSettled];
-        topic.is_steady &= by.iter().all(|setting| patch.get(*setting).is_none());
+        topic.is_steady &= by.iter().all(|setting| patch.entry(*setting).is_none());
         let wanted = topic.settings.get(Setting::Partitions);
         for id in [Some(id), dead_letters].into_iter().flatten() {
             self.grow(id, wanted);
         }
+
+        let groups: Vec<_> = self.paths.iter().filter(|(_, path)| path.topic == id).map(|(id, _)| *id).collect();
+        for group in groups {
+            if self.changed_settings(group, &SettingsPatch::default()) != self.paths[&group].settings {
+                self.set_group_settings(group, &SettingsPatch::default());
+                self.reach("group follows its topic");
+            }
+        }
+    }
+
+    fn changed_settings(&self, id: PathId, patch: &SettingsPatch) -> GroupSettings {
+        let path = &self.paths[&id];
+        self.defaults().changed_group(&self.topics[&path.topic].settings, &path.group, &path.settings, patch)
     }
 
     /// Adds partitions. Every group reads them from their first message.
     fn grow(&mut self, id: TopicIncarnation, wanted: u64) {
         let count = usize::try_from(wanted).expect("small");
+        let defaults = self.defaults().clone();
         let topic = self.topics.get_mut(&id).expect("the caller found it");
         if count == topic.partitions.len() {
             return;
         }
         let patch = SettingsPatch { values: vec![(Setting::Partitions, wanted)] };
-        topic.settings = TopicSettings::new(&topic.settings, &patch);
+        topic.settings = defaults.changed_topic(&topic.settings, &patch);
         topic.partitions.resize(count, Messages::new());
         let (mut under_load, mut has_groups) = (false, false);
         for path in self.paths.values_mut().filter(|path| path.topic == id) {
@@ -70,11 +83,10 @@ impl Model {
     }
 
     pub(super) fn set_group_settings(&mut self, id: PathId, patch: &SettingsPatch) {
+        let settings = self.changed_settings(id, patch);
         let path = self.paths.get_mut(&id).expect("the caller found it");
         let keeps_order = path.keeps_order();
-        let value = |setting: &Setting| (*setting, patch.get(*setting).unwrap_or_else(|| path.get(*setting)));
-        let values = Setting::ALL.iter().map(value).collect();
-        path.settings = GroupSettings::new(&TopicSettings::BUILD, &SettingsPatch { values });
+        path.settings = settings;
         let (mut leases, mut retries) = (false, false);
         for open in
             path.partitions.iter_mut().flat_map(|it| it.pairs.values_mut()).filter_map(|pair| pair.open.as_mut())
@@ -148,7 +160,7 @@ impl Model {
         let topic = &self.topics[&id];
         let have = topic.partitions.len() as u64;
         let wanted = patch.get(Setting::Partitions).unwrap_or(have);
-        let has_limit = patch.get(Setting::MaxAttempts).is_some_and(|most| most != 0);
+        let has_limit = patch.entry(Setting::MaxAttempts).is_some_and(|most| most != 0);
         let mut reasons = Vec::new();
         if patch.get(Setting::Type).is_some() {
             reasons.push(Refusal::Fixed { key: "type" });

@@ -6,7 +6,7 @@ use super::redrive::Origin;
 use super::{Message, Messages, Model, Obligation, Pair, Path, Topic, Verdict, allowed};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::RECORD_OVERHEAD_BYTES;
-use mortarmq_shard::{CopyEffect, Effect, GroupSettings, Profile, Setting, SettingsPatch, TopicSettings};
+use mortarmq_shard::{CopyEffect, Effect, GroupSettings, Preset, Profile, Setting, SettingsPatch, TopicSettings};
 use mortarmq_types::{DropReason, MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::BTreeMap;
 
@@ -162,8 +162,12 @@ impl Model {
             return *id;
         }
         let values = vec![(Setting::Partitions, partitions as u64), (Setting::MaxAttempts, 0)];
-        let settings = TopicSettings::new(&self.defaults().settings, &SettingsPatch { values });
-        let of_group = GroupSettings::new(&settings, &SettingsPatch { values: vec![(Setting::ExpireIdleMs, 0)] });
+        let settings = self.defaults().new_topic(Preset::Standard, &SettingsPatch { values });
+        let of_group = self.defaults().new_group(
+            &settings,
+            "default",
+            &SettingsPatch { values: vec![(Setting::ExpireIdleMs, 0)] },
+        );
         let id = self.add_topic(Topic::new(name, settings));
         self.add_path(id, "default".to_owned(), of_group, vec![Obligation::new(1, 0); partitions]);
         id

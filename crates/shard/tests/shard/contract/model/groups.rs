@@ -4,7 +4,7 @@ use super::ends::Failure;
 use super::take::granted_to;
 use super::{Fate, Model, Obligation, Path, Seen, Topic, Verdict, allowed};
 use mortarmq_shard::command::{CreateGroup, EndMember, JoinGroup, ResumeMember};
-use mortarmq_shard::{GroupSettings, Outcome, Refusal, Setting, StartPolicy};
+use mortarmq_shard::{Outcome, Refusal, Setting, StartPolicy};
 use mortarmq_types::{DropReason, MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::btree_map::Entry;
 
@@ -19,8 +19,8 @@ impl Model {
         if topic.holds_dead_letters() && create.settings.get(Setting::MaxAttempts).is_some_and(|most| most != 0) {
             return seen.expect(&Outcome::Refused(Refusal::DeadLetterAttempts));
         }
-        let (settings, partitions) =
-            (GroupSettings::new(&topic.settings, &create.settings), obligations(topic, &create.start));
+        let settings = self.defaults().new_group(&topic.settings, &create.group, &create.settings);
+        let partitions = obligations(topic, &create.start);
         let path = self.add_path(create.topic, create.group.clone(), settings, partitions);
         self.reach("group created without a member");
         seen.expect(&Outcome::GroupDeclared { path, existed: false })
@@ -54,7 +54,7 @@ impl Model {
         } else if topic.holds_dead_letters() && join.settings.get(Setting::MaxAttempts).is_some_and(|most| most != 0) {
             return seen.expect(&Outcome::Refused(Refusal::DeadLetterAttempts));
         }
-        let settings = GroupSettings::new(&topic.settings, &join.settings);
+        let settings = self.defaults().new_group(&topic.settings, &join.group, &join.settings);
         let partitions = obligations(topic, &join.start);
         let path = found.unwrap_or_else(|| self.add_path(join.topic, join.group.clone(), settings, partitions));
         let members = &mut self.paths.get_mut(&path).expect("found or made").members;

@@ -3,7 +3,7 @@
 use super::{Model, Seen, Topic, Verdict, allowed};
 use mortarmq_shard::command::{CreateTopic, OwnerAction, OwnerCommand};
 use mortarmq_shard::names::NameError;
-use mortarmq_shard::{Outcome, Refusal, TopicSettings};
+use mortarmq_shard::{Outcome, Preset, Refusal};
 use mortarmq_types::TopicIncarnation;
 
 impl Model {
@@ -22,7 +22,7 @@ impl Model {
             return Ok(());
         }
         let existed = found.is_some();
-        let settings = TopicSettings::new(&self.defaults().settings, &create.settings);
+        let settings = self.defaults().new_topic(Preset::Standard, &create.settings);
         let id = found.unwrap_or_else(|| self.add_topic(Topic::new(create.name.clone(), settings)));
         let partitions = u16::try_from(self.topics[&id].partitions.len()).expect("small");
         seen.expect(&Outcome::TopicDeclared { topic: id, partitions, existed })

@@ -1,0 +1,185 @@
+//! Resolves settings: the group, then the topic, then the cluster defaults, then the topic's preset.
+//!
+//! A group follows its topic. A topic takes the cluster defaults once, so that changing them cannot shorten the retention of every
+//! topic. Before apply version 3, each topic and group held a plain copy of all values.
+
+use super::values::Values;
+use super::{Defaults, GroupSettings, Preset, Scope, Setting, SettingsPatch, Source, TopicSettings, UNSET};
+use crate::queue::{QUEUE_GROUP, QUEUE_IN_FLIGHT};
+
+impl Defaults {
+    /// Whether settings have sources, and topics a preset.
+    #[must_use]
+    pub const fn has_presets(&self) -> bool {
+        self.apply_version >= 3
+    }
+
+    /// The cluster default of a setting, if the operator has set one.
+    #[must_use]
+    pub fn explicit(&self, setting: Setting) -> Option<u64> {
+        let value = self.settings.get(setting);
+        // Earlier apply versions recorded no source, but only an operator can have stored another value than the built-in one.
+        (self.settings.source(setting) == Source::Cluster || value != setting.default_value()).then_some(value)
+    }
+
+    /// The settings of a new topic. `preset` applies unless the patch names one.
+    #[must_use]
+    pub fn new_topic(&self, preset: Preset, patch: &SettingsPatch) -> TopicSettings {
+        if !self.has_presets() {
+            return TopicSettings::new(&self.settings, patch);
+        }
+
+        let mut blank = TopicSettings::BUILD;
+        blank.0.set(Setting::Preset, patch.get(Setting::Preset).unwrap_or(preset as u64), Source::Stored);
+        let values = Setting::ALL.iter().map(|setting| (*setting, patch.get(*setting).unwrap_or(UNSET))).collect();
+        self.changed_topic(&blank, &SettingsPatch { values })
+    }
+
+    /// The settings of a topic after a change.
+    #[must_use]
+    pub fn changed_topic(&self, topic: &TopicSettings, patch: &SettingsPatch) -> TopicSettings {
+        if !self.has_presets() {
+            return TopicSettings::new(topic, patch);
+        }
+
+        let mut values = topic.0.clone();
+        for &(setting, value) in &patch.values {
+            match (value, self.explicit(setting)) {
+                (UNSET, Some(default)) => values.set(setting, default, Source::Cluster),
+                (UNSET, None) => values.set(setting, setting.default_value(), Source::Preset),
+                _ => values.set(setting, value, Source::Topic),
+            }
+        }
+
+        if is_simple(topic) {
+            // Without a backoff, a default attempt limit would dead-letter every message during the briefest outage.
+            if values.source(Setting::MaxAttempts) == Source::Cluster
+                && values.get(Setting::MaxAttempts) != 0
+                && values.source(BASE) == Source::Preset
+            {
+                values.set(BASE, BASE.default_value(), Source::Cluster);
+            }
+            fill_simple(&mut values);
+        }
+        TopicSettings(values)
+    }
+
+    /// The settings of a new group.
+    #[must_use]
+    pub fn new_group(&self, topic: &TopicSettings, name: &str, patch: &SettingsPatch) -> GroupSettings {
+        if !self.has_presets() {
+            return GroupSettings::new(topic, patch);
+        }
+        resolve_group(topic, name, TopicSettings::BUILD.0, |setting| Some((patch.get(setting)?, Source::Group)))
+    }
+
+    /// The settings of a group after a change. After a change of its topic, the patch is empty.
+    #[must_use]
+    pub fn changed_group(
+        &self,
+        topic: &TopicSettings,
+        name: &str,
+        group: &GroupSettings,
+        patch: &SettingsPatch,
+    ) -> GroupSettings {
+        if !self.has_presets() {
+            return GroupSettings(group.0.stored(patch));
+        }
+
+        resolve_group(topic, name, group.0.clone(), |setting| match (patch.entry(setting), group.source(setting)) {
+            (Some(UNSET), _) | (None, Source::Topic | Source::Cluster | Source::Preset) => None,
+            (Some(value), _) => Some((value, Source::Group)),
+            (None, source @ (Source::Group | Source::Stored)) => Some((group.get(setting), source)),
+        })
+    }
+}
+
+fn resolve_group(
+    topic: &TopicSettings,
+    name: &str,
+    mut values: Values,
+    own: impl Fn(Setting) -> Option<(u64, Source)>,
+) -> GroupSettings {
+    for &setting in Setting::ALL.iter().filter(|setting| setting.scope() == Scope::Group) {
+        let (value, source) = own(setting).unwrap_or_else(|| inherited(topic, name, setting));
+        values.set(setting, value, source);
+    }
+
+    if is_simple(topic) {
+        fill_simple(&mut values);
+    }
+    GroupSettings(values)
+}
+
+fn inherited(topic: &TopicSettings, group: &str, setting: Setting) -> (u64, Source) {
+    let is_queue = group == QUEUE_GROUP;
+    match (setting, topic.source(setting)) {
+        (Setting::Type, _) => (0, Source::Preset),
+        // An expiry that is meant for temporary groups must not delete the topic's backlog.
+        (Setting::ExpireIdleMs, _) if is_queue => (0, Source::Preset),
+        (Setting::MaxInFlight, Source::Preset) if is_queue && is_simple(topic) => (QUEUE_IN_FLIGHT, Source::Preset),
+        (_, Source::Stored) => (topic.get(setting), Source::Topic),
+        (_, source) => (topic.get(setting), source),
+    }
+}
+
+/// Gives the unset settings their values in the preset `simple`.
+fn fill_simple(values: &mut Values) {
+    // Either backoff setting alone would have no effect with the other at 0.
+    let backs_off = [BASE, MAX].into_iter().any(|half| values.source(half) != Source::Preset && values.get(half) != 0);
+    let backoff = [BASE, MAX].map(|half| (half, if backs_off { half.default_value() } else { 0 }));
+
+    for (setting, value) in [(Setting::Order, 0), (Setting::MaxAttempts, 0)].into_iter().chain(backoff) {
+        if values.source(setting) == Source::Preset {
+            values.set(setting, value, Source::Preset);
+        }
+    }
+}
+
+fn is_simple(topic: &TopicSettings) -> bool {
+    topic.get(Setting::Preset) == Preset::Simple as u64
+}
+
+const BASE: Setting = Setting::RetryBackoffBaseMs;
+const MAX: Setting = Setting::RetryBackoffMaxMs;
+
+#[cfg(test)]
+mod tests {
+    use super::{Defaults, Preset, Setting, SettingsPatch, Source, UNSET};
+    use crate::DefaultKey;
+
+    const CURRENT: Defaults = Defaults { apply_version: 3, ..Defaults::BUILD };
+
+    fn patch(setting: Setting, value: u64) -> SettingsPatch {
+        SettingsPatch { values: vec![(setting, value)] }
+    }
+
+    #[test]
+    fn nearest_explicit_value_wins() {
+        let setting = Setting::MaxAttempts;
+        let choices = [UNSET, 0, 5, 7];
+        for (preset, fallback) in [(Preset::Standard, 5), (Preset::Simple, 0)] {
+            for case in 0..64 {
+                let [of_group, of_topic, of_cluster] = [1, 4, 16].map(|digit: usize| choices[case / digit % 4]);
+                let mut defaults = CURRENT;
+                defaults.set(DefaultKey::Setting(setting), of_cluster);
+                let topic = defaults.new_topic(preset, &patch(setting, of_topic));
+                let group = defaults.new_group(&topic, "g", &patch(setting, of_group));
+
+                let levels = [(of_group, Source::Group), (of_topic, Source::Topic), (of_cluster, Source::Cluster)];
+                let expected = levels.into_iter().find(|level| level.0 != UNSET).unwrap_or((fallback, Source::Preset));
+                assert_eq!((group.get(setting), group.source(setting)), expected, "{preset:?} {levels:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn default_retention_is_not_inferred() {
+        let week = patch(Setting::RetentionMs, Setting::RetentionMs.default_value());
+        let explicit = CURRENT.new_topic(Preset::Standard, &week);
+
+        assert!(!explicit.has_default_retention());
+        assert!(CURRENT.changed_topic(&explicit, &patch(Setting::RetentionMs, UNSET)).has_default_retention());
+        assert!(!Defaults::BUILD.new_topic(Preset::Standard, &SettingsPatch::default()).has_default_retention());
+    }
+}

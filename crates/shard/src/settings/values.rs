@@ -1,0 +1,163 @@
+//! The effective settings of a topic or group, each with its source.
+
+use mortarmq_delivery::{Order, PathRules};
+
+use super::{Setting, SettingsPatch};
+
+/// The values of the settings that nobody sets. The discriminant is the value of [`Setting::Preset`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preset {
+    /// Order by key, five attempts and a backoff.
+    Standard = 0,
+    /// No order, no attempt limit and no backoff.
+    Simple = 1,
+}
+
+/// The origin of an effective value. The discriminant is stored in snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// It dates from before apply version 3, which recorded no sources. It counts as set on the topic or group that has it.
+    Stored = 0,
+    /// Nobody set it.
+    Preset = 1,
+    /// The cluster defaults set it.
+    Cluster = 2,
+    /// The topic sets it.
+    Topic = 3,
+    /// The group sets it.
+    Group = 4,
+}
+
+impl Source {
+    /// The name in responses.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Stored => "stored",
+            Self::Preset => "preset",
+            Self::Cluster => "cluster",
+            Self::Topic => "topic",
+            Self::Group => "group",
+        }
+    }
+}
+
+/// The settings of one topic, which include those that its groups inherit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicSettings(pub(crate) Values);
+
+impl TopicSettings {
+    /// The built-in defaults.
+    pub const BUILD: Self = {
+        let mut numbers = [0; COUNT];
+        let mut place = 0;
+        while place < COUNT {
+            numbers[place] = Setting::KEYS[place].default_value();
+            place += 1;
+        }
+        Self(Values { numbers, sources: [Source::Stored; COUNT] })
+    };
+
+    /// Stored settings: the patch over a copy of `base`.
+    #[must_use]
+    pub fn new(base: &Self, patch: &SettingsPatch) -> Self {
+        Self(base.0.stored(patch))
+    }
+
+    /// The effective value of a setting.
+    #[must_use]
+    pub fn get(&self, setting: Setting) -> u64 {
+        self.0.get(setting)
+    }
+
+    /// The origin of that value.
+    #[must_use]
+    pub fn source(&self, setting: Setting) -> Source {
+        self.0.source(setting)
+    }
+
+    /// Whether nobody chose `retention_ms`. That is never known of a value from before apply version 3.
+    #[must_use]
+    pub fn has_default_retention(&self) -> bool {
+        self.source(Setting::RetentionMs) == Source::Preset
+    }
+
+    pub(crate) fn partitions(&self) -> usize {
+        usize::try_from(self.get(Setting::Partitions)).expect("at most 1024 partitions")
+    }
+}
+
+/// The settings of one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupSettings(pub(crate) Values);
+
+impl GroupSettings {
+    /// Stored settings: the patch over a copy of the topic's.
+    #[must_use]
+    pub fn new(topic: &TopicSettings, patch: &SettingsPatch) -> Self {
+        let mut values = topic.0.stored(patch);
+        values.set(Setting::Type, patch.get(Setting::Type).unwrap_or(0), Source::Stored);
+        Self(values)
+    }
+
+    /// The effective value of a setting.
+    #[must_use]
+    pub fn get(&self, setting: Setting) -> u64 {
+        self.0.get(setting)
+    }
+
+    /// The origin of that value.
+    #[must_use]
+    pub fn source(&self, setting: Setting) -> Source {
+        self.0.source(setting)
+    }
+
+    /// The group's delivery rules.
+    #[must_use]
+    pub fn rules(&self) -> PathRules {
+        let small = |setting| u32::try_from(self.get(setting)).expect("the ranges of these settings fit 32 bits");
+        PathRules {
+            order: if self.get(Setting::Order) == 0 { Order::None } else { Order::Key },
+            lease_ms: self.get(Setting::LeaseMs),
+            backoff_base_ms: self.get(Setting::RetryBackoffBaseMs),
+            backoff_max_ms: self.get(Setting::RetryBackoffMaxMs),
+            max_passed_over: small(Setting::MaxPassedOver),
+            max_acked_ahead: small(Setting::MaxAckedAhead),
+            max_in_flight: small(Setting::MaxInFlight),
+            max_attempts: small(Setting::MaxAttempts),
+        }
+    }
+}
+
+/// A value and a source for each setting. They are resolved on every change, because apply reads them for every delivery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Values {
+    numbers: [u64; COUNT],
+    sources: [Source; COUNT],
+}
+
+impl Values {
+    pub(crate) fn get(&self, setting: Setting) -> u64 {
+        self.numbers[setting.place()]
+    }
+
+    pub(crate) fn source(&self, setting: Setting) -> Source {
+        self.sources[setting.place()]
+    }
+
+    pub(crate) fn set(&mut self, setting: Setting, value: u64, source: Source) {
+        self.numbers[setting.place()] = value;
+        self.sources[setting.place()] = source;
+    }
+
+    /// The patch over a copy of these values, without sources or a preset.
+    pub(super) fn stored(&self, patch: &SettingsPatch) -> Self {
+        let mut values = TopicSettings::BUILD.0;
+        for &setting in Setting::ALL {
+            values.set(setting, patch.get(setting).unwrap_or_else(|| self.get(setting)), Source::Stored);
+        }
+        values
+    }
+}
+
+const COUNT: usize = Setting::KEYS.len();

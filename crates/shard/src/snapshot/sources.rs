@@ -1,0 +1,76 @@
+//! The section of a snapshot that holds the presets and the sources of settings. Only version 3 has it.
+//!
+//! A list has one [`Source`] for each setting, by ascending number.
+//!
+//! | field | bytes | meaning | guards against |
+//! |---|---|---|---|
+//! | defaults | 19 | the list of the cluster defaults | an explicit value taken for an unset one |
+//! | topics | n × (1 + 19) | preset and list, by ascending incarnation | as above |
+//! | paths | n × 19 | lists, by ascending id | a group that disagrees with its topic |
+
+use std::sync::Arc;
+
+use bytes::{BufMut, BytesMut};
+
+use super::section::Body;
+use super::{SnapshotError, StateSnapshot};
+use crate::settings::{Setting, SettingsPatch, Source, Values};
+use crate::state::State;
+
+pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
+    if let Some(defaults) = &snapshot.head.defaults {
+        put_list(out, &defaults.settings.0);
+    }
+    for topic in snapshot.topics.values() {
+        out.put_u8(u8::from(topic.settings.get(Setting::Preset) != 0));
+        put_list(out, &topic.settings.0);
+    }
+    for (_, group) in &snapshot.paths {
+        put_list(out, &group.path.settings.0);
+    }
+}
+
+/// Adds presets and sources to a state that has its values.
+pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotError> {
+    if let Some(defaults) = &mut state.defaults {
+        take_list(body, &mut defaults.settings.0, &[Source::Stored, Source::Cluster])?;
+    }
+
+    for topic in state.topics.values_mut() {
+        let preset = u64::from(body.u8()?);
+        if !Setting::Preset.accepts(preset) {
+            return Err(body.wrong("preset", preset));
+        }
+
+        let values = &mut Arc::make_mut(topic).settings.0;
+        values.set(Setting::Preset, preset, Source::Stored);
+        take_list(body, values, &SOURCES[..Source::Group as usize])?;
+    }
+
+    for id in state.paths.keys().copied().collect::<Vec<_>>() {
+        take_list(body, &mut state.path_mut(id).expect("listed above").settings.0, &SOURCES)?;
+
+        let path = &state.paths[&id];
+        if state.changed_settings(path, &SettingsPatch::default()) != path.settings {
+            return Err(body.wrong("inherited settings", id.get()));
+        }
+    }
+    Ok(())
+}
+
+fn put_list(out: &mut BytesMut, values: &Values) {
+    out.extend(Setting::ALL.iter().map(|setting| values.source(*setting) as u8));
+}
+
+fn take_list(body: &mut Body, values: &mut Values, allowed: &[Source]) -> Result<(), SnapshotError> {
+    for &setting in Setting::ALL {
+        let number = body.u8()?;
+        let Some(&source) = allowed.iter().find(|source| **source as u8 == number) else {
+            return Err(body.wrong("source", u64::from(number)));
+        };
+        values.set(setting, values.get(setting), source);
+    }
+    Ok(())
+}
+
+const SOURCES: [Source; 5] = [Source::Stored, Source::Preset, Source::Cluster, Source::Topic, Source::Group];
