@@ -16,6 +16,7 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     let mut rows = vec![version(release(&broker.version, broker.health)), who_may(args)?, ready(&admin)?];
     rows.extend(cluster::examine(&broker));
     rows.extend(by_metrics(&Scrape::new(admin.text(METRICS)?.1)));
+    rows.extend(super::settings::examine(&admin));
     rows.extend(broker.certificates.iter().map(super::certificates::in_use));
     Ok(rows)
 }

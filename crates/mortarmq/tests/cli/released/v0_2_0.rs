@@ -47,6 +47,32 @@ fn sessions_keep_leases() {
     }
 }
 
+#[test]
+fn groups_keep_settings() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let broker = Broker::start(&unpack_release("0.2.0", directory.path()));
+    let settings = |topic| Api::new(&broker.http_addr).topic(topic).get("/groups/default").json()["settings"].take();
+
+    for topic in ["checkpoint-orders", "journal-orders"] {
+        broker.rows(&["topics", "set", topic, "max_attempts=9"]);
+        let old = json!({"order": "none", "max_attempts": 5, "retry_backoff_max_ms": 0, "max_acked_ahead": 1024});
+        assert_fields(&settings(topic), old);
+    }
+
+    let report = broker.run(&["doctor"]).stdout;
+    let findings: Vec<_> = report.lines().filter(|row| row.starts_with("group_settings\tfinding")).collect();
+    assert_eq!(findings.len(), 6, "both parents and their children, but no SQS queue: {report}");
+    for finding in findings {
+        let (_, command) = finding.rsplit_once("\tmortarmq ").expect("a command");
+        broker.rows(&Vec::from_iter(command.split(' ')));
+    }
+
+    assert!(!broker.run(&["doctor"]).stdout.contains("group_settings"));
+    let repaired = json!({"order": "key", "retry_backoff_base_ms": 1000, "max_acked_ahead": 0});
+    assert_fields(&settings("journal-orders"), repaired);
+    assert_fields(&settings("journal-audit"), json!({"order": "none", "max_attempts": 0, "max_acked_ahead": 0}));
+}
+
 /// Starts a node on `data`, and checks the topics, queues and user of each prefix.
 fn assert_contents(data: &Path, prefixes: &[&str]) {
     let mut broker = Broker::start_with(data, &sqs::LISTEN);
