@@ -18,11 +18,11 @@ pub(super) struct ProduceOptions {
     /// A repeat of this key within 5 minutes stores nothing, and returns the first result.
     #[param(rename = "Idempotency-Key", value_type = Option<String>, min_length = 1, max_length = 255)]
     pub(super) idempotency_key: Option<Vec<u8>>,
-    /// A random number that identifies the producer.
-    #[param(rename = "Mortar-Producer-Id", minimum = 1)]
+    /// A random number that identifies the producer. With id 0 and sequence 0, nothing is deduplicated.
+    #[param(rename = "Mortar-Producer-Id")]
     producer_id: Option<u64>,
     /// The producer's number for the first message, counting from 1 per topic. A repeat stores nothing.
-    #[param(rename = "Mortar-Producer-Seq", minimum = 1)]
+    #[param(rename = "Mortar-Producer-Seq")]
     producer_seq: Option<u64>,
     /// Delivers the message no earlier than this.
     #[param(rename = "Mortar-Delay-Ms")]
@@ -37,10 +37,8 @@ impl ProduceOptions {
         let mut options = Self::default();
         for (name, value) in headers {
             let number = || {
-                let parsed = value.to_str().ok().and_then(|text| text.parse::<i64>().ok()?.try_into().ok());
-                parsed.ok_or_else(|| {
-                    Refusal::parameter(format!("header {name} must be an integer from 0 to {}", i64::MAX))
-                })
+                let parsed = value.to_str().ok().and_then(|text| text.parse::<u64>().ok());
+                parsed.ok_or_else(|| Refusal::parameter(format!("header {name} must be an unsigned 64-bit integer")))
             };
             let was_set = match name.as_str() {
                 "idempotency-key" => {
@@ -59,13 +57,12 @@ impl ProduceOptions {
         Ok(options)
     }
 
+    /// The producer, if there is one. The state machine rejects a pair with only one 0, for every protocol.
     pub(super) fn producer(&self) -> Result<Option<(ProducerId, ProducerSeq)>, Refusal> {
         match (self.producer_id, self.producer_seq) {
-            (None, None) => Ok(None),
-            (Some(id @ 1..), Some(seq @ 1..)) => Ok(Some((id.into(), seq.into()))),
-            _ => Err(Refusal::parameter(
-                "send both Mortar-Producer-Id and Mortar-Producer-Seq, each at least 1, or neither",
-            )),
+            (None, None) | (Some(0), Some(0)) => Ok(None),
+            (Some(id), Some(seq)) => Ok(Some((id.into(), seq.into()))),
+            _ => Err(Refusal::parameter("send both Mortar-Producer-Id and Mortar-Producer-Seq, or neither")),
         }
     }
 

@@ -169,6 +169,56 @@ fn p3_a_producer_sequence_number_stores_a_message_once() {
 }
 
 #[test]
+fn p3_producer_zero_is_not_idempotent() {
+    let (_node, api) = Cluster::single();
+    let orders = api.create("orders", json!({"partitions": 1}));
+    let producer = |id, seq| orders.with("mortar-producer-id", id).with("mortar-producer-seq", seq);
+    let batch = json!([{"payload": 1}, {"payload": 2}]);
+
+    for _ in 0..2 {
+        assert_eq!(position(producer("0", "0").produce("", "1"))[2], "false");
+        producer("0", "0").produce_batch(batch.clone()).expect(202);
+    }
+    let message = orders.take("lease_ms=600000");
+    assert_fields(&message, json!({"producer_id": 0, "producer_seq": 0}));
+
+    let transaction = json!({"receipt_handles": [message["receipt_handle"]], "topic": "orders", "messages": batch});
+    for (id, seq) in [("0", "1"), ("0", "18446744073709551615"), ("7", "0")] {
+        let invalid = producer(id, seq);
+        for response in [
+            invalid.produce("", "1"),
+            invalid.with("idempotency-key", "k").produce("", "1"),
+            invalid.produce_batch(batch.clone()),
+            invalid.post("/transaction", transaction.to_string()),
+        ] {
+            assert_fields(&response.expect(400).json(), json!({"code": "PRODUCER_SEQ_INVALID", "outcome": "refused"}));
+        }
+    }
+    assert_eq!(orders.stored(), 6);
+
+    producer("0", "0").post("/transaction", transaction.to_string()).expect(202);
+    assert_eq!(orders.stored(), 8);
+}
+
+#[test]
+fn redelivery_keeps_64_bit_producer() {
+    let (_node, api) = Cluster::single();
+    let orders = api.create("orders", json!({}));
+    let producer = orders.with("mortar-producer-id", &u64::MAX.to_string());
+    producer.with("mortar-producer-seq", "1").produce("", "1").expect(202);
+
+    let first = orders.take("");
+    orders.settle(&first, "extend=0").expect(204);
+    let second = orders.take_batch("max=2&wait=10s").remove(0);
+
+    for message in [&first, &second] {
+        assert_fields(message, json!({"producer_id": u64::MAX, "producer_seq": 1}));
+    }
+    assert_ne!(second["delivery_id"], first["delivery_id"]);
+    assert_eq!(second["previous_delivery_id"], first["delivery_id"]);
+}
+
+#[test]
 fn a_delayed_message_waits_and_an_expired_one_is_dropped() {
     let (_node, api) = Cluster::single();
     let expiring = api.create("expiring", json!({}));
