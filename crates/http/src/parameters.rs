@@ -114,7 +114,7 @@ impl Parameters {
         if self.values(name).next().is_none_or(str::is_empty) { Ok(None) } else { self.number(name, range) }
     }
 
-    /// An integer parameter.
+    /// An integer parameter. A duration or size may have a unit.
     ///
     /// # Errors
     /// The value is not an integer in `range`.
@@ -124,8 +124,14 @@ impl Parameters {
         };
         // `u64::from_str` accepts a leading plus, but in a query string a plus means a space.
         let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
-        match text.parse::<u64>() {
-            Ok(number) if is_plain && range.contains(&number) => Ok(Some(number)),
+        let number = match mortarmq_text::units::parser_of(name) {
+            Some(parser) if text.ends_with(char::is_alphabetic) => parser(&text).ok(),
+            _ if is_plain => text.parse().ok(),
+            _ => None,
+        };
+
+        match number {
+            Some(number) if range.contains(&number) => Ok(Some(number)),
             _ => Err(Refusal::parameter(format!(
                 "{name}={text} is out of range: expected an integer from {} to {}",
                 range.start(),

@@ -54,7 +54,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("node", &["util", "types", "admin-api", "wire", "delivery", "shard", "calls", "replica", "storage"]),
     ("schema", &[]),
     ("service", &["types", "admin-api", "wire", "shard", "node", "schema"]),
-    ("http", &["types", "admin-api", "delivery", "shard", "node", "service"]),
+    ("http", &["text", "types", "admin-api", "delivery", "shard", "node", "service"]),
     ("sqs", &["types", "admin-api", "shard", "node", "service", "http"]),
     ("console", &[]),
     (

@@ -4,6 +4,7 @@ use mortarmq_admin_api::{Committed, DefaultsView};
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};
 use mortarmq_service::backoff_warning;
 
+use super::topic_fields::parse_units;
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::refusal::Refusal;
@@ -15,6 +16,7 @@ use crate::response::{RouteResult, change, committed, json};
     responses((status = 200, description = "The defaults after the change.", body = Committed<DefaultsView>)),
 )]
 pub(crate) async fn answer(node: Context, JsonBody(values): JsonBody<Settings>) -> RouteResult {
+    let values = parse_units(values)?;
     let operation = AdminOperation::ChangeDefaults { values: values.clone() };
     let (position, QueryResponse::Defaults(view)) = change(&node, operation).await? else {
         return Err(Refusal::other_answer());

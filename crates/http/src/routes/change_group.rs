@@ -5,7 +5,7 @@ use mortarmq_node::{AdminOperation, QueryResponse, Settings};
 use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 
-use super::topic_fields::{documented_body, settings_schema};
+use super::topic_fields::{documented_body, parse_units, settings_schema};
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
@@ -26,6 +26,7 @@ pub(crate) async fn answer(
     Segments((topic, group)): Segments<(String, String)>,
     JsonBody(settings): JsonBody<Settings>,
 ) -> RouteResult {
+    let settings = parse_units(settings)?;
     let changed = change(&node, AdminOperation::ChangeGroup { topic, group, settings: settings.clone() }).await?;
     let (position, QueryResponse::Group(view)) = changed else { return Err(Refusal::other_answer()) };
     let mut warnings = Vec::from_iter(backoff_warning(&settings, &view.settings));

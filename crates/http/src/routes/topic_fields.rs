@@ -1,8 +1,9 @@
 //! The body of a request that creates or changes a topic: settings, and the fields of the work queue API.
 
-use mortarmq_node::Settings;
+use mortarmq_node::{ErrorCode, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::{LEASE_MAX_MS, Range, Scope};
+use mortarmq_text::units;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, SchemaType, Type};
@@ -29,8 +30,10 @@ impl<'a> TopicFields<'a> {
     }
 
     pub(super) fn number(&mut self, name: &str) -> Result<Option<u64>, Refusal> {
-        let invalid = |_| Refusal::parameter(format!("{name} must be an integer of at least 0"));
-        self.raw(name).map_or(Ok(None), |text| serde_json::from_str(text).map_err(invalid))
+        let Some(text) = self.raw(name) else { return Ok(None) };
+        let invalid = |_| Refusal::parameter(format!("{name} must be an integer of at least 0, not {text:.40}"));
+
+        serde_json::from_value(parse_value(name, text)?).map_err(invalid)
     }
 
     /// Takes the two caps of the queue, as its settings. A cap of 0 becomes `default`, or is left out.
@@ -48,14 +51,29 @@ impl<'a> TopicFields<'a> {
 
     /// The remaining fields, which the node validates as settings.
     pub(super) fn into_settings(self) -> Result<Settings, Refusal> {
-        let parse = |(name, value): (String, &RawValue)| {
-            // No setting has a long value, and parsing one could take many times its size.
-            let value = if value.get().len() > VALUE_BYTES_MAX { "\"...\"" } else { value.get() };
-            let invalid = |error| Refusal::parameter(format!("invalid value for {name}: {error}"));
-            serde_json::from_str::<Value>(value).map_err(invalid).map(|value| (name, value))
-        };
-        self.0.into_iter().map(parse).collect()
+        self.0.into_iter().map(|(name, text)| parse_value(&name, text.get()).map(|value| (name, value))).collect()
     }
+}
+
+/// Converts the durations and sizes among settings to numbers.
+pub(super) fn parse_units(settings: Settings) -> Result<Settings, Refusal> {
+    settings.into_iter().map(|(name, value)| parse_unit(&name, value).map(|value| (name, value))).collect()
+}
+
+fn parse_value(name: &str, text: &str) -> Result<Value, Refusal> {
+    // No setting has a long value, and parsing one could take many times its size.
+    let text = if text.len() > VALUE_BYTES_MAX { "\"...\"" } else { text };
+    let invalid = |error| Refusal::parameter(format!("invalid value for {name}: {error}"));
+
+    parse_unit(name, serde_json::from_str(text).map_err(invalid)?)
+}
+
+/// Converts a duration or size such as `"2m"` to the number that the field's name asks for. Other values stay.
+fn parse_unit(name: &str, value: Value) -> Result<Value, Refusal> {
+    let (Value::String(text), Some(parser)) = (&value, units::parser_of(name)) else { return Ok(value) };
+    let invalid = |expected| Refusal::new(ErrorCode::InvalidTopic, format!("invalid value for {name}: {expected}"));
+
+    parser(text).map(Value::from).map_err(invalid)
 }
 
 /// The OpenAPI schema of the settings of a scope.

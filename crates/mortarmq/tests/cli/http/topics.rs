@@ -179,3 +179,33 @@ fn both_listeners_serve_the_queue_and_differ_only_in_the_member_list() {
         assert_ne!(column(&members, "addr"), http_addresses);
     }
 }
+
+#[test]
+fn durations_and_sizes_take_units() {
+    let (_node, api) = Cluster::single();
+    let orders = api.create("orders", json!({"visibility_timeout_ms": "90s", "max_message_bytes": "64KiB"}));
+    let created = orders.get("").json();
+    assert_eq!(created["visibility_timeout_ms"], 90_000);
+    assert_eq!(created["settings"]["max_message_bytes"], 65_536);
+
+    for (path, field) in [
+        ("/v1/topics/orders", "settings"),
+        ("/v1/topics/orders/groups/default", "settings"),
+        ("/v1/defaults", "defaults"),
+    ] {
+        let set = |text: &str| api.send("PATCH", path, json!({"lease_ms": text}).to_string());
+        assert_eq!(set("2m").expect(200).json()[field]["lease_ms"], 120_000, "{path}");
+        for invalid in ["", "2M", "1GiB", "-1s", "13h", "1.5", &"9".repeat(9000)] {
+            set(invalid).expect_refused(400, "lease_ms");
+        }
+    }
+
+    let attached = api.create("attached", json!({}));
+    api.post("/v1/topics/orders/children", json!({"child": "attached", "delay_ms": "1h"})).expect(200);
+    for child in [attached, api.create("child", json!({"parent": "orders", "fanout_delay_ms": "1h"}))] {
+        assert_eq!(child.get("").json()["fanout_delay_ms"], 3_600_000);
+    }
+
+    orders.fill(1);
+    assert!(orders.take("lease_ms=1h")["lease_ms"].as_u64() > Some(3_000_000));
+}
