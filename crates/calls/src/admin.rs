@@ -219,7 +219,7 @@ impl AdminOperation {
     }
 }
 
-/// A change of topics, links, move tasks or users. It names a topic by incarnation, because the caller was authorized for that one.
+/// A change of topics, groups, links, move tasks or users. It names a topic by incarnation, because the caller was authorized for that one.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum CatalogChange {
     /// Creates a topic with its queue, the group `default`.
@@ -265,6 +265,15 @@ pub enum CatalogChange {
         topic: TopicIncarnation,
         /// The name of a user or token; empty for none.
         owner: String,
+    },
+    /// Creates a group, or checks that it has the given settings. Needs apply version 3.
+    CreateGroup {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// The group's name.
+        group: String,
+        /// Its settings and `start`, as in the options of a SUB.
+        options: Settings,
     },
     /// Links a child to a parent. The response describes the parent.
     Attach {

@@ -68,6 +68,8 @@ pub enum QueryResponse {
     DeadLetterCounts(DeadLetterCounts),
     /// For [`crate::AdminOperation::ChangeGroup`]. [`crate::AdminOperation::ChangeTopic`] returns the topic.
     Group(GroupView),
+    /// For [`crate::CatalogChange::CreateGroup`], unless the group existed.
+    NewGroup(GroupView),
     /// For the deletion of a topic and every change of a user.
     Done,
     /// For [`crate::Query::Defaults`] and [`crate::AdminOperation::ChangeDefaults`].

@@ -49,7 +49,12 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::children::answer, to::attach::answer))
         .routes(routes!(to::detach::answer))
         .routes(routes!(to::groups::answer))
-        .routes(routes!(to::group::answer, to::change_group::answer, to::delete_group::answer))
+        .routes(routes!(
+            to::group::answer,
+            to::create_group::answer,
+            to::change_group::answer,
+            to::delete_group::answer
+        ))
         .routes(routes!(to::seek::answer))
         .routes(routes!(to::purge::answer))
         .routes(routes!(to::peek::answer))

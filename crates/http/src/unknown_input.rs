@@ -241,6 +241,8 @@ const OPTIONS: &[&str] = &[
     "receipt_handle",
     "sequence",
     "settle",
+    "start",
+    "tail",
     "ttl_ms",
     "visibility_timeout_ms",
     "wait",

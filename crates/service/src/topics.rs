@@ -1,4 +1,4 @@
-//! The operations on topics that involve owners and schemas: create, change, delete, and the schema history.
+//! The operations on topics that involve owners and schemas: create, change, delete, add a group, and the schema history.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
 use crate::links::Parent;
-use crate::queue::{Queue, mismatch};
+use crate::messages::check_group;
+use crate::queue::{Queue, mismatch, unknown_topic};
 use crate::schemas::refused;
 
 /// A topic to create.
@@ -135,6 +136,30 @@ impl Queue {
         let topic = self.managed_listing(caller, &name).await?.id;
         let audit = Audit::new(&caller.rights, "delete topic", &name);
         self.change_catalog(CatalogChange::DeleteTopic { topic, name }, audit).await.map(drop)
+    }
+
+    /// Creates a group, or checks that it has the given settings. The caller must be able to consume the topic, or manage it.
+    ///
+    /// # Errors
+    /// `GROUP_EXISTS_MISMATCH` if the group has other settings.
+    pub async fn create_group(
+        &self,
+        caller: &Caller,
+        name: &str,
+        group: String,
+        options: Settings,
+    ) -> Result<(Position, QueryResponse), Failure> {
+        caller.require_visible(name)?;
+        let catalog = self.current_catalog().await?;
+        if !caller.manages(&catalog, name) {
+            caller.require(Action::Consume, name)?;
+        }
+        let topic = catalog.topic(name).ok_or_else(|| unknown_topic(name))?.id;
+        check_group(&group)?;
+
+        let audit =
+            Audit::new(&caller.rights, "create group", name).with(&json!({"group": group, "settings": options}));
+        self.change_catalog(CatalogChange::CreateGroup { topic, group, options }, audit).await
     }
 
     /// All versions of a topic's schema.

@@ -10,6 +10,7 @@ pub(crate) mod change_group;
 pub(crate) mod change_members;
 pub(crate) mod change_topic;
 pub(crate) mod children;
+pub(crate) mod create_group;
 pub(crate) mod create_topic;
 pub(crate) mod decommission;
 pub(crate) mod defaults;

@@ -43,6 +43,7 @@ impl Node {
                 let queue = options::change(&queue, Scope::Group)?;
                 (Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema, profile }), Change::Topic { topic })
             }
+            CatalogChange::CreateGroup { topic, group, options } => self.group_creation(topic, group, options)?,
             CatalogChange::StartMove(start) => (Command::StartMove(start), Change::Other),
             CatalogChange::EndMove(end) if end.status == MoveStatus::Running => {
                 return Err(Failure::new(ErrorCode::MalformedPayload, "a move task cannot end as running"));

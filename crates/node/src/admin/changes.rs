@@ -4,7 +4,7 @@ use mortarmq_admin_api::Moved;
 use mortarmq_calls::{AdminOperation, Failure, QueryResponse, Settings};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{Command, DefaultsPatch, Outcome, Refusal};
+use mortarmq_shard::{Command, DefaultsPatch, Outcome, Refusal, SettingsPatch};
 use mortarmq_types::{NodeId, PathId, Position, TopicIncarnation};
 
 use crate::admin::operations::unknown_group;
@@ -23,6 +23,8 @@ pub(crate) enum Change {
     Topic { topic: TopicIncarnation },
     /// Changes a group's settings.
     Group { path: PathId },
+    /// Creates a group, or compares its settings with these.
+    CreateGroup { settings: SettingsPatch },
     /// Deletes a topic.
     Delete { name: String },
     /// Changes the cluster defaults.
@@ -91,6 +93,7 @@ impl Node {
             (Outcome::TopicDeclared { topic, .. }, Change::Create) => self
                 .describe_topic(topic)
                 .map_err(|gone| unknown(gone.code, "the topic was created, and another request deleted it at once")),
+            (outcome, Change::CreateGroup { settings }) => self.group_created(&outcome, settings),
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
@@ -108,7 +111,7 @@ impl Node {
         Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.leader().map(NodeId::get))))
     }
 
-    fn describe_group(&self, path: PathId) -> Result<QueryResponse, Failure> {
+    pub(super) fn describe_group(&self, path: PathId) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
         let diagnosis = Diagnosis::for_topic(self, &state.topics[&found.topic]);

@@ -4,6 +4,7 @@ pub(crate) mod ages;
 pub(crate) mod backups;
 mod catalog;
 pub(crate) mod changes;
+mod groups;
 pub(crate) mod operations;
 pub(crate) mod queries;
 pub(crate) mod traces;

@@ -3,7 +3,7 @@
 use mortarmq_admin_api::Moved;
 use mortarmq_calls::{AdminOperation, Failure, QueryResponse};
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget};
-use mortarmq_types::{Partition, Position, WallTime};
+use mortarmq_types::{Partition, Position, Seq, WallTime};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{PendingQuery, unknown_topic};
@@ -83,7 +83,9 @@ impl Node {
             AdminOperation::Purge { group: Some(group), .. } => Ok(vec![Command::PurgePath { path: path(group)? }]),
             AdminOperation::Seek { group, to, .. } => {
                 let id = path(group)?;
-                check_target(to, topic.partitions.len())?;
+                if let SeekTarget::At(positions) = to {
+                    check_positions(positions, topic.partitions.len())?;
+                }
                 Ok(vec![Command::SeekPath { path: id, target: to.clone() }])
             }
             AdminOperation::SeekTime { .. } => {
@@ -160,9 +162,8 @@ impl Node {
     }
 }
 
-/// Rejects a seek to an unknown partition before it is proposed; apply would reject it too.
-fn check_target(to: &SeekTarget, count: usize) -> Result<(), Failure> {
-    let SeekTarget::At(positions) = to else { return Ok(()) };
+/// Rejects a position in an unknown partition before it is proposed.
+pub(super) fn check_positions(positions: &[(Partition, Seq)], count: usize) -> Result<(), Failure> {
     let Some((unknown, _)) = positions.iter().find(|(partition, _)| partition.index() >= count) else { return Ok(()) };
     let partitions = u16::try_from(count).expect("at most 1024 partitions");
     Err(failure(&Refusal::UnknownPartition { requested: *unknown, partitions }))

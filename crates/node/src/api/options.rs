@@ -96,7 +96,8 @@ fn object(text: &str) -> Result<Map<String, Value>, Failure> {
     }
 }
 
-fn start(value: &Value) -> Result<StartPolicy, SettingError> {
+/// Parses the start position of a new group.
+pub(crate) fn start(value: &Value) -> Result<StartPolicy, SettingError> {
     let bad = || SettingError::Start { value: value.to_string() };
     match value {
         Value::String(word) if word == "earliest" => Ok(StartPolicy::Earliest),

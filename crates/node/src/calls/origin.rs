@@ -108,8 +108,10 @@ impl Node {
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
         }
         // An older leader could not decode it.
-        if matches!(call, Call::Admin(AdminOperation::Catalog(CatalogChange::SetOwner { .. })))
-            && let Some(failure) = self.refusal_for_owners()
+        if matches!(
+            call,
+            Call::Admin(AdminOperation::Catalog(CatalogChange::SetOwner { .. } | CatalogChange::CreateGroup { .. }))
+        ) && let Some(failure) = self.refusal_for_owners()
         {
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
         }

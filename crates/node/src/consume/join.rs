@@ -1,7 +1,7 @@
 //! Joining a group: a subscribe request becomes a command, and its outcome opens a session.
 
 use mortarmq_calls::Failure;
-use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Setting, StartPolicy};
+use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Setting, SettingsPatch, StartPolicy};
 use mortarmq_types::{ConnectionId, MemberId, Mutant, PathId};
 use mortarmq_wire::ErrorCode;
 
@@ -70,7 +70,9 @@ impl Node {
             Outcome::Joined { path, member } => (path, member),
             Outcome::GroupDeclared { path, existed } => {
                 if existed {
-                    self.compare_group(path, wanted)?;
+                    let settings =
+                        wanted.declared.clone().expect("only a request that does not join proposes CreateGroup");
+                    self.compare_group(path, *settings)?;
                 }
                 // No member has this id, so no session opens.
                 (path, MemberId::ZERO)
@@ -107,8 +109,7 @@ impl Node {
     }
 
     /// Checks that an existing group has the settings of a request that does not join.
-    fn compare_group(&self, path: PathId, wanted: &NewSession) -> Result<(), Failure> {
-        let mut settings = wanted.declared.clone().expect("only a request that does not join proposes CreateGroup");
+    pub(crate) fn compare_group(&self, path: PathId, mut settings: SettingsPatch) -> Result<(), Failure> {
         settings.add(Setting::Type, 0);
 
         // The same batch may have deleted the group.

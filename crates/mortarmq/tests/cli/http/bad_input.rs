@@ -40,6 +40,7 @@ fn json_bodies_are_strict_on_every_route() {
         ("POST", "/v1/users", json!({"username": "new", "password": "p"})),
         ("PUT", "/v1/users/anna/grants", json!({"grants": [{"action": "consume", "patterns": ["*"]}]})),
         ("PUT", "/v1/users/anna/password", json!({"new_password": "p"})),
+        ("PUT", "/v1/topics/orders/groups/new", json!({"start": "latest"})),
         ("PATCH", "/v1/topics/orders/groups/default", json!({"max_attempts": 3})),
         ("POST", "/v1/topics/orders/groups/default/seek", json!({"to": "latest"})),
         ("POST", "/v1/topics/orders/purge", json!({"group": "default"})),

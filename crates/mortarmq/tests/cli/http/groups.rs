@@ -26,6 +26,51 @@ fn assert_ordered_by_key(topic: &Topic, query: &str) {
 }
 
 #[test]
+fn put_creates_group_through_follower() {
+    let cluster = Cluster::serving(3, &[]);
+    let api = &cluster.apis[cluster.leader_and_followers()[1]];
+    let orders = api.create("orders", json!({"partitions": 1}));
+    let put = |group: &str, body| api.put(&format!("/v1/topics/orders/groups/{group}"), body);
+    orders.fill(3);
+
+    assert_eq!(put("all", json!({})).expect(201).json()["depth"], 3);
+    assert_eq!(put("some", json!({"start": {"0": 2}})).expect(201).json()["depth"], 2);
+    assert!(put("owned", json!({"type": "exclusive"})).expect(201).json()["assignment"].is_object());
+    let tail = json!({"start": "latest", "lease_ms": "2m"});
+    assert_eq!(put("tail", tail.clone()).expect(201).json()["settings"]["lease_ms"], 120_000);
+
+    orders.produce("", "7").expect(202);
+    assert!(put("tail", tail).expect(200).text.contains("keeps its position"));
+    put("tail", json!({"lease_ms": "1m"})).expect_refused(409, "lease_ms");
+    assert_eq!(sorted_payloads(&orders.drain("group=tail")), [7]);
+
+    put("bad", json!({"start": {"1": 1}})).expect_refused(400, "partition");
+    put("bad", json!({"partitions": 2})).expect_refused(400, "partitions");
+    put("bad?start=latest", json!({})).expect_refused(400, "start");
+    put("$bad", json!({})).expect_refused(400, "group");
+    orders.get("/groups/bad").expect(404);
+    api.put("/v1/topics/missing/groups/g", json!({})).expect(404);
+}
+
+#[test]
+fn put_needs_consume_or_ownership() {
+    let node = Cluster::secured(1, &[]);
+    let user = |name, action: &str| node.apis[0].create_user(name, json!([{"action": action, "patterns": ["orders"]}]));
+    let owner = user("owner", "create");
+    owner.create("orders", json!({}));
+
+    for (api, status) in [
+        (user("writer", "produce"), 403),
+        (user("other", "create"), 403),
+        (owner, 201),
+        (user("reader", "consume"), 200),
+    ] {
+        api.put("/v1/topics/orders/groups/g", json!({})).expect(status);
+        api.put("/v1/topics/hidden/groups/g", json!({})).expect(403);
+    }
+}
+
+#[test]
 fn the_group_default_leases_several_messages_of_one_key() {
     let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));

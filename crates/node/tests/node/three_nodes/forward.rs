@@ -86,11 +86,15 @@ fn owners_wait_for_version_3() {
     let Ok(Response::Declared { topic, .. }) = replies[0].result else { panic!("{replies:?}") };
     assert_eq!(replies[1].result.as_ref().expect_err("it is too early").code, ErrorCode::Forbidden);
 
-    let transfer = AdminOperation::Catalog(CatalogChange::SetOwner { topic, owner: "ada".into() });
-    let id = world.call(follower, Call::Admin(transfer));
-    assert!(world.run_until(6000, |world| world.replies.contains_key(&id)));
-    let failure = world.replies[&id].result.as_ref().expect_err("it is too early");
-    assert_eq!((failure.code, world.call_frames), (ErrorCode::UpgradeRequired, 0));
+    for change in [
+        CatalogChange::SetOwner { topic, owner: "ada".into() },
+        CatalogChange::CreateGroup { topic, group: "g".into(), options: mortarmq_node::Settings::new() },
+    ] {
+        let id = world.call(follower, Call::Admin(AdminOperation::Catalog(change)));
+        assert!(world.run_until(6000, |world| world.replies.contains_key(&id)));
+        let failure = world.replies[&id].result.as_ref().expect_err("it is too early");
+        assert_eq!((failure.code, world.call_frames), (ErrorCode::UpgradeRequired, 0));
+    }
 }
 
 #[test]

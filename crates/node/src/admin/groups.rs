@@ -1,0 +1,52 @@
+//! Creates a consumer group for a caller without a connection.
+
+use mortarmq_calls::{Failure, QueryResponse, Settings};
+use mortarmq_shard::settings::Scope;
+use mortarmq_shard::{Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy};
+use mortarmq_types::TopicIncarnation;
+use mortarmq_wire::ErrorCode;
+
+use crate::admin::changes::Change;
+use crate::admin::operations::check_positions;
+use crate::api::options;
+use crate::api::refusal::{failure, unknown};
+use crate::node::Node;
+
+impl Node {
+    pub(super) fn group_creation(
+        &self,
+        topic: TopicIncarnation,
+        group: String,
+        mut given: Settings,
+    ) -> Result<(Command, Change), Failure> {
+        let start = match given.remove("start") {
+            Some(value) => options::start(&value).map_err(options::refused)?,
+            None => StartPolicy::Earliest,
+        };
+        let settings = SettingsPatch::from_json(&given, Scope::Group).map_err(options::refused)?;
+
+        if let StartPolicy::At(positions) = &start {
+            let found = self.shard.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+            check_positions(positions, found.partitions.len())?;
+        }
+
+        let change = Change::CreateGroup { settings: settings.clone() };
+        Ok((Command::CreateGroup(CreateGroup { topic, group, settings, start }), change))
+    }
+
+    /// The response to a creation that apply has accepted.
+    pub(super) fn group_created(&self, outcome: &Outcome, settings: SettingsPatch) -> Result<QueryResponse, Failure> {
+        let Outcome::GroupDeclared { path, existed } = *outcome else {
+            unreachable!("CreateGroup ends in GroupDeclared or Refused, not {outcome:?}")
+        };
+        if existed {
+            self.compare_group(path, settings)?;
+            return self.describe_group(path);
+        }
+
+        match self.describe_group(path) {
+            Ok(QueryResponse::Group(view)) => Ok(QueryResponse::NewGroup(view)),
+            _ => Err(unknown(ErrorCode::UnknownGroup, "the group was created, and another request deleted it at once")),
+        }
+    }
+}
