@@ -42,6 +42,9 @@ pub struct TopicStats {
     pub produced: u64,
     /// Its partitions.
     pub partitions: Vec<PartitionStats>,
+    /// Messages that are retained for a first reader, because the topic has no group and no child. Absent if 0.
+    #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
+    pub unread: u64,
     /// Its groups.
     pub groups: Vec<GroupStats>,
 }

@@ -47,6 +47,9 @@ pub struct TopicTotals {
     pub dlq: u64,
     /// Messages that are not settled.
     pub depth: u64,
+    /// Messages that are retained for a first reader, because the topic has no group and no child. Absent if 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unread: u64,
     /// Messages that are held because their record is corrupt.
     pub unreadable: u64,
     /// Redeliveries, for any cause.
@@ -69,6 +72,7 @@ impl std::ops::AddAssign for TopicTotals {
         self.dropped += other.dropped;
         self.dlq += other.dlq;
         self.depth += other.depth;
+        self.unread += other.unread;
         self.unreadable += other.unreadable;
         self.redeliveries += other.redeliveries;
         self.dead_letters += other.dead_letters;
@@ -85,10 +89,15 @@ pub enum TopicOrder {
     /// By name.
     #[default]
     Name,
-    /// Most unsettled messages first.
+    /// Most unsettled or unread messages first.
     Depth,
     /// Most unsettled dead letters first.
     DeadLetters,
     /// Most retained bytes first.
     Bytes,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+pub(crate) const fn is_zero(count: &u64) -> bool {
+    *count == 0
 }

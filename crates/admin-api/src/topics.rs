@@ -89,6 +89,9 @@ pub struct TopicView {
     pub schema: Option<JsonText>,
     /// Its partitions.
     pub partition_stats: Vec<TopicPartitionView>,
+    /// Messages that are retained for a first reader, because the topic has no group and no child. Absent if 0.
+    #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
+    pub unread: u64,
     /// Set if no leader is known, so that the partitions' figures may be out of date.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,

@@ -282,6 +282,7 @@ fn topic(name: &str) -> TopicView {
         partition_stats: vec![partition(0), partition(1)],
         schema_version: 0,
         schema: None,
+        unread: 0,
         partial: false,
     }
 }
@@ -336,6 +337,7 @@ fn stats() -> StatsView {
         id: "00000000000000a1".to_owned(),
         produced: 2000,
         partitions: vec![partition],
+        unread: 0,
         groups: vec![group_stats()],
     };
     StatsView {

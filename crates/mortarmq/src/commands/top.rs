@@ -14,7 +14,7 @@ use crate::output::{Cell, RowArgs, Rows, one_line};
 /// Show the rates and backlogs of consumer groups, live
 ///
 /// Redraws a terminal until Ctrl-C, with the deepest groups first. On a pipe or with --json, prints one sample. Columns:
-/// topic, group, produced_per_s, acked_per_s, depth (unsettled), in_flight, dlq, state.
+/// topic, group, produced_per_s, acked_per_s, depth (unsettled; unread for a topic without groups), in_flight, dlq, state.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq top\n  mortarmq top orders --interval 5s")]
 pub(crate) struct Args {
@@ -97,9 +97,10 @@ fn compare(before: Option<&Sample>, now: &Sample) -> Vec<Vec<Cell>> {
             rows.push((group.depth, row));
         }
         if topic.groups.is_empty() {
-            let mut row = vec![name(), Cell::Absent, rate((&topic.id, ""), 0)];
+            let mut row =
+                vec![name(), Cell::Absent, rate((&topic.id, ""), 0), Cell::Absent, Cell::Number(topic.unread)];
             row.resize(COLUMNS.len(), Cell::Absent);
-            rows.push((0, row));
+            rows.push((topic.unread, row));
         }
     }
     rows.sort_by_key(|(depth, _)| Reverse(*depth));

@@ -92,6 +92,7 @@ fn stats() -> StatsView {
         id: "0000000000000001".to_owned(),
         produced: 1,
         partitions: vec![partition],
+        unread: 0,
         groups: vec![group],
     };
     let (parent, child) = ("t".to_owned(), "c".to_owned());

@@ -15,6 +15,7 @@ use super::series::Series;
 pub(super) fn series(stats: &StatsView, per_partition: bool) -> Vec<Series> {
     let mut all = shard_series(stats);
     all.extend(topic_series(&stats.topics));
+    all.push(unread_series(&stats.topics));
     all.extend(path_series(&stats.topics));
     all.extend(link_series(&stats.links));
     if per_partition {
@@ -83,6 +84,15 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
     all.push(retries_series(topics));
     all.push(waiting_series(topics));
     all
+}
+
+fn unread_series(topics: &[TopicStats]) -> Series {
+    let help = "Retained messages of a topic that has no group and no child; otherwise 0";
+    let mut unread = Series::gauge("mortarmq_topic_unread", help);
+    for topic in topics {
+        unread.add(&[("topic", &topic.topic)], topic.unread);
+    }
+    unread
 }
 
 fn dropped_series(topics: &[TopicStats]) -> Series {

@@ -51,6 +51,7 @@ fn stats() -> StatsView {
         id: "00000000000000a1".to_owned(),
         produced: 2000,
         partitions: vec![partition(0, 1200), partition(1, 800)],
+        unread: 0,
         groups: vec![
             group("billing", [2000, 1500, 7, 481], &[("ttl", 5), ("purge", 7)]),
             group("audit", [800, 0, 0, 800], &[]),
@@ -144,6 +145,7 @@ fn the_scrape_has_the_documented_names_types_and_labels() {
         ("mortarmq_topic_messages_dlq_total", "counter"),
         ("mortarmq_path_obliged_total", "counter"),
         ("mortarmq_topic_bytes_total", "counter"),
+        ("mortarmq_topic_unread", "gauge"),
         ("mortarmq_partition_depth", "gauge"),
         ("mortarmq_partition_last_seq", "gauge"),
         ("mortarmq_group_lag", "gauge"),

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, RowArgs, Rows, note};
 
 /// Show a topic's settings and partitions
 ///
@@ -54,5 +54,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             Cell::Number(partition.size_bytes),
         ])?;
     }
-    rows.finish()
+    rows.finish()?;
+
+    if topic.unread > 0 {
+        note(format_args!("the topic has no group yet; unread messages: {}", topic.unread));
+    }
+    Ok(())
 }

@@ -72,3 +72,24 @@ fn a_caller_learns_nothing_of_topics_that_it_may_not_see() {
     assert_eq!(summary(&shop, "search=sal")["topic_count"], 0);
     assert_eq!(summary(admin, "")["totals"]["stored"], 102);
 }
+
+#[test]
+fn unread_counts_until_first_reader() {
+    let (node, api) = Cluster::single();
+    let broker = &node.nodes[0];
+    for name in ["new", "parent"] {
+        broker.rows(&["topics", "create", name]);
+        api.topic(name).fill(3);
+    }
+    api.create("child", json!({"parent": "parent"})).fill(2);
+
+    let found = summary(&api, "sort=depth");
+    assert_fields(&found["totals"], json!({"depth": 2, "unread": 3}));
+    assert_fields(&found["topics"][0], json!({"topic": "new", "unread": 3}));
+    assert!(api.get("/metrics").text.contains("mortarmq_topic_unread{topic=\"new\"} 3\n"));
+    assert!(broker.rows(&["top", "new", "--interval", "1ms", "--json"]).contains(r#""depth":3"#));
+    assert!(broker.run(&["topics", "describe", "new"]).stderr.contains("unread messages: 3"));
+
+    api.topic("new").take("");
+    assert_fields(&summary(&api, "")["totals"], json!({"depth": 5, "unread": null}));
+}

@@ -25,6 +25,7 @@ pub(crate) fn topic_stats(state: &State, id: TopicIncarnation, topic: &Topic, le
         id: id.to_hex(),
         produced: super::topics::messages(topic),
         partitions,
+        unread: super::topics::unread_messages(topic),
         groups: topic.paths.values().map(|id| group_stats(state, &state.paths[id])).collect(),
     }
 }

@@ -42,7 +42,7 @@ pub(crate) fn view(state: &State, selection: &TopicSelection, now: ClusterTime) 
     // The sort is stable, so ties stay in name order.
     rows.sort_by_key(|(_, totals)| match selection.order {
         TopicOrder::Name => Reverse(0),
-        TopicOrder::Depth => Reverse(totals.depth),
+        TopicOrder::Depth => Reverse(totals.depth + totals.unread),
         TopicOrder::DeadLetters => Reverse(totals.dead_letters),
         TopicOrder::Bytes => Reverse(totals.bytes),
     });
@@ -59,6 +59,7 @@ pub(crate) fn view(state: &State, selection: &TopicSelection, now: ClusterTime) 
 fn sum_groups(state: &State, topic: &Topic, unbalanced: &mut Vec<String>) -> TopicTotals {
     let mut totals = TopicTotals {
         stored: super::topics::messages(topic),
+        unread: super::topics::unread_messages(topic),
         bytes: topic.partitions.iter().map(|partition| partition.kept_bytes()).sum(),
         ..TopicTotals::default()
     };

@@ -16,6 +16,11 @@ pub(crate) fn retained_messages(topic: &Topic) -> u64 {
     topic.partitions.iter().map(|partition| partition.last_seq.next().above(partition.kept.first_seq)).sum()
 }
 
+/// Messages that wait for a topic's first group. A parent has none, because its links read it.
+pub(crate) fn unread_messages(topic: &Topic) -> u64 {
+    if topic.paths.is_empty() && topic.children.is_empty() { retained_messages(topic) } else { 0 }
+}
+
 pub(crate) fn list(state: &State) -> TopicsView {
     TopicsView { topics: state.topics.iter().map(|(id, topic)| summary(state, *id, topic)).collect() }
 }
@@ -41,6 +46,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         schema_version,
         schema,
         partition_stats,
+        unread: unread_messages(topic),
         partial: leader.is_none(),
     }
 }
