@@ -28,6 +28,19 @@ def with_dead_letters(create, count):
     return source, target
 
 
+def test_native_views_name_the_target(node, create):
+    source, target = with_dead_letters(create, 1)
+
+    listed = node.http("GET", f"/v1/topics/{source.name}/dlq").json()
+    assert listed == {"dead_letters": [], "dead_letter_queue": target.name}
+    for command in (["list"], ["peek"], ["redrive"], ["purge", "--yes"]):
+        done = node.cli("dlq", *command, source.name)
+        assert done.returncode == 0
+        assert f"mortarmq peek {target.name}" in done.stderr
+
+    assert "policy" not in node.cli("dlq", "list", target.name).stderr
+
+
 def test_a_policy_is_read_back_and_removed(create):
     target = create()
     source = create(RedrivePolicy=target.redrive_policy("1000"))

@@ -21,6 +21,9 @@ use crate::response::{RouteResult, ask};
 struct DeadLetters {
     #[schema(value_type = Vec<DeadLetter>)]
     dead_letters: Vec<Box<RawValue>>,
+    /// The target of the topic's SQS redrive policy. Dead letters of the group `default` go there, and are not listed here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letter_queue: Option<String>,
 }
 
 /// A message with the reason that it failed.
@@ -46,7 +49,7 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
     let Page { partition, from, max } = Page::of(&parameters)?;
     let (encoding, preview) = (Encoding::of(&parameters)?, Preview::of(&parameters)?);
     let (mark, QueryResponse::DeadLetters(view)) =
-        ask(&node, Query::DeadLetters { topic, partition, from, max }).await?
+        ask(&node, Query::DeadLetters { topic: topic.clone(), partition, from, max }).await?
     else {
         return Err(Refusal::other_answer());
     };
@@ -54,5 +57,8 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
         info: letter.info.clone(),
         message: Message::exact(&view.topic, &letter.message, encoding, preview),
     });
-    mark.json(&DeadLetters { dead_letters: within_limit(letters)? })
+
+    let catalog = node.queue().catalog();
+    let dead_letter_queue = catalog.topic(&topic).and_then(|listing| listing.profile.dead_letter_topic.clone());
+    mark.json(&DeadLetters { dead_letters: within_limit(letters)?, dead_letter_queue })
 }

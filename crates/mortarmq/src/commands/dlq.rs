@@ -2,6 +2,7 @@
 
 mod list;
 mod peek;
+mod policy;
 mod progress;
 mod purge;
 mod read;

@@ -49,6 +49,8 @@ impl DeadLetterArgs {
                 }
             }
         }
+
+        super::policy::note_target(&admin, &self.topic);
         Ok(())
     }
 }

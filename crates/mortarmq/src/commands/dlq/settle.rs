@@ -60,6 +60,8 @@ impl SettleArgs {
         let mut rows = Rows::listed(&["matched", "done", "refused"], self.rows);
         rows.push([settled.matched, settled.done, stay].map(Cell::Number).into())?;
         rows.finish()?;
+        super::policy::note_target(&Admin::new(&self.admin)?, &self.topic);
+
         let Some(reason) = settled.refused.keys().next() else { return Ok(()) };
         let told: Vec<String> = settled.refused.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         let would = if self.dry_run { "would be refused" } else { "refused" };
