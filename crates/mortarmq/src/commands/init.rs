@@ -84,7 +84,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
          Give {CA_FILE} to clients, and keep {KEY_FILE} private.\n\
          \n\
          \x20 mortarmq serve --config {config}\n\
-         \x20 export MORTARMQ_TLS_CA={ca} MORTARMQ_TOKEN={app}\n\
+         \x20 export MORTARMQ_TLS_CA={ca} MORTARMQ_TOKEN={app} MORTARMQ_URL=https://127.0.0.1:7191 NODE_EXTRA_CA_CERTS={ca}\n\
          \x20 mortarmq topics create orders && mortarmq pub orders hello\n\
          \x20 MORTARMQ_TOKEN={admin} mortarmq balance\n",
         file = args.file.display(),

@@ -100,7 +100,10 @@ fn configure(args: &Args, files: &[PathBuf], secret: &str) -> io::Result<()> {
 
 /// The addresses of the nodes, from their configurations, which the user may have edited.
 fn banner(files: &[PathBuf]) -> Result<String, Failure> {
-    let (mut text, mut clients, mut admins) = (String::new(), Vec::new(), Vec::new());
+    let mut text = String::new();
+    let mut clients = Vec::new();
+    let mut admins = Vec::new();
+    let mut urls = Vec::new();
     for file in files {
         let (config, _) = load_file(file)?;
         let (node, client, admin) = (config.node_id, config.listen_client, config.listen_admin);
@@ -108,10 +111,13 @@ fn banner(files: &[PathBuf]) -> Result<String, Failure> {
         text += &format!("node {node}  client {client}  http http://{http}  admin http://{admin}  log {log}\n");
         clients.push(client.to_string());
         admins.push(admin.to_string());
+        urls.push(format!("http://{http}"));
     }
-    let (clients, admins) = (clients.join(","), admins.join(","));
+
+    let [clients, admins, urls] = [clients, admins, urls].map(|addresses| addresses.join(","));
     Ok(format!(
-        "{text}\n  export MORTARMQ_SERVER={clients} MORTARMQ_ADMIN={admins}\n  mortarmq members list\n\nready\n"
+        "{text}\n  export MORTARMQ_SERVER={clients} MORTARMQ_ADMIN={admins} MORTARMQ_URL={urls}\n  \
+         mortarmq members list\n\nready\n"
     ))
 }
 

@@ -43,6 +43,8 @@ fn tell(hosts: &[String], folders: &[PathBuf], name: &Path, drawn: &Credentials)
     let list: Vec<String> =
         folders.iter().zip(hosts).map(|(folder, host)| format!("{} ({host})", folder.display())).collect();
     let ca = folders.first().map(|folder| absolute(folder.join(CA_FILE))).unwrap_or_default();
+    let urls: Vec<String> = hosts.iter().map(|host| format!("https://{}:7191", bracketed(host))).collect();
+
     let text = format!(
         "wrote   {list}\n\
          admin   {admin}   (full access)\n\
@@ -54,7 +56,7 @@ fn tell(hosts: &[String], folders: &[PathBuf], name: &Path, drawn: &Credentials)
          Give {CA_FILE} to clients, and keep the other files private.\n\
          \n\
          \x20 mortarmq serve --config {name}\n\
-         \x20 export MORTARMQ_TLS_CA={ca} MORTARMQ_TOKEN={app}\n\
+         \x20 export MORTARMQ_TLS_CA={ca} MORTARMQ_TOKEN={app} MORTARMQ_URL={urls} NODE_EXTRA_CA_CERTS={ca}\n\
          \x20 mortarmq topics create orders --server {servers}\n",
         list = list.join(", "),
         admin = drawn.admin.token,
@@ -62,6 +64,7 @@ fn tell(hosts: &[String], folders: &[PathBuf], name: &Path, drawn: &Credentials)
         password = drawn.user.password,
         name = shell_word(name),
         ca = shell_word(&ca),
+        urls = shell_word(urls.join(",").as_ref()),
         servers = hosts.iter().map(|host| bracketed(host)).collect::<Vec<_>>().join(","),
     );
     std::io::stdout().write_all(text.as_bytes()).map_err(Failure::from_stdout)

@@ -55,6 +55,7 @@ fn banner(config: &Config, running: &Running) -> String {
     };
     // The admin listener serves the same routes.
     let curl = curl::commands(config, http.unwrap_or(admin), config.tls.as_ref().map(ca_of).as_deref());
+    let clients = client_environment(config, scheme, http.unwrap_or(admin));
     let http = http.map_or_else(String::new, |address| format!("http    {scheme}://{address}\n"));
     let aws = sqs.map_or_else(String::new, |address| aws_environment(config, scheme, address));
     let sqs = sqs.map_or_else(String::new, |address| format!("sqs     {scheme}://{address}\n"));
@@ -77,7 +78,9 @@ fn banner(config: &Config, running: &Running) -> String {
          \x20 mortarmq pub orders hello{server}\n\
          \x20 mortarmq sub orders --group billing{server}\n\
          \n\
+         {clients}\
          {aws}\
+         \n\
          ready\n",
         version = env!("CARGO_PKG_VERSION"),
         node = config.node_id,
@@ -86,7 +89,17 @@ fn banner(config: &Config, running: &Running) -> String {
     )
 }
 
-/// The command that points AWS clients at the SQS listener, followed by an empty line.
+/// The command that points the Python and TypeScript clients at the node.
+fn client_environment(config: &Config, scheme: &str, address: SocketAddr) -> String {
+    format!("  export MORTARMQ_URL={scheme}://{}{}\n", reachable(address), ca_variable(config, "NODE_EXTRA_CA_CERTS"))
+}
+
+/// A space and an assignment of the CA file to a variable; empty without TLS.
+fn ca_variable(config: &Config, name: &str) -> String {
+    config.tls.as_ref().map_or_else(String::new, |files| format!(" {name}={}", shell_word(&ca_of(files))))
+}
+
+/// The command that points AWS clients at the SQS listener.
 fn aws_environment(config: &Config, scheme: &str, address: SocketAddr) -> String {
     let host = reachable(address);
     let keys = if config.requires_credentials() {
@@ -95,15 +108,16 @@ fn aws_environment(config: &Config, scheme: &str, address: SocketAddr) -> String
         "AWS_ACCESS_KEY_ID=dev AWS_SECRET_ACCESS_KEY=dev"
     };
     let region = &config.sqs.region;
+    let ca = ca_variable(config, "AWS_CA_BUNDLE");
     format!(
-        "  export AWS_ENDPOINT_URL_SQS={scheme}://{host} AWS_REGION={region} AWS_DEFAULT_REGION={region} {keys}\n\n"
+        "  export AWS_ENDPOINT_URL_SQS={scheme}://{host} AWS_REGION={region} AWS_DEFAULT_REGION={region}{ca} {keys}\n"
     )
 }
 
 /// The CA file that `init` wrote next to the certificate, or a placeholder.
 fn ca_of(files: &TlsFiles) -> PathBuf {
     let beside = files.certificate.with_file_name(CA_FILE);
-    if beside.exists() { beside } else { PathBuf::from("CA.pem") }
+    if beside.exists() { std::path::absolute(&beside).unwrap_or(beside) } else { PathBuf::from("CA.pem") }
 }
 
 /// The `access` line of the banner.

@@ -121,7 +121,9 @@ fn an_anonymous_node_warns_and_serves_any_host() {
 fn init_gives_nodes_on_one_machine_their_own_addresses() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name| folder.path().join(name).to_str().unwrap().to_owned();
-    assert_eq!(run(&["init", &path("mortarmq.toml"), "--nodes", "127.0.0.1, 127.0.0.2"]).code, Some(0));
+    let done = run(&["init", &path("mortarmq.toml"), "--nodes", "127.0.0.1, 127.0.0.2"]);
+    let variables = "MORTARMQ_URL=https://127.0.0.1:7191,https://127.0.0.2:7191 NODE_EXTRA_CA_CERTS=";
+    assert!(done.code == Some(0) && done.stdout.contains(variables), "{done:?}");
     let shown = run(&["config", "show", "--config", &path("node1/mortarmq.toml")]).stdout;
     assert_eq!(
         shown.lines().filter(|row| row.starts_with("listen_") && row.contains("\t127.0.0.2:")).count(),
@@ -151,6 +153,8 @@ fn a_local_cluster_survives_a_killed_node_and_keeps_its_data() {
     };
     let mut cluster = start();
     assert!(cluster.1.contains("export MORTARMQ_SERVER="), "{}", cluster.1);
+    let urls = [3, 103, 203].map(|offset| format!("http://127.0.0.1:{}", port + offset)).join(",");
+    assert!(cluster.1.contains(&format!(" MORTARMQ_URL={urls}")), "{}", cluster.1);
     rows(&["topics", "create", "orders", "-p", "1"]);
     let mut notes = BufReader::new(cluster.0.stderr.take().unwrap()).lines().map(Result::unwrap);
     let mut next_pid = || notes.find_map(|line| line.strip_prefix("node0 has pid ")?.parse().ok()).unwrap();
