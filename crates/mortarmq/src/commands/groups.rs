@@ -50,7 +50,7 @@ fn path_name(text: &str) -> Result<PathName, String> {
         Some((topic, group)) if !topic.is_empty() && !group.is_empty() => {
             Ok(PathName { topic: topic.to_owned(), group: group.to_owned() })
         }
-        _ => Err("expected TOPIC/GROUP".to_owned()),
+        _ => Err("expected TOPIC/GROUP; the queue that HTTP, SQS and the clients use is TOPIC/default".to_owned()),
     }
 }
 

@@ -39,9 +39,9 @@ use crate::settings::{self, Setting};
 pub(crate) struct Args {
     /// Topic name
     topic: String,
-    /// Consumer group; created if missing, starting at the earliest message
+    /// Consumer group (required); other clients use `default`. Created if missing, starting at the earliest message
     #[arg(long, short, value_name = "NAME")]
-    group: String,
+    group: Option<String>,
     /// Join an exclusive group, in which each partition belongs to one consumer
     #[arg(long)]
     exclusive: bool,
@@ -78,13 +78,22 @@ pub(crate) struct Args {
 
 /// Consumes until a stop signal arrives or `--count` is reached.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    // Assuming `default` would let a quick look at a topic ack the messages of its workers.
+    let Some(group) = &args.group else {
+        return Err(Failure::arguments(
+            "--group is required",
+            "pass --group default to take messages from the queue that HTTP, SQS and the clients use, or another name \
+             for a copy of every message; mortarmq peek reads without consuming",
+        ));
+    };
+
     settings::warn_of_conflicts(&args.settings, &serde_json::Map::new());
     args.exec.as_deref().map_or(Ok(()), exec::check_syntax)?;
     session::warn_on_stderr();
     session::block_on(async {
         let mut stop = Stop::new()?;
         tokio::select! {
-            connected = subscribe(args) => {
+            connected = subscribe(args, group) => {
                 let (client, consumer) = connected?;
                 consume(args, &client, consumer, &mut stop).await
             }
@@ -93,7 +102,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     })
 }
 
-async fn subscribe(args: &Args) -> Result<(Client, Consumer), Failure> {
+async fn subscribe(args: &Args, group: &str) -> Result<(Client, Consumer), Failure> {
     let client = session::patiently(args.timeout, args.server.connect()).await??;
     let options = ConsumerOptions {
         credit_messages: args.window(),
@@ -102,7 +111,7 @@ async fn subscribe(args: &Args) -> Result<(Client, Consumer), Failure> {
         ..ConsumerOptions::default()
     };
     let options = if args.exclusive { options.exclusive() } else { options };
-    match session::patiently(args.timeout, client.consumer(&args.topic, &args.group, options)).await? {
+    match session::patiently(args.timeout, client.consumer(&args.topic, group, options)).await? {
         Ok(consumer) => Ok((client, consumer)),
         Err(error) => Err(session::failure_of_topic(&client, &args.topic, &error).await),
     }

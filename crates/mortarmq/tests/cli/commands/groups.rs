@@ -1,8 +1,8 @@
-//! Tests of `groups create`.
+//! Tests of `groups create`, and of the arguments that name a group.
 
 use mortarmq_client::{Client, ClientOptions, ConsumerOptions};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, broker_with_topic};
 
 #[test]
 fn create_moves_no_exclusive_partition() {
@@ -29,5 +29,17 @@ fn create_moves_no_exclusive_partition() {
         let done = broker.run(&["groups", "create", "orders/g", "--set", "type=exclusive", "--set", setting]);
         assert!(done.code == Some(code) && (done.stdout.clone() + &done.stderr).contains(output), "{done:?}");
         assert_eq!(assignment(), before, "{setting}");
+    }
+}
+
+#[test]
+fn missing_group_suggests_default() {
+    let (_directory, broker) = broker_with_topic(&[]);
+
+    for (args, hint) in
+        [(&["sub", "orders"][..], "--group default"), (&["groups", "describe", "orders"], "TOPIC/default")]
+    {
+        let done = broker.run(args);
+        assert!(done.code == Some(2) && done.stderr.contains(hint), "{done:?}");
     }
 }
