@@ -230,6 +230,9 @@ pub enum CatalogChange {
         settings: Settings,
         /// Settings of the queue alone.
         queue: Settings,
+        /// Whether to leave the queue to its first consumer. Needs apply version 3.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        omits_queue: bool,
         /// The name of the creator, if credentials are required.
         owner: Option<String>,
         /// The first schema, already compiled successfully.

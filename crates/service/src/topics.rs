@@ -26,6 +26,8 @@ pub struct NewTopic {
     pub settings: Settings,
     /// Settings of its queue alone.
     pub queue: Settings,
+    /// Whether to leave the queue to its first consumer. `queue` must then be empty.
+    pub omits_queue: bool,
     /// Its JSON Schema.
     pub schema: Option<String>,
     /// The topic to attach it to, in the same change.
@@ -55,7 +57,7 @@ impl Queue {
     /// # Errors
     /// `TOPIC_EXISTS_MISMATCH` if the name is taken, whatever the settings.
     pub async fn create_topic(&self, caller: &Caller, topic: NewTopic) -> Result<(Position, TopicView), Failure> {
-        let NewTopic { name, settings, queue, schema, parent, profile } = topic;
+        let NewTopic { name, settings, queue, omits_queue, schema, parent, profile } = topic;
         caller.require(Action::Create, &name)?;
         if let Some(document) = schema.clone() {
             self.schemas.run(move || Schema::compile(&document).map(drop).map_err(refused)).await?;
@@ -76,8 +78,16 @@ impl Queue {
         let audit = Audit::new(&caller.rights, "create topic", &name).with(&details);
 
         let owner = caller.rights.name().map(str::to_owned);
-        let create =
-            CatalogChange::CreateTopic { name, settings, queue, owner, schema, link, profile: profile.map(Box::new) };
+        let create = CatalogChange::CreateTopic {
+            name,
+            settings,
+            queue,
+            omits_queue,
+            owner,
+            schema,
+            link,
+            profile: profile.map(Box::new),
+        };
         described(self.change_catalog(create, audit).await?)
     }
 

@@ -19,6 +19,7 @@ documented_body!(
     topic_schema()
         .property("name", ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[A-Za-z0-9._-]{1,200}$")))
         .required("name")
+        .property("default_group", default_group_schema())
         .property("preset", setting_schema(Setting::Preset).default(Some("simple".into())))
         .property("visibility_timeout_ms", integer(LEASE_MAX_MS, "The `lease_ms` of the group `default`; 0 for 30 s."))
         .property(
@@ -27,6 +28,12 @@ documented_body!(
         )
         .property("fanout_delay_ms", integer(LINK_DELAY_MAX_MS, "The delay of the link from `parent`."))
 );
+
+fn default_group_schema() -> ObjectBuilder {
+    ObjectBuilder::new()
+        .schema_type(Type::Boolean)
+        .description(Some("With `false`, the group `default` is not created until a consumer uses it."))
+}
 
 /// Create a topic
 #[utoipa::path(post, path = "/v1/topics", operation_id = "create_topic", tag = "topics",
@@ -47,11 +54,19 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     if let Some(timeout_ms @ 1..) = fields.number("visibility_timeout_ms")? {
         queue.insert(Setting::LeaseMs.key().to_owned(), lease_for(timeout_ms)?.into());
     }
+
+    let omits_queue = match fields.raw("default_group") {
+        None | Some("true" | "null") => false,
+        Some("false") if queue.is_empty() => true,
+        Some("false") => return Err(Refusal::parameter(QUEUE_FIELDS_UNUSED)),
+        Some(_) => return Err(Refusal::parameter("default_group must be true or false")),
+    };
+
     let schema = fields.raw("schema").map(str::to_owned);
     let mut settings = fields.into_settings()?;
     settings.retain(|key, value| !(value.is_null() && Setting::named(key).is_some()));
     settings.retain(|key, value| !(key == Setting::Partitions.key() && *value == 0));
-    let topic = NewTopic { name, settings, queue, schema, parent, profile: None };
+    let topic = NewTopic { name, settings, queue, omits_queue, schema, parent, profile: None };
     let (position, view) = node.queue().create_topic(&node.caller, topic.clone()).await?;
 
     let mut warnings = node.queue().schema_warnings(topic.schema).await;
@@ -59,3 +74,6 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     warnings.extend(attempts_warning(&topic.settings, &view.settings, &view.sources));
     json_with_status(StatusCode::CREATED, &Committed { warnings, ..committed(position, view) })
 }
+
+const QUEUE_FIELDS_UNUSED: &str = "default_group false excludes visibility_timeout_ms and the limits per partition, which \
+    configure that group; use lease_ms, max_in_flight or max_acked_ahead";

@@ -28,13 +28,22 @@ impl Node {
             return Err(failure);
         }
         Ok(match change {
-            CatalogChange::CreateTopic { name, settings, queue, owner, schema, link, profile } => {
+            CatalogChange::CreateTopic { name, settings, queue, omits_queue, owner, schema, link, profile } => {
                 let read = |settings: &_| SettingsPatch::from_json(settings, Scope::Topic).map_err(options::refused);
                 let settings = topic_settings(settings, profile.as_deref(), read)?;
                 self.check_preset(&settings)?;
                 let queue = options::change(&queue, Scope::Group)?;
                 (
-                    Command::CreateQueue(CreateQueue { name, settings, queue, owner, schema, link, profile }),
+                    Command::CreateQueue(CreateQueue {
+                        name,
+                        settings,
+                        queue,
+                        omits_queue,
+                        owner,
+                        schema,
+                        link,
+                        profile,
+                    }),
                     Change::Create,
                 )
             }

@@ -15,7 +15,7 @@ use mortarmq_types::TopicIncarnation;
 use std::sync::Arc;
 
 pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, Refusal> {
-    let CreateQueue { name, mut settings, mut queue, owner, schema, link, profile } = create;
+    let CreateQueue { name, mut settings, mut queue, omits_queue, owner, schema, link, profile } = create;
     if create_topic::find(state, &name)?.is_some() {
         return Err(Refusal::TopicExists);
     }
@@ -30,8 +30,9 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
     }
     copy_to_queue(state, &settings, &mut queue);
     let settings = state.defaults().new_topic(Preset::Simple, &settings);
-    let groups = 1 + usize::from(link.is_some());
-    create_group::check_room(state, groups, settings.partitions() + link_partitions.unwrap_or(0))?;
+    let queues = usize::from(!omits_queue);
+    let groups = queues + usize::from(link.is_some());
+    create_group::check_room(state, groups, queues * settings.partitions() + link_partitions.unwrap_or(0))?;
     if let Some(document) = &schema {
         state.catalog.check_schema_room(&Listing::default(), document)?;
     }
@@ -46,7 +47,9 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
     if let Some(profile) = profile {
         set_profile(state, topic, Profile { changed_at: state.wall, ..*profile });
     }
-    add_queue(state, topic, queue).expect("the topic is new, and the group limits were checked");
+    if !omits_queue {
+        add_queue(state, topic, queue).expect("the topic is new, and the group limits were checked");
+    }
     link.into_iter().for_each(|link| attach::insert(state, topic, link));
     let partitions = u16::try_from(state.topics[&topic].partitions.len()).expect("at most 1024 partitions");
     Ok(Outcome::TopicDeclared { topic, partitions, existed: false })

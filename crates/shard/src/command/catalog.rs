@@ -18,6 +18,8 @@ pub struct CreateQueue {
     pub settings: SettingsPatch,
     /// The settings of the queue.
     pub queue: SettingsPatch,
+    /// Whether to leave the queue to its first consumer, which makes `queue` unused. Needs apply version 3.
+    pub omits_queue: bool,
     /// The name of the creator, if credentials are required.
     pub owner: Option<String>,
     /// Version 1 of the topic's schema.
@@ -85,21 +87,26 @@ pub(super) fn put_create_queue(out: &mut BytesMut, create: &CreateQueue) {
     put_settings(out, &create.queue);
     put_text(out, create.owner.as_deref().unwrap_or_default());
     put_document(out, create.schema.as_deref().unwrap_or_default());
-    out.put_u8(u8::from(create.link.is_some()));
+    out.put_u8(u8::from(create.link.is_some()) | (u8::from(create.omits_queue) << 1));
     create.link.iter().for_each(|link| put_new_link(out, link));
     put_profile(out, create.profile.as_deref());
 }
 
 pub(super) fn get_create_queue(fields: &mut Fields) -> Result<CreateQueue, CommandError> {
-    Ok(CreateQueue {
-        name: fields.text()?,
-        settings: get_settings(fields)?,
-        queue: get_settings(fields)?,
-        owner: Some(fields.text()?).filter(|owner| !owner.is_empty()),
-        schema: get_document(fields)?,
-        link: if fields.flag("link")? { Some(get_new_link(fields)?) } else { None },
-        profile: get_profile(fields)?,
-    })
+    let name = fields.text()?;
+    let settings = get_settings(fields)?;
+    let queue = get_settings(fields)?;
+    let owner = Some(fields.text()?).filter(|owner| !owner.is_empty());
+    let schema = get_document(fields)?;
+
+    let flags = fields.u8()?;
+    if flags > 0b11 {
+        return Err(CommandError::Field { field: "flags", found: u64::from(flags) });
+    }
+    let link = if flags & 0b01 == 0 { None } else { Some(get_new_link(fields)?) };
+    let omits_queue = flags & 0b10 != 0;
+
+    Ok(CreateQueue { name, settings, queue, omits_queue, owner, schema, link, profile: get_profile(fields)? })
 }
 
 pub(super) fn put_change_queue(out: &mut BytesMut, change: &ChangeQueue) {

@@ -174,6 +174,7 @@ impl Command {
                 3
             }
             Self::ChangeDefaults(patch) if patch.values.iter().any(|(_, value)| matches!(*value, UNSET | PIN)) => 3,
+            Self::CreateQueue(create) if create.omits_queue => 3,
             Self::CreateGroup(_)
             | Self::CreateQueue(_)
             | Self::ChangeQueue(_)

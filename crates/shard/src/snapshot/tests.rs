@@ -98,6 +98,7 @@ fn with_links() -> Shard {
             name,
             settings,
             queue,
+            omits_queue: false,
             owner: None,
             schema: None,
             link,

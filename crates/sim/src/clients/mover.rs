@@ -102,6 +102,7 @@ impl World {
             name: QUEUES[queue].to_owned(),
             settings: settings([(Setting::Partitions, rng.between(1, 3))]),
             queue: settings([(Setting::MaxAttempts, max_attempts.into()), (Setting::Order, rng.below(2))]),
+            omits_queue: false,
             owner: None,
             schema: None,
             link: None,

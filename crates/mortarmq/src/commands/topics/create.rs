@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Copy each message this long after the parent stored it, such as 1h
     #[arg(long, visible_alias = "delay", value_name = "MS", requires = "parent", value_parser = mortarmq_text::units::milliseconds)]
     delay_ms: Option<u64>,
+    /// Leave the group `default` to its first consumer, as is always the case without --parent
+    #[arg(long)]
+    no_default_group: bool,
     #[command(flatten)]
     broker: BothArgs,
     #[command(flatten)]
@@ -84,6 +87,9 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
     body["name"] = args.name.as_str().into();
     body["parent"] = parent.into();
     body["fanout_delay_ms"] = args.delay_ms.into();
+    if args.no_default_group {
+        body["default_group"] = false.into();
+    }
     if args.partitions > 0 {
         body["partitions"] = args.partitions.into();
     }

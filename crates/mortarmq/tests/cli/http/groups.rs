@@ -26,6 +26,26 @@ fn assert_ordered_by_key(topic: &Topic, query: &str) {
 }
 
 #[test]
+fn default_group_can_be_omitted() {
+    let (node, api) = Cluster::single();
+    let orders = api.create("orders", json!({"default_group": false}));
+    node.nodes[0].rows(&["topics", "create", "child", "--parent", "orders", "--no-default-group"]);
+    assert_eq!(api.topic("child").get("/groups").json()["groups"], json!([]));
+
+    orders.fill(3);
+    assert_eq!(orders.drain("group=billing").len(), 3);
+    assert_fields(&api.get("/v1/summary").json()["totals"], json!({"groups": 1, "depth": 0}));
+    assert_eq!(orders.drain("").len(), 3, "the first consumer creates it");
+
+    for invalid in [
+        json!({"name": "bad", "default_group": "no"}),
+        json!({"name": "bad", "default_group": false, "visibility_timeout_ms": 5000}),
+    ] {
+        api.post("/v1/topics", invalid).expect_refused(400, "default_group");
+    }
+}
+
+#[test]
 fn put_creates_group_through_follower() {
     let cluster = Cluster::serving(3, &[]);
     let api = &cluster.apis[cluster.leader_and_followers()[1]];

@@ -56,6 +56,7 @@ pub(super) fn create(name: &str, partitions: u64, schema_bytes: usize) -> Comman
         name: name.to_owned(),
         settings: patch(Setting::Partitions, partitions),
         queue: SettingsPatch::default(),
+        omits_queue: false,
         owner: Some("ada".to_owned()),
         schema: Some("x".repeat(schema_bytes)),
         link: None,

@@ -167,6 +167,7 @@ fn catalog() -> Vec<Command> {
         name: text("jobs"),
         settings: patch(&[]),
         queue: patch(&[]),
+        omits_queue: false,
         owner: None,
         schema: None,
         link: None,
@@ -208,7 +209,16 @@ fn links() -> Vec<Command> {
     let range = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact] };
     let feed = |range| Command::Feed(Feed { link: PathId::new(4), max_messages: 16, range });
     let (name, settings, queue) = ("jobs".to_owned(), patch(&[]), patch(&[]));
-    let create = CreateQueue { name, settings, queue, owner: None, schema: None, link: Some(link), profile: None };
+    let create = CreateQueue {
+        name,
+        settings,
+        queue,
+        omits_queue: false,
+        owner: None,
+        schema: None,
+        link: Some(link),
+        profile: None,
+    };
     vec![
         Command::Attach { child, link },
         Command::Detach { parent, child },
@@ -415,7 +425,7 @@ fn p11_invalid_fields_of_version_2_are_rejected() {
     assert_eq!(with_byte(batch_of_version_2(), 1, 0), error("schema_version", 0));
     assert_eq!(with_byte(batch_of(&catalog()), 1, 4), error("change", 4));
     assert_eq!(with_byte(batch_of(&catalog()[..1]), 4, 0xFF), error("schema", 2));
-    assert_eq!(with_byte(batch_of(&links()), 22, 2), error("link", 2));
+    assert_eq!(with_byte(batch_of(&links()), 22, 4), error("flags", 4));
     assert_eq!(with_byte(batch_of(&catalog()[..1]), 1, 2), error("profile", 2));
     assert_eq!(with_byte(batch_of(&queues()[..4]), 1, 2), error("has_strict_keys", 2));
     let ends_with_status = batch_of(&queues()[..queues().len() - 2]);

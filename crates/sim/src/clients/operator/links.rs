@@ -38,6 +38,7 @@ impl World {
                     (Setting::RetryBackoffBaseMs, 0),
                 ]),
                 queue: Settings::new(),
+                omits_queue: false,
                 owner: None,
                 schema: None,
                 link: Some(link),

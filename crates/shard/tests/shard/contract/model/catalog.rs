@@ -38,13 +38,15 @@ impl Model {
         let topic = self.add_topic(Topic { owner, schemas, ..Topic::new(create.name.clone(), settings) });
         // The topic's group settings also configure the queue, which has no attempt limit unless the request sets one.
         let inherits = self.defaults().apply_version >= 3;
-        self.add_queue(topic, |setting| {
-            if inherits && setting != Setting::ExpireIdleMs {
-                return create.queue.get(setting);
-            }
-            let unlimited = (setting == Setting::MaxAttempts).then_some(0);
-            create.queue.get(setting).or(create.settings.get(setting)).or(unlimited)
-        });
+        if !create.omits_queue {
+            self.add_queue(topic, |setting| {
+                if inherits && setting != Setting::ExpireIdleMs {
+                    return create.queue.get(setting);
+                }
+                let unlimited = (setting == Setting::MaxAttempts).then_some(0);
+                create.queue.get(setting).or(create.settings.get(setting)).or(unlimited)
+            });
+        }
         create.profile.iter().for_each(|profile| self.set_profile(topic, profile, true));
         create.link.into_iter().for_each(|link| self.add_link(topic, link));
         self.reach("topic created with its queue");

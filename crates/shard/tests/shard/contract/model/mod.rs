@@ -340,6 +340,9 @@ impl Model {
 
     fn run(&mut self, command: &Command, seen: &Seen<'_>) -> Verdict {
         let active = self.defaults().apply_version;
+        if matches!(command, Command::CreateQueue(create) if create.omits_queue) && active < 3 {
+            return seen.expect(&Outcome::Refused(Refusal::ApplyVersion { needed: 3, active }));
+        }
         let is_link = matches!(command, Command::Attach { .. } | Command::Detach { .. } | Command::Feed(_));
         if (is_link || take::is_of_version_2(command)) && active < 2 {
             self.reach("command of a later apply version");

@@ -98,7 +98,7 @@ impl Op {
 }
 
 fn create_queue(random: &mut Rng, name: u64) -> CatalogOp {
-    CatalogOp::CreateQueue(new_queue(random, name))
+    CatalogOp::CreateQueue(CreateQueue { omits_queue: name == 5, ..new_queue(random, name) })
 }
 
 pub(super) fn new_queue(random: &mut Rng, name: u64) -> CreateQueue {
@@ -109,7 +109,16 @@ pub(super) fn new_queue(random: &mut Rng, name: u64) -> CreateQueue {
     queue.values.retain(|_| random.below(3) == 0);
     let owner = (random.below(2) == 0).then(|| user(random));
     let schema = (random.below(2) == 0).then(|| text(random));
-    CreateQueue { name: topic_name(name), settings: of_topic, queue, owner, schema, link: None, profile: None }
+    CreateQueue {
+        name: topic_name(name),
+        settings: of_topic,
+        queue,
+        omits_queue: false,
+        owner,
+        schema,
+        link: None,
+        profile: None,
+    }
 }
 
 fn change_queue(random: &mut Rng, topic: u64) -> CatalogOp {
