@@ -7,10 +7,10 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def until(condition: Callable[[], T | None], timeout_s: float = 40) -> T:
+def until(condition: Callable[[], T | None], timeout_s: float = 40, interval_s: float = 0.05) -> T:
     """Polls until the condition returns a true value, and returns that value."""
     deadline = time.monotonic() + timeout_s
     while not (value := condition()):
         assert time.monotonic() < deadline, f"the condition is still {value!r} after {timeout_s} s"
-        time.sleep(0.05)
+        time.sleep(interval_s)
     return value

@@ -117,14 +117,22 @@ class Node:
         assert response.status < 300, response.body
         return response
 
-    def cli(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        variables = _environment() | {
+    def _cli_environment(self) -> dict[str, str]:
+        return _environment() | {
             "MORTARMQ_SERVER": self.address("client"),
             "MORTARMQ_ADMIN": self.address("admin"),
             # Hides the contexts of the person who runs the tests.
             "HOME": str(self.directory),
             "XDG_CONFIG_HOME": str(self.directory),
         }
+
+    def start_cli(self, *arguments: str) -> subprocess.Popen[bytes]:
+        """Starts a command that runs until the caller ends it."""
+        command = [os.environ["MORTARMQ_BINARY"], *arguments]
+        return subprocess.Popen(command, env=self._cli_environment(), cwd=self.directory, stdout=subprocess.DEVNULL)
+
+    def cli(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        variables = self._cli_environment()
         command = [os.environ["MORTARMQ_BINARY"], *arguments]
         return subprocess.run(command, env=variables, cwd=self.directory, capture_output=True, text=True, timeout=60)
 
