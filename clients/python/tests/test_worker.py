@@ -200,6 +200,45 @@ def test_without_key_order_a_failing_message_does_not_block_its_key(client, topi
     assert "released" not in client.get_group(topic)["retries_by"]
 
 
+@pytest.mark.parametrize("first_order", ["key", "none"])
+def test_unordered_key_is_shared(client, topic, start, first_order):
+    client.update_group(topic, order=first_order)
+    client.publish(topic, "first", key="k")
+    running = []
+
+    async def handle(message):
+        if message.text != "first":
+            running.append(message)
+            await wait_for(message.check_lease)
+
+    start(topic, handle, concurrency=4, grace=0)
+    until(lambda: counters(client, topic) == {"delivered": 1})
+    client.update_group(topic, order="none")
+    client.publish_batch(topic, [Outgoing(1, key="k")] * 50)
+
+    until(lambda: len(running) == 4)
+    assert counters(client, topic)["in_flight"] <= (4 if first_order == "none" else 7)
+
+
+def test_p8_worker_follows_new_order(client, topic, start):
+    client.update_group(topic, order="none")
+    client.publish(topic, 0, key="k")
+    events = []
+
+    async def handle(message):
+        events.append(message.json())
+        await asyncio.sleep(0.05)
+        events.append(message.json())
+
+    start(topic, handle, concurrency=4)
+    until(lambda: counters(client, topic) == {"delivered": 1})
+    client.update_group(topic, order="key")
+    client.publish_batch(topic, [Outgoing(index, key="k") for index in (1, 2)])
+
+    until(lambda: len(events) == 6)
+    assert events == [0, 0, 1, 1, 2, 2]
+
+
 def test_a_message_that_crashed_its_consumers_is_handled_alone(client, broker, topic, start):
     client.publish(topic, "poison")
     for _ in range(2):

@@ -30,7 +30,7 @@ export class Consumer {
   readonly #polling = new AbortController();
   readonly #running = new AbortController();
   #leaseMs: number;
-  #isOrderKnown = false;
+  #order: string | undefined;
   #isStopping = false;
   #isSettling = true;
   #failure: { error: unknown } | undefined;
@@ -162,23 +162,36 @@ export class Consumer {
   }
 
   async #accept(received: Lease[]): Promise<void> {
+    // If the order cannot be read, keeping it is the safe choice.
+    let isOrdered = true;
     try {
-      if (!this.#isOrderKnown && received.some(({ message }) => message.key !== undefined)) await this.#learnOrder();
+      if (this.#mustReadOrder(received)) await this.#readOrder();
+      isOrdered = this.#order !== "none";
     } finally {
-      this.leases.add(received);
+      this.leases.add(received, { isOrdered });
       this.#onReceived();
       this.changed();
     }
   }
 
-  async #learnOrder(): Promise<void> {
-    const { topic, group } = this.#options;
-    this.leases.isOrdered = (await this.#group()).settings.order === "key";
-    this.#isOrderKnown = true;
-    if (!this.leases.isOrdered) {
-      const remedy = `mortarmq groups set ${topic}/${group} order=key`;
-      this.#warn(`the group has order=none, so retries and other workers can reorder a key; see \`${remedy}\``);
+  /** The group's order can change while the worker runs. */
+  #mustReadOrder(received: Lease[]): boolean {
+    const keys = received.map(({ message }) => message.key).filter((key) => key !== undefined);
+
+    // Under key order, the leased messages of a key all come in one response.
+    if (this.#order === "key") return keys.some((key) => this.leases.isKeyBusy(key));
+    if (this.#order === "none") return new Set(keys).size < keys.length;
+    return keys.length > 0;
+  }
+
+  async #readOrder(): Promise<void> {
+    const { group, settings } = await this.#group();
+
+    if (settings.order === "none" && this.#order !== "none") {
+      const remedy = `mortarmq groups set ${this.#options.topic}/${group} order=key`;
+      this.#warn(`the group has order=none, so messages of one key run in parallel; see \`${remedy}\``);
     }
+    this.#order = String(settings.order);
   }
 
   #group(): Promise<Group & { stale?: true }> {

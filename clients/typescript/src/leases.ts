@@ -23,6 +23,8 @@ export class Lease {
   readonly message: Delivery;
   /** When it may end, by `performance.now`. */
   deadline: number;
+  /** Its message's key, if the group keeps key order. */
+  orderingKey: string | undefined;
   isStarted = false;
   isLost = false;
   /** Whether its handler has returned a transaction. */
@@ -68,8 +70,6 @@ export class Lease {
  * later one of its key, and it would be handled again out of order.
  */
 export class Leases {
-  /** Whether the group keeps key order. */
-  isOrdered = true;
   /** The leases that are waiting, running or committing. */
   unfinished = 0;
   committing = 0;
@@ -101,11 +101,12 @@ export class Leases {
     return idle > 0 ? Math.min(Math.max(idle, free), BATCH_MAX) : 0;
   }
 
-  /** Takes the leases of one response. */
-  add(leases: Lease[]): void {
+  /** Takes the leases of one response. Keys matter only if the group keeps key order. */
+  add(leases: Lease[], { isOrdered }: { isOrdered: boolean }): void {
     const latest = new Map<string, Lease>();
     for (const lease of leases) {
-      const { key } = lease.message;
+      const key = isOrdered ? lease.message.key : undefined;
+      lease.orderingKey = key;
       this.held.add(lease);
       this.unfinished++;
       if (lease.isIsolated) this.#isolated = lease;
@@ -155,13 +156,13 @@ export class Leases {
     if (lease.isCommitting) this.committing--;
     // A handler that was told to stop may have returned without doing its work.
     this.#decide(lease, lease.isLost ? RELEASE : settlement);
-    if (lease.settlement?.settle !== "ack" && this.isOrdered) this.lose(lease.successor);
+    if (lease.settlement?.settle !== "ack") this.lose(lease.successor);
     this.#advance(lease);
   }
 
   /** Stops the handlers of this lease and its successors, and releases those that have not started. */
   lose(first: Lease | undefined): void {
-    for (let lease = first; lease; lease = this.isOrdered ? lease.successor : undefined) {
+    for (let lease = first; lease; lease = lease.successor) {
       if (lease.isDecided || lease.isLost) continue;
       if (!lease.isStarted) this.#decide(lease, RELEASE);
       lease.abort();
@@ -172,6 +173,10 @@ export class Leases {
   close(): void {
     this.#isClosed = true;
     for (const lease of this.held) if (!lease.isStarted && !lease.settlement) this.#decide(lease, RELEASE);
+  }
+
+  isKeyBusy(key: string): boolean {
+    return this.#byKey.has(key);
   }
 
   endingBefore(time: number): Lease[] {
@@ -207,7 +212,7 @@ export class Leases {
   }
 
   /** Lets the next message of the lease's key start. */
-  #advance({ message: { key } }: Lease): void {
+  #advance({ orderingKey: key }: Lease): void {
     if (key === undefined) return;
     const next = this.#byKey.get(key)?.shift();
     if (next) this.#ready.push(next);

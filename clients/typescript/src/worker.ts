@@ -18,7 +18,7 @@ export type Handler = (message: Delivery) => unknown;
 export interface WorkerOptions {
   /** The consumer group, which is created on first use; `default` by default. Its workers share the messages. */
   group?: string;
-  /** How many handlers run at once; 1 by default. Those of one key run one at a time, in order. */
+  /** How many handlers run at once; 1 by default. With `order=key`, those of one key run one at a time. */
   concurrency?: number;
   /** How many further messages to lease in advance; none by default. Use about 200 for very short handlers. */
   prefetch?: number;

@@ -169,6 +169,42 @@ test("without key order, a failing message does not block its key", async (t) =>
   assert.equal((await client.getGroup(topic)).retries_by.released, undefined);
 });
 
+test("an unordered key is shared", async (t) => {
+  for (const order of ["key", "none"]) {
+    const topic = await newTopic({ order });
+    await client.publish(topic, "first", { key: "k" });
+    let running = 0;
+    const handle = (message) => message.text() === "first" || (++running && once(message.signal, "abort"));
+
+    start(t, topic, handle, { concurrency: 4, graceMs: 0 });
+    await until(async () => (await counters(topic)).delivered);
+    await client.updateGroup(topic, "default", { order: "none" });
+    await client.publishBatch(topic, Array(50).fill({ value: 1, key: "k" }));
+
+    await until(() => running === 4);
+    assert((await counters(topic)).in_flight <= (order === "none" ? 4 : 7));
+  }
+});
+
+test("P8: a worker follows a new order", async (t) => {
+  const topic = await newTopic({ order: "none" });
+  await client.publish(topic, 0, { key: "k" });
+  const events = [];
+  const handle = async ({ sequence }) => {
+    events.push(sequence);
+    await sleep(50);
+    events.push(sequence);
+  };
+
+  start(t, topic, handle, { concurrency: 4 });
+  await until(async () => (await counters(topic)).delivered);
+  await client.updateGroup(topic, "default", { order: "key" });
+  await client.publishBatch(topic, Array(2).fill({ value: 1, key: "k" }));
+
+  await until(() => events.length === 6);
+  assert.deepEqual(events, [1, 1, 2, 2, 3, 3]);
+});
+
 test("a message that crashed its consumers is handled alone", async (t) => {
   const [topic, events] = [await newTopic(), []];
   await client.publish(topic, "poison");

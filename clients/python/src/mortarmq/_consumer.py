@@ -47,7 +47,8 @@ class Consumer:
         self._runtime, self._options = runtime, options
         self._lease = options.lease or 1.0
         self._loops: set[Callable[[], Awaitable[None]]] = set()
-        self._until_empty = self._is_order_known = self._is_stopping = self._is_done = False
+        self._order: str | None = None
+        self._until_empty = self._is_stopping = self._is_done = False
 
     def stop(self, failure: BaseException | None = None) -> None:
         """Begins the shutdown."""
@@ -164,19 +165,34 @@ class Consumer:
         ]
 
     async def _accept(self, received: list[Lease]) -> None:
+        # If the order cannot be read, keeping it is the safe choice.
+        is_ordered = True
         try:
-            if not self._is_order_known and any(lease.message.key is not None for lease in received):
-                await self._learn_order()
+            if self._must_read_order(received):
+                await self._read_order()
+            is_ordered = self._order != "none"
         finally:
-            self.leases.add(received)
+            self.leases.add(received, is_ordered=is_ordered)
 
-    async def _learn_order(self) -> None:
-        topic, group = self._options.topic, self._options.group or "default"
-        self.leases.is_ordered = (await self._read("groups", group))["settings"]["order"] == "key"
-        self._is_order_known = True
-        if not self.leases.is_ordered:
-            remedy = f"mortarmq groups set {topic}/{group} order=key"
-            self._warn(f"the group has order=none, so retries and other workers can reorder a key; see `{remedy}`")
+    def _must_read_order(self, received: list[Lease]) -> bool:
+        """The group's order can change while the worker runs."""
+        keys = [lease.message.key for lease in received if lease.message.key is not None]
+
+        # Under key order, the leased messages of a key all come in one response.
+        if self._order == "key":
+            return any(map(self.leases.is_key_busy, keys))
+        if self._order == "none":
+            return len(set(keys)) < len(keys)
+        return bool(keys)
+
+    async def _read_order(self) -> None:
+        group = self._options.group or "default"
+        order = (await self._read("groups", group))["settings"]["order"]
+
+        if order == "none" and self._order != "none":
+            remedy = f"mortarmq groups set {self._options.topic}/{group} order=key"
+            self._warn(f"the group has order=none, so messages of one key run in parallel; see `{remedy}`")
+        self._order = order
 
     async def _read(self, *route: str, query: dict[str, Any] | None = None, wait: float = 0) -> Any:
         target = path(self._options.topic, *route)

@@ -32,6 +32,8 @@ class Lease:
     message: Delivery
     deadline: float
     """When it may end, by `time.monotonic`."""
+    ordering_key: str | None = None
+    """Its message's key, if the group keeps key order."""
     is_started: bool = False
     is_committing: bool = False
     """Whether its handler has returned a transaction."""
@@ -65,8 +67,6 @@ class Leases:
     def __init__(
         self, concurrency: int, prefetch: int, on_ready: Callable[[Lease], None], on_change: Callable[[], None]
     ) -> None:
-        self.is_ordered = True
-        """Whether the group keeps key order."""
         self.unfinished = 0
         """The leases that are waiting, running or committing."""
         self.committing = 0
@@ -92,8 +92,8 @@ class Leases:
         idle = min(self._concurrency - self._runnable, free + BATCH_MAX)
         return min(max(idle, free), BATCH_MAX) if idle > 0 else 0
 
-    def add(self, leases: list[Lease]) -> None:
-        """Takes the leases of one response."""
+    def add(self, leases: list[Lease], *, is_ordered: bool) -> None:
+        """Takes the leases of one response. Keys matter only if the group keeps key order."""
         latest: dict[str, Lease] = {}
         with self._lock:
             for lease in leases:
@@ -104,7 +104,8 @@ class Leases:
                 if self._is_closed:
                     self._decide(lease, RELEASE)
                     continue
-                if (key := lease.message.key) is not None:
+                if is_ordered and (key := lease.message.key) is not None:
+                    lease.ordering_key = key
                     if key in latest:
                         latest[key].successor = lease
                     latest[key] = lease
@@ -144,7 +145,7 @@ class Leases:
             # A handler that was told to stop may have returned without doing its work.
             self._decide(lease, RELEASE if lease.message.lease_lost else settlement)
             self.committing -= lease.is_committing
-            if lease.settlement not in (ACK, COMMITTED) and self.is_ordered:
+            if lease.settlement not in (ACK, COMMITTED):
                 self._lose(lease.successor)
             self._advance(lease)
 
@@ -167,6 +168,9 @@ class Leases:
     def ending_before(self, time: float) -> list[Lease]:
         with self._lock:
             return [lease for lease in self._held if lease.deadline < time and not lease.message.lease_lost]
+
+    def is_key_busy(self, key: str) -> bool:
+        return key in self._by_key
 
     def is_empty(self) -> bool:
         return not self._held
@@ -211,11 +215,11 @@ class Leases:
                     self._decide(lease, RELEASE)
                 elif lease.cancel:
                     lease.cancel()
-            lease = lease.successor if self.is_ordered else None
+            lease = lease.successor
 
     def _advance(self, lease: Lease) -> None:
         """Lets the next message of the lease's key start."""
-        key = lease.message.key
+        key = lease.ordering_key
         if key is not None and self._by_key[key]:
             self._on_ready(self._by_key[key].popleft())
         else:

@@ -49,7 +49,7 @@ class _BaseWorker(Generic[C, R]):
         Args:
             handler: Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`.
             group: The consumer group, which is created on first use. Its workers share the messages.
-            concurrency: How many handlers run at once. Those of one key run one at a time, in order.
+            concurrency: How many handlers run at once. With `order=key`, those of one key run one at a time.
             prefetch: How many further messages to lease in advance. Use about 200 for very short handlers.
             lease: Seconds until a message returns if this worker dies. Defaults to the group's `lease_ms`.
             grace: Seconds that running handlers get to finish when the worker stops.
