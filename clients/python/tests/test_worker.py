@@ -85,6 +85,37 @@ def test_handlers_that_never_wait_do_not_starve_the_renewals(client, topic, drai
     assert causes == ["first"] * 100
 
 
+@pytest.mark.parametrize("style", ["asyncio"])
+@pytest.mark.parametrize("waits_first", [False, True])
+def test_blocked_loop_keeps_leases(client, topic, drain, waits_first):
+    client.publish_batch(topic, range(120))
+    causes = []
+
+    async def handle(message):
+        if waits_first:
+            await asyncio.sleep(0.05)
+        causes.append(message.cause)
+        time.sleep(0.025)
+
+    drain(topic, handle, concurrency=120, lease=2)
+    assert causes == ["first"] * 120
+
+
+@pytest.mark.parametrize("style", ["asyncio"])
+def test_hung_loop_loses_leases(client, broker, topic, drain, monkeypatch):
+    monkeypatch.setattr("mortarmq._consumer._BLOCKED_LEASES_MAX", 1)
+    client.publish(topic, 1)
+    causes = []
+
+    def handle(message):
+        causes.append(message.cause)
+        with Client(broker.url) as observer:
+            until(lambda: len(causes) > 1 or counters(observer, topic) == {"depth": 1})
+
+    drain(topic, handle, lease=1)
+    assert causes == ["first", "lease_expired"]
+
+
 def test_a_lost_lease_stops_the_handler(client, topic, start):
     client.publish_batch(topic, [Outgoing(index, key="k") for index in range(2)])
     events = []

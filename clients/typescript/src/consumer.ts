@@ -1,13 +1,14 @@
 /** The requests of a worker. Loops poll for messages, renew their leases and settle them. */
 
 import { setMaxListeners } from "node:events";
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 import { StaleLeaseError, UnreachableError, type MortarMQError } from "./errors.js";
-import { ACK, BATCH_MAX, COMMITTED, Lease, Leases, RELEASE, type LeaseFields, type Settlement } from "./leases.js";
+import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "./message.js";
 import type { Nodes } from "./nodes.js";
 import { isTransient, path, send, transaction, type Request } from "./request.js";
+import { Standby } from "./standby/index.js";
 import type { Group } from "./views.js";
 
 export interface Options {
@@ -25,6 +26,7 @@ export class Consumer {
   readonly leases: Leases;
   readonly #nodes: Nodes;
   readonly #options: Options;
+  readonly #standby: Standby;
   readonly #onReceived: () => void;
   readonly #waiters = new Map<() => boolean, () => void>();
   readonly #polling = new AbortController();
@@ -39,6 +41,7 @@ export class Consumer {
     this.leases = new Leases(options.concurrency, options.prefetch);
     this.#nodes = nodes;
     this.#options = options;
+    this.#standby = new Standby(nodes, options);
     this.#onReceived = onReceived;
     this.#leaseMs = options.leaseMs ?? LEASE_MIN_MS;
     setMaxListeners(0, this.#running.signal);
@@ -53,6 +56,7 @@ export class Consumer {
   }
 
   changed(): void {
+    this.#standby.recordProgress();
     for (const [condition, wake] of this.#waiters) if (condition()) wake();
   }
 
@@ -70,6 +74,7 @@ export class Consumer {
     await this.#until(() => !this.#isSettling || isSettled(), this.#nodes.timeoutMs);
     if (this.leases.held.size > 0) this.#warn("some messages are not settled; they return when their leases end");
     this.#running.abort();
+    this.#standby.close();
     this.changed();
     await Promise.all(others);
     if (this.#failure) throw this.#failure.error;
@@ -128,6 +133,9 @@ export class Consumer {
     // The first poll does not wait, so that a mistake in the configuration shows at once.
     for (let hasConnected = false; ;) {
       await this.#until(() => this.#isStopping || this.leases.wanted() > 0);
+      // Other handlers may be about to block this turn, and nothing renews the leases of an unread response.
+      await nextTurn();
+      this.#recordTurn();
       if (this.#isStopping) return;
       try {
         const received = await this.#receive(hasConnected ? (untilEmpty ? TICK_MS : POLL_WAIT_MS) : 0);
@@ -147,18 +155,16 @@ export class Consumer {
   async #receive(waitMs: number): Promise<Lease[]> {
     const { topic, group, leaseMs } = this.#options;
     const max = Math.max(this.leases.wanted(), 1);
-    const body = await send<{ messages: LeaseFields[] } | undefined>(this.#nodes, {
+    const { messages, shared } = await this.#standby.receive({
       method: "GET",
       path: path(topic, "consume"),
       query: { group, max, wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
       waitMs,
       signal: this.#polling.signal,
     });
-    if (!body) return [];
-    const now = performance.now();
-    const received = body.messages.map((fields) => new Lease(fields, now));
-    this.#leaseMs = leaseMs ?? Math.max(body.messages.at(-1)?.lease_ms ?? 0, LEASE_MIN_MS);
-    return received;
+
+    if (messages.length > 0) this.#leaseMs = shared.leaseMs;
+    return messages.map((fields, index) => new Lease(fields, shared, index));
   }
 
   async #accept(received: Lease[]): Promise<void> {
@@ -237,7 +243,8 @@ export class Consumer {
     const [sentAt, timeoutMs] = [performance.now(), Math.min(leaseMs, this.#nodes.timeoutMs)];
     try {
       const ended = await this.#ack(batch, { extend: "true", lease_ms: leaseMs }, timeoutMs);
-      for (const lease of batch) if (!ended.includes(lease)) lease.deadline = sentAt + leaseMs;
+      for (const lease of batch)
+        if (!ended.includes(lease)) lease.deadline = Math.max(lease.deadline, sentAt + leaseMs);
       // A message that was acked in the meantime has no lease either, but that does not affect its successor.
       this.#lose(ended.filter(isUnfinished), "the broker has ended them");
     } catch (error) {
@@ -250,8 +257,13 @@ export class Consumer {
   async #expire(): Promise<void> {
     for (;;) {
       await sleep(TICK_MS, undefined, { signal: this.#running.signal });
+      this.#recordTurn();
       this.#lose(this.leases.endingBefore(performance.now()).filter(isUnfinished), "they were not renewed in time");
     }
+  }
+
+  #recordTurn(): void {
+    this.#standby.recordTurn(this.leases.held.size > 0 ? this.#leaseMs / 5 : Infinity);
   }
 
   #lose(leases: Lease[], cause: string): void {
@@ -308,7 +320,6 @@ function isUnfinished(lease: Lease): boolean {
   return !lease.isDecided;
 }
 
-export const LEASE_MIN_MS = 1000;
 /** A stopping worker waits for its last poll. If it hung up, the leases in a response on its way would expire. */
 const POLL_WAIT_MS = 1000;
 /** The interval at which leases are checked. */

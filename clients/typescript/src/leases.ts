@@ -4,9 +4,11 @@ import { isDeepStrictEqual } from "node:util";
 
 import { LeaseLostError } from "./errors.js";
 import { Delivery, type DeliveryFields } from "./message.js";
+import type { SharedLeases } from "./standby/index.js";
 
 /** The broker's limit on the messages of one consume or ack. */
 export const BATCH_MAX = 100;
+export const LEASE_MIN_MS = 1000;
 
 /** The query parameters of an ack. */
 export type Settlement = { settle: "ack" | "nack" | "release" | "dead"; reason?: string; delay_ms?: number };
@@ -21,8 +23,6 @@ export interface LeaseFields extends DeliveryFields {
 
 export class Lease {
   readonly message: Delivery;
-  /** When it may end, by `performance.now`. */
-  deadline: number;
   /** Its message's key, if the group keeps key order. */
   orderingKey: string | undefined;
   isStarted = false;
@@ -34,10 +34,22 @@ export class Lease {
   successor: Lease | undefined;
   /** Created on demand, because it costs more than all the rest of a small message. */
   #controller: AbortController | undefined;
+  readonly #shared: SharedLeases;
+  readonly #index: number;
 
-  constructor(fields: LeaseFields, now: number) {
+  constructor(fields: LeaseFields, shared: SharedLeases, index: number) {
     this.message = new Delivery(fields, this);
-    this.deadline = now + fields.lease_ms;
+    this.#shared = shared;
+    this.#index = index;
+  }
+
+  /** When it may end, by `performance.now`. The standby thread can postpone it. */
+  get deadline(): number {
+    return this.#shared.deadlines[this.#index] ?? 0;
+  }
+
+  set deadline(time: number) {
+    this.#shared.deadlines[this.#index] = time;
   }
 
   get signal(): AbortSignal {
@@ -56,9 +68,14 @@ export class Lease {
     return this.message.attempt >= 3 && ["lease_expired", "consumer_lost"].includes(this.message.cause);
   }
 
+  stopRenewing(): void {
+    this.#shared.ended[this.#index] = 1;
+  }
+
   abort(): void {
     const { topic, partition, sequence } = this.message;
     this.isLost = true;
+    this.stopRenewing();
     this.#controller?.abort(new LeaseLostError(`the lease of ${topic} ${partition}:${sequence} is lost`));
   }
 }
@@ -208,6 +225,7 @@ export class Leases {
 
   #remove(lease: Lease): void {
     this.held.delete(lease);
+    lease.stopRenewing();
     if (lease === this.#isolated) this.#isolated = undefined;
   }
 

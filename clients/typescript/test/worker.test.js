@@ -20,6 +20,10 @@ async function ownBroker(t, options) {
   return [own, own.client(options)];
 }
 
+function block(ms) {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
 test("an exception nacks with its text until the message is a dead letter", async (t) => {
   const [topic, calls] = [await newTopic({ max_attempts: 2 }), []];
   const thrown = [undefined, new TypeError(`a&settle=ack\n\udc80${"é".repeat(100_000)}`), Object.create(null)];
@@ -68,10 +72,35 @@ test("handlers that never wait do not starve the renewals", async (t) => {
   await client.publishBatch(topic, batchOf(100));
   const handle = ({ cause }) => {
     causes.push(cause);
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 15);
+    block(15);
   };
   await drain(t, topic, handle, { prefetch: 100, leaseMs: 1000 });
   assert.deepEqual(causes, Array(100).fill("first"));
+});
+
+test("a blocked event loop keeps its leases", async (t) => {
+  const topic = await newTopic();
+  await client.publishBatch(topic, batchOf(210));
+  const causes = [];
+  const handle = async ({ cause }) => {
+    await sleep(200);
+    causes.push(cause);
+    block(35);
+  };
+
+  await drain(t, topic, handle, { concurrency: 100, leaseMs: 3000 });
+  assert.equal(causes.length, 210);
+  // Later messages may have arrived during the first block.
+  assert.deepEqual(causes.slice(0, 100), Array(100).fill("first"));
+});
+
+test("a hung event loop loses its leases", async (t) => {
+  const topic = await newTopic();
+  await client.publish(topic, 1);
+  const causes = [];
+
+  await drain(t, topic, ({ cause }) => causes.push(cause) === 1 && block(7500), { leaseMs: 1000 });
+  assert.equal(causes.length, 2);
 });
 
 test("a lost lease aborts the handler's signal", async (t) => {

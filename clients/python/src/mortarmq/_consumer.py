@@ -21,6 +21,8 @@ _TICK = 0.05
 """The interval at which leases are checked."""
 _LINGER = 0.002
 """How long a settlement waits for others to share its request."""
+_BLOCKED_LEASES_MAX = 5
+"""An event loop that is blocked for this many lease lengths counts as hung, and its leases are left to expire."""
 _CANCELLATION = 1.0
 """How long handlers get to end after the grace period."""
 
@@ -38,10 +40,15 @@ class Options:
 
 
 class Consumer:
-    """Feeds `leases` until it is stopped."""
+    """Feeds `leases` until it is stopped.
+
+    `run` and `commit` await the handlers' runtime. The loops always run on threads: one turn of an event loop runs
+    every ready handler, and many short ones can together outlast a lease.
+    """
 
     def __init__(self, runtime: Threads | Tasks, options: Options, on_ready: Callable[[Lease], None]) -> None:
-        self.leases = Leases(options.concurrency, options.prefetch, on_ready, runtime.notify)
+        self._threads = runtime.threads if isinstance(runtime, Tasks) else runtime
+        self.leases = Leases(options.concurrency, options.prefetch, on_ready, self._threads.notify)
         self.failure: BaseException | None = None
         """The first error that has stopped it."""
         self._runtime, self._options = runtime, options
@@ -55,13 +62,13 @@ class Consumer:
         self.failure = self.failure or failure
         self._is_stopping = True
         self.leases.close()
-        self._runtime.notify()
+        self._threads.notify()
 
     async def run(self, *, until_empty: bool) -> None:
         self._until_empty = until_empty
         for loop in (self._poll, self._settle, self._renew, self._expire):
             self._loops.add(loop)
-            self._runtime.spawn(self._supervise(loop))
+            self._threads.spawn(self._supervise(loop))
         try:
             await self._runtime.wait(lambda: self._is_stopping)
         finally:
@@ -70,7 +77,7 @@ class Consumer:
                 await self._shut_down()
             finally:
                 self._is_done = True
-                self._runtime.notify()
+                self._threads.notify()
 
     async def commit(self, lease: Lease, output: Publish) -> Settlement:
         """Acks a message with its handler's output. Raises a refusal, unless the lease has ended."""
@@ -105,7 +112,7 @@ class Consumer:
                 return COMMITTED
             except _TRANSIENT as error:
                 may_be_committed |= isinstance(error, OutcomeUnknownError)
-                await self._back_off("commit a transaction", error)
+                await self._back_off(self._runtime, "commit a transaction", error)
         return RELEASE
 
     async def _shut_down(self) -> None:
@@ -125,7 +132,7 @@ class Consumer:
         # The first poll does not wait, so that a mistake in the configuration shows at once.
         wait = 0.0
         while True:
-            await self._runtime.wait(lambda: self._is_stopping or self.leases.wanted())
+            await self._threads.wait(lambda: self._is_stopping or self._has_capacity())
             if self._is_stopping:
                 return
             try:
@@ -141,7 +148,10 @@ class Consumer:
                     return
                 if not wait and isinstance(error, UnreachableError):
                     raise
-                await self._back_off("receive messages", error)
+                await self._back_off(self._threads, "receive messages", error)
+
+    def _has_capacity(self) -> bool:
+        return self.leases.wanted() > 0 and self._runtime.blocked_for() < _POLL_WAIT
 
     async def _receive(self, wait: float) -> list[Lease]:
         group, lease = self._options.group, self._options.lease
@@ -197,21 +207,21 @@ class Consumer:
     async def _read(self, *route: str, query: dict[str, Any] | None = None, wait: float = 0) -> Any:
         target = path(self._options.topic, *route)
         request = Request("GET", target, query or {}, wait=wait, is_abandoned=lambda: self._is_stopping)
-        return await self._runtime.send(request)
+        return await self._threads.send(request)
 
     async def _settle(self) -> None:
         while True:
-            await self._runtime.wait(lambda: self._is_done or self.leases.has_settlements())
+            await self._threads.wait(lambda: self._is_done or self.leases.has_settlements())
             if self._is_done:
                 return
-            await self._runtime.wait(self.leases.is_batch_complete, _LINGER)
+            await self._threads.wait(self.leases.is_batch_complete, _LINGER)
             if not (batch := self.leases.next_batch()):
                 continue
             assert batch[0].settlement is not None
             try:
                 ended = await self._ack(batch, batch[0].settlement._asdict())
             except _TRANSIENT as error:
-                await self._back_off("settle messages", error)
+                await self._back_off(self._threads, "settle messages", error)
                 continue
             if batch[0].settlement is ACK:
                 self._lose(ended, "they ended before their acks, so they may be handled again")
@@ -220,12 +230,16 @@ class Consumer:
     async def _renew(self) -> None:
         while not self._is_done:
             lease = self._lease
+            if self._runtime.blocked_for() > _BLOCKED_LEASES_MAX * lease:
+                await self._threads.sleep(_TICK)
+                continue
+
             due = self.leases.ending_before(time.monotonic() + lease * 2 / 3)
             # `_expire` deals with leases that cannot be renewed.
             with suppress(*_TRANSIENT):
                 for first in range(0, len(due), BATCH_MAX):
                     await self._extend(due[first : first + BATCH_MAX], lease)
-            await self._runtime.sleep(_TICK)
+            await self._threads.sleep(_TICK)
 
     async def _extend(self, batch: list[Lease], seconds: float) -> None:
         sent_at, action = time.monotonic(), {"extend": "true", "lease_ms": milliseconds(seconds)}
@@ -238,7 +252,7 @@ class Consumer:
         """Stops handlers whose leases may have ended. A worker cannot tell a network partition from an outage."""
         while not self._is_done:
             self._lose_unfinished(self.leases.ending_before(time.monotonic()), "they were not renewed in time")
-            await self._runtime.sleep(_TICK)
+            await self._threads.sleep(_TICK)
 
     def _lose_unfinished(self, leases: list[Lease], cause: str) -> None:
         # A message that has been acked has no lease either, but that does not affect its successor.
@@ -254,12 +268,12 @@ class Consumer:
         target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
         body = {"receipt_handles": [lease.message.receipt_handle for lease in batch]}
         request = Request("POST", target, query, body, timeout=timeout, is_abandoned=lambda: self._is_done)
-        results = zip(batch, (await self._runtime.send(request))["results"], strict=True)
+        results = zip(batch, (await self._threads.send(request))["results"], strict=True)
         return [lease for lease, result in results if result["status"] != 204 and not result.get("acked")]
 
-    async def _back_off(self, action: str, error: MortarMQError) -> None:
+    async def _back_off(self, runtime: Threads | Tasks, action: str, error: MortarMQError) -> None:
         self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
-        await self._runtime.sleep(min(self._options.timeout / 20, 1))
+        await runtime.sleep(min(self._options.timeout / 20, 1))
 
     async def _supervise(self, loop: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -268,7 +282,7 @@ class Consumer:
             self.stop(error)
         finally:
             self._loops.remove(loop)
-            self._runtime.notify()
+            self._threads.notify()
 
     def _warn(self, text: str) -> None:
         if not self._is_done:

@@ -1,14 +1,15 @@
-"""Runs the loops of a worker as asyncio tasks or as threads.
+"""Lets the same coroutines run on threads and in asyncio tasks.
 
-The loops are coroutines, and await only a runtime. The methods of `Threads` block instead of suspending, so there a
-coroutine runs to its end in one step. An event loop beside the handler threads would cost a quarter of the throughput.
+They await only a runtime. The methods of `Threads` block instead of suspending, so there a coroutine runs to its end
+in one step. An event loop beside the handler threads would cost a quarter of the throughput.
 """
 
 import asyncio
+import functools
 import threading
 import time
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar, cast
 
 from ._retry import Request
@@ -17,11 +18,13 @@ from .client import AsyncClient, Client
 T = TypeVar("T")
 Condition = Callable[[], object]
 
+_HEARTBEAT = 0.25
+
 
 class Threads:
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._waiters: dict[threading.Event, Condition] = {}
+        self._waiters: dict[Callable[[], None], Condition] = {}
 
     @staticmethod
     def run(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -46,26 +49,47 @@ class Threads:
     async def wait(self, condition: Condition, timeout: float | None = None) -> None:
         """Returns when the condition has held, or after the timeout."""
         if not condition():
-            self._waiters[event := threading.Event()] = condition
-            if not condition():
+            event = threading.Event()
+            with self.watch(condition, event.set):
                 event.wait(timeout and min(timeout, threading.TIMEOUT_MAX))
-            del self._waiters[event]
+
+    @contextmanager
+    def watch(self, condition: Condition, wake: Callable[[], None]) -> Iterator[None]:
+        """Calls `wake`, from any thread, when the condition holds."""
+        self._waiters[wake] = condition
+        try:
+            if condition():
+                wake()
+            yield
+        finally:
+            self._waiters.pop(wake, None)
 
     def notify(self) -> None:
-        """Checks the conditions of `wait`."""
-        for event, condition in self._waiters.copy().items():
-            if condition():
-                event.set()
+        """Checks the conditions of `watch`."""
+        for wake, condition in self._waiters.copy().items():
+            if condition() and self._waiters.pop(wake, None):
+                wake()
+
+    def blocked_for(self) -> float:
+        """A handler on a thread blocks no other."""
+        return 0
 
 
 class Tasks:
+    """The running event loop, with `threads` for the work that must continue while handlers block it."""
+
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
-        self._waiters: dict[asyncio.Event, Condition] = {}
-        self._tasks: list[asyncio.Task[None]] = []
+        self._blocking_client = client._to_blocking()
+        self._loop = asyncio.get_running_loop()
+        self.threads = Threads(self._blocking_client)
+        self._beat()
 
-    def spawn(self, loop: Coroutine[Any, Any, None]) -> None:
-        self._tasks.append(asyncio.create_task(loop))
+    def call_soon(self, callback: Callable[..., object], *arguments: object) -> None:
+        """Any thread may call it."""
+        # The loop may have just closed.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(callback, *arguments)
 
     async def send(self, request: Request) -> Any:
         return await self._client._send(request)
@@ -75,20 +99,23 @@ class Tasks:
 
     async def wait(self, condition: Condition, timeout: float | None = None) -> None:
         if not condition():
-            self._waiters[event := asyncio.Event()] = condition
-            try:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(timeout):
-                        await event.wait()
-            finally:
-                del self._waiters[event]
+            event = asyncio.Event()
+            with self.threads.watch(condition, functools.partial(self.call_soon, event.set)), suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    await event.wait()
 
-    def notify(self) -> None:
-        for event, condition in self._waiters.items():
-            if condition():
-                event.set()
+    def record_progress(self) -> None:
+        self._progress_at = time.monotonic()
 
-    async def aclose(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+    def blocked_for(self) -> float:
+        """Seconds since the event loop was last seen to make progress."""
+        return time.monotonic() - self._progress_at
+
+    def close(self) -> None:
+        self._heartbeat.cancel()
+        self._blocking_client.close()
+
+    def _beat(self) -> None:
+        self.record_progress()
+        self.threads.notify()
+        self._heartbeat = self._loop.call_later(_HEARTBEAT, self._beat)

@@ -198,6 +198,13 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
     async def __aexit__(self, *exception: object) -> None:
         await self.aclose()
 
+    def _to_blocking(self) -> Client:
+        """A client with the same nodes and credentials, and its own connections."""
+        client = Client.__new__(Client)
+        client._nodes = self._nodes
+        client._transports = {}
+        return client
+
     async def _send(self, request: Request) -> Any:
         attempts = Attempts(self._nodes, request)
         while True:

@@ -1,6 +1,7 @@
 """Workers, which run a handler for each message: on threads, or as asyncio tasks."""
 
 import asyncio
+import functools
 import inspect
 import queue
 import random
@@ -8,7 +9,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from contextvars import Context, copy_context
 from typing import Generic, TypeVar
 
@@ -212,9 +213,9 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
         loop, context = asyncio.get_running_loop(), copy_context()
 
         def enqueue(lease: Lease) -> None:
-            if not ready:
-                loop.call_soon(start_tasks)
             ready.append(lease)
+            if len(ready) == 1:
+                runtime.call_soon(start_tasks)
 
         def start_tasks() -> None:
             while ready and len(tasks) < self._options.concurrency:
@@ -224,25 +225,23 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
 
         async def work(lease: Lease) -> None:
             # A task that is canceled before its first step never gets here, so only now may it be canceled.
-            lease.cancel = tasks[lease].cancel
+            lease.cancel = functools.partial(runtime.call_soon, tasks[lease].cancel)
+            runtime.record_progress()
             consumer.leases.finish(lease, RELEASE if lease.message.lease_lost else await self._handle(consumer, lease))
+
+            runtime.record_progress()
             del tasks[lease]
             start_tasks()
 
-        def stop(failure: BaseException | None) -> None:
-            # The loop may have just closed.
-            with suppress(RuntimeError):
-                loop.call_soon_threadsafe(consumer.stop, failure)
-
         runtime = Tasks(self._client)
         consumer = Consumer(runtime, self._options, enqueue)
-        with self._running(consumer, stop):
+        with closing(runtime), self._running(consumer, functools.partial(runtime.call_soon, consumer.stop)):
             try:
                 await consumer.run(until_empty=until_empty)
             finally:
                 for task in tasks.values():
                     task.cancel()
-                await runtime.aclose()
+                await asyncio.sleep(0)
 
     def _check_types(self) -> None:
         if not isinstance(self._client, AsyncClient):

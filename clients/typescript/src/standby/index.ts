@@ -1,0 +1,153 @@
+/**
+ * Keeps leases alive while handlers block the event loop. One turn of the loop resumes every ready handler, so many
+ * short ones can together outlast a lease. A thread, which all workers share, then sends the overdue renewals.
+ * After such a block it also polls, because the leases in a response that nobody reads would expire too.
+ */
+
+import { once } from "node:events";
+import { MessageChannel, Worker as Thread, type MessagePort } from "node:worker_threads";
+
+import { warn } from "../checks.js";
+import { LEASE_MIN_MS, type LeaseFields } from "../leases.js";
+import type { Nodes } from "../nodes.js";
+import { send, type Request } from "../request.js";
+
+/** Introduces a worker to the thread. */
+export interface Registration {
+  nodes: Pick<Nodes, "urls" | "headers" | "timeoutMs">;
+  topic: string;
+  group: string;
+  /** Carries `SharedLeases`, and polls with their results. It closes when the worker has stopped. */
+  port: MessagePort;
+  /** One element: when the event loop last made progress. */
+  progressAt: Float64Array;
+  /** The worker's `clockOrigin`. All shared times are by its `performance.now`. */
+  origin: number;
+}
+
+/** The leases of one response. Both threads see the same memory in the typed arrays. */
+export interface SharedLeases {
+  handles: string[];
+  leaseMs: number;
+  deadlines: Float64Array;
+  /** 1 for a lease that needs no more renewals. */
+  ended: Uint8Array;
+}
+
+export interface Received {
+  messages: LeaseFields[];
+  shared: SharedLeases;
+}
+
+export class Standby {
+  readonly #nodes: Nodes;
+  #turnAt = performance.now();
+  /** Until when the thread polls. */
+  #delegatedUntil = 0;
+  readonly #channel = new MessageChannel();
+  readonly #progressAt = new Float64Array(new SharedArrayBuffer(8));
+
+  constructor(nodes: Nodes, { topic, group }: { topic: string; group: string }) {
+    this.#nodes = nodes;
+    const port = this.#channel.port2;
+    const registration: Registration = {
+      nodes,
+      topic,
+      group,
+      port,
+      progressAt: this.#progressAt,
+      origin: clockOrigin(),
+    };
+
+    if (thread === undefined) startThread();
+    thread?.postMessage(registration, [port]);
+    // If the thread dies, its poll must end.
+    this.#channel.port1.on("close", () => this.#channel.port1.emit("message", undefined));
+  }
+
+  /** Sends a consume request, and shares its leases with the thread. */
+  async receive(request: Request): Promise<Received> {
+    if (thread && performance.now() < this.#delegatedUntil) {
+      const received = await this.#delegate(request);
+      if (received) return received;
+
+      // Repeating it here reports the error, or succeeds with the application's own `fetch` configuration.
+      this.#delegatedUntil = 0;
+    }
+
+    const sentAt = performance.now();
+    const received = await poll(this.#nodes, request, () => {
+      // After a block, the response may have been waiting since the request.
+      const now = performance.now();
+      return thread && now < this.#delegatedUntil ? sentAt : now;
+    });
+    if (thread && received.messages.length > 0) this.#channel.port1.postMessage(received.shared);
+    return received;
+  }
+
+  /** Call it regularly. A pause of more than `limitMs` between calls counts as a block. */
+  recordTurn(limitMs: number): void {
+    const now = performance.now();
+    if (now - this.#turnAt > limitMs) this.#delegatedUntil = now + DELEGATION_MS;
+
+    this.#turnAt = now;
+    this.recordProgress();
+  }
+
+  recordProgress(): void {
+    this.#progressAt[0] = performance.now();
+  }
+
+  close(): void {
+    this.#channel.port1.close();
+  }
+
+  /** Returns nothing if the thread's request has failed. */
+  async #delegate({ signal, ...request }: Request): Promise<Received | undefined> {
+    this.#channel.port1.postMessage(request);
+    const [received] = (await once(this.#channel.port1, "message", { signal })) as [Received | undefined];
+    return received;
+  }
+}
+
+/** Sends a consume request. `leasedAt` is called after the response, for the time from which its leases count. */
+export async function poll(nodes: Nodes, request: Request, leasedAt: () => number): Promise<Received> {
+  const { messages = [] } = (await send<{ messages: LeaseFields[] } | undefined>(nodes, request)) ?? {};
+
+  const start = leasedAt();
+  const deadlines = new Float64Array(new SharedArrayBuffer(8 * messages.length));
+  deadlines.set(messages.map((fields) => start + fields.lease_ms));
+
+  const leaseMs = Math.max(Number(request.query?.lease_ms ?? messages.at(-1)?.lease_ms ?? 0), LEASE_MIN_MS);
+  const handles = messages.map((fields) => fields.receipt_handle);
+  const ended = new Uint8Array(new SharedArrayBuffer(messages.length));
+  return { messages, shared: { handles, leaseMs, deadlines, ended } };
+}
+
+/** The zero of this thread's `performance.now`, on a monotonic clock that all threads share. */
+export function clockOrigin(): number {
+  const now = performance.now();
+  return Number(process.hrtime.bigint()) / 1e6 - now;
+}
+
+/** Workers also run without the thread, as in a bundle that lacks its file. */
+function startThread(): void {
+  const giveUp = (error: unknown): void => {
+    thread = null;
+    warn(`leases are not renewed while handlers block the event loop: ${String(error)}`);
+  };
+
+  try {
+    // The application's flags and preloaded modules are not meant for this thread.
+    const options = { execArgv: [], env: { ...process.env, NODE_OPTIONS: "" } };
+    thread = new Thread(new URL("./thread.js", import.meta.url), options);
+    thread.on("error", giveUp).unref();
+  } catch (error) {
+    giveUp(error);
+  }
+}
+
+const DELEGATION_MS = 600_000;
+
+/** `null` if it has failed. */
+let thread: Thread | null | undefined;
