@@ -63,6 +63,24 @@ def test_retry_sets_the_delay_and_reject_skips_the_retries(client, topic, drain)
     ]
 
 
+def test_ids_reveal_a_duplicate(client, broker, topic, drain):
+    headers = {"Mortar-Producer-Id": str(2**63 - 3), "Mortar-Producer-Seq": "1"}
+    httpx.post(f"{broker.url}/v1/topics/{topic}/produce", json=1, headers=headers, trust_env=False).raise_for_status()
+    seen = []
+
+    def handle(message):
+        seen.append(message)
+        if message.attempt == 1:
+            raise Retry(delay=0)
+
+    drain(topic, handle)
+    client.publish(topic, 2)
+
+    leased = [event["delivery_id"] for event in client.trace(topic, 0, 1)["events"] if event["stage"] == "leased"]
+    assert [it.delivery_id for it in seen] == leased
+    assert [(it.producer_id, it.producer_seq) for it in seen + client.peek(topic)] == [(2**63 - 3, 1)] * 3 + [(0, 0)]
+
+
 def test_a_handler_that_runs_for_five_lease_lengths_runs_once(client, topic, start):
     client.update_group(topic, lease_ms=1000)
     client.publish_batch(topic, [Outgoing("slow", key="k"), Outgoing("waiting", key="k")])

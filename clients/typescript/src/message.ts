@@ -51,6 +51,9 @@ export interface MessageFields {
   sequence: number;
   timestamp: number;
   payload: string;
+  /** Ids are strings if a number might round them. */
+  producer_id?: number | string;
+  producer_seq?: number | string;
   key?: string;
   key_encoding?: string;
   headers?: { name: string; name_encoding?: string; value: string; value_encoding?: string }[];
@@ -61,6 +64,7 @@ export interface DeliveryFields extends MessageFields {
   attempt: number;
   cause: string;
   receipt_handle: string;
+  delivery_id?: number | string;
 }
 
 /** A stored message. A key or header that is not UTF-8 is decoded as Latin-1. */
@@ -73,6 +77,9 @@ export class Message {
   readonly key: string | undefined;
   readonly headers: Readonly<Record<string, string>>;
   readonly value: Uint8Array;
+  // Ids have getters, because a bigint property would make `JSON.stringify(message)` throw.
+  readonly #producerId: number | string;
+  readonly #producerSeq: number | string;
 
   constructor(fields: MessageFields) {
     this.topic = fields.topic;
@@ -86,6 +93,17 @@ export class Message {
         )
       : {};
     this.value = Buffer.from(fields.payload, "base64");
+    this.#producerId = fields.producer_id ?? 0;
+    this.#producerSeq = fields.producer_seq ?? 0;
+  }
+
+  /** With `producerSeq`, it identifies the publish. Both are 0 if that had no producer id, as from this client. */
+  get producerId(): bigint {
+    return BigInt(this.#producerId);
+  }
+
+  get producerSeq(): bigint {
+    return BigInt(this.#producerSeq);
   }
 
   /** The value, decoded as UTF-8. Throws if it is not. */
@@ -113,6 +131,7 @@ export class Delivery extends Message {
   readonly cause: string;
   /** Names its lease, for `Client.ackAndPublish`. */
   readonly receiptHandle: string;
+  readonly #deliveryId: number | string;
   readonly #lease: { readonly signal: AbortSignal };
 
   constructor(fields: DeliveryFields, lease: { readonly signal: AbortSignal }) {
@@ -121,7 +140,13 @@ export class Delivery extends Message {
     this.attempt = fields.attempt;
     this.cause = fields.cause;
     this.receiptHandle = fields.receipt_handle;
+    this.#deliveryId = fields.delivery_id ?? 0;
     this.#lease = lease;
+  }
+
+  /** Identifies this delivery in a trace. A redelivery has another one. */
+  get deliveryId(): bigint {
+    return BigInt(this.#deliveryId);
   }
 
   /** Aborts when the handler must stop. The message is then not acked, even if the handler returns. */

@@ -153,7 +153,7 @@ async function attempt(
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
   }
-  const body = parseJson(text);
+  const body = parseJson(target.includes("payload_encoding=base64") ? quoteLongIds(text) : text);
   if (response.status === 204 || (response.ok && body)) return { body };
   const retryAfterMs = response.status === 429 ? 1000 * Number(response.headers.get("retry-after")) || 0 : 0;
   return { error: errorOfResponse(url, response.status, body, text), isStale: body?.stale, retryAfterMs };
@@ -231,6 +231,11 @@ function queryString(query: Request["query"] = {}): string {
   const parameters = new URLSearchParams();
   for (const [name, value] of Object.entries(query)) if (value !== undefined) parameters.set(name, String(value));
   return parameters.size ? `?${parameters.toString()}` : "";
+}
+
+/** `JSON.parse` would round these 64-bit ids. The text must not contain users' JSON, which may have the same keys. */
+function quoteLongIds(text: string): string {
+  return text.replace(/"(producer_id|producer_seq|delivery_id)":(\d{16,})/g, '"$1":"$2"');
 }
 
 function parseJson(text: string): Body | undefined {

@@ -50,6 +50,35 @@ test("Retry sets the delay, and Reject skips the retries", async (t) => {
   assert.deepEqual([reason, error, attempts], ["rejected", "hopeless", 2]);
 });
 
+test("exact ids reveal a duplicate", async (t) => {
+  const topic = await newTopic();
+  const id = 2n ** 63n - 3n;
+  const body = `{"producer_id":${id}}`;
+  const headers = {
+    "x-narad-client": "test",
+    "mortar-producer-id": id,
+    "mortar-producer-seq": 1,
+    "mortar-header-a": body,
+  };
+  await fetch(`${broker.url}/v1/topics/${topic}/produce`, { method: "POST", headers, body });
+  const seen = [];
+
+  await drain(t, topic, (message) => assert(seen.push(message) > 1));
+
+  const leased = (await client.trace(topic, seen[0])).events.filter(({ stage }) => stage === "leased");
+  assert.deepEqual(
+    seen.map((it) => it.deliveryId),
+    leased.map((it) => BigInt(it.delivery_id)),
+  );
+  for (const message of [...seen, ...(await client.peek(topic))]) {
+    assert.deepEqual(
+      [message.producerId, message.producerSeq, message.text(), message.headers.a],
+      [id, 1n, body, body],
+    );
+    assert.doesNotThrow(() => JSON.stringify(message));
+  }
+});
+
 test("a handler that runs for five lease lengths runs once", async (t) => {
   const [topic, calls] = [await newTopic({ lease_ms: 1000 }), []];
   await client.publishBatch(

@@ -12,7 +12,7 @@ from ._operations import path, transaction
 from ._retry import Request
 from ._runtime import Tasks, Threads
 from .errors import MortarMQError, OutcomeUnknownError, StaleLeaseError, UnavailableError, UnreachableError
-from .message import Delivery, Publish, decode, encode_batch, log, milliseconds
+from .message import Publish, decode_delivery, encode_batch, log, milliseconds
 
 _TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
 _POLL_WAIT = 1.0
@@ -166,13 +166,7 @@ class Consumer:
             return []
         now = time.monotonic()
         self._lease = lease or max(body["messages"][-1]["lease_ms"] / 1000, 1.0)
-        return [
-            Lease(
-                Delivery(*decode(fields), group, fields["attempt"], fields["cause"], False, fields["receipt_handle"]),
-                now + fields["lease_ms"] / 1000,
-            )
-            for fields in body["messages"]
-        ]
+        return [Lease(decode_delivery(fields, group), now + fields["lease_ms"] / 1000) for fields in body["messages"]]
 
     async def _accept(self, received: list[Lease]) -> None:
         # If the order cannot be read, keeping it is the safe choice.

@@ -148,7 +148,7 @@ def peek(topic: str, *, partition: int | None = None, start: int = 1, limit: int
     for index in (yield from _partitions(topic, partition)):
         first = start
         while len(found) < limit and (page := (yield _page(topic, "peek", index, first, limit))["messages"]):
-            found += (Message(*decode(fields)) for fields in page)
+            found += (decode(Message, fields) for fields in page)
             first = found[-1].sequence + 1
     return found[:limit]
 
@@ -263,7 +263,7 @@ def _page(topic: str, route: str, partition: int, first: int, limit: int) -> Req
 
 
 def _dead_letter(fields: dict[str, Any]) -> DeadLetter:
-    message, origin = Message(*decode(fields["message"])), fields["origin"]
+    message, origin = decode(Message, fields["message"]), fields["origin"]
     location = (origin["path"].rpartition("/")[2], origin["partition"], origin["sequence"])
     return DeadLetter(message, *location, fields["reason"], fields["error"], fields["attempts"])
 

@@ -7,9 +7,11 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from .errors import LeaseLostError
+
+M = TypeVar("M", bound="Message")
 
 log = logging.getLogger("mortarmq")
 
@@ -57,6 +59,10 @@ class Message:
     sequence: int = 0
     timestamp: int = 0
     """When it was stored, in seconds since 1970."""
+    _: KW_ONLY
+    producer_id: int = 0
+    """With `producer_seq`, it identifies the publish. Both are 0 if that had no producer id, as from this client."""
+    producer_seq: int = 0
 
     @property
     def text(self) -> str:
@@ -85,6 +91,8 @@ class Delivery(Message):
     """Becomes true when the handler must stop. The message is then not acked, even if the handler returns."""
     receipt_handle: str = ""
     """Names its lease, for `Client.ack_and_publish`."""
+    delivery_id: int = 0
+    """Identifies this delivery in a trace. A redelivery has another one."""
 
     def check_lease(self) -> None:
         """Raises `LeaseLostError` if the handler must stop. A thread cannot be interrupted, so call this regularly."""
@@ -146,10 +154,10 @@ def encode_batch(messages: Iterable[object]) -> list[dict[str, object]]:
     return encoded
 
 
-def decode(fields: dict[str, Any]) -> tuple[bytes, str | None, dict[str, str], str, int, int, int]:
-    """The fields of a `Message`, from a response with Base64 payloads."""
+def decode(kind: type[M], fields: dict[str, Any], *more: Any) -> M:
+    """Reads a message of a response with Base64 payloads. `more` holds the further fields of a subclass."""
     headers = {_text(it, "name"): _text(it, "value") for it in fields["headers"]} if "headers" in fields else {}
-    return (
+    return kind(
         a2b_base64(fields["payload"]),
         _text(fields, "key") if "key" in fields else None,
         headers,
@@ -157,7 +165,16 @@ def decode(fields: dict[str, Any]) -> tuple[bytes, str | None, dict[str, str], s
         fields["partition"],
         fields["sequence"],
         fields["timestamp"],
+        *more,
+        producer_id=fields.get("producer_id", 0),
+        producer_seq=fields.get("producer_seq", 0),
     )
+
+
+def decode_delivery(fields: dict[str, Any], group: str) -> Delivery:
+    delivery = decode(Delivery, fields, group, fields["attempt"], fields["cause"], False, fields["receipt_handle"])
+    delivery.delivery_id = fields.get("delivery_id", 0)
+    return delivery
 
 
 def check_str(name: str, value: object) -> None:
