@@ -1,6 +1,7 @@
 """The calls on topics, groups, dead letters, traces and the balance."""
 
 import inspect
+import json
 from datetime import UTC, datetime
 
 import pytest
@@ -102,3 +103,62 @@ def test_both_clients_have_the_same_documented_methods():
 def test_action_is_not_an_option(client, topic):
     with pytest.raises(TypeError, match="action is not an option"):
         client.purge_dead_letters(topic, action="redrive")
+
+
+def test_presets_and_unsetting(client, topic):
+    def attempts(name):
+        group = client.get_group(name)
+        return group["settings"]["max_attempts"], group["sources"]["max_attempts"]
+
+    assert attempts(topic) == (5, "preset")
+    client.update_group(topic, max_attempts=2)
+    client.update_topic(topic, max_attempts=3)
+    assert attempts(topic) == (2, "group")
+    client.update_group(topic, max_attempts=None)
+    assert attempts(topic) == (3, "topic")
+    client.update_topic(topic, max_attempts=None)
+    assert attempts(topic) == (5, "preset")
+
+    with pytest.raises(InvalidRequestError, match="preset"):
+        client.create_topic(f"{topic}-simple", preset="simpel")
+    assert client.create_topic(f"{topic}-simple", preset="simple", max_attempts=None)["preset"] == "simple"
+    assert attempts(f"{topic}-simple") == (0, "preset")
+
+
+def test_broker_without_presets(connect, stub):
+    refusal = {"error": 'unknown field "preset"', "code": "INVALID_ARGUMENT", "outcome": "refused"}
+    stub.responses = [(400, {}, json.dumps(refusal)), (201, {}, '{"name":"t"}')]
+
+    assert connect(stub.url).create_topic("t", max_attempts=2) == {"name": "t"}
+
+    first, second = (json.loads(body) for _, body in stub.requests)
+    assert first == {"name": "t", "preset": "standard", "max_attempts": 2}
+    assert (second["order"], second["max_attempts"], "preset" in second) == ("key", 2, False)
+
+
+def test_only_named_groups(client, topic):
+    name = client.create_topic(f"{topic}-named", default_group=False, lease_ms="2m")["name"]
+    client.publish_batch(name, range(3))
+    assert (client.list_groups(name), client.get_topic(name)["unread"]) == ([], 3)
+
+    for _ in range(2):
+        group = client.create_group(name, "tail", start="latest", max_attempts=2)
+        assert (group["depth"], group["settings"]["max_attempts"], group["settings"]["lease_ms"]) == (0, 2, 120_000)
+    with pytest.raises(ConflictError):
+        client.create_group(name, "tail", max_attempts=3)
+
+
+def test_schema_override(client, topic, caplog):
+    client.update_topic(topic, schema={"type": "object", "requierd": ["id"]})
+    assert "requierd" in caplog.text
+
+    corrected = {"type": "object", "required": ["id"]}
+    with pytest.raises(InvalidRequestError, match="backward compatible"):
+        client.update_topic(topic, schema=corrected)
+    assert client.update_topic(topic, schema=corrected, schema_force=True)["schema_version"] == 2
+
+
+def test_dead_letter_target_is_named(connect, stub, caplog):
+    stub.responses = [(200, {}, '{"dead_letters":[],"dead_letter_queue":"failed"}')]
+    assert connect(stub.url).list_dead_letters("t", partition=0) == []
+    assert "to the topic failed" in caplog.text

@@ -2,15 +2,15 @@
 
 import { randomUUID } from "node:crypto";
 
-import { checkJson, checkNames, checkNoOptions, warnOfOptions } from "./checks.js";
-import { ConflictError, OutcomeUnknownError } from "./errors.js";
+import { checkJson, checkNames, checkNoOptions, warn, warnOfOptions } from "./checks.js";
+import { ConflictError, InvalidRequestError, OutcomeUnknownError } from "./errors.js";
 import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS } from "./message.js";
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
 import { Nodes, type ClientOptions } from "./nodes.js";
 import { path, send, transaction, type Request } from "./request.js";
 import type { Balance, DeadLetterCounts, Dropped, Group, Moved, Topic, TopicSummary, Trace } from "./views.js";
 
-/** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: 60_000 }`. */
+/** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: "2m" }`. */
 export type Settings = Record<string, unknown>;
 
 export interface BatchOptions {
@@ -48,6 +48,11 @@ interface DeadLetterFields extends Pick<DeadLetter, "reason" | "error" | "attemp
   message: MessageFields;
   origin: { path: string; partition: number; sequence: number };
   standing: string;
+}
+
+interface DeadLetterPage {
+  dead_letters: DeadLetterFields[];
+  dead_letter_queue?: string;
 }
 
 /** Gives the worker access to a client's nodes. */
@@ -120,16 +125,35 @@ export class Client {
   }
 
   /**
-   * Creates a topic and its group `default`. Unless the settings say otherwise, the group keeps key order, backs off
-   * from 1 s to 30 s, and dead-letters a message after five attempts.
+   * Creates a topic. Beside the broker's settings, it takes:
+   *
+   * - `preset`, which supplies the settings that nobody sets. `standard`, the default, keeps key order, backs off, and
+   *   dead-letters a message after five attempts. `simple` has no order, backoff or attempt limit.
+   * - `default_group: false`, which omits the group `default`. If nobody reads that, its backlog only grows.
    */
   async createTopic(name: string, settings: Settings = {}): Promise<Topic> {
-    checkJson(settings, "settings");
-    return this.#send({ method: "POST", path: "/topics", body: { ...QUEUE_SETTINGS, ...settings, name } });
+    warnOfOptions(arguments[2]);
+    const { preset = "standard", ...others } = withoutUnset(settings);
+    if (others.default_group === true) delete others.default_group;
+
+    try {
+      return await this.#send({ method: "POST", path: "/topics", body: { preset, ...others, name } });
+    } catch (error) {
+      const fallback = PRESET_SETTINGS.get(preset);
+      if (!(fallback && error instanceof InvalidRequestError && error.problem.includes('"preset"'))) throw error;
+
+      // Under such a broker's own default, one slow message would stop its partition.
+      return this.#send({
+        method: "POST",
+        path: "/topics",
+        body: { max_acked_ahead: 0, ...fallback, ...others, name },
+      });
+    }
   }
 
   /** Like `createTopic`, but returns an existing topic as it is. */
   async ensureTopic(name: string, settings: Settings = {}): Promise<Topic> {
+    warnOfOptions(arguments[2]);
     try {
       return await this.createTopic(name, settings);
     } catch (error) {
@@ -156,7 +180,11 @@ export class Client {
     return topics;
   }
 
-  /** Changes settings of a topic, all or none. Group settings apply only to groups that are created later. */
+  /**
+   * Changes settings of a topic, all or none. `null` unsets one. Its groups follow, unless they set their own.
+   *
+   * `schema` adds a schema version. With `schema_force: true`, an admin can add one that is not backward compatible.
+   */
   async updateTopic(name: string, settings: Settings): Promise<Topic> {
     warnOfOptions(arguments[2]);
     return this.#send({ method: "PATCH", path: path(name), body: settings });
@@ -166,6 +194,16 @@ export class Client {
   async deleteTopic(name: string): Promise<void> {
     checkNoOptions(arguments[1]);
     await this.#send({ method: "DELETE", path: path(name), isRepeatable: false });
+  }
+
+  /**
+   * Creates a group with settings. Its `start` is "earliest" (the default), "latest", or sequences by partition.
+   *
+   * @throws {ConflictError} It exists, and differs in a given setting. Otherwise an existing group keeps its position.
+   */
+  async createGroup(topic: string, group: string, settings: Settings = {}): Promise<Group> {
+    warnOfOptions(arguments[3]);
+    return this.#send({ method: "PUT", path: path(topic, "groups", group), body: withoutUnset(settings) });
   }
 
   /** A consumer group with its counters and settings. */
@@ -178,7 +216,7 @@ export class Client {
     return (await this.#send<{ groups: Group[] }>({ method: "GET", path: path(topic, "groups") })).groups;
   }
 
-  /** Changes settings of a group, all or none. */
+  /** Changes settings of a group, all or none. `null` unsets one, so that it follows the topic. */
   async updateGroup(topic: string, group: string, settings: Settings): Promise<Group> {
     warnOfOptions(arguments[3]);
     return this.#send({ method: "PATCH", path: path(topic, "groups", group), body: settings });
@@ -205,10 +243,18 @@ export class Client {
 
   /** The dead letters that nobody has redriven, purged or acked. */
   async listDeadLetters(topic: string, options: PeekOptions = {}): Promise<DeadLetter[]> {
-    return this.#read(topic, "dlq", options, ({ dead_letters: page }: { dead_letters: DeadLetterFields[] }) => ({
-      items: page.filter(({ standing }) => ["pending", "leased", "scheduled"].includes(standing)).map(deadLetter),
-      last: page.at(-1)?.message,
-    }));
+    let target: string | undefined;
+    const found = await this.#read(topic, "dlq", options, (body: DeadLetterPage) => {
+      target = body.dead_letter_queue;
+      const unsettled = body.dead_letters.filter(({ standing }) =>
+        ["pending", "leased", "scheduled"].includes(standing),
+      );
+      return { items: unsettled.map(deadLetter), last: body.dead_letters.at(-1)?.message };
+    });
+
+    if (target)
+      warn(`${topic}/default: a redrive policy moves its dead letters to the topic ${target}; read them there`);
+    return found;
   }
 
   /** Returns dead letters to the groups in which they failed. Resolves when all are processed. */
@@ -305,6 +351,16 @@ function deadLetter({ message, origin, reason, error, attempts }: DeadLetterFiel
   return { message: new Message(message), group, partition, sequence, reason, error, attempts };
 }
 
-/** Without these, the queue of a topic that is created over HTTP ignores key order, and retries at once and forever. */
-const QUEUE_SETTINGS = { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 };
+function withoutUnset(settings: Settings): Settings {
+  checkJson(settings, "settings");
+  return Object.fromEntries(
+    Object.entries({ ...settings }).filter(([, value]) => value !== undefined && value !== null),
+  );
+}
+
+/** The presets, for a broker from before `apply_version` 3. */
+const PRESET_SETTINGS = new Map<unknown, Settings>([
+  ["standard", { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 }],
+  ["simple", {}],
+]);
 const PAGE_MAX = 1000;

@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkJson } from "./checks.js";
+import { checkJson, warn } from "./checks.js";
 import {
   AuthenticationError,
   ConflictError,
@@ -19,7 +19,7 @@ import {
 import type { Nodes } from "./nodes.js";
 
 export interface Request {
-  method: "GET" | "POST" | "PATCH" | "DELETE";
+  method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   path: string;
   query?: Record<string, string | number | undefined>;
   body?: object;
@@ -154,6 +154,7 @@ async function attempt(
     signal?.removeEventListener("abort", abort);
   }
   const body = parseJson(target.includes("payload_encoding=base64") ? quoteLongIds(text) : text);
+  for (const warning of body?.warnings ?? []) warn(warning);
   if (response.status === 204 || (response.ok && body)) return { body };
   const retryAfterMs = response.status === 429 ? 1000 * Number(response.headers.get("retry-after")) || 0 : 0;
   return { error: errorOfResponse(url, response.status, body, text), isStale: body?.stale, retryAfterMs };
@@ -186,6 +187,7 @@ function errorWithoutResponse(url: string, cause: SystemError): MortarMQError {
 }
 
 interface Body {
+  warnings?: string[];
   error?: string;
   code?: string;
   outcome?: string;

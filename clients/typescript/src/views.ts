@@ -1,5 +1,10 @@
 /** The main fields of the broker's responses, under the names that the HTTP API gives them. */
 
+export type Preset = "standard" | "simple";
+
+/** Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset. */
+export type Source = "group" | "topic" | "cluster" | "preset" | "stored";
+
 export interface TopicSummary {
   name: string;
   partitions: number;
@@ -10,6 +15,10 @@ export interface TopicSummary {
 
 export interface Topic extends TopicSummary {
   settings: Record<string, string | number | boolean>;
+  sources?: Record<string, Source>;
+  preset?: Preset;
+  /** The messages that wait for the topic's first group, if there are any. */
+  unread?: number;
   schema_version: number;
   partition_stats: { index: number; first_seq: number; last_seq: number; depth: number; size_bytes: number }[];
 }
@@ -24,12 +33,25 @@ export interface Counters {
   depth: number;
 }
 
+/** Why messages are not being delivered. */
+export interface Wait {
+  reason: string;
+  /** Whether a limit or a fault holds them back. */
+  blocking: boolean;
+  partition: number;
+  sequence?: number;
+  detail: string;
+  remedy?: string;
+}
+
 export interface Group extends Counters {
   in_flight: number;
   scheduled: number;
   dropped_by: Record<string, number>;
   retries_by: Record<string, number>;
   settings: Record<string, string | number | boolean>;
+  sources?: Record<string, Source>;
+  waiting?: Wait[];
 }
 
 export interface Balance {
@@ -54,7 +76,7 @@ export interface TraceEvent {
 export interface Trace {
   events: TraceEvent[];
   /** The state of the message in each group. */
-  standing: { path: string; standing: string }[];
+  standing: { path: string; standing: string; waiting?: Wait }[];
 }
 
 export interface Dropped {

@@ -123,3 +123,52 @@ test("a name cannot select another route", async () => {
   }
   assert.equal((await client.getGroup(topic)).group, "default");
 });
+
+test("presets and unsetting", async () => {
+  const topic = await newTopic({ preset: undefined });
+  const attempts = ({ settings, sources }) => [settings.max_attempts, sources.max_attempts];
+
+  assert.deepEqual(attempts(await client.updateGroup(topic, "default", { max_attempts: 2 })), [2, "group"]);
+  assert.deepEqual(attempts(await client.updateGroup(topic, "default", { max_attempts: null })), [5, "preset"]);
+  assert.deepEqual(attempts(await client.getGroup(await newTopic({ preset: "simple" }))), [0, "preset"]);
+  await assert.rejects(newTopic({ preset: "simpel" }), /preset/);
+});
+
+test("a broker without presets", async (t) => {
+  const refusal = failure(400, "INVALID_ARGUMENT", "refused", { error: 'unknown field "preset"' });
+  const { url, requests } = await stub(t, refusal, [201, '{"name":"t"}']);
+
+  await new Client(url).createTopic("t", { max_attempts: 2, order: undefined });
+
+  const [first, second] = requests.map((body) => JSON.parse(body));
+  assert.deepEqual(first, { name: "t", preset: "standard", max_attempts: 2 });
+  assert.deepEqual([second.order, second.max_attempts, second.preset], ["key", 2, undefined]);
+});
+
+test("only named groups", async () => {
+  const topic = await newTopic({ default_group: false, lease_ms: "2m" });
+  await client.publishBatch(topic, batchOf(3));
+  assert.deepEqual([await client.listGroups(topic), (await client.getTopic(topic)).unread], [[], 3]);
+
+  const { depth, settings } = await client.createGroup(topic, "tail", { start: "latest", max_attempts: 2 });
+  assert.deepEqual([depth, settings.max_attempts, settings.lease_ms], [0, 2, 120_000]);
+  await assert.rejects(client.createGroup(topic, "tail", { max_attempts: 3 }), ConflictError);
+});
+
+test("a schema override", async (t) => {
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  const topic = await newTopic({ schema: { type: "object", requierd: ["id"] } });
+  assert.match(mock.calls[0].arguments[0], /requierd/);
+
+  const schema = { type: "object", required: ["id"] };
+  await assert.rejects(client.updateTopic(topic, { schema }), /backward compatible/);
+  assert.equal((await client.updateTopic(topic, { schema, schema_force: true })).schema_version, 2);
+});
+
+test("a dead-letter target is named", async (t) => {
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  const { url } = await stub(t, [200, '{"dead_letters":[],"dead_letter_queue":"failed"}']);
+
+  assert.deepEqual(await new Client(url).listDeadLetters("t", { partition: 0 }), []);
+  assert.match(mock.calls[0].arguments[0], /to the topic failed/);
+});

@@ -9,14 +9,17 @@ from urllib.parse import quote
 
 from . import views
 from ._retry import Request
-from .errors import ConflictError, OutcomeUnknownError, RefusedError
-from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch
+from .errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError
+from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]
 
-# Without these, the queue of a topic that is created over HTTP ignores key order, and retries at once and forever.
-_QUEUE_SETTINGS = {"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30_000}
+# The presets, for a broker from before `apply_version` 3.
+_PRESET_SETTINGS: dict[str, dict[str, object]] = {
+    "standard": {"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30_000},
+    "simple": {},
+}
 _PAGE_MAX = 1000
 # The broker may hang up on a larger request. That is an unknown outcome, which a worker would repeat forever.
 _TRANSACTION_BYTES_MAX = 16 * 2**20
@@ -102,15 +105,28 @@ def ack_and_publish(
     return _published(body) if "messages" in body else None
 
 
-def create_topic(name: str, *, exist_ok: bool = False, **settings: object) -> Operation[views.Topic]:
-    """Creates a topic and its group `default`, with settings such as `partitions=1` or `lease_ms=60_000`.
+def create_topic(
+    name: str,
+    *,
+    exist_ok: bool = False,
+    preset: views.Preset = "standard",
+    default_group: bool = True,
+    **settings: object,
+) -> Operation[views.Topic]:
+    """Creates a topic, with settings such as `partitions=1` or `lease_ms="2m"`.
 
-    By default the group keeps key order, backs off from 1 s to 30 s, and dead-letters a message after five attempts.
-    With `exist_ok`, an existing topic is returned as it is.
+    Args:
+        exist_ok: Return an existing topic as it is.
+        preset: Supplies the settings that nobody sets. `standard` keeps key order, backs off, and dead-letters a
+            message after five attempts. `simple` has no order, backoff or attempt limit.
+        default_group: Whether to create the group `default` now. If nobody reads it, its backlog only grows.
     """
-    body = _QUEUE_SETTINGS | settings | {"name": name}
+    body = {key: value for key, value in settings.items() if value is not None} | {"name": name}
+    if default_group is not True:
+        body["default_group"] = default_group
+
     try:
-        return cast(views.Topic, (yield Request("POST", "/topics", body=body)))
+        return cast(views.Topic, (yield from _create_topic(body, "standard" if preset is None else preset)))
     except (ConflictError, OutcomeUnknownError) as error:
         if not (exist_ok and _says_that_topic_exists(error)):
             raise
@@ -133,7 +149,10 @@ def list_topics() -> Operation[list[views.TopicSummary]]:
 
 
 def update_topic(name: str, **settings: object) -> Operation[views.Topic]:
-    """Changes settings of a topic, all or none. Group settings apply only to groups that are created later."""
+    """Changes settings of a topic, all or none. `None` unsets one. Its groups follow, unless they set their own.
+
+    `schema` adds a schema version. With `schema_force=True`, an admin can add one that is not backward compatible.
+    """
     return cast(views.Topic, (yield Request("PATCH", path(name), body=settings)))
 
 
@@ -153,6 +172,15 @@ def peek(topic: str, *, partition: int | None = None, start: int = 1, limit: int
     return found[:limit]
 
 
+def create_group(topic: str, group: str, **settings: object) -> Operation[views.Group]:
+    """Creates a group with settings. Its `start` is "earliest" (the default), "latest", or sequences by partition.
+
+    An existing group keeps its position. If it differs in a given setting, this raises `ConflictError`.
+    """
+    body = {key: value for key, value in settings.items() if value is not None}
+    return cast(views.Group, (yield Request("PUT", path(topic, "groups", group), body=body)))
+
+
 def get_group(topic: str, group: str = "default") -> Operation[views.Group]:
     """A consumer group with its counters and settings."""
     return cast(views.Group, (yield Request("GET", path(topic, "groups", group))))
@@ -164,7 +192,7 @@ def list_groups(topic: str) -> Operation[list[views.Group]]:
 
 
 def update_group(topic: str, group: str = "default", **settings: object) -> Operation[views.Group]:
-    """Changes settings of a group, all or none."""
+    """Changes settings of a group, all or none. `None` unsets one, so that it follows the topic."""
     return cast(views.Group, (yield Request("PATCH", path(topic, "groups", group), body=settings)))
 
 
@@ -189,11 +217,20 @@ def purge(topic: str, *, group: str | None = None) -> Operation[views.Dropped]:
 def list_dead_letters(topic: str, *, partition: int | None = None, limit: int = 100) -> Operation[list[DeadLetter]]:
     """Up to `limit` dead letters that nobody has redriven, purged or acked, one partition after another."""
     found: list[DeadLetter] = []
+    body: dict[str, Any] = {}
     for index in (yield from _partitions(topic, partition)):
         first = 1
-        while len(found) < limit and (page := (yield _page(topic, "dlq", index, first, _PAGE_MAX))["dead_letters"]):
+        while len(found) < limit:
+            body = yield _page(topic, "dlq", index, first, _PAGE_MAX)
+            if not (page := body["dead_letters"]):
+                break
             found += (_dead_letter(it) for it in page if it["standing"] in ("pending", "leased", "scheduled"))
             first = page[-1]["message"]["sequence"] + 1
+
+    if target := body.get("dead_letter_queue"):
+        log.warning(
+            "%s/default: a redrive policy moves its dead letters to the topic %s; read them there", topic, target
+        )
     return found[:limit]
 
 
@@ -246,6 +283,17 @@ def _produce(
 
 def _published(body: dict[str, Any]) -> list[Published]:
     return [Published(it["partition"], it["offset"] + 1, "deduplicated" in it) for it in body["messages"]]
+
+
+def _create_topic(body: dict[str, object], preset: str) -> Operation[Any]:
+    try:
+        return (yield Request("POST", "/topics", body=body | {"preset": preset}))
+    except InvalidRequestError as error:
+        if '"preset"' not in error.args[0] or preset not in _PRESET_SETTINGS:
+            raise
+
+    # Under such a broker's own default, one slow message would stop its partition.
+    return (yield Request("POST", "/topics", body={"max_acked_ahead": 0} | _PRESET_SETTINGS[preset] | body))
 
 
 def _says_that_topic_exists(error: ConflictError | OutcomeUnknownError) -> bool:

@@ -15,6 +15,7 @@ import httpx
 
 from . import errors
 from ._nodes import Nodes
+from .message import log
 
 # The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again.
 _REPEAT_WINDOW = 50.0
@@ -80,6 +81,8 @@ class Attempts:
         else:
             self.body = _parse_json(result)
             if result.status_code == 204 or (result.is_success and self.body is not None):
+                for warning in (self.body or {}).get("warnings", ()):
+                    log.warning("%s", warning)
                 return True
             error = _error_of_response(self._url, result, self.body or {})
             if self._unknown and isinstance(error, errors.StaleLeaseError) and error.acked:

@@ -1,6 +1,10 @@
 """The main fields of the broker's responses, under the names that the HTTP API gives them."""
 
-from typing import Any, NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
+
+Preset = Literal["standard", "simple"]
+Source = Literal["group", "topic", "cluster", "preset", "stored"]
+"""Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset."""
 
 
 class TopicSummary(TypedDict):
@@ -21,6 +25,10 @@ class PartitionStats(TypedDict):
 
 class Topic(TopicSummary):
     settings: dict[str, Any]
+    sources: NotRequired[dict[str, Source]]
+    preset: NotRequired[Preset]
+    unread: NotRequired[int]
+    """The messages that wait for the topic's first group, if there are any."""
     schema_version: int
     partition_stats: list[PartitionStats]
 
@@ -36,12 +44,26 @@ class Counters(TypedDict):
     depth: int
 
 
+class Wait(TypedDict):
+    """Why messages are not being delivered."""
+
+    reason: str
+    blocking: bool
+    """Whether a limit or a fault holds them back."""
+    partition: int
+    sequence: NotRequired[int]
+    detail: str
+    remedy: NotRequired[str]
+
+
 class Group(Counters):
     in_flight: int
     scheduled: int
     dropped_by: dict[str, int]
     retries_by: dict[str, int]
     settings: dict[str, Any]
+    sources: NotRequired[dict[str, Source]]
+    waiting: NotRequired[list[Wait]]
 
 
 class GroupBalance(Counters):
@@ -80,6 +102,7 @@ class TraceEvent(TypedDict):
 class Standing(TypedDict):
     path: str
     standing: str
+    waiting: NotRequired[Wait]
 
 
 class Trace(TypedDict):
