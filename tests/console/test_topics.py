@@ -200,3 +200,37 @@ def test_the_copied_snippets_run(page, node):
     counts = {it["group"]: (it["delivered"], it["in_flight"], it["depth"]) for it in groups}
     assert counts == {"default": (0, 0, 3), "console-trial": (2, 1, 1)}
     expect(page.get_by_text("ack?group=console-trial&")).to_be_visible()
+
+
+@pytest.mark.parametrize("preset", ["standard", "simple"])
+def test_create_sends_only_choices(page, node, preset):
+    page.goto(node.console)
+    page.get_by_role("button", name="Create a topic").click()
+    page.get_by_label("Name").fill("orders")
+    if preset != "standard":
+        page.get_by_label("Preset").select_option(preset)
+
+    with page.expect_request("**/v1/topics") as sent:
+        page.get_by_role("button", name="Create", exact=True).click()
+    assert sent.value.post_data_json == {"name": "orders", "preset": preset}
+    expect(fact(page, "Preset")).to_have_text(preset)
+
+
+def test_only_a_named_group(page, node):
+    page.goto(node.console)
+    page.get_by_role("button", name="Create a topic").click()
+    page.get_by_label("Default group").select_option("Omit it")
+    page.get_by_label("Name").fill("orders")
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("No group reads this topic")).to_be_visible()
+    publish(node, "orders", [{"payload": 1}])
+
+    page.get_by_role("button", name="Create a group").click()
+    assert findings(page) == []
+    page.get_by_label("Start at").select_option("latest")
+    page.get_by_label("Name").fill("audit")
+    page.keyboard.press("Enter")
+
+    expect(page.get_by_role("heading", name="Group audit")).to_be_visible()
+    groups = node.http("GET", "/v1/topics/orders/groups").json()["groups"]
+    assert [(it["group"], it["depth"]) for it in groups] == [("audit", 0)]

@@ -15,6 +15,7 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = files![
     "components/balance.js",
     "components/chart.js",
+    "components/create.js",
     "components/form.js",
     "components/group.js",
     "components/header.js",

@@ -55,6 +55,7 @@
 
 /**
  * @typedef {object} Topic
+ * @property {string} [preset]
  * @property {number} retention_ms
  * @property {number} schema_version
  * @property {Settings} settings

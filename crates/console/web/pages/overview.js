@@ -2,6 +2,7 @@
 
 import { balanceBar, equation } from "../components/balance.js";
 import { chart, SPAN_MAX_MS } from "../components/chart.js";
+import { newTopicButton } from "../components/create.js";
 import { nodeTable } from "../components/nodes.js";
 import { problems } from "../components/problems.js";
 import { card, empty, figure, heading, muted, table } from "../components/widgets.js";
@@ -10,7 +11,6 @@ import { count, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { identity } from "../lib/session.js";
 import { topicUrl } from "../lib/urls.js";
-import { newTopicButton } from "./topics.js";
 
 /** @import { Point } from "../components/chart.js" */
 /** @import { Child } from "../lib/dom.js" */

@@ -1,5 +1,6 @@
 // A topic's first tab: its size, its groups and its children.
 
+import { newGroupButton } from "../components/create.js";
 import { groupFigures } from "../components/group.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
@@ -7,6 +8,7 @@ import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { identity } from "../lib/session.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -39,6 +41,7 @@ export function topicPage({ signal, topic, query }) {
           card(["Group ", h("a", { href: topicUrl(topic, "groups", group.group) }, group.group)], groupFigures(group)),
         ),
       pager({ page, size: GROUPS_PER_PAGE, total: groups.length }, (page) => withQuery({ page })),
+      h("div", { class: "row" }, newGroupButton(topic, about.owner === identity.name)),
       children.length > 0 && card("Children", childTable(children)),
     ],
   );
@@ -46,7 +49,7 @@ export function topicPage({ signal, topic, query }) {
 }
 
 /** @type {(topic: Topic) => Child} */
-function description({ partition_stats: partitions, retention_ms, schema_version, owner, parent }) {
+function description({ partition_stats: partitions, preset, retention_ms, schema_version, owner, parent }) {
   /** @type {(value: (partition: Partition) => number) => number} */
   const sum = (value) => partitions.reduce((total, partition) => total + value(partition), 0);
   return facts(
@@ -54,6 +57,7 @@ function description({ partition_stats: partitions, retention_ms, schema_version
     ["Retained", count(sum((partition) => partition.last_seq + 1 - partition.first_seq))],
     ["Size", size(sum((partition) => partition.size_bytes))],
     ["Partitions", count(partitions.length)],
+    preset !== undefined && ["Preset", preset],
     ["Retention", retention_ms ? duration(retention_ms) : "forever"],
     schema_version > 0 && ["Schema", `version ${count(schema_version)}`],
     owner !== undefined && ["Owner", userText(owner)],

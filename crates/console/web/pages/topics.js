@@ -1,13 +1,11 @@
 // The lists of topics: all of them, and those that have dead letters.
 
 import { balanceBar } from "../components/balance.js";
-import { closeButton, form, openDialog, submitButton } from "../components/form.js";
-import { button, card, empty, field, figure, heading, muted, pager, table } from "../components/widgets.js";
-import { request } from "../lib/api.js";
+import { newTopicButton } from "../components/create.js";
+import { card, empty, figure, heading, muted, pager, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { count, plural, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
-import { needs } from "../lib/session.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
@@ -119,29 +117,3 @@ export function deadLetterTopicsPage({ signal }) {
 /** @type {() => HTMLElement} */
 export const noDeadLetters = () =>
   empty("No dead letters", "A message becomes one when its last attempt fails, or when a consumer rejects it.");
-
-/** @type {() => HTMLElement} */
-export const newTopicButton = () => button("Create a topic", newTopicDialog, { class: "primary", ...needs("create") });
-
-/** @returns {void} */
-function newTopicDialog() {
-  const name = h("input", { required: true, autocapitalize: "none", spellcheck: "false" });
-  const partitions = h("input", { type: "number", min: 1, max: 1024, placeholder: "Cluster default" });
-  const attempts = h("input", { type: "number", min: 0, max: 1000, value: 5, required: true });
-  const fields = [
-    field("Name", name, "Letters, digits, dots, hyphens and underscores."),
-    field("Partitions", partitions, "You can add more later."),
-    field("Attempts", attempts, "A message that fails this often becomes a dead letter. 0 means no limit."),
-  ];
-  const create = async () => {
-    const body = {
-      name: name.value.trim(),
-      partitions: partitions.valueAsNumber || undefined,
-      max_attempts: attempts.valueAsNumber,
-    };
-    await request("POST", "v1/topics", { body });
-    location.hash = topicUrl(body.name);
-    return undefined;
-  };
-  openDialog("Create a topic", form(fields, [closeButton("Cancel"), submitButton("Create")], create));
-}

@@ -1,0 +1,92 @@
+// The dialogs that create a topic or a group. They send only what the user has set, so that the defaults apply.
+
+import { ApiError, request, topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { needs } from "../lib/session.js";
+import { topicUrl } from "../lib/urls.js";
+import { closeButton, form, openDialog, submitButton } from "./form.js";
+import { button, field } from "./widgets.js";
+
+/** The preset `standard`, for a cluster that has not finished its upgrade to `apply_version` 3. */
+const STANDARD = { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 };
+const NAME_HINT = "Letters, digits, dots, hyphens and underscores.";
+
+/** @type {() => HTMLElement} */
+export const newTopicButton = () => button("Create a topic", newTopicDialog, { class: "primary", ...needs("create") });
+
+/** @type {(topic: string, isOwner: boolean) => HTMLElement} */
+export const newGroupButton = (topic, isOwner) =>
+  button("Create a group", newGroupDialog.bind(null, topic), isOwner ? {} : needs("consume", topic));
+
+/** @returns {void} */
+function newTopicDialog() {
+  const name = nameInput();
+  const preset = select({ standard: "standard", simple: "simple" });
+  const partitions = h("input", { type: "number", min: 1, max: 1024, placeholder: "Default" });
+  const attempts = h("input", { type: "number", min: 0, max: 1000, placeholder: "Default" });
+  const defaultGroup = select({ now: "Create it now", later: "Omit it" });
+  const fields = [
+    field("Name", name, NAME_HINT),
+    field(
+      "Preset",
+      preset,
+      "Standard has order by key, five attempts and backoff. Simple has no order, attempt limit or backoff.",
+    ),
+    field("Partitions", partitions, "You can add more later."),
+    field("Attempts", attempts, "A message that fails this often becomes a dead letter. 0 means no limit."),
+    field("Default group", defaultGroup, "Omit it if all consumers use other groups, or its backlog only grows."),
+  ];
+
+  const create = async () => {
+    const body = {
+      name: name.value.trim(),
+      ...(partitions.value && { partitions: partitions.valueAsNumber }),
+      ...(attempts.value && { max_attempts: attempts.valueAsNumber }),
+      ...(defaultGroup.value === "later" && { default_group: false }),
+    };
+    await createTopic(body, preset.value);
+    location.hash = topicUrl(body.name);
+    return undefined;
+  };
+  openDialog("Create a topic", form(fields, [closeButton("Cancel"), submitButton("Create")], create));
+}
+
+/** @type {(body: object, preset: string) => Promise<void>} */
+async function createTopic(body, preset) {
+  try {
+    await request("POST", "v1/topics", { body: { ...body, preset } });
+  } catch (error) {
+    if (!(error instanceof ApiError && error.status === 400 && error.message.includes('"preset"'))) throw error;
+    await request("POST", "v1/topics", {
+      body: { max_acked_ahead: 0, ...(preset === "standard" && STANDARD), ...body },
+    });
+  }
+}
+
+/** @type {(topic: string) => void} */
+function newGroupDialog(topic) {
+  const name = nameInput();
+  const start = select({ earliest: "The oldest retained message", latest: "The next new message" });
+  const fields = [
+    field("Name", name, NAME_HINT),
+    field("Start at", start, "A group that already exists keeps its position."),
+  ];
+
+  const create = async () => {
+    const group = name.value.trim();
+    // The browser removes such a segment, so the request would go to another route.
+    if (["", ".", ".."].includes(group)) throw new Error(`"${group}" is not a valid name.`);
+
+    await request("PUT", topicPath(topic, "groups", group), { body: { start: start.value } });
+    location.hash = topicUrl(topic, "groups", group);
+    return undefined;
+  };
+  openDialog("Create a group", form(fields, [closeButton("Cancel"), submitButton("Create")], create));
+}
+
+/** @type {() => HTMLInputElement} */
+const nameInput = () => h("input", { required: true, autocapitalize: "none", spellcheck: "false" });
+
+/** @type {(labels: Record<string, string>) => HTMLSelectElement} */
+const select = (labels) =>
+  h("select", {}, ...Object.entries(labels).map(([value, label]) => h("option", { value }, label)));
