@@ -155,6 +155,7 @@ def test_a_setting_that_deletes_data_or_is_permanent_needs_confirmation(page, no
     create(node, "orders")
     dialog = page.get_by_role("dialog")
     for path, key, value, warning in [
+        ("", "retention_ms", 864_000_000, "older than 10 d will be deleted"),
         ("", "retention_ms", 3_600_000, "older than 1 h will be deleted"),
         ("", "retention_bytes", 2048, "beyond 2 KiB per partition will be deleted"),
         ("", "retention_bytes", 1024, "beyond 1 KiB"),
@@ -234,3 +235,42 @@ def test_only_a_named_group(page, node):
     expect(page.get_by_role("heading", name="Group audit")).to_be_visible()
     groups = node.http("GET", "/v1/topics/orders/groups").json()["groups"]
     assert [(it["group"], it["depth"]) for it in groups] == [("audit", 0)]
+
+
+def test_sources_units_and_unsetting(page, node):
+    node.http("PATCH", "/v1/defaults", {"credit_count": 9})
+    create(node, "orders", preset="standard", lease_ms=5000)
+    page.goto(f"{node.console}#/topics/orders/groups/default")
+    lease = page.get_by_label("lease_ms")
+
+    def source(key):
+        return page.locator(".field", has=page.get_by_label(key, exact=True)).locator(".badge")
+
+    expect(source("credit_count")).to_have_text("cluster default")
+    expect(source("order")).to_have_text("from the preset")
+    expect(source("lease_ms")).to_have_text("set on the topic")
+    expect(page.get_by_role("button", name="Unset")).to_have_count(0)
+
+    for text, stored in [("5000", "5000"), ("2m", "120000")]:
+        lease.fill(text)
+        lease.press("Enter")
+        expect(source("lease_ms")).to_have_text("set on the group")
+        expect(lease).to_have_value(stored)
+
+        page.get_by_role("button", name="Unset").click()
+        page.keyboard.press("Enter")
+        expect(source("lease_ms")).to_have_text("set on the topic")
+        expect(lease).to_have_value("5000")
+
+
+def test_units_and_unsetting_need_confirmation(page, node):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders/settings")
+    control = page.get_by_label("retention_ms", exact=True)
+
+    for text, warning, stored in [("2h", "older than 2h", "7200000"), ("", "inherited value", "604800000")]:
+        control.fill(text)
+        control.press("Enter")
+        expect(page.get_by_role("dialog")).to_contain_text(warning)
+        page.get_by_role("button", name="Save anyway").click()
+        expect(control).to_have_value(stored)

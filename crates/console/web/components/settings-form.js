@@ -2,19 +2,29 @@
 
 import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { duration, size } from "../lib/format.js";
+import { duration, readable, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
 import { closeButton, form, openDialog, submitButton } from "./form.js";
-import { button, field, muted } from "./widgets.js";
+import { badge, button, field, muted } from "./widgets.js";
 
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Settings } from "../lib/types.js" */
+/** @import { Configured } from "../lib/types.js" */
 
 /** @typedef {Record<string, { type: string, description: string, enum?: string[] }>} Schema */
 /** @typedef {{ components: { schemas: Record<"ChangeTopic" | "GroupSettings", { properties: Schema }> } }} OpenApi */
+/** @typedef {number | boolean | string | null} Value `null` unsets a setting. */
 
 /** The settings that are changed most often come first, and the others follow by name. */
 const FIRST = /^(partitions|retention_.*|lease_ms|max_attempts|order|retry_.*)$/;
+
+/** @type {Record<string, string>} */
+const SOURCES = {
+  group: "set on the group",
+  topic: "set on the topic",
+  cluster: "cluster default",
+  preset: "from the preset",
+  stored: "from before the upgrade",
+};
 
 /** @type {OpenApi | undefined} */
 let openApi;
@@ -32,75 +42,164 @@ export async function loadSchemas(reader) {
 /**
  * A form that sends only the keys that were edited, so it does not undo someone else's change of another key. The other
  * fields follow the node.
- * @param {{ signal: AbortSignal, path: string, settings: Settings, schema: Schema, forbidden: string | false }} options
+ * @param {object} options
+ * @param {AbortSignal} options.signal
+ * @param {string} options.path
+ * @param {"topic" | "group"} options.level
+ * @param {Configured} options.initial
+ * @param {Schema} options.schema
+ * @param {string | false} options.forbidden
  * @returns {HTMLElement}
  */
-export function settingsForm({ signal, path, settings, schema, forbidden }) {
-  const ordered = Object.entries(schema).sort(([one], [other]) => Number(FIRST.test(other)) - Number(FIRST.test(one)));
-  const rows = ordered.flatMap(([key, { type, description, enum: names }]) => {
-    if (!(key in settings)) return [];
-    const choices = type === "boolean" ? ["true", "false"] : names;
-    const options = choices?.map((choice) => h("option", {}, choice));
-    const control = options ? h("select", {}, options) : h("input", { inputmode: "numeric", required: true });
-    control.disabled = Boolean(forbidden);
-    const meaning = h("b");
-    const explain = () => (meaning.textContent = inUnits(key, Number(control.value)));
-    const element = field(key, control, [meaning, description.replaceAll("`", "").replace(/ Accepts .*/, "")]);
-    const row = { key, type, control, explain, element, isEdited: false };
-    control.oninput = () => {
-      row.isEdited = true;
-      explain();
-    };
-    return row;
-  });
-  /** @type {(current: { settings: Settings }) => undefined} */
-  const follow = ({ settings }) => {
-    for (const { key, control, explain, isEdited } of rows) {
-      if (isEdited || control.value === String(settings[key])) continue;
-      control.value = String(settings[key]);
-      explain();
-    }
+export function settingsForm({ signal, path, level, initial, schema, forbidden }) {
+  const rows = Object.entries(schema)
+    .filter(([key]) => key in initial.settings)
+    .sort(([one], [other]) => Number(FIRST.test(other)) - Number(FIRST.test(one)))
+    .map(([key, property]) => new Row(key, property, { level, disabled: Boolean(forbidden) }));
+
+  /** @type {(current: Configured) => undefined} */
+  const follow = (current) => {
+    for (const row of rows) row.follow(current);
   };
-  follow({ settings });
+  follow(initial);
   const poll = live(signal, (reader) => reader.get(path), follow);
   // The fields are already filled, so there is no loading to show.
   poll.replaceChildren();
+
   const save = async () => {
     const edits = rows
       .filter((row) => row.isEdited)
-      .map((row) => ({ row, text: row.control.value, value: parse(row, row.control.value) }));
-    /** @type {{ settings: Settings }} */
-    const { settings: current } = await request("GET", path, { signal });
-    const changes = edits.filter(({ row, value }) => value !== current[row.key]);
+      .map((row) => ({ row, text: row.control.value, value: row.parse() }));
+    /** @type {Configured} */
+    const current = await request("GET", path, { signal });
+    const changes = edits.filter(({ row, value }) => row.isChangedBy(value, current));
+
+    const risks = changes.flatMap(({ row, value }) => warning(row.key, value, current) ?? []);
+    if (risks.length > 0 && !(await isConfirmed(risks))) return undefined;
+
     const body = Object.fromEntries(changes.map(({ row, value }) => [row.key, value]));
-    const warnings = changes.flatMap(
-      ({ row: { key }, value }) => warning(key, Number(current[key]), Number(value)) ?? [],
-    );
-    if (warnings.length > 0 && !(await isConfirmed(warnings))) return undefined;
-    if (changes.length > 0) await request("PATCH", path, { body });
+    /** @type {{ warnings?: string[] }} */
+    const { warnings = [] } = changes.length > 0 ? await request("PATCH", path, { body }) : {};
     for (const { row, text } of edits) row.isEdited = row.control.value !== text;
     refresh();
-    return changes.length > 0 ? `Saved ${Object.keys(body).join(", ")}.` : "Nothing was changed.";
+
+    if (changes.length === 0) return "Nothing was changed.";
+    return [`Saved ${Object.keys(body).join(", ")}.`, warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
   };
   const fields = h("div", { class: "settings" }, ...rows.map(({ element }) => element));
   return form([fields, poll], forbidden ? muted(forbidden) : submitButton("Save changes"), save);
 }
 
-/** What a change does, if it can delete data or cannot be undone. @type {(key: string, from: number, to: number) => string | undefined} */
-function warning(key, from, to) {
-  if (key === "partitions" && to > from) {
-    return `The number of partitions grows from ${from} to ${to}, and can never be lowered. Keys may move to other partitions, so their order is not kept across the change.`;
+/** The field of one setting, with its source. An empty field stands for "unset". */
+class Row {
+  isEdited = false;
+  #meaning = h("b");
+  #source = badge("");
+  #unset = button("Unset", () => {
+    this.control.value = "";
+    this.control.focus();
+    this.#edit();
+  });
+
+  /**
+   * @param {string} key
+   * @param {Schema[string]} property
+   * @param {{ level: string, disabled: boolean }} options
+   */
+  constructor(key, { type, description, enum: names }, { level, disabled }) {
+    this.key = key;
+    this.type = type;
+    this.level = level;
+
+    const choices = type === "boolean" ? ["true", "false"] : names;
+    const options = choices?.map((choice) => h("option", {}, choice));
+    this.control = options
+      ? h("select", { disabled }, h("option", { value: "", hidden: true }, "unset"), options)
+      : h("input", { disabled, required: key === "partitions", placeholder: "unset", spellcheck: "false" });
+    this.control.oninput = this.#edit.bind(this);
+    this.#unset.title = `Unset ${key}`;
+
+    this.element = field(key, this.control, [
+      this.#meaning,
+      description.replaceAll("`", "").replace(/ Accepts .*/, ""),
+    ]);
+    this.control.after(h("div", { class: "row small source" }, this.#source, this.#unset));
   }
-  if (key === "keep_settled" && !to) return "Stored messages that every group has settled will be deleted.";
+
+  /** @type {(current: Configured) => void} */
+  follow(current) {
+    if (this.isEdited) return;
+
+    const source = current.sources?.[this.key] ?? "";
+    const isOwn = this.#isOwn(current);
+    this.#showSource(SOURCES[source] ?? source, isOwn ? "info" : "plain");
+    this.#unset.hidden = !source || !isOwn || this.control.disabled || this.control.required;
+
+    const text = String(current.settings[this.key]);
+    if (this.control.value !== text) this.control.value = text;
+    this.#meaning.textContent = inUnits(this.key, Number(text));
+  }
+
+  /** A value with a unit stays text, which the node parses. @returns {Value} */
+  parse() {
+    const text = this.control.value.trim();
+    if (!text) return null;
+    if (this.type !== "integer") return this.type === "boolean" ? text === "true" : text;
+    if (/^\d{1,15}$/.test(text)) return Number(text);
+    if (/_(ms|bytes)$/.test(this.key)) return text;
+    throw new Error(`${this.key} must be a whole number of at most 15 digits.`);
+  }
+
+  /** Entering the inherited value is a change too: it sets it. @type {(value: Value, current: Configured) => boolean} */
+  isChangedBy(value, current) {
+    return this.#isOwn(current) ? value !== current.settings[this.key] : value !== null;
+  }
+
+  /** @type {(current: Configured) => boolean} */
+  #isOwn({ sources }) {
+    return [this.level, "stored", undefined].includes(sources?.[this.key]);
+  }
+
+  /** @returns {void} */
+  #edit() {
+    this.isEdited = true;
+    this.#showSource("not saved", "warn");
+    this.#meaning.textContent = inUnits(this.key, Number(this.control.value));
+  }
+
+  /** @type {(text: string, tone: string) => void} */
+  #showSource(text, tone) {
+    this.#source.textContent = text;
+    this.#source.className = `badge ${tone}`;
+    this.#source.hidden = !text;
+  }
+}
+
+/** What a change does, if it can delete data or cannot be undone. @type {(key: string, to: Value, current: Configured) => string | undefined} */
+function warning(key, to, { settings, sources }) {
+  const from = Number(settings[key]);
+  if (key === "partitions" && Number(to) > from) {
+    return `The number of partitions grows from ${from} to ${Number(to)}, and can never be lowered. Keys may move to other partitions, so their order is not kept across the change.`;
+  }
+
+  const limit = typeof to === "number" ? (key.endsWith("_ms") ? duration : size)(to) : readable(String(to));
   /** @type {Record<string, string>} */
-  const limits = {
-    retention_ms: `Messages and dead letters older than ${duration(to)} will be deleted, even if unsettled.`,
-    retention_bytes: `The oldest messages and dead letters beyond ${size(to)} per partition will be deleted, even if unsettled.`,
-    ttl_ms: `New messages without their own TTL will be dropped if they are not consumed within ${duration(to)}.`,
-    expire_idle_ms: `A group with this setting will be deleted after ${duration(to)} without a consumer, and its unsettled messages dropped.`,
+  const effects = {
+    keep_settled: "Stored messages that every group has settled will be deleted.",
+    retention_ms: `Messages and dead letters older than ${limit} will be deleted, even if unsettled.`,
+    retention_bytes: `The oldest messages and dead letters beyond ${limit} per partition will be deleted, even if unsettled.`,
+    ttl_ms: `New messages without their own TTL will be dropped if they are not consumed within ${limit}.`,
+    expire_idle_ms: `A group with this setting will be deleted after ${limit} without a consumer, and its unsettled messages dropped.`,
   };
-  // For all of these, 0 means no limit.
-  return to > 0 && (from === 0 || to < from) ? limits[key] : undefined;
+  const effect = effects[key];
+  if (to === null)
+    return effect && `${key} will take its inherited value. If that is stricter, messages may be deleted.`;
+  if (typeof to === "boolean") return to ? undefined : effect;
+
+  // For all limits, 0 means none. A default may spare unsettled messages, so even a higher limit can delete some.
+  const isDefault = ["preset", "cluster"].includes(sources?.[key] ?? "");
+  const mayDelete = typeof to === "string" ? /[1-9]/.test(to) : to > 0 && (from === 0 || to < from || isDefault);
+  return mayDelete ? effect : undefined;
 }
 
 /** @type {(warnings: string[]) => Promise<boolean>} */
@@ -118,13 +217,6 @@ function isConfirmed(warnings) {
       resolve(dialog.returnValue === "save");
     });
   });
-}
-
-/** @type {(setting: { key: string, type: string }, text: string) => number | boolean | string} */
-function parse({ key, type }, text) {
-  if (type !== "integer") return type === "boolean" ? text === "true" : text;
-  if (/^\s*\d{1,15}\s*$/.test(text)) return Number(text);
-  throw new Error(`${key} must be a whole number of at most 15 digits.`);
 }
 
 /** @type {(key: string, value: number) => string} */

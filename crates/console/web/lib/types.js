@@ -51,6 +51,8 @@
 
 /** @typedef {Record<string, number | boolean | string>} Settings */
 
+/** @typedef {{ settings: Settings, sources?: Record<string, string> }} Configured A topic or a group. */
+
 /** @typedef {{ index: number, first_seq: number, last_seq: number, depth: number, size_bytes: number }} Partition */
 
 /**

@@ -36,9 +36,10 @@ export function groupPage({ signal, topic, group, query }) {
     signal,
     async (reader) => {
       await topicId(topic, reader);
-      return { settings: (await load(reader)).settings, schema: (await loadSchemas(reader)).group };
+      return { initial: await load(reader), schema: (await loadSchemas(reader)).group };
     },
-    (found) => card("Settings", settingsForm({ signal, path, forbidden: whyUnmanaged(topic), ...found })),
+    (found) =>
+      card("Settings", settingsForm({ signal, path, level: "group", forbidden: whyUnmanaged(topic), ...found })),
     { once: true },
   );
   return [detailHeading(`Group ${group}`, topic, "Groups"), figures, settings];

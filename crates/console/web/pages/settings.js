@@ -1,4 +1,4 @@
-// A topic's settings, and the defaults of its future groups.
+// A topic's settings, and those that its groups inherit.
 
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { topicFrame } from "../components/topic-frame.js";
@@ -17,15 +17,15 @@ export function settingsPage({ signal, topic }) {
   const content = live(
     signal,
     async (reader) => ({ about: /** @type {Topic} */ (await reader.get(path)), schemas: await loadSchemas(reader) }),
-    ({ about: { settings, owner }, schemas }) => {
+    ({ about, schemas }) => {
       const forbidden =
-        !identity.admin && owner !== identity.name && "Only the topic's owner or an admin can change it.";
+        !identity.admin && about.owner !== identity.name && "Only the topic's owner or an admin can change it.";
       return [
-        card("Topic", settingsForm({ signal, path, settings, schema: schemas.topic, forbidden })),
+        card("Topic", settingsForm({ signal, path, level: "topic", initial: about, schema: schemas.topic, forbidden })),
         card(
-          "Defaults for new groups",
-          settingsForm({ signal, path, settings, schema: schemas.group, forbidden }),
-          muted("An existing group has its settings on its own page."),
+          "Defaults for its groups",
+          settingsForm({ signal, path, level: "topic", initial: about, schema: schemas.group, forbidden }),
+          muted("A group follows these unless it sets its own."),
         ),
       ];
     },
