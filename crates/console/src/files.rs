@@ -26,6 +26,7 @@ const FILES: &[(&str, &str)] = files![
     "components/settle.js",
     "components/timeline.js",
     "components/topic-frame.js",
+    "components/waiting.js",
     "components/widgets.js",
     "icon.svg",
     "lib/api.js",

@@ -3,7 +3,7 @@
 import { h, svg } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 
-/** @import { Balance } from "../lib/types.js" */
+/** @import { Balance, Totals } from "../lib/types.js" */
 
 /** @type {[keyof Balance, string][]} */
 const PARTS = [
@@ -15,6 +15,9 @@ const PARTS = [
 
 /** One failed message among millions must still be visible. */
 const SHARE_MIN = 0.012;
+
+/** Messages that wait for a topic's first group are in no balance. @type {(totals: Totals) => number} */
+export const backlogOf = ({ depth, unread = 0 }) => depth + unread;
 
 /** @type {(parts: { name: string, value: number }[], label: string) => SVGElement} */
 export function bar(parts, label) {

@@ -4,13 +4,14 @@ import { h } from "../lib/dom.js";
 import { count, duration, words } from "../lib/format.js";
 import { balanceBar, equation } from "./balance.js";
 import { CAUSES } from "./timeline.js";
+import { waitReasons } from "./waiting.js";
 import { facts, figure, muted } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Group } from "../lib/types.js" */
 
-/** @type {(group: Group) => Child} */
-export function groupFigures(group) {
+/** @type {(topic: string, group: Group) => Child} */
+export function groupFigures(topic, group) {
   const { depth, in_flight, scheduled, members } = group;
   const figures = facts(
     ["Oldest waiting", age(group.oldest_ready_s, depth > in_flight + scheduled)],
@@ -24,7 +25,7 @@ export function groupFigures(group) {
     group.dropped > 0 && ["Dropped by reason", breakdown(group.dropped_by, {})],
   );
   reasons.classList.add("wide");
-  return [balanceBar(group), equation(group), figures, reasons];
+  return [balanceBar(group), equation(group), figures, reasons, waitReasons(topic, group.waiting ?? [])];
 }
 
 /** @type {(seconds: number, exists: boolean) => Child} */

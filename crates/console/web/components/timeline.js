@@ -5,6 +5,7 @@ import { h } from "../lib/dom.js";
 import { count, dateTime, plural, preciseClock, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { topicUrl } from "../lib/urls.js";
+import { waitReasons } from "./waiting.js";
 import { badge, card, muted, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -43,20 +44,22 @@ const EVENTS_MAX = 200;
  * @returns {HTMLElement}
  */
 export const timeline = (signal, { topic, partition, sequence }) =>
-  live(signal, (reader) => reader.get(topicPath(topic, "trace"), { partition, sequence }), view, { isCostly: true });
+  live(signal, (reader) => reader.get(topicPath(topic, "trace"), { partition, sequence }), view.bind(null, topic), {
+    isCostly: true,
+  });
 
-/** @type {(trace: Trace) => Child} */
-function view({ events, standing }) {
+/** @type {(topic: string, trace: Trace) => Child} */
+function view(topic, { events, standing }) {
   const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
   const stored = events.filter(({ path }) => path === "-");
   if (paths.size === 0) return card("Timeline", [list(stored), muted("No group reads this topic yet.")]);
   return [...paths].map((path) => {
-    const state = standing.find((row) => row.path === path)?.standing;
+    const { standing: state, waiting } = standing.find((row) => row.path === path) ?? {};
     const [label, tone] = STANDINGS[state ?? ""] ?? [state, "plain"];
     const title = path.includes("->") ? `Link ${path.replace("->", " → ")}` : `Group ${path.split("/")[1] ?? ""}`;
     return card(
       title,
-      list([...stored, ...events.filter((event) => event.path === path)]),
+      [list([...stored, ...events.filter((event) => event.path === path)]), waiting && waitReasons(topic, [waiting])],
       label && badge(label, tone),
     );
   });

@@ -34,7 +34,7 @@
 /**
  * @typedef {Balance & Record<
  *   "stored" | "bytes" | "groups" | "unreadable" | "redeliveries" | "dead_letters" | "links" | "link_due", number
- * >} Totals
+ * > & { unread?: number }} Totals
  */
 
 /** @typedef {Totals & { topic: string, partitions: number }} TopicRow */
@@ -58,6 +58,7 @@
 /**
  * @typedef {object} Topic
  * @property {string} [preset]
+ * @property {number} [unread]
  * @property {number} retention_ms
  * @property {number} schema_version
  * @property {Settings} settings
@@ -70,8 +71,22 @@
 /** @typedef {{ partition: number, member: string | null, revoking: boolean, lag: number }} Ownership */
 
 /**
+ * @typedef {object} Wait
+ * @property {string} reason
+ * @property {boolean} blocking
+ * @property {number} [partitions]
+ * @property {number} partition
+ * @property {number} [sequence]
+ * @property {string} detail
+ * @property {string} [remedy]
+ */
+
+/** @typedef {{ reason: string, group: string | null, partition: number, seq: number, bytes: number }} Hold */
+
+/**
  * @typedef {object} GroupDetails
  * @property {string} group
+ * @property {Wait[]} [waiting]
  * @property {number} in_flight
  * @property {number} scheduled
  * @property {number} oldest_ready_s
@@ -113,7 +128,7 @@
  * @property {{ topic: string, partition: number, sequence: number }} [counterpart]
  */
 
-/** @typedef {{ events: TraceEvent[], standing: { path: string, standing: string }[] }} Trace */
+/** @typedef {{ events: TraceEvent[], standing: { path: string, standing: string, waiting?: Wait }[] }} Trace */
 
 /**
  * @typedef {object} DeadLetter

@@ -3,6 +3,7 @@
 import { textOrHex } from "../components/message.js";
 import { causeLine, errorText, progress, settleButtons } from "../components/settle.js";
 import { topicFrame } from "../components/topic-frame.js";
+import { holdNotices, loadHolds } from "../components/waiting.js";
 import { badge, button, card, empty, muted, pager, table } from "../components/widgets.js";
 import { topicPath } from "../lib/api.js";
 import { readAgain, scanDeadLetters } from "../lib/dead-letter-scan.js";
@@ -15,10 +16,10 @@ import { noDeadLetters } from "./topics.js";
 /** @import { Cause, DeadLetterScan } from "../lib/dead-letter-scan.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Group, Progress } from "../lib/types.js" */
+/** @import { Group, Hold, Progress } from "../lib/types.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ group: Group, scan: DeadLetterScan, running: Progress["running"] }} Status */
+/** @typedef {{ group: Group, scan: DeadLetterScan, running: Progress["running"], holds: Hold[] }} Status */
 
 const PAGE_SIZE = 25;
 
@@ -31,16 +32,22 @@ export function deadLettersPage({ signal, topic, query }) {
   ];
   /** @type {Cause[]} */
   let causes = [];
-  /** @type {(status: Status | undefined) => Child} */
-  const view = (status) => {
-    if (!status) return h("div", { class: "card" }, noDeadLetters());
+  /** @type {(loaded: { status?: Status, target?: string }) => Child} */
+  const view = ({ status, target }) => {
+    if (!status) return target ? targetNotice(target) : h("div", { class: "card" }, noDeadLetters());
     causes = status.scan.causes(causes);
     const cause = causes.find((cause) => cause.reason === reason && cause.error === error);
     const back = h("a", { href: withQuery({}) }, "All causes");
     const gone = h("div", { class: "card" }, empty(absence(status), back));
     const selected = cause ? letterList(status.scan, cause, page, back) : gone;
     return [
-      h("div", { class: "contents" }, notices(status)),
+      h(
+        "div",
+        { class: "contents" },
+        target && targetNotice(target),
+        holdNotices(`$dlq.${topic}`, status.holds),
+        notices(status),
+      ),
       reason === null ? causeList(status, causes, page) : selected,
     ];
   };
@@ -51,13 +58,31 @@ export function deadLettersPage({ signal, topic, query }) {
   );
 }
 
-/** @type {(reader: Reader, topic: string) => Promise<Status | undefined>} */
+/** @type {(reader: Reader, topic: string) => Promise<{ status?: Status, target?: string }>} */
 async function load(reader, topic) {
   /** @type {Progress} */
   const { running } = await reader.get(topicPath(topic, "dlq", "progress"));
+  /** @type {{ sqs: { dead_letter_queue: string } | null }} */
+  const { sqs } = await reader.get(topicPath(topic, "sqs"));
+
   const found = await scanDeadLetters(reader, topic);
-  return found && { ...found, running };
+  const status = found && { ...found, running, holds: await loadHolds(reader, `$dlq.${topic}`) };
+  return { status, target: sqs?.dead_letter_queue };
 }
+
+/** @type {(target: string) => HTMLElement} */
+const targetNotice = (target) =>
+  h(
+    "p",
+    { class: "notice info" },
+    h(
+      "span",
+      {},
+      "A redrive policy moves the dead letters of the group default to the topic ",
+      h("a", { href: topicUrl(target, "messages") }, target),
+      ".",
+    ),
+  );
 
 /** Claims no more about a missing cause than what was read. @type {(status: Status) => string} */
 function absence({ group, scan }) {

@@ -3,6 +3,7 @@
 import { groupFigures } from "../components/group.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
+import { holdNotices, loadHolds } from "../components/waiting.js";
 import { badge, card, code, copyButton, empty, figure, muted, pager, table } from "../components/widgets.js";
 import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -27,11 +28,19 @@ export function groupPage({ signal, topic, group, query }) {
   const path = topicPath(topic, "groups", group);
   /** @type {(reader: Reader) => Promise<Group>} */
   const load = (reader) => reader.get(path);
-  const figures = live(signal, load, (group) => [
-    card("Balance", groupFigures(group), group.assignment && badge("exclusive", "info")),
-    h("div", { class: "columns" }, consumers(group), backlog(topic, group)),
-    group.assignment && [owners(group.assignment.partitions, page), joinCommand(topic, group.group)],
-  ]);
+  const figures = live(
+    signal,
+    async (reader) => ({ group: await load(reader), holds: await loadHolds(reader, topic) }),
+    ({ group, holds }) => [
+      holdNotices(
+        topic,
+        holds.filter((hold) => hold.group === group.group),
+      ),
+      card("Balance", groupFigures(topic, group), group.assignment && badge("exclusive", "info")),
+      h("div", { class: "columns" }, consumers(group), backlog(topic, group)),
+      group.assignment && [owners(group.assignment.partitions, page), joinCommand(topic, group.group)],
+    ],
+  );
   const settings = live(
     signal,
     async (reader) => {

@@ -1,6 +1,6 @@
 // The overview: whether the counters balance, what is degraded, the rates, the largest backlogs and the nodes.
 
-import { balanceBar, equation } from "../components/balance.js";
+import { backlogOf, balanceBar, equation } from "../components/balance.js";
 import { chart, SPAN_MAX_MS } from "../components/chart.js";
 import { newTopicButton } from "../components/create.js";
 import { nodeTable } from "../components/nodes.js";
@@ -45,10 +45,7 @@ function view({ summary, cluster, broker }) {
     chart({ title: "Published", unit: "per second", color: "published" }, rates("stored")),
     chart({ title: "Acked", unit: "per second", color: "delivered" }, rates("delivered")),
     chart({ title: "Redelivered", unit: "per second", color: "redelivered" }, rates("redeliveries")),
-    chart(
-      { title: "Backlog", unit: "messages", color: "depth" },
-      series((totals) => totals.depth),
-    ),
+    chart({ title: "Backlog", unit: "messages", color: "depth" }, series(backlogOf)),
   ];
   return [
     h("div", { class: "contents" }, problems({ broker, cluster, summary, linksLag: linksLag() })),
@@ -68,7 +65,13 @@ function balance({ totals, unbalanced, topic_count, commit_index }) {
   const report = `This is a bug. Save the output of "mortarmq balance" and report it. Affected: ${unbalanced.join(", ")}`;
   return card(
     h("span", { class: `verdict ${isBalanced ? "good" : "bad"}` }, verdict),
-    [!isBalanced && h("p", { class: "notice bad" }, report), balanceBar(totals), equation(totals)],
+    [
+      !isBalanced && h("p", { class: "notice bad" }, report),
+      balanceBar(totals),
+      equation(totals),
+      totals.unread !== undefined &&
+        muted(`Topics without a group also have ${plural(totals.unread, "unread message")}.`),
+    ],
     muted(`${scope}, at commit ${count(commit_index)}`),
   );
 }
@@ -80,7 +83,7 @@ function backlogs({ topics }) {
     "Largest backlogs",
     [
       { title: "Topic", cell: ({ topic }) => h("a", { href: topicUrl(topic) }, topic) },
-      { title: "Backlog", class: "number", cell: (row) => figure(row.depth) },
+      { title: "Backlog", class: "number", cell: (row) => figure(backlogOf(row)) },
       { title: "Dead letters", class: "number", cell: (row) => figure(row.dead_letters) },
     ],
     topics,
@@ -98,7 +101,7 @@ const series = (value) =>
     return [undefined, value(totals)].map((value) => ({ time, value }));
   });
 
-/** A sum falls when a topic or group is deleted, and then there is no rate. @type {(counter: keyof Totals) => Point[]} */
+/** A sum falls when a topic or group is deleted, and then there is no rate. @type {(counter: Exclude<keyof Totals, "unread">) => Point[]} */
 const rates = (counter) =>
   series((totals, before, seconds = 1) =>
     before && totals[counter] >= before[counter] ? (totals[counter] - before[counter]) / seconds : undefined,

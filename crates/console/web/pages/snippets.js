@@ -43,7 +43,7 @@ await worker.run({ untilEmpty: true });`,
     "p",
     { class: "notice info" },
     `Each snippet publishes a message that every group receives. It reads in the group ${TRIAL_GROUP}, so other groups keep their messages. `,
-    `Delete that group afterward, or its backlog grows: mortarmq groups delete ${topic}/${TRIAL_GROUP}`,
+    `Delete that group afterward, or it keeps every later message: mortarmq groups delete ${topic}/${TRIAL_GROUP}`,
   );
   const note = [
     "These use the address of this console. Point applications at the HTTP listener instead, port 7191 by default.",

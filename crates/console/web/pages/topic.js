@@ -3,6 +3,7 @@
 import { newGroupButton } from "../components/create.js";
 import { groupFigures } from "../components/group.js";
 import { topicFrame } from "../components/topic-frame.js";
+import { holdNotices, loadHolds } from "../components/waiting.js";
 import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -29,16 +30,20 @@ export function topicPage({ signal, topic, query }) {
       const { groups } = await reader.get(topicPath(topic, "groups"));
       /** @type {{ children: ChildTopic[] }} */
       const { children } = about.children ? await reader.get(topicPath(topic, "children")) : { children: [] };
-      return { about, groups, children };
+      return { about, groups, children, holds: await loadHolds(reader, topic) };
     },
-    ({ about, groups, children }) => [
+    ({ about, groups, children, holds }) => [
+      holdNotices(topic, holds),
       h("div", { class: "card" }, description(about)),
       groups.length === 0 &&
         h("div", { class: "card" }, empty("No group reads this topic", "The first consumer creates its group.")),
       groups
         .slice((page - 1) * GROUPS_PER_PAGE, page * GROUPS_PER_PAGE)
         .map((group) =>
-          card(["Group ", h("a", { href: topicUrl(topic, "groups", group.group) }, group.group)], groupFigures(group)),
+          card(
+            ["Group ", h("a", { href: topicUrl(topic, "groups", group.group) }, group.group)],
+            groupFigures(topic, group),
+          ),
         ),
       pager({ page, size: GROUPS_PER_PAGE, total: groups.length }, (page) => withQuery({ page })),
       h("div", { class: "row" }, newGroupButton(topic, about.owner === identity.name)),
@@ -49,12 +54,13 @@ export function topicPage({ signal, topic, query }) {
 }
 
 /** @type {(topic: Topic) => Child} */
-function description({ partition_stats: partitions, preset, retention_ms, schema_version, owner, parent }) {
+function description({ partition_stats: partitions, preset, unread, retention_ms, schema_version, owner, parent }) {
   /** @type {(value: (partition: Partition) => number) => number} */
   const sum = (value) => partitions.reduce((total, partition) => total + value(partition), 0);
   return facts(
     ["Published", count(sum((partition) => partition.last_seq))],
     ["Retained", count(sum((partition) => partition.last_seq + 1 - partition.first_seq))],
+    unread !== undefined && ["Unread", count(unread)],
     ["Size", size(sum((partition) => partition.size_bytes))],
     ["Partitions", count(partitions.length)],
     preset !== undefined && ["Preset", preset],

@@ -1,6 +1,6 @@
 // The lists of topics: all of them, and those that have dead letters.
 
-import { balanceBar } from "../components/balance.js";
+import { backlogOf, balanceBar } from "../components/balance.js";
 import { newTopicButton } from "../components/create.js";
 import { card, empty, figure, heading, muted, pager, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
@@ -75,7 +75,7 @@ function topicList({ summary, search, sort = "name", page }) {
     { title: "Topic", sort: by("name"), cell: ({ topic }) => h("a", { href: topicUrl(topic) }, topic) },
     { title: "Balance", class: "optional bar-cell", cell: (row) => (row.groups ? balanceBar(row) : muted("no group")) },
     { title: "Published", class: "number optional", cell: (row) => figure(row.stored) },
-    { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(row.depth) },
+    { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(backlogOf(row)) },
     { title: "Dead letters", class: "number", sort: by("dead_letters"), cell: deadLetterLink },
     { title: "Groups", class: "number optional", cell: (row) => figure(row.groups) },
     { title: "Partitions", class: "number optional", cell: (row) => count(row.partitions) },
@@ -102,7 +102,7 @@ export function deadLetterTopicsPage({ signal }) {
       [
         { title: "Topic", cell: ({ topic }) => h("a", { href: topicUrl(topic, "dead-letters") }, topic) },
         { title: "Dead letters", class: "number", cell: (row) => count(row.dead_letters) },
-        { title: "Backlog", class: "number", cell: (row) => figure(row.depth) },
+        { title: "Backlog", class: "number", cell: (row) => figure(backlogOf(row)) },
       ],
       rows,
       (row) => row.topic,
