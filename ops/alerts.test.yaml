@@ -45,6 +45,71 @@ tests:
       - {eval_time: 2h, alertname: MortarMQConnectionsRefused}
       - {eval_time: 2h, alertname: MortarMQOldestReady}
 
+  - name: a redrive balances, and a lost message does not
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_topic_messages_produced_total{instance="a", topic="orders"}', values: '310x2'}
+      - {series: 'mortarmq_topic_messages_requeued_total{instance="a", topic="orders", group="billing"}', values: '0 12 12'}
+      - {series: 'mortarmq_topic_messages_before_start{instance="a", topic="orders", group="billing"}', values: '10x2'}
+      - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="orders", group="billing"}', values: '283x2'}
+      - {series: 'mortarmq_topic_messages_dropped_total{instance="a", topic="orders", group="billing", reason="ttl"}', values: '2x2'}
+      - {series: 'mortarmq_topic_messages_dropped_total{instance="a", topic="orders", group="billing", reason="seek"}', values: '3x2'}
+      - {series: 'mortarmq_topic_messages_dlq_total{instance="a", topic="orders", group="billing"}', values: '12x2'}
+      - {series: 'mortarmq_group_lag{instance="a", topic="orders", group="billing"}', values: '0 12 11'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: MortarMQTopicDoesNotBalance}
+      - eval_time: 2m
+        alertname: MortarMQTopicDoesNotBalance
+        exp_alerts:
+          - exp_labels: {instance: a, topic: orders, group: billing, severity: page, runbook: RB-2}
+            exp_annotations: {summary: "orders/billing differs by 1 from the messages that the topic has stored"}
+
+  - name: a node with old data is harmless until it leads
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_quorum_state{instance="a", shard="0"}', values: '0 0 stale'}
+      - {series: 'mortarmq_leader_epoch{instance="a", shard="0"}', values: '6 7 stale'}
+      - {series: 'mortarmq_partition_last_seq{instance="a", topic="orders", partition="0"}', values: '90 100 stale'}
+      - {series: 'mortarmq_topic_incarnation{instance="a", topic="orders"}', values: '1 1 stale'}
+      - {series: 'mortarmq_quorum_state{instance="b", shard="0"}', values: '_ _ 2 0'}
+      - {series: 'mortarmq_leader_epoch{instance="b", shard="0"}', values: '_ _ 3 4'}
+      - {series: 'mortarmq_partition_last_seq{instance="b", topic="orders", partition="0"}', values: '_ _ 60 60'}
+      - {series: 'mortarmq_topic_incarnation{instance="b", topic="orders"}', values: '_ _ 1 1'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: MortarMQEpochFell}
+      - {eval_time: 2m, alertname: MortarMQSequenceFell}
+      - eval_time: 3m
+        alertname: MortarMQEpochFell
+        exp_alerts:
+          - exp_labels: {shard: "0", severity: page, runbook: RB-2}
+            exp_annotations: {summary: "the leader epoch fell to 4: the cluster serves older or other data"}
+      - eval_time: 3m
+        alertname: MortarMQSequenceFell
+        exp_alerts:
+          - exp_labels: {topic: orders, partition: "0", severity: page, runbook: RB-2}
+            exp_annotations: {summary: "a last sequence of orders fell: confirmed messages are gone"}
+
+  - name: a topic is created again
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_partition_last_seq{instance="a", topic="orders", partition="0"}', values: '100 100 0x70'}
+      - {series: 'mortarmq_topic_incarnation{instance="a", topic="orders"}', values: '1 1 2x70'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: MortarMQSequenceFell}
+      - {eval_time: 61m, alertname: MortarMQSequenceFell}
+      - {eval_time: 62m, alertname: MortarMQSequenceFell}
+
+  - name: a sequence falls without metrics per partition
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_topic_messages_produced_total{instance="a", topic="orders"}', values: '100 99'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: MortarMQSequenceFell
+        exp_alerts:
+          - exp_labels: {topic: orders, severity: page, runbook: RB-2}
+            exp_annotations: {summary: "a last sequence of orders fell: confirmed messages are gone"}
+
   - name: a node is down for a minute
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-# Prometheus alert rules. The runbook label refers to a page in docs/operating/runbooks.
+# Prometheus recording and alert rules. The runbook label refers to a page in docs/operating/runbooks.
 groups:
   - name: mortarmq
     rules:
@@ -19,6 +19,46 @@ groups:
         labels: {severity: page, runbook: RB-2}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} does not balance: enqueued messages differ from delivered + dropped + dlq + lag"
+      # produced + requeued - before_start - (delivered + dropped + dlq + lag), which is 0 for every group of a topic.
+      - record: mortarmq:topic_balance:difference
+        expr: >-
+          mortarmq_topic_messages_requeued_total
+          + ignoring(group) group_left() mortarmq_topic_messages_produced_total
+          - mortarmq_topic_messages_before_start
+          - mortarmq_topic_messages_delivered_total
+          - sum without(reason) (mortarmq_topic_messages_dropped_total)
+          - mortarmq_topic_messages_dlq_total
+          - mortarmq_group_lag
+      - alert: MortarMQTopicDoesNotBalance
+        expr: mortarmq:topic_balance:difference != 0
+        labels: {severity: page, runbook: RB-2}
+        annotations:
+          summary: "{{ $labels.topic }}/{{ $labels.group }} differs by {{ $value }} from the messages that the topic has stored"
+      # These rules follow a cluster across failovers, and ignore the stale state of a node without a quorum. If one Prometheus scrapes
+      # several clusters, give each a label of its own. Add to "without" every target label that differs between the nodes of a cluster.
+      - record: mortarmq:leader_epoch:max
+        expr: max without(instance, pod, node) (mortarmq_leader_epoch unless on(instance) mortarmq_quorum_state == 2)
+      - record: mortarmq:topic_incarnation:max
+        expr: max without(instance, pod, node) (mortarmq_topic_incarnation unless on(instance) mortarmq_quorum_state == 2)
+      # Without metrics_per_partition, this is the sum of a topic's last sequences.
+      - record: mortarmq:last_seq:max
+        expr: >-
+          max without(instance, pod, node) (
+          (mortarmq_partition_last_seq or ignoring(partition) mortarmq_topic_messages_produced_total)
+          unless on(instance) mortarmq_quorum_state == 2)
+      - alert: MortarMQEpochFell
+        expr: mortarmq:leader_epoch:max < max_over_time(mortarmq:leader_epoch:max[1h])
+        labels: {severity: page, runbook: RB-2}
+        annotations:
+          summary: "the leader epoch fell to {{ $value }}: the cluster serves older or other data"
+      # A topic that is created again starts at sequence 0.
+      - alert: MortarMQSequenceFell
+        expr: >-
+          mortarmq:last_seq:max < max_over_time(mortarmq:last_seq:max[1h])
+          unless ignoring(partition) mortarmq:topic_incarnation:max > min_over_time(mortarmq:topic_incarnation:max[1h])
+        labels: {severity: page, runbook: RB-2}
+        annotations:
+          summary: "a last sequence of {{ $labels.topic }} fell: confirmed messages are gone"
       - alert: MortarMQNoQuorum
         expr: mortarmq_quorum_state == 2
         for: 15s

@@ -74,6 +74,12 @@ pub struct GroupStats {
     pub group: String,
     /// Messages ever enqueued for the group.
     pub produced: u64,
+    /// The part of `produced` that a redrive or a seek enqueued again. For metrics only.
+    #[serde(skip)]
+    pub requeued: u64,
+    /// Messages of the topic before the group's start. For metrics only.
+    #[serde(skip)]
+    pub before_start: u64,
     /// Messages that were acked.
     pub delivered: u64,
     /// Messages that were dropped by a stated rule.

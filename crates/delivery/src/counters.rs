@@ -50,6 +50,18 @@ impl PathPartition {
         }
     }
 
+    /// The number of messages that a redrive or a seek has enqueued again.
+    #[must_use]
+    pub const fn requeued(&self) -> u64 {
+        self.again
+    }
+
+    /// The number of messages before the group's start, which were never enqueued for it.
+    #[must_use]
+    pub fn before_start(&self) -> u64 {
+        self.start.above(Seq::FIRST)
+    }
+
     /// The number of messages dropped for this reason.
     #[must_use]
     pub const fn dropped_by(&self, reason: DropReason) -> u64 {

@@ -291,6 +291,8 @@ fn group_stats() -> GroupStats {
     GroupStats {
         group: "billing".to_owned(),
         produced: 2000,
+        requeued: 0,
+        before_start: 0,
         delivered: 1500,
         dropped: 0,
         dlq: 0,

@@ -22,6 +22,7 @@ dashboard, see [monitoring](../operating/monitoring.md).
   leader exports them; a node that knows of no leader exports its possibly stale local state. Other counters reset on restart.
 - The balance holds in every scrape: `mortarmq_path_obliged_total` equals delivered + dropped (all reasons) + dlq +
   `mortarmq_group_lag`, and `mortarmq_link_enqueued_total` equals copied + dropped + lag.
+- For each group, `mortarmq_path_obliged_total` equals the topic's produced + requeued - before_start.
 - An ended link keeps its final counters until its child is attached again or deleted.
 - Only the leader exports the `mortarmq_replication_*` series.
 - The two `oldest` ages are sampled. They can be low by a quarter or three seconds, and lower after a restart.
@@ -70,6 +71,8 @@ fn stats() -> StatsView {
     let group = GroupStats {
         group: "g".to_owned(),
         produced: 1,
+        requeued: 0,
+        before_start: 0,
         delivered: 0,
         dropped: 0,
         dlq: 0,

@@ -1,13 +1,19 @@
 //! Tests that each alert rule fires on its test series, and not earlier. The series are in ops/alerts.test.yaml and `promtool`
 //! evaluates them. Without `promtool`, that test is skipped (it fails in CI) and the only check is that every rule has series.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
 use mortarmq_util::testing::skip_test;
+use serde_json::{Value, json};
+
+use crate::support::{Broker, Cluster};
+
+const OPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ops");
 
 fn read(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../ops").join(name);
+    let path = Path::new(OPS).join(name);
     std::fs::read_to_string(path).expect("it is there")
 }
 
@@ -27,13 +33,118 @@ fn every_alert_has_series_on_which_it_fires_and_some_on_which_it_does_not() {
 
 #[test]
 fn promtool_plays_the_series_as_they_are_expected() {
-    let ops = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../ops");
-    for args in [["check", "rules", "alerts.yaml"], ["test", "rules", "alerts.test.yaml"]] {
-        let done = match Command::new("promtool").args(args).current_dir(&ops).output() {
-            Ok(done) => done,
-            Err(error) => return skip_test(format_args!("promtool cannot be run: {error}")),
-        };
-        let said = String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr);
-        assert!(done.status.success(), "promtool {args:?}: {said}");
+    promtool(["check", "rules", "alerts.yaml"]);
+    promtool(["test", "rules", "alerts.test.yaml"]);
+}
+
+#[test]
+fn p9_real_scrapes_balance() {
+    let (cluster, api) = Cluster::single();
+    let broker = &cluster.nodes[0];
+    let orders = api.create("orders", json!({"partitions": 2, "max_attempts": 1}));
+    orders.fill(30);
+    broker.rows(&["groups", "create", "orders/late", "--tail"]);
+    orders.fill(10);
+    for _ in 0..3 {
+        orders.settle(&orders.take(""), "extend=0").expect(204);
     }
+    assert_eq!(orders.drain("").len(), 37);
+
+    let mut scrapes = Scrapes::default();
+    for (command, requeued, before_start) in [
+        ("balance", 0, 30),
+        ("dlq redrive orders", 3, 30),
+        ("groups seek orders/default --to earliest", 40, 30),
+        ("groups seek orders/late --to earliest", 40, 0),
+        ("groups seek orders/late --to latest", 40, 0),
+        ("topics purge orders", 40, 0),
+    ] {
+        broker.rows(&command.split(' ').collect::<Vec<_>>());
+        scrapes.add(broker);
+        scrapes.expect("sum(mortarmq_topic_messages_requeued_total)", requeued);
+        scrapes.expect("sum(mortarmq_topic_messages_before_start)", before_start);
+        scrapes.expect("count(mortarmq:topic_balance:difference == 0)", 3);
+        scrapes.expect_alerts(".*Balance|.*Fell", 0);
+    }
+    scrapes.check();
+}
+
+#[test]
+fn p10_lost_data_raises_alerts() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut broker = Broker::start(&dir.path().join("data"));
+    let mut scrapes = Scrapes::default();
+    let create = ["topics", "create", "orders", "--partitions", "1"];
+
+    for count in ["9", "5"] {
+        broker.restart();
+        broker.rows(&create);
+        broker.rows(&["pub", "orders", "x", "--count", count]);
+        scrapes.add(&broker);
+        scrapes.expect_alerts(".*Fell", 0);
+        broker.rows(&["topics", "delete", "orders"]);
+    }
+
+    let wiped = Broker::start(&dir.path().join("wiped"));
+    wiped.rows(&create);
+    scrapes.add(&wiped);
+    scrapes.expect_alerts("EpochFell|SequenceFell", 2);
+    scrapes.check();
+}
+
+/// Real scrapes, which `promtool` replays one per minute against the rules.
+#[derive(Default)]
+pub(crate) struct Scrapes {
+    series: BTreeMap<String, Vec<String>>,
+    count: usize,
+    expectations: Vec<Value>,
+}
+
+impl Scrapes {
+    pub(crate) fn add(&mut self, broker: &Broker) {
+        let (_, text) = broker.get("/metrics").expect("a scrape");
+        for line in text.lines().filter(|line| line.starts_with("mortarmq_")) {
+            let (name, value) = line.rsplit_once(' ').expect("a sample");
+            let values = self.series.entry(name.to_owned()).or_default();
+            values.resize(self.count, "stale".to_owned());
+            values.push(value.to_owned());
+        }
+
+        self.count += 1;
+        for values in self.series.values_mut() {
+            values.resize(self.count, "stale".to_owned());
+        }
+    }
+
+    /// Expects this many pending or firing alerts after the last scrape. `names` is a regular expression.
+    pub(crate) fn expect_alerts(&mut self, names: &str, count: u64) {
+        self.expect(&format!(r#"count(ALERTS{{alertname=~"MortarMQ({names})"}}) or vector(0)"#), count);
+    }
+
+    fn expect(&mut self, query: &str, value: u64) {
+        let time = format!("{}m", self.count - 1);
+        let samples = json!([{"labels": "{}", "value": value}]);
+        self.expectations.push(json!({"expr": query, "eval_time": time, "exp_samples": samples}));
+    }
+
+    pub(crate) fn check(self) {
+        let series: Vec<Value> =
+            self.series.iter().map(|(name, values)| json!({"series": name, "values": values.join(" ")})).collect();
+        let test = json!({"interval": "1m", "input_series": series, "promql_expr_test": self.expectations});
+        let tests = json!({"rule_files": [Path::new(OPS).join("alerts.yaml")], "tests": [test]});
+
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        std::fs::write(&file, tests.to_string()).expect("it is writable");
+        promtool(["test", "rules", file.path().to_str().expect("UTF-8")]);
+    }
+}
+
+fn promtool(args: [&str; 3]) {
+    let output = match Command::new("promtool").args(args).current_dir(OPS).output() {
+        Ok(output) => output,
+        Err(error) => return skip_test(format_args!("promtool cannot be run: {error}")),
+    };
+
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "promtool {args:?}: {text}");
 }

@@ -17,6 +17,7 @@ pub(super) fn series(stats: &StatsView, per_partition: bool) -> Vec<Series> {
     all.extend(topic_series(&stats.topics));
     all.push(unread_series(&stats.topics));
     all.extend(path_series(&stats.topics));
+    all.extend(enqueue_series(&stats.topics));
     all.extend(link_series(&stats.links));
     if per_partition {
         all.extend(partition_series(&stats.topics));
@@ -39,12 +40,32 @@ fn shard_series(stats: &StatsView) -> Vec<Series> {
 fn topic_series(topics: &[TopicStats]) -> Vec<Series> {
     let mut produced = Series::counter("mortarmq_topic_messages_produced", "Messages stored in the topic");
     let mut bytes = Series::counter("mortarmq_topic_bytes", "Bytes of all records ever stored in the topic");
+    let mut incarnation =
+        Series::gauge("mortarmq_topic_incarnation", "Grows when the topic is deleted and created again");
     for topic in topics {
         let labels = [("topic", topic.topic.as_str())];
         produced.add(&labels, topic.produced);
         bytes.add(&labels, topic.partitions.iter().map(|partition| partition.stored_bytes).sum());
+        if let Ok(id) = u64::from_str_radix(&topic.id, 16) {
+            incarnation.add(&labels, id);
+        }
     }
-    vec![produced, bytes]
+    vec![produced, bytes, incarnation]
+}
+
+/// The terms by which the messages enqueued for a group differ from those stored in its topic.
+fn enqueue_series(topics: &[TopicStats]) -> [Series; 2] {
+    let mut requeued =
+        Series::counter("mortarmq_topic_messages_requeued", "Messages that a redrive or a seek enqueued again");
+    let mut before_start =
+        Series::gauge("mortarmq_topic_messages_before_start", "Messages of the topic before the group's start");
+
+    for (topic, group) in paths(topics) {
+        let labels = [("topic", topic.topic.as_str()), ("group", &group.group)];
+        requeued.add(&labels, group.requeued);
+        before_start.add(&labels, group.before_start);
+    }
+    [requeued, before_start]
 }
 
 /// Reads one value from a consumer group's stats.

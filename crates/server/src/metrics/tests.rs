@@ -17,6 +17,8 @@ fn group(name: &str, counters: [u64; 4], dropped_by: &[(&'static str, u64)]) -> 
     GroupStats {
         group: name.to_owned(),
         produced,
+        requeued: 0,
+        before_start: 0,
         delivered,
         dropped: dropped_by.iter().map(|(_, count)| count).sum(),
         dlq,

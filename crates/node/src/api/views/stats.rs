@@ -48,6 +48,8 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
     GroupStats {
         group: path.group.clone(),
         produced: counters.produced,
+        requeued: path.partitions.made().map(|(_, partition)| partition.requeued()).sum(),
+        before_start: path.partitions.made().map(|(_, partition)| partition.before_start()).sum(),
         delivered: counters.delivered,
         dropped: counters.dropped,
         dlq: counters.dlq,
