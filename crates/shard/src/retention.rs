@@ -3,7 +3,7 @@
 //! A topic keeps each message for `retention_ms`, and the newest `retention_bytes` of each partition. A `Trim` removes messages
 //! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every path has settled. A
 //! dead-letter topic uses the retention of its source. No limit removes a message that a link has not copied. From apply
-//! version 2 on, a delayed message ages from its due time.
+//! version 2 on, a delayed message ages from its due time, and from version 3 on only if somebody can receive it (`delays`).
 //!
 //! Apply evaluates these rules itself when the command is applied: a `Trim` gives only an upper bound.
 //!
@@ -13,10 +13,13 @@
 //! 3. The marks lie between the first retained sequence and the last message. Their byte counts, and the count of removed bytes,
 //!    do not exceed the partition's total.
 
+pub(crate) mod delays;
+
 use crate::names::source_name;
 use crate::settings::{Defaults, Setting};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, State, Topic};
+use delays::DueTimes;
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
 
 /// A topic's retention settings.
@@ -46,15 +49,49 @@ pub struct Kept {
     pub first_seq: Seq,
     /// The bytes of trimmed records, counted up to the last mark at or below `first_seq`.
     pub gone_bytes: u64,
-    /// By when every message was stored and due, which may be in the future; 0 before the first.
+    /// When the last message was stored; 0 before the first. Under apply version 2, no earlier than any due time.
     pub stored_at: ClusterTime,
     /// A sparse index of the age and cumulative size of the messages.
     pub marks: Marks,
+    /// When the messages that have left the schedule fell due.
+    pub(crate) due_times: DueTimes,
+    /// The delayed messages below this sequence were dropped with the topic's last group.
+    pub(crate) abandoned_below: Seq,
+}
+
+/// Where a search for the first message that must stay has stopped.
+#[derive(Clone, Copy, Debug)]
+enum Stop {
+    /// At such a message.
+    Found(Seq),
+    /// After [`SCAN_MAX`] others. Once they are trimmed, the next search gets further.
+    Limit(Seq),
+}
+
+impl Stop {
+    /// Searches ascending sequences, each with whether it must stay.
+    fn find(messages: impl Iterator<Item = (Seq, bool)>) -> Option<Self> {
+        let (_, (seq, stays)) = messages.enumerate().find(|(count, (_, stays))| *stays || *count == SCAN_MAX)?;
+        Some(if stays { Self::Found(seq) } else { Self::Limit(seq) })
+    }
+
+    const fn seq(self) -> Seq {
+        match self {
+            Self::Found(seq) | Self::Limit(seq) => seq,
+        }
+    }
 }
 
 impl Default for Kept {
     fn default() -> Self {
-        Self { first_seq: Seq::FIRST, gone_bytes: 0, stored_at: ClusterTime::ZERO, marks: Marks::default() }
+        Self {
+            first_seq: Seq::FIRST,
+            gone_bytes: 0,
+            stored_at: ClusterTime::ZERO,
+            marks: Marks::default(),
+            due_times: DueTimes::default(),
+            abandoned_below: Seq::ZERO,
+        }
     }
 }
 
@@ -71,6 +108,12 @@ impl Kept {
     pub(crate) fn postpone(&mut self, seq: Seq, start: ClusterTime) {
         self.marks.postpone(seq, start);
         self.stored_at = self.stored_at.max(start);
+    }
+
+    /// Lets every message age no later than from `start`.
+    pub(crate) fn cap(&mut self, start: ClusterTime) {
+        self.marks.cap(start);
+        self.stored_at = self.stored_at.min(start);
     }
 
     /// Raises the first retained sequence. `last_seq` and `bytes` are the partition's totals.
@@ -115,16 +158,20 @@ impl Retention {
         MarkSteps { ms, bytes }
     }
 
-    /// The sequence below which a partition's messages exceed the age or size limit; `None` if no message does.
-    fn beyond_limits(&self, partition: &PartitionState, now: ClusterTime) -> Option<Seq> {
-        let by_time = now.get().checked_sub(self.ms).filter(|_| self.ms > 0).and_then(|time| {
-            let time = ClusterTime::new(time);
-            let end = (partition.kept.stored_at <= time).then(|| partition.last_seq.next());
-            end.or_else(|| partition.kept.marks.stored_by(time))
-        });
-        let is_limited = self.bytes > 0;
-        let by_bytes = is_limited.then(|| partition.kept.marks.beyond_bytes(partition.bytes, self.bytes)).flatten();
-        by_time.max(by_bytes)
+    /// The sequence below which a partition's messages exceed the age limit; `None` if no retained message does.
+    fn beyond_age(&self, partition: &PartitionState, now: ClusterTime) -> Option<Seq> {
+        if self.ms == 0 {
+            return None;
+        }
+        partition.older_than(self.ms, now).filter(|below| *below > partition.kept.first_seq)
+    }
+
+    /// The sequence below which a partition's messages exceed the size limit; `None` if no message does.
+    fn beyond_bytes(&self, partition: &PartitionState) -> Option<Seq> {
+        if self.bytes == 0 {
+            return None;
+        }
+        partition.kept.marks.beyond_bytes(partition.bytes, self.bytes)
     }
 }
 
@@ -133,6 +180,12 @@ impl PartitionState {
     #[must_use]
     pub fn kept_bytes(&self) -> u64 {
         self.bytes - self.kept.gone_bytes
+    }
+
+    /// A sequence below which every message is at least `age_ms` old, as the marks count it.
+    fn older_than(&self, age_ms: u64, now: ClusterTime) -> Option<Seq> {
+        let time = ClusterTime::new(now.get().checked_sub(age_ms)?);
+        if self.kept.stored_at <= time { Some(self.last_seq.next()) } else { self.kept.marks.stored_by(time) }
     }
 }
 
@@ -183,9 +236,11 @@ impl State {
         pace: TrimPace,
     ) -> Option<Seq> {
         let found = self.topics.get(&topic)?;
-        let (retention, number) = (self.retention(found), partition.index());
+        let retention = self.retention(found);
+        let number = partition.index();
         let state = found.partitions.get(number)?;
-        let beyond = retention.beyond_limits(state, now);
+
+        let beyond = self.age_target(found, number, now).max(retention.beyond_bytes(state));
         let settled = (!retention.keep_settled).then(|| self.settled_target(found, number, now, pace)).flatten();
         let uncopied = self.links_from(found).map(|link| link.partitions[number].position);
         beyond.max(settled).map(|below| uncopied.fold(below, Seq::min)).filter(|below| *below > state.kept.first_seq)
@@ -226,6 +281,16 @@ impl State {
         Some(paths.filter_map(|path| path.lowest_offered()).fold(kept, Seq::min))
     }
 
+    /// The sequence below which messages may be trimmed for their age.
+    fn age_target(&self, topic: &Topic, number: usize, now: ClusterTime) -> Option<Seq> {
+        let aged = self.retention(topic).beyond_age(&topic.partitions[number], now)?;
+        if self.defaults().apply_version < 3 {
+            return Some(aged);
+        }
+
+        Some(self.bound_by_delays(topic, number, aged, now))
+    }
+
     /// The last mark below which every group has settled everything, or the end of a fully settled partition. A topic
     /// without groups has settled nothing.
     fn settled_target(&self, topic: &Topic, number: usize, now: ClusterTime, pace: TrimPace) -> Option<Seq> {
@@ -241,6 +306,13 @@ impl State {
     }
 }
 
+/// The time that the marks record for a delayed message.
+pub(crate) const fn marked_time(now: ClusterTime, delay_ms: u64, apply_version: u32) -> ClusterTime {
+    if apply_version == 2 { now.after_ms(delay_ms) } else { now }
+}
+
+/// The most messages that one search passes over, which bounds the work of a `Trim`.
+const SCAN_MAX: usize = 256;
 /// The approximate number of marks per segment.
 const MARKS_PER_SEGMENT: u64 = 4;
 /// The approximate number of marks per retention limit. At most one interval is kept longer than necessary.

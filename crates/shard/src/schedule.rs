@@ -70,6 +70,11 @@ impl Schedule {
         self.among((Bound::Included(first), Bound::Unbounded))
     }
 
+    /// The messages from `first` on with their index entries, in sequence order.
+    pub(crate) fn messages_from(&self, first: Seq) -> impl Iterator<Item = Delayed> {
+        self.from_seq(first).map(|at| self.delayed(at))
+    }
+
     /// The message with the lowest sequence.
     #[must_use]
     pub fn lowest(&self) -> Option<Seq> {

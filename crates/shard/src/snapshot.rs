@@ -24,7 +24,7 @@
 //! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |
-//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`], [`sources`], [`lineage`] | |
+//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`], [`sources`], [`retention`], [`lineage`] | |
 //! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
 //! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
@@ -38,6 +38,7 @@ pub mod lineage;
 pub mod links;
 pub mod path;
 pub mod queues;
+pub mod retention;
 pub mod section;
 pub mod sources;
 pub mod topic;
@@ -110,7 +111,12 @@ impl StateSnapshot {
             section::put(out, Section::Topic(*id), |out| topic::put(out, found));
             for (number, partition) in (0..).zip(&found.partitions) {
                 let place = Section::Partition(*id, Partition::new(number));
-                section::put(out, place, |out| topic::put_partition(out, partition));
+                section::put(out, place, |out| {
+                    topic::put_partition(out, partition);
+                    if version >= 3 {
+                        retention::put_partition(out, &partition.kept);
+                    }
+                });
             }
             section::put(out, Section::Producers(*id), |out| {
                 topic::put_producers(out, &found.producers);

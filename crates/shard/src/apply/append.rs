@@ -1,6 +1,7 @@
 //! Stores a message whose record apply never sees: a dead letter, or the copy that a link makes.
 
 use crate::record::RECORD_OVERHEAD_BYTES;
+use crate::retention::marked_time;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
@@ -15,13 +16,14 @@ pub(super) fn copy(
     delay_ms: u64,
 ) -> Seq {
     let (has_room, mark_steps) = (state.has_room(), state.mark_steps(&state.topics[&id]));
+    let start = marked_time(state.time, delay_ms, state.defaults().apply_version);
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
     // At the shard's limit, no index entry is kept: it can be read again.
     let wanted = has_room && !(topic.paths.is_empty() && topic.children.is_empty());
     let found = topic.partition_mut(partition.index()).expect("the caller names a partition that exists");
     let seq = found.last_seq.next();
     found.last_seq = seq;
-    found.kept.note(seq, found.bytes, state.time.after_ms(delay_ms), mark_steps);
+    found.kept.note(seq, found.bytes, start, mark_steps);
     found.bytes += u64::from(fact.size_bytes) + RECORD_OVERHEAD_BYTES as u64;
     let before = found.facts.len();
     found.facts.push(seq, fact, wanted);

@@ -13,8 +13,12 @@ pub(super) fn tell_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Ef
     while *budget > 0 {
         let Some((id, number)) = state.delays.due(now) else { return };
         *budget -= 1;
+        let has_paths = !state.topics[&id].paths.is_empty();
+        if !has_paths {
+            state.keep_due_times(id, number.index(), all_until(now), *budget);
+        }
+
         let topic = topic_of(&mut state.topics, id).expect("invariant 6: timers are removed with their topic");
-        let has_paths = !topic.paths.is_empty();
         let mut gone = 0;
         let partition = topic.partition_mut(number.index()).expect("invariant 6: timers refer to existing partitions");
         if has_paths {
@@ -41,6 +45,8 @@ pub(super) fn forget_passed(state: &mut State, id: TopicIncarnation, number: usi
     {
         return;
     }
+
+    state.keep_due_times(id, number, lowest, STEPS_MAX);
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
     let partition = topic.partition_mut(number).expect("looked up above");
     let gone = u64::from(partition.schedule.forget_to(lowest, STEPS_MAX));
@@ -59,8 +65,14 @@ pub(super) fn forget_without(state: &mut State, id: TopicIncarnation, number: us
     if found.partitions[number].schedule.is_empty() {
         return;
     }
+
+    let apply_version = state.defaults().apply_version;
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
-    topic.partition_mut(number).expect("looked up above").schedule.tell_again();
+    let partition = topic.partition_mut(number).expect("looked up above");
+    partition.schedule.tell_again();
+    if apply_version >= 3 {
+        partition.kept.abandoned_below = partition.last_seq.next();
+    }
     state.retime_delays(id, Partition::from_index(number));
 }
 

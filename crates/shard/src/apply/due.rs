@@ -18,6 +18,7 @@ const OUTAGE_MS: u64 = 10_000;
 pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
     let time = stamp.time.max(state.time);
     let gap_ms = stamp.gap_ms.min(time.since_ms(state.time));
+    let missed_before_ms = state.missed_ms;
     if stamp.gap_ms > OUTAGE_MS && state.defaults().apply_version >= 2 {
         let missed_ms = stamp.wall.get().saturating_sub(state.wall.get()).saturating_sub(time.since_ms(state.time));
         if missed_ms >= State::MISSED_MIN_MS {
@@ -27,6 +28,9 @@ pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
     state.time = time;
     state.gaps_ms += gap_ms;
     state.wall = stamp.wall;
+    if state.missed_ms > missed_before_ms {
+        state.keep_due_after_outage();
+    }
     if gap_ms > 0 {
         state.retime_all();
     }

@@ -7,6 +7,7 @@ use crate::effect::{AppendEffect, Effect};
 use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
 use crate::outcome::{LinkError, Outcome, Published, Refusal};
 use crate::producer::{Remembered, Standing, StreamKey};
+use crate::retention::marked_time;
 use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
 use crate::state::marks::MarkSteps;
@@ -319,7 +320,7 @@ impl<'a> Admission<'a> {
         state.last_seq = seq;
         let is_delayed = record.times.delay_ms != 0;
         let start =
-            if is_delayed { ages_from(self.now, record.times.delay_ms, self.limits.apply_version) } else { self.now };
+            if is_delayed { marked_time(self.now, record.times.delay_ms, self.limits.apply_version) } else { self.now };
         state.kept.note(seq, state.bytes, start, self.mark_steps);
         state.bytes += record.record.len() as u64;
         let fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
@@ -403,10 +404,4 @@ fn judge(standing: Standing, found: ProducerSeq) -> Result<Option<Remembered>, R
         Standing::Gap { expected } => Err(Refusal::SeqGap { expected, found }),
         Standing::Expired => Err(Refusal::SeqExpired { found }),
     }
-}
-
-/// The time from which retention counts for a delayed message.
-#[cold]
-const fn ages_from(now: ClusterTime, delay_ms: u64, apply_version: u32) -> ClusterTime {
-    if apply_version >= 2 { now.after_ms(delay_ms) } else { now }
 }

@@ -5,6 +5,7 @@ use crate::effect::Effect;
 use crate::outcome::Outcome;
 use crate::state::{State, topic_of};
 use mortarmq_types::{Partition, Seq};
+use std::sync::Arc;
 
 pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) -> Outcome {
     // Until the cluster defaults are written, there is no version to raise. The leader retries.
@@ -15,6 +16,9 @@ pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) 
         retain_until_due(state);
         free_emptied_partitions(state, effects);
     }
+    if before < 3 && version >= 3 {
+        unmark_due_times(state);
+    }
     Outcome::Done
 }
 
@@ -24,6 +28,17 @@ fn free_emptied_partitions(state: &State, effects: &mut Vec<Effect>) {
         for (number, partition) in topic.partitions.iter().enumerate() {
             if partition.last_seq > Seq::ZERO && partition.kept.first_seq > partition.last_seq {
                 trim::let_go(state, *id, Partition::from_index(number), effects);
+            }
+        }
+    }
+}
+
+/// Under version 2, the marks held future due times, even of purged messages. The schedule has those that still matter.
+fn unmark_due_times(state: &mut State) {
+    for topic in state.topics.values_mut() {
+        for number in 0..topic.partitions.len() {
+            if topic.partitions[number].kept.stored_at > state.time {
+                Arc::make_mut(topic).partition_mut(number).expect("counted above").kept.cap(state.time);
             }
         }
     }

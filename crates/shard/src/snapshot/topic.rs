@@ -151,7 +151,12 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head) -> Result<
         marks.push(Mark { seq, before, bytes_before: body.u64_in("mark bytes", gone_bytes, bytes)? });
     }
     let marks = Marks::restore(marks, last_seq).ok_or_else(|| body.wrong("marks", count as u64))?;
-    Ok(Kept { first_seq, gone_bytes, stored_at, marks })
+
+    let mut kept = Kept { first_seq, gone_bytes, stored_at, marks, ..Kept::default() };
+    if head.layout_version() >= 3 {
+        super::retention::take_partition(body, &mut kept, last_seq, head)?;
+    }
+    Ok(kept)
 }
 
 fn put_fact(out: &mut BytesMut, fact: &MessageMeta) {

@@ -22,7 +22,7 @@ pub struct Marks {
 pub struct Mark {
     /// The message.
     pub seq: Seq,
-    /// By when every message before it was stored and due; 0 for the first.
+    /// By when every message before it was stored and, under apply version 2, due; 0 for the first.
     pub before: ClusterTime,
     /// Bytes of all records before it, trimmed ones included.
     pub bytes_before: u64,
@@ -60,6 +60,13 @@ impl Marks {
     /// Raises the time of every mark after `seq` to at least `time`.
     pub(crate) fn postpone(&mut self, seq: Seq, time: ClusterTime) {
         self.marks.iter_mut().filter(|mark| mark.seq > seq).for_each(|mark| mark.before = mark.before.max(time));
+    }
+
+    /// Lowers the time of every mark to at most `time`.
+    pub(crate) fn cap(&mut self, time: ClusterTime) {
+        for mark in self.marks.iter_mut() {
+            mark.before = mark.before.min(time);
+        }
     }
 
     /// Removes the mark whose neighbors are closest together. The first and last marks are kept.

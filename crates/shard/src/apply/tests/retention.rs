@@ -1,5 +1,7 @@
 //! Tests of retention: which messages are eligible, what a trim drops and keeps, its cost, and when files can be deleted.
 
+mod delays;
+
 use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::apply::{Applied, Shard};
 use crate::command::{BatchBuilder, Command, CreateTopic, DeadLetter, EndMember, PublishRunBuilder, Redrive};
@@ -17,7 +19,12 @@ use mortarmq_types::{
 };
 
 const WEEK_MS: u64 = 604_800_000;
+const YEAR_MS: u64 = 52 * WEEK_MS;
 const DEAD: TopicIncarnation = TopicIncarnation::new(2);
+
+fn version(apply_version: u32) -> Command {
+    Command::SetDefaults(Defaults { apply_version, ..Defaults::BUILD })
+}
 
 fn trim_below(below: u64) -> Command {
     Command::Trim(Trim { topic: TOPIC, partition: Partition::ZERO, below: Seq::new(below) })
@@ -48,12 +55,30 @@ fn files(applied: &Applied) -> Vec<u64> {
 impl Bench {
     /// Like `ready`, with topic settings.
     fn with(settings: &[(Setting, u64)]) -> Self {
+        let mut bench = Self::without_groups(&[], settings);
+        bench.run(&[join("billing", MEMBER)]);
+        bench
+    }
+
+    fn without_groups(first: &[Command], settings: &[(Setting, u64)]) -> Self {
         let mut bench = Self { shard: Shard::default(), time_ms: 0 };
+        bench.run(first);
+
         let mut settings = SettingsPatch { values: settings.to_vec() };
         settings.add(Setting::Partitions, 1);
         bench.run(&[Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings })]);
-        bench.run(&[join("billing", MEMBER)]);
         bench
+    }
+
+    /// Restores from a snapshot, trims at `time_ms` as far as a leader would, and returns the first retained sequence.
+    fn trim_at(&mut self, time_ms: u64) -> u64 {
+        self.stand_still(time_ms - self.time_ms);
+        self.restore();
+
+        while self.trimmable().is_some() {
+            self.run(&[trim()]);
+        }
+        self.first_seq()
     }
 
     /// Publishes messages without a producer ID.

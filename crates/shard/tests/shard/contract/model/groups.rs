@@ -125,6 +125,13 @@ impl Model {
         let mut dropped = 0;
         self.group_went = true;
         let mut path = self.paths.remove(&id).expect("the caller found it");
+        if self.defaults().apply_version >= 3
+            && let Some(topic) = self.topics.get_mut(&path.topic)
+        {
+            for messages in &mut topic.partitions {
+                messages.abandoned_below = messages.last() + 1;
+            }
+        }
         for obligation in &mut path.partitions {
             if obligation.leases().next().is_some() {
                 self.reach("deletion while leased");

@@ -100,6 +100,8 @@ pub(crate) struct Model {
     idle_least_ms: Option<u64>,
     /// The shard's first sequence per partition after this batch. Retention may trim later than it could.
     kept_after: BTreeMap<(TopicIncarnation, usize), u64>,
+    /// When the apply version was raised to 3.
+    version_3_at: u64,
     /// The shard's entry usage, if it is near capacity.
     bound: Option<capacity::Bound>,
     /// Whether this batch deleted a group.
@@ -138,6 +140,8 @@ pub(crate) struct Messages {
     pub(crate) known_from: u64,
     /// The first message that retention keeps.
     pub(crate) kept_from: u64,
+    /// The end of the partition when a group was last deleted, from apply version 3 on.
+    abandoned_below: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -211,6 +215,8 @@ pub(crate) struct Obligation {
     pub(crate) position: u64,
     /// The highest position reached. A message offered below it is a replay.
     pub(crate) offered_to: u64,
+    /// Messages below this are before the group's start, or an operator has skipped them.
+    skipped_below: u64,
 }
 
 /// One message in one group.
@@ -316,13 +322,16 @@ impl Model {
         self.stamp(applied);
         self.hand_over_due();
         self.account(&effects(self.commit_index)).map_err(|text| format!("at the stamp: {text}"))?;
+        self.release_delays();
         self.expire_idle(applied)?;
+        self.release_delays();
         for (command, outcome) in commands.iter().zip(&applied.outcomes) {
             self.commit_index += 1;
             let seen = Seen { outcome, effects: effects(self.commit_index) };
             self.run(command, &seen)
                 .and_then(|()| self.account(&seen.effects))
                 .map_err(|text| format!("{command:?}\n  was answered {outcome:?}: {text}"))?;
+            self.release_delays();
         }
         self.compare_notices(&applied.effects)?;
         for effect in &applied.effects {
@@ -377,6 +386,9 @@ impl Model {
                     defaults.apply_version = active.max(*version);
                     if active < 2 && *version >= 2 {
                         self.retain_until_due();
+                    }
+                    if active < 3 {
+                        self.version_3_at = self.time;
                     }
                 }
                 seen.expect(&Outcome::Done)
@@ -515,7 +527,12 @@ impl Obligation {
     /// A new group's state for the existing messages.
     pub(crate) fn new(start: u64, last: u64) -> Self {
         let pair = |seq| if seq < start { Pair::default() } else { Pair::owed() };
-        Self { pairs: (1..=last).map(|seq| (seq, pair(seq))).collect(), position: start, offered_to: start }
+        Self {
+            pairs: (1..=last).map(|seq| (seq, pair(seq))).collect(),
+            position: start,
+            offered_to: start,
+            skipped_below: start,
+        }
     }
 
     pub(crate) fn open(&self, seq: u64) -> Option<&Open> {

@@ -80,6 +80,7 @@ impl Model {
         }
         let obligation = &mut self.paths.get_mut(&id).expect("the caller knows it").partitions[number];
         obligation.advance(to.max(obligation.position));
+        obligation.skipped_below = to;
         for (seq, lease, attempt) in ended {
             self.tell_end(id, number, seq, lease, attempt, LedgerKind::LeaseEnded(Cause::Released));
         }
@@ -105,6 +106,7 @@ impl Model {
             }
         }
         obligation.position = to;
+        obligation.skipped_below = obligation.skipped_below.min(to);
         let is_leased = obligation.unsettled().any(|(_, open)| matches!(open.stands, Stands::Leased(_)));
         if settled_above {
             self.reach("seek backwards with messages settled above");

@@ -1,7 +1,7 @@
 //! Model of `Trim`, which removes a partition's oldest messages: which ones may be removed, and by when they must be. Between
 //! those bounds, the shard chooses how far to go.
 
-use super::{Fate, LedgerRow, Message, Model, Seen, Stands, Topic, Verdict, allowed};
+use super::{Fate, LedgerRow, Model, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::Trim;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, Setting};
@@ -42,6 +42,11 @@ impl Model {
         allowed!(kept >= must.min(asked), "P4: {kept} is kept; what is below {must} had to go, asked for {asked}");
         if kept > before {
             self.reach("trim");
+            let messages = &self.topics[&trim.topic].partitions[number];
+            let is_future = |seq: &u64| messages.get(*seq).due > self.time;
+            if (before..kept).filter(is_future).any(|seq| self.is_unwanted(trim.topic, number, seq)) {
+                self.reach("trim of a delayed message that nobody will receive");
+            }
             self.topics.get_mut(&trim.topic).expect("looked up above").partitions[number].kept_from = kept;
             let paths: Vec<_> =
                 self.paths.iter().filter(|(_, path)| path.topic == trim.topic).map(|(id, _)| *id).collect();
@@ -60,24 +65,7 @@ impl Model {
         let get = |setting: Setting| source.settings.get(setting);
         let (ms, bytes, keep_settled) =
             (get(Setting::RetentionMs), get(Setting::RetentionBytes), get(Setting::KeepSettled) != 0);
-        let (mut may, mut must) = (1, 1);
-        let first_from = |test: &dyn Fn(u64) -> bool| (messages.kept_from..end).find(|seq| test(*seq)).unwrap_or(end);
-        if ms > 0 {
-            may = may.max(first_from(&|seq| messages.get(seq).ages_from + ms > self.time));
-            // A trim removes a prefix, so a delayed message holds back all later ones, and may do so after its own removal.
-            let counts_due = self.defaults().apply_version >= 2;
-            let start =
-                |message: &Message| if counts_due { message.due.max(message.stored_at) } else { message.stored_at };
-            let start_by = |seq: u64| (1..=seq).map(|seq| start(&messages.get(seq))).max().unwrap_or(0);
-            let last = start_by(end - 1);
-            if end > 1 && last + ms <= self.time {
-                must = end;
-            } else if let Some(time) = self.time.checked_sub(ms).filter(|_| source.is_steady) {
-                // Messages stored within one step of the last message may stay until it is trimmed.
-                let late = |seq: u64| start_by(seq) + (ms / COARSE).max(1) <= time.min(last);
-                must = must.max(first_from(&|seq| !late(seq)));
-            }
-        }
+        let (mut may, mut must) = if ms > 0 { self.age_limits(id, number, ms) } else { (1, 1) };
         if bytes > 0 {
             let from = |first: u64| (first..end).map(|seq| messages.get(seq).bytes).sum::<u64>();
             let largest = messages.list.iter().map(|message| message.bytes).max().unwrap_or(0);
@@ -103,6 +91,77 @@ impl Model {
             }
         }
         (may, must)
+    }
+
+    /// The same by `retention_ms` alone.
+    fn age_limits(&self, id: TopicIncarnation, number: usize, ms: u64) -> (u64, u64) {
+        let messages = &self.topics[&id].partitions[number];
+        let end = messages.last() + 1;
+        let first_from = |test: &dyn Fn(u64) -> bool| (messages.kept_from..end).find(|seq| test(*seq)).unwrap_or(end);
+
+        let may = first_from(&|seq| {
+            let message = messages.get(seq);
+            let start = if self.is_unwanted(id, number, seq) { message.stored_at } else { message.ages_from };
+            start + ms > self.time
+        });
+
+        // A trim removes a prefix, so a delayed message holds back all later ones, and may do so after its own removal.
+        let start = |seq: u64| {
+            let message = messages.get(seq);
+            if self.defaults().apply_version < 2 {
+                message.stored_at
+            } else if message.due > self.time && self.is_unwanted(id, number, seq) {
+                message.stored_at.max(self.version_3_at)
+            } else {
+                message.stored_at.max(message.due)
+            }
+        };
+        let start_by = |seq: u64| (1..=seq).map(start).max().unwrap_or(0);
+        let last = start_by(end - 1);
+        if end > 1 && last + ms <= self.time {
+            return (may, end);
+        }
+        if self.time < ms || !self.keeper_of(id).is_steady {
+            return (may, 1);
+        }
+
+        // Messages stored within one step of the last message may stay until it is trimmed.
+        (may, first_from(&|seq| start_by(seq) + (ms / COARSE).max(1) > last.min(self.time - ms)))
+    }
+
+    /// Whether a message is a delayed one that nobody will receive, so that it ages from when it was stored.
+    fn is_unwanted(&self, id: TopicIncarnation, number: usize, seq: u64) -> bool {
+        let messages = &self.topics[&id].partitions[number];
+        let message = messages.get(seq);
+        if self.defaults().apply_version < 3 || message.due == 0 {
+            return false;
+        }
+
+        let paths = self.paths.values().filter(|path| path.topic == id);
+        let wanted_from = paths.map(|path| path.partitions[number].skipped_below).min();
+        seq < wanted_from.unwrap_or(messages.abandoned_below) || message.has_expired(message.due.max(self.time))
+    }
+
+    /// A message that is due while nobody wants it is an ordinary one for a later seek or group.
+    pub(super) fn release_delays(&mut self) {
+        let mut released = Vec::new();
+        for (id, topic) in &self.topics {
+            for (number, messages) in topic.partitions.iter().enumerate() {
+                for seq in messages.kept_from..=messages.last() {
+                    let message = messages.get(seq);
+                    let is_due = message.stored_at < message.ages_from && message.due <= self.time;
+                    if is_due && self.is_unwanted(*id, number, seq) {
+                        released.push((*id, number, seq));
+                    }
+                }
+            }
+        }
+
+        for (id, number, seq) in released {
+            let message =
+                &mut self.topics.get_mut(&id).expect("listed above").partitions[number].list[seq as usize - 1];
+            message.ages_from = message.stored_at;
+        }
     }
 
     /// From apply version 2 on, messages that are still delayed age from their due time, or from a later one.

@@ -1,0 +1,159 @@
+//! Retention of delayed messages, from apply version 3 on.
+//!
+//! A delayed message ages from its due time, unless nobody will receive it: every group has dropped it, or its TTL ends first.
+//! That can change while it waits, so the marks record only when it was stored. The schedule supplies its due time, and
+//! [`DueTimes`] does after it has left the schedule.
+//!
+//! # Invariants
+//! 1. [`DueTimes`] ascend in sequence and in time, and there are at most [`DUE_TIMES_MAX`].
+
+use mortarmq_delivery::{Delayed, DuePosition};
+use mortarmq_types::{ClusterTime, Seq, TopicIncarnation};
+
+use super::Stop;
+use crate::state::{State, Topic, topic_of};
+
+/// When delayed messages fell due. From each entry's sequence on, messages age no earlier than from its cluster time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DueTimes(pub(crate) Vec<DuePosition>);
+
+impl DueTimes {
+    /// Records a message. Those that fall due within one step share an entry, which errs toward keeping.
+    fn note(&mut self, mut new: DuePosition, step_ms: u64) {
+        let step_ms = if step_ms == 0 { UNLIMITED_STEP_MS } else { step_ms };
+        let step_of = |entry: &DuePosition| entry.due.get() / step_ms;
+        while let Some(last) = self.0.pop_if(|last| last.seq >= new.seq || step_of(last) >= step_of(&new)) {
+            new = DuePosition { due: new.due.max(last.due), seq: new.seq.min(last.seq) };
+        }
+
+        if self.0.len() == DUE_TIMES_MAX {
+            let oldest = self.0.remove(0);
+            self.0[0].seq = oldest.seq;
+        }
+        self.0.push(new);
+    }
+
+    /// A lower bound on the messages that fell due after `time`.
+    fn first_after(&self, time: ClusterTime) -> Option<Seq> {
+        self.0.iter().find(|entry| entry.due > time).map(|entry| entry.seq)
+    }
+}
+
+impl State {
+    /// Lowers `below` to the first delayed message that has not been due for the topic's retention.
+    pub(super) fn bound_by_delays(&self, topic: &Topic, number: usize, below: Seq, now: ClusterTime) -> Seq {
+        let cutoff = ClusterTime::new(now.get().saturating_sub(self.retention(topic).ms));
+        let unscheduled = topic.partitions[number].kept.due_times.first_after(cutoff);
+        let scheduled = self.first_due_after(topic, number, cutoff, now).map(Stop::seq);
+
+        unscheduled.into_iter().chain(scheduled).fold(below, Seq::min)
+    }
+
+    /// The lowest scheduled message that is due after `cutoff` and can still be received.
+    pub(super) fn first_due_after(
+        &self,
+        topic: &Topic,
+        number: usize,
+        cutoff: ClusterTime,
+        now: ClusterTime,
+    ) -> Option<Stop> {
+        let scheduled = topic.partitions[number].schedule.messages_from(self.awaited_from(topic, number));
+        let holds = |message: &Delayed| self.due_time(message) > cutoff && !self.expires_first(message, now);
+
+        Stop::find(scheduled.map(|message| (message.at.seq, holds(&message))))
+    }
+
+    /// Whether a message's TTL ends before it can be delivered.
+    pub(super) fn expires_first(&self, message: &Delayed, now: ClusterTime) -> bool {
+        (1..=self.due_time(message).max(now).get()).contains(&message.fact.expires_at_ms)
+    }
+
+    /// Records the due times of the first `most` scheduled messages up to `last`, before they leave the schedule.
+    pub(crate) fn keep_due_times(&mut self, id: TopicIncarnation, number: usize, last: DuePosition, most: u32) {
+        if self.defaults().apply_version < 3 {
+            return;
+        }
+
+        let topic = &self.topics[&id];
+        let awaited_from = self.awaited_from(topic, number);
+        let leaving = topic.partitions[number].schedule.iter().take(most as usize);
+        let due: Vec<DuePosition> = leaving
+            .take_while(|message| message.at <= last)
+            .filter(|message| message.at.seq >= awaited_from && !self.expires_first(message, self.time))
+            .map(|message| DuePosition { due: self.due_time(&message), seq: message.at.seq })
+            .collect();
+
+        self.note_due(id, number, &due);
+    }
+
+    /// Lets the messages that are due after an outage age from now on: delays count that outage, but retention does not.
+    pub(crate) fn keep_due_after_outage(&mut self) {
+        if self.defaults().apply_version < 3 {
+            return;
+        }
+
+        let mut overdue = Vec::new();
+        for (id, topic) in &self.topics {
+            for (number, partition) in topic.partitions.iter().enumerate() {
+                if partition.schedule.has_due(self.now().delay)
+                    && let Some(first) = partition.schedule.from_seq(self.awaited_from(topic, number)).next()
+                {
+                    overdue.push((*id, number, first.seq));
+                }
+            }
+        }
+
+        for (id, number, seq) in overdue {
+            self.note_due(id, number, &[DuePosition { due: self.time, seq }]);
+        }
+    }
+
+    fn note_due(&mut self, id: TopicIncarnation, number: usize, due: &[DuePosition]) {
+        let step_ms = self.mark_steps(&self.topics[&id]).ms;
+        let topic = topic_of(&mut self.topics, id).expect("looked up above");
+        let partition = topic.partition_mut(number).expect("the caller names a partition that exists");
+
+        for entry in due {
+            partition.kept.due_times.note(*entry, step_ms);
+        }
+    }
+
+    /// The sequence below which no group waits for a delayed message. A topic without groups waits for its first.
+    fn awaited_from(&self, topic: &Topic, number: usize) -> Seq {
+        let starts = topic.paths.values().map(|id| self.paths[id].partitions[number].due_start());
+        starts.min().unwrap_or(topic.partitions[number].kept.abandoned_below)
+    }
+
+    /// When a message is due, in cluster time.
+    fn due_time(&self, message: &Delayed) -> ClusterTime {
+        ClusterTime::new(message.at.due.get().saturating_sub(self.missed_ms))
+    }
+}
+
+/// The steps of two retention periods, so that merging the oldest entries keeps nothing longer (2 KiB).
+pub(crate) const DUE_TIMES_MAX: usize = 128;
+/// The step of a topic without an age limit, which may get one later.
+const UNLIMITED_STEP_MS: u64 = 3_600_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn due_times_are_bounded_and_never_early() {
+        let entry = |n: u64| DuePosition { due: ClusterTime::new(n * 3), seq: Seq::new(n ^ 5) };
+        let all: Vec<_> = (8..2000).map(entry).collect();
+        let mut times = DueTimes::default();
+        for new in &all {
+            times.note(*new, 10);
+            assert!(times.0.len() <= DUE_TIMES_MAX);
+        }
+
+        let exact = |time: u64| all.iter().filter(|it| it.due.get() > time).map(|it| it.seq).min().unwrap_or(Seq::MAX);
+        for time in (0..6010).step_by(7) {
+            let found = times.first_after(ClusterTime::new(time)).unwrap_or(Seq::MAX);
+            assert!(found <= exact(time), "early at {time}");
+            assert!(time < 5000 || found >= exact(time - 10), "more than a step late at {time}");
+        }
+    }
+}
