@@ -1,7 +1,6 @@
 //! `groups create TOPIC/GROUP`.
 
 use mortarmq_client::{Client, ConsumerOptions, ErrorCode, StartPolicy};
-use serde_json::Value;
 
 use super::{PathName, path_name};
 use crate::errors::Failure;
@@ -53,16 +52,13 @@ pub(crate) async fn declare(
     let options = ConsumerOptions { credit_messages: Some(0), ..options };
     let subscribe = async |options| client.consumer(topic, group, options).await?.close().await;
 
-    // Even a brief member of an exclusive group would take partitions from the others.
-    let settings: Value = serde_json::from_str(&options.options_json).unwrap_or_default();
-    let result = if settings["type"] == "exclusive" {
-        match subscribe(options.clone().set("join", false)).await {
-            // Version 0.2.0 does not know the option. Any other invalid setting fails again.
-            Err(error) if error.code() == Some(ErrorCode::InvalidTopic) => subscribe(options).await,
-            result => result,
+    // Even a brief member would take partitions from the others, and count as a consumer for retention.
+    let result = match subscribe(options.clone().set("join", false)).await {
+        // Older versions do not have the option. Any other invalid setting fails again.
+        Err(error) if matches!(error.code(), Some(ErrorCode::InvalidTopic | ErrorCode::UpgradeRequired)) => {
+            subscribe(options).await
         }
-    } else {
-        subscribe(options).await
+        result => result,
     };
 
     match result {
