@@ -4,6 +4,7 @@
 //! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every path has settled. A
 //! dead-letter topic uses the retention of its source. No limit removes a message that a link has not copied. From apply
 //! version 2 on, a delayed message ages from its due time, and from version 3 on only if somebody can receive it (`delays`).
+//! A `retention_ms` that nobody has set keeps unfinished work (`unfinished`).
 //!
 //! Apply evaluates these rules itself when the command is applied: a `Trim` gives only an upper bound.
 //!
@@ -14,6 +15,7 @@
 //!    do not exceed the partition's total.
 
 pub(crate) mod delays;
+pub(crate) mod unfinished;
 
 use crate::names::source_name;
 use crate::settings::{Defaults, Setting};
@@ -21,6 +23,7 @@ use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, State, Topic};
 use delays::DueTimes;
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
+use unfinished::TtlRun;
 
 /// A topic's retention settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +60,10 @@ pub struct Kept {
     pub(crate) due_times: DueTimes,
     /// The delayed messages below this sequence were dropped with the topic's last group.
     pub(crate) abandoned_below: Seq,
+    /// The newest messages, if they all have a TTL.
+    pub(crate) ttl_run: Option<TtlRun>,
+    /// Whether a dead letter was ever stored here, from apply version 3 on.
+    pub(crate) has_dead_letters: bool,
 }
 
 /// Where a search for the first message that must stay has stopped.
@@ -91,6 +98,8 @@ impl Default for Kept {
             marks: Marks::default(),
             due_times: DueTimes::default(),
             abandoned_below: Seq::ZERO,
+            ttl_run: None,
+            has_dead_letters: false,
         }
     }
 }
@@ -288,7 +297,8 @@ impl State {
             return Some(aged);
         }
 
-        Some(self.bound_by_delays(topic, number, aged, now))
+        let below = self.bound_by_delays(topic, number, aged, now);
+        Some(self.unfinished(topic, number, now).iter().map(|(_, stop)| stop.seq()).fold(below, Seq::min))
     }
 
     /// The last mark below which every group has settled everything, or the end of a fully settled partition. A topic
@@ -296,7 +306,12 @@ impl State {
     fn settled_target(&self, topic: &Topic, number: usize, now: ClusterTime, pace: TrimPace) -> Option<Seq> {
         let state = &topic.partitions[number];
         let paths = topic.paths.values().map(|id| &self.paths[id].partitions[number]);
-        let settled = paths.map(|path| state.settled_below(path)).min()?;
+        let settled = if self.defaults().apply_version >= 3 {
+            paths.map(|path| self.first_unsettled(state, path, now).map_or(state.last_seq.next(), Stop::seq)).min()?
+        } else {
+            paths.map(|path| state.settled_below(path)).min()?
+        };
+
         let is_idle = now.since_ms(state.kept.stored_at) >= IDLE_MS;
         let is_urgent = pace == TrimPace::Urgent && self.defaults().apply_version >= 2;
         if settled > state.last_seq && (is_idle || is_urgent) {

@@ -43,6 +43,11 @@ impl Schedule {
         self.messages.get(&seq).map(|(due, _)| *due)
     }
 
+    /// A message with its index entry, if it is scheduled.
+    pub(crate) fn get(&self, seq: Seq) -> Option<Delayed> {
+        self.due_of(seq).map(|due| self.delayed(DuePosition { due, seq }))
+    }
+
     /// The first message after a due position.
     #[must_use]
     pub fn next_after(&self, after: DuePosition) -> Option<Delayed> {

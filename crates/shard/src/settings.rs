@@ -76,7 +76,8 @@ macro_rules! settings {
 settings! {
     Partitions = 0, "partitions", Topic, Range::Between(1, 1024), 4, "Number of partitions. It can only grow.";
     RetentionMs = 1, "retention_ms", Topic, Range::ZeroOrBetween(3_600_000, AGE_MAX_MS), 604_800_000,
-        "How long a message is kept from when it is due, settled or not; 0 = forever.";
+        "How long a message is kept from when it is due; 0 = forever. If set, it also drops unsettled messages. \
+         The default [keeps unfinished work](../guides/message-loss.md#retention).";
     RetentionBytes = 2, "retention_bytes", Topic, Range::Between(0, BYTES_MAX), 0,
         "Bytes of records kept per partition, settled or not; also bounds their history; 0 = no limit.";
     KeepSettled = 3, "keep_settled", Topic, Range::Bool, 1,
@@ -111,7 +112,7 @@ settings! {
         "Default limit on unsettled bytes pushed to one consumer.";
     ExpireIdleMs = 43, "expire_idle_ms", Group, Range::Between(0, AGE_MAX_MS), 0,
         "Deletes the group and drops its unsettled messages after this long without a consumer, downtime included; \
-         0 = never.";
+         0 = never. As a cluster default, it spares a group with [unfinished work](../guides/message-loss.md#retention).";
     Type = 44, "type", Group, Range::Words("shared", "exclusive"), 0,
         "With `exclusive`, each partition belongs to one consumer. Fixed at creation, and never inherited.";
     Preset = 64, "preset", Topic, Range::Words("standard", "simple"), 0,

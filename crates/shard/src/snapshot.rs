@@ -125,7 +125,12 @@ impl StateSnapshot {
         }
         for (id, found) in &self.paths {
             let numbers = found.partitions.iter().map(|(number, _)| *number);
-            section::put(out, Section::Path(*id), |out| path::put(out, &found.path, numbers));
+            section::put(out, Section::Path(*id), |out| {
+                path::put(out, &found.path, numbers);
+                if version >= 3 {
+                    retention::put_path(out, &found.path);
+                }
+            });
             for (number, partition) in &found.partitions {
                 let place = Section::PathPartition(*id, *number);
                 section::put(out, place, |out| partition.encode(out));

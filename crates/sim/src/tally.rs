@@ -203,6 +203,7 @@ pub const RARE_STATES: &[&str] = &[
     "copy traced and compared",
     "feed with an index range",
     "retention stopped at a link",
+    "unfinished work outlasted the default retention",
     "link resumed by a new leader",
     "link lagged on a full disk",
     "detach with lag",

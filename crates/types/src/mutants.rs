@@ -181,6 +181,8 @@ mutants! {
     TtlIgnored = "ttl-ignored";
     /// The first retained message of a partition is dropped, as if by retention, when its delivery fails (P4).
     RetryDropped = "retry-dropped";
+    /// A group forgets that it has had a consumer, so the default retention drops its messages (P4).
+    ConsumerForgotten = "consumer-forgotten";
     /// A consumer that leaves is treated as lost, so its messages are charged an attempt (P7).
     LeaveCountsAttempt = "leave-counts-attempt";
     /// A message that its consumer dead-letters is retried instead.

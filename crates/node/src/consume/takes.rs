@@ -188,6 +188,8 @@ impl Node {
             let idle_ms = path.idle_since.map_or(0, |since| self.clock.time(now.monotonic).since_ms(since));
             after_ms != 0 && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
         });
+        // The log must show that the group has had a consumer, because retention depends on it.
+        let is_first = path.is_some_and(|path| state.paths[&path].is_unread);
         let is_retry = is_retry || receive.style == LeaseStyle::Repeatable;
         let queue = (path.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
         let (deadline, takes) = (now.monotonic.after_ms(receive.wait_ms), self.takes_mut());
@@ -200,7 +202,7 @@ impl Node {
         match create {
             Some(create) => self.add_command(&create, WaiterKind::Take { slot }),
             // A retry must reach the log even if nothing is ready, in order to collect the leases of its first attempt.
-            None if is_retry || may_expire => {
+            None if is_retry || may_expire || is_first => {
                 self.propose_take(slot, 0, None);
                 self.wake_path(queue.0);
             }

@@ -89,7 +89,20 @@ pub(super) fn insert(
     let (members, reserved, idle_since) = (BTreeMap::new(), None, Some(state.time));
     let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
     let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
-    let path = Path { topic, group, settings, partitions, members, idle_since, cursor: 0, reserved, assignment };
+    let is_unread = state.defaults().apply_version >= 3;
+    let path = Path {
+        topic,
+        group,
+        settings,
+        partitions,
+        members,
+        idle_since,
+        is_unread,
+        is_spared: false,
+        cursor: 0,
+        reserved,
+        assignment,
+    };
     if path.counts(&state.topics[&incarnation]) {
         state.paths_total += 1;
         state.path_partitions_total += state.topics[&incarnation].partitions.len();

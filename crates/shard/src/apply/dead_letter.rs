@@ -12,7 +12,7 @@ use crate::effect::{CopyEffect, Effect, MessageLocation};
 use crate::names::dead_letter_name;
 use crate::settings::{Preset, Setting, SettingsPatch};
 use crate::state::path_partitions::PathPartitions;
-use crate::state::{State, Topic};
+use crate::state::{State, Topic, topic_of};
 use mortarmq_delivery::{Death, Ended, MessageMeta, PathPartition};
 use mortarmq_types::{KeyHash, Partition, PathId, Seq, TopicIncarnation};
 
@@ -49,6 +49,11 @@ pub(super) fn store(
     };
     let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
     let seq = append::copy(state, target, partition, fact, 0);
+    if state.defaults().apply_version >= 3 {
+        let topic = topic_of(&mut state.topics, target).expect("appended to above");
+        topic.partition_mut(partition.index()).expect("appended to above").kept.has_dead_letters = true;
+    }
+
     let told = format!("sequence {seq} of {}", state.topics[&target].name);
     effects.push(Effect::Copy(Box::new(CopyEffect {
         from,

@@ -78,6 +78,11 @@ fn expire_idle(state: &mut State, budget: u32, effects: &mut Vec<Effect>) {
         // The holder of a take is still working.
         return state.restart_idle(id);
     }
+    if state.outlasts_expiry(path) {
+        state.path_mut(id).expect("looked up above").is_spared = true;
+        return state.restart_idle(id);
+    }
+
     let (topic, group) = (path.topic, path.group.clone());
     let dropped = delete_group::end(state, id, budget, effects);
     state.groups_expired += 1;

@@ -322,6 +322,9 @@ impl<'a> Admission<'a> {
         let start =
             if is_delayed { marked_time(self.now, record.times.delay_ms, self.limits.apply_version) } else { self.now };
         state.kept.note(seq, state.bytes, start, self.mark_steps);
+        if self.limits.apply_version >= 3 {
+            state.kept.note_expiry(seq, expires_at_ms, self.now);
+        }
         state.bytes += record.record.len() as u64;
         let fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
         let facts_before = state.facts.len();

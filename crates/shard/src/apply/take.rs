@@ -18,6 +18,7 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, take: Take, effects: &
     if let Err(refusal) = check(state, id, holder, take) {
         return Outcome::Refused(refusal);
     }
+    state.note_consumer(id);
     state.restart_idle(id);
     let outcome = match first_granted(&state.paths[&id], holder) {
         None => lease_new(state, deliver, take, effects),

@@ -101,7 +101,23 @@ pub(super) fn take(
         _ => Some(Box::new(assignment::take(body, topic.partitions.len(), members.keys())?)),
     };
     let (topic, partitions) = (incarnation, PathPartitions::default());
-    Ok((Path { topic, group, settings, partitions, members, idle_since, cursor, reserved, assignment }, numbers))
+    let mut path = Path {
+        topic,
+        group,
+        settings,
+        partitions,
+        members,
+        idle_since,
+        is_unread: false,
+        is_spared: false,
+        cursor,
+        reserved,
+        assignment,
+    };
+    if head.layout_version() >= 3 {
+        super::retention::take_path(body, &mut path)?;
+    }
+    Ok((path, numbers))
 }
 
 /// Decodes strictly ascending partition numbers below the topic's partition count.

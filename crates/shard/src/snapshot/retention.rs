@@ -4,8 +4,17 @@
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
 //! | abandoned_below | 8 | delayed messages below it were dropped with the last group | a partition that is held for nobody |
+//! | has_dead_letters | 1 | 1 if a dead letter was ever stored | a dead letter dropped by a default (P4) |
+//! | TTL run | 8 | the sequence from which all messages have a TTL; 0 = none | expired messages kept forever |
+//! | longest TTL | 8 | only with a run: ms | a message dropped before its TTL (P4) |
 //! | due time count | 8 | number of due times | |
 //! | due times | n × 16 | cluster time in ms (8), sequence (8); both ascending | a delayed message dropped too early (P4) |
+//!
+//! # Path
+//! | field | bytes | meaning | guards against |
+//! |---|---|---|---|
+//! | is_unread | 1 | 1 if it has never had a consumer | unfinished work dropped by a default (P4) |
+//! | is_spared | 1 | 1 if only unfinished work keeps it from expiring | replicas that expire it at different times |
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::DuePosition;
@@ -16,9 +25,17 @@ use super::head::Head;
 use super::section::Body;
 use crate::retention::Kept;
 use crate::retention::delays::DUE_TIMES_MAX;
+use crate::retention::unfinished::TtlRun;
+use crate::state::Path;
 
 pub(super) fn put_partition(out: &mut BytesMut, kept: &Kept) {
     out.put_u64(kept.abandoned_below.get());
+    out.put_u8(kept.has_dead_letters.into());
+
+    out.put_u64(kept.ttl_run.map_or(0, |run| run.first_seq.get()));
+    if let Some(run) = kept.ttl_run {
+        out.put_u64(run.longest_ms);
+    }
 
     out.put_u64(kept.due_times.0.len() as u64);
     for entry in &kept.due_times.0 {
@@ -34,6 +51,12 @@ pub(super) fn take_partition(
     head: &Head,
 ) -> Result<(), SnapshotError> {
     kept.abandoned_below = Seq::new(body.u64_in("abandoned_below", 0, last_seq.next().get())?);
+    kept.has_dead_letters = take_flag(body, "has_dead_letters")?;
+
+    let first_seq = Seq::new(body.u64_in("TTL run", 0, last_seq.get())?);
+    if first_seq != Seq::ZERO {
+        kept.ttl_run = Some(TtlRun { first_seq, longest_ms: body.u64()? });
+    }
 
     let mut entry = DuePosition::default();
     for _ in 0..body.u64_in("due times", 0, DUE_TIMES_MAX as u64)? {
@@ -42,4 +65,42 @@ pub(super) fn take_partition(
         kept.due_times.0.push(entry);
     }
     Ok(())
+}
+
+pub(super) fn put_path(out: &mut BytesMut, path: &Path) {
+    out.put_u8(path.is_unread.into());
+    out.put_u8(path.is_spared.into());
+}
+
+pub(super) fn take_path(body: &mut Body, path: &mut Path) -> Result<(), SnapshotError> {
+    path.is_unread = take_flag(body, "is_unread")?;
+    path.is_spared = take_flag(body, "is_spared")?;
+    Ok(())
+}
+
+fn take_flag(body: &mut Body, field: &'static str) -> Result<bool, SnapshotError> {
+    match body.u8()? {
+        0 => Ok(false),
+        1 => Ok(true),
+        found => Err(body.wrong(field, found.into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partition_keeps_its_encoding() {
+        let ttl_run = Some(TtlRun { first_seq: Seq::new(3), longest_ms: 4 });
+        let mut kept = Kept { abandoned_below: Seq::new(2), has_dead_letters: true, ttl_run, ..Kept::default() };
+        kept.due_times.0.push(DuePosition { due: ClusterTime::new(5), seq: Seq::new(6) });
+
+        let mut bytes = BytesMut::new();
+        put_partition(&mut bytes, &kept);
+
+        let golden = "0000000000000002 01 0000000000000003 0000000000000004 \
+                      0000000000000001 0000000000000005 0000000000000006";
+        assert_eq!(format!("{bytes:x}"), golden.replace(' ', ""));
+    }
 }

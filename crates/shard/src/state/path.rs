@@ -24,6 +24,10 @@ pub struct Path {
     pub members: BTreeMap<MemberId, Member>,
     /// When the group became idle; `None` while it has members.
     pub idle_since: Option<ClusterTime>,
+    /// Whether it has never had a consumer. A group from before apply version 3 is assumed to have had one.
+    pub is_unread: bool,
+    /// Whether only its unfinished work has kept it from expiring since its last consumer.
+    pub(crate) is_spared: bool,
     /// The partition that the next `Deliver` visits first, for round-robin fairness.
     pub(crate) cursor: usize,
     /// The member that is draining so that it can receive an isolated message.
@@ -73,25 +77,23 @@ impl Path {
     /// The time at which the group expires, if it is idle and `expire_idle_ms` is set.
     pub(crate) fn expires_at(&self) -> Option<ClusterTime> {
         let after_ms = self.settings.get(Setting::ExpireIdleMs);
-        self.idle_since.filter(|_| after_ms != 0).map(|since| since.after_ms(after_ms))
+        if after_ms == 0 {
+            return None;
+        }
+
+        let wait_ms = if self.is_spared { after_ms.max(SPARED_MIN_MS) } else { after_ms };
+        self.idle_since.map(|since| since.after_ms(wait_ms))
     }
 
     /// A copy of the group without its partitions, which a snapshot stores separately.
     pub(crate) fn without_partitions(&self) -> Self {
-        let Self { topic, group, settings, partitions: _, members, idle_since, cursor, reserved, assignment } = self;
-        let (group, settings, members) = (group.clone(), settings.clone(), members.clone());
-        let (topic, idle_since, cursor, reserved) = (*topic, *idle_since, *cursor, *reserved);
-        let partitions = PathPartitions::default();
         Self {
-            topic,
-            group,
-            settings,
-            partitions,
-            members,
-            idle_since,
-            cursor,
-            reserved,
-            assignment: assignment.clone(),
+            group: self.group.clone(),
+            settings: self.settings.clone(),
+            partitions: PathPartitions::default(),
+            members: self.members.clone(),
+            assignment: self.assignment.clone(),
+            ..*self
         }
     }
 
@@ -140,3 +142,6 @@ impl Path {
         self.partitions.all(topic.partitions.len()).zip(found)
     }
 }
+
+/// The least time between two checks of a spared group, because each costs a batch.
+const SPARED_MIN_MS: u64 = 60_000;

@@ -2,6 +2,7 @@
 //! invariants that span two parts of the state.
 
 mod reasons;
+pub(super) mod retention;
 mod waiting;
 
 use std::collections::BTreeSet;

@@ -81,6 +81,8 @@ pub(crate) struct World {
     keeps_former: bool,
     /// When clients first learned of each incarnation.
     pub(crate) topic_since: BTreeMap<TopicIncarnation, u64>,
+    /// Whether the plan sets a TTL or a retention limit.
+    has_limits: bool,
     /// The earliest allowed delivery time of each delayed message.
     pub(crate) not_before: BTreeMap<u64, u64>,
     /// Where each fan-out link began, as first seen on any node.

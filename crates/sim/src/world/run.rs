@@ -74,6 +74,7 @@ impl World {
             delivered_from: BTreeMap::new(),
             keeps_former: plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { way: Way::Old, .. })),
             topic_since: BTreeMap::new(),
+            has_limits: super::expected::retention::has_limits(plan),
             not_before: BTreeMap::new(),
             link_origins: BTreeMap::new(),
             is_healing: false,

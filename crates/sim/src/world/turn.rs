@@ -395,6 +395,7 @@ impl World {
             assert_eq!(counters.produced, sum, "P9: {counters:?}");
         }
         check_letters(state);
+        self.expect_work_retained(node);
         self.tally.checks += 1;
     }
 }

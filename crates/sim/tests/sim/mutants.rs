@@ -14,6 +14,7 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::CreditExceeded, 2, "more than its credit"),
     (Mutant::TtlIgnored, 7, "after its TTL"),
     (Mutant::RetryDropped, 2, "retention dropped"),
+    (Mutant::ConsumerForgotten, 8, "the default retention would drop"),
     (Mutant::LeaveCountsAttempt, 7, "was reported as lost"),
     (Mutant::RejectRetried, 2, "dead-letter, "),
     (Mutant::ReleaseRecordedAsNack, 2, "found: false-cause"),

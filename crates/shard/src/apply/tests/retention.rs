@@ -1,6 +1,7 @@
 //! Tests of retention: which messages are eligible, what a trim drops and keeps, its cost, and when files can be deleted.
 
 mod delays;
+mod unfinished;
 
 use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::apply::{Applied, Shard};

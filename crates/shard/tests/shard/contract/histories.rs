@@ -50,6 +50,9 @@ const CASES_THAT_MATTER: &[&str] = &[
     "trimmed message that goes when its lease ends",
     "trim over a redriven message",
     "trim of what is delayed",
+    "trim of a delayed message that nobody will receive",
+    "default retention that stops at unfinished work",
+    "idle group kept for unfinished work",
     "setting changed while leases are live",
     "setting changed while retries wait",
     "order changed while leases are live",
@@ -360,6 +363,10 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
         33 if random.coin() => {
             let step = |(ms, op)| Step { advance: Advance::Ms(ms), gap_ms, snapshot, ops: vec![op] };
             Op::exclusive_lifecycle(random.next_u64()).into_iter().map(step).collect()
+        }
+        7 if random.one_in(3) => {
+            let step = |(ms, op)| Step { advance: Advance::Ms(ms), gap_ms: 0, snapshot, ops: vec![op] };
+            Op::retention_lifecycle(random.next_u64()).into_iter().map(step).collect()
         }
         31 => vec![at_once(Op::take_until_isolated(random.next_u64()))],
         24 => {

@@ -5,6 +5,7 @@ mod catalog;
 mod exclusive;
 mod links;
 mod queues;
+mod retention;
 
 use crate::contract::model::{Messages, Model, Stands, Topic};
 use catalog::CatalogOp;
@@ -453,7 +454,7 @@ impl Op {
             Self::Trim { topic, partition, below } => Command::Trim(Trim {
                 topic: match *topic {
                     1 => pick_topic(model, 0),
-                    PARENT | CHILD => pick_topic(model, *topic),
+                    NEWEST | PARENT | CHILD => pick_topic(model, *topic),
                     _ => any_topic(model, *topic),
                 },
                 partition: *partition,

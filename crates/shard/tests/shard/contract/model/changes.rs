@@ -132,7 +132,8 @@ impl Model {
         let path = &self.paths[&id];
         let after_ms = path.get(Setting::ExpireIdleMs);
         let is_book = path.group == "default" && self.topics[&path.topic].holds_dead_letters();
-        (path.members.is_empty() && after_ms != 0 && !is_book).then(|| path.idle_since + after_ms)
+        let least_ms = if path.is_spared { 60_000 } else { 0 };
+        (path.members.is_empty() && after_ms != 0 && !is_book).then(|| path.idle_since + after_ms.max(least_ms))
     }
 
     /// Deletes the group that is most overdue for expiry, unless it has a live lease.
@@ -142,6 +143,12 @@ impl Model {
         if let Some((_, id)) = due.take_if(|(at, id)| *at <= self.time && is_leased(*id)) {
             self.paths.get_mut(&id).expect("it is due").idle_since = self.time;
             self.reach("idle group kept for a lease");
+        }
+        if let Some((_, id)) = due.take_if(|(at, id)| *at <= self.time && self.outlasts_expiry(*id)) {
+            let path = self.paths.get_mut(&id).expect("it is due");
+            path.idle_since = self.time;
+            path.is_spared = true;
+            self.reach("idle group kept for unfinished work");
         }
         let mut expected = Vec::new();
         if let Some((_, id)) = due.filter(|(due, _)| *due <= self.time) {

@@ -144,6 +144,9 @@ impl Model {
         let message =
             Message { key: source.key, size, due: 0, expiry: 0, stored_at: self.time, ages_from: self.time, bytes };
         self.store(target, Partition::from_index(number), message);
+        if self.defaults().apply_version >= 3 {
+            self.topics.get_mut(&target).expect("found or made").partitions[number].has_dead_letters = true;
+        }
         if named.is_some() {
             self.reach("dead letter in a named topic");
             return Ok(());
@@ -215,6 +218,8 @@ impl Model {
             settings,
             partitions,
             turn: 0,
+            is_unread: self.defaults().apply_version >= 3,
+            is_spared: false,
             members: BTreeMap::new(),
             reserved: None,
             idle_since,

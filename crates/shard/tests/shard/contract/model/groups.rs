@@ -57,6 +57,7 @@ impl Model {
         let settings = self.defaults().new_group(&topic.settings, &join.group, &join.settings);
         let partitions = obligations(topic, &join.start);
         let path = found.unwrap_or_else(|| self.add_path(join.topic, join.group.clone(), settings, partitions));
+        self.note_consumer(path);
         let members = &mut self.paths.get_mut(&path).expect("found or made").members;
         if let Entry::Vacant(place) = members.entry(join.member) {
             place.insert(join.secret_hash);

@@ -142,6 +142,8 @@ pub(crate) struct Messages {
     pub(crate) kept_from: u64,
     /// The end of the partition when a group was last deleted, from apply version 3 on.
     abandoned_below: u64,
+    /// Whether it has received a dead letter, from apply version 3 on.
+    has_dead_letters: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -204,6 +206,10 @@ pub(crate) struct Path {
     reserved: Option<(MemberId, u64)>,
     /// When its last member left, or its last take ran.
     idle_since: u64,
+    /// Whether it is known never to have had a consumer.
+    is_unread: bool,
+    /// Whether it would have expired but for its unsettled messages.
+    is_spared: bool,
     pub(crate) owners: exclusive::Owners,
 }
 

@@ -1,9 +1,10 @@
 //! Model of `Trim`, which removes a partition's oldest messages: which ones may be removed, and by when they must be. Between
 //! those bounds, the shard chooses how far to go.
 
-use super::{Fate, LedgerRow, Model, Seen, Stands, Topic, Verdict, allowed};
+use super::{Fate, LedgerRow, Message, Model, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::Trim;
 use mortarmq_shard::ledger::LedgerKind;
+use mortarmq_shard::settings::Source;
 use mortarmq_shard::{Outcome, Refusal, Setting};
 use mortarmq_types::{DropReason, PathId, TopicIncarnation};
 use std::collections::BTreeMap;
@@ -32,6 +33,11 @@ impl Model {
         let uncopied = self.links_from(trim.topic).filter_map(|link| link.next(number)).min().unwrap_or(u64::MAX);
         if uncopied < must.min(asked) {
             self.reach("trim that stops at a link");
+        }
+        if self.unfinished(trim.topic, number).0
+            < self.age_limits(trim.topic, number, Setting::RetentionMs.default_value()).1
+        {
+            self.reach("default retention that stops at unfinished work");
         }
         let (may, must) = (may.min(uncopied), must.min(uncopied));
         allowed!(kept >= before, "P10: {kept} is kept, and it was {before}");
@@ -66,6 +72,9 @@ impl Model {
         let (ms, bytes, keep_settled) =
             (get(Setting::RetentionMs), get(Setting::RetentionBytes), get(Setting::KeepSettled) != 0);
         let (mut may, mut must) = if ms > 0 { self.age_limits(id, number, ms) } else { (1, 1) };
+        let (unexpired, unsettled) = self.unfinished(id, number);
+        may = may.min(unexpired);
+        must = must.min(unsettled);
         if bytes > 0 {
             let from = |first: u64| (first..end).map(|seq| messages.get(seq).bytes).sum::<u64>();
             let largest = messages.list.iter().map(|message| message.bytes).max().unwrap_or(0);
@@ -81,8 +90,13 @@ impl Model {
             let mut own = path.partitions[number].unsettled().filter(|(_, open)| open.source.is_none());
             own.next().map_or(end, |(seq, _)| seq)
         };
-        if let Some(settled) = paths.map(open).min().filter(|_| !keep_settled) {
-            may = may.max(settled);
+        if let Some(settled) = paths.clone().map(open).min().filter(|_| !keep_settled) {
+            let expires = |seq: u64| {
+                self.defaults().apply_version >= 3 && messages.get(seq).due > 0 && self.expires_first(messages.get(seq))
+            };
+            let open = paths.flat_map(|path| path.partitions[number].unsettled());
+            let needed = open.filter(|(seq, open)| open.source.is_none() && (open.offered || !expires(*seq)));
+            may = may.max(needed.map(|(seq, _)| seq).min().unwrap_or(end));
             let stored_at = messages.list.last().map_or(0, |message| message.stored_at);
             // After an operator removes single messages, the shard may not yet know that all earlier ones are settled.
             let is_behind = self.lowest_position(id, number) == Some(end);
@@ -129,6 +143,49 @@ impl Model {
         (may, first_from(&|seq| start_by(seq) + (ms / COARSE).max(1) > last.min(self.time - ms)))
     }
 
+    /// The first message that the default retention must keep, and the first that it may keep.
+    fn unfinished(&self, id: TopicIncarnation, number: usize) -> (u64, u64) {
+        if !self.keeper_of(id).settings.has_default_retention() {
+            return (u64::MAX, u64::MAX);
+        }
+        let messages = &self.topics[&id].partitions[number];
+        let paths = self.paths.values().filter(|path| path.topic == id);
+        if messages.has_dead_letters && paths.clone().next().is_none() {
+            return (1, 1);
+        }
+
+        let protected = paths.filter(|path| !path.is_unread || messages.has_dead_letters);
+        let mut must_keep = u64::MAX;
+        let mut may_keep = u64::MAX;
+        for (seq, open) in protected.flat_map(|path| path.partitions[number].unsettled()) {
+            may_keep = may_keep.min(seq);
+            if open.source.is_none() && !self.expires_first(messages.get(seq)) {
+                must_keep = must_keep.min(seq);
+            }
+        }
+        (must_keep, may_keep)
+    }
+
+    pub(super) fn note_consumer(&mut self, id: PathId) {
+        let path = self.paths.get_mut(&id).expect("the caller knows it");
+        path.is_unread = false;
+        path.is_spared = false;
+    }
+
+    /// Whether only the cluster's default would delete an idle group, and with it unfinished work.
+    pub(super) fn outlasts_expiry(&self, id: PathId) -> bool {
+        let path = &self.paths[&id];
+        let partitions = path.partitions.iter().zip(&self.topic_of(id).partitions);
+        let mut unsettled = partitions.filter(|(own, _)| own.unsettled().next().is_some());
+
+        path.settings.source(Setting::ExpireIdleMs) == Source::Cluster
+            && unsettled.any(|(_, messages)| !path.is_unread || messages.has_dead_letters)
+    }
+
+    fn expires_first(&self, message: Message) -> bool {
+        message.has_expired(message.due.max(self.time))
+    }
+
     /// Whether a message is a delayed one that nobody will receive, so that it ages from when it was stored.
     fn is_unwanted(&self, id: TopicIncarnation, number: usize, seq: u64) -> bool {
         let messages = &self.topics[&id].partitions[number];
@@ -139,7 +196,7 @@ impl Model {
 
         let paths = self.paths.values().filter(|path| path.topic == id);
         let wanted_from = paths.map(|path| path.partitions[number].skipped_below).min();
-        seq < wanted_from.unwrap_or(messages.abandoned_below) || message.has_expired(message.due.max(self.time))
+        seq < wanted_from.unwrap_or(messages.abandoned_below) || self.expires_first(message)
     }
 
     /// A message that is due while nobody wants it is an ordinary one for a later seek or group.

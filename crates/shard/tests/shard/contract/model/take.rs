@@ -58,6 +58,7 @@ impl Model {
             return refused(Refusal::HolderInUse);
         }
         self.paths.get_mut(&deliver.path).expect("looked up above").idle_since = self.time;
+        self.note_consumer(deliver.path);
         let path = self.paths[&deliver.path].clone();
         match granted_to(&path, deliver.member) {
             Some(granted_at) if is_repeatable => {
