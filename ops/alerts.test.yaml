@@ -110,6 +110,25 @@ tests:
           - exp_labels: {topic: orders, severity: page, runbook: RB-2}
             exp_annotations: {summary: "a last sequence of orders fell: confirmed messages are gone"}
 
+  - name: data is held past its retention
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_retention_held_bytes{topic="orders", group="billing", reason="unsettled"}', values: '2048x40'}
+      - {series: 'mortarmq_retention_held_bytes{topic="orders", reason="delayed"}', values: '2048x20 2147483648x20'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MortarMQGroupHoldsRetention}
+      - {eval_time: 35m, alertname: MortarMQDelayHoldsRetention}
+      - eval_time: 15m
+        alertname: MortarMQGroupHoldsRetention
+        exp_alerts:
+          - exp_labels: {topic: orders, group: billing, reason: unsettled, severity: ticket, runbook: RB-4}
+            exp_annotations: {summary: "orders/billing holds 2kiB past its retention; run mortarmq doctor"}
+      - eval_time: 36m
+        alertname: MortarMQDelayHoldsRetention
+        exp_alerts:
+          - exp_labels: {topic: orders, reason: delayed, severity: ticket, runbook: RB-4}
+            exp_annotations: {summary: "a delayed message holds 2GiB of orders past its retention; run mortarmq doctor"}
+
   - name: a node is down for a minute
     interval: 1m
     input_series:

@@ -88,6 +88,19 @@ groups:
         labels: {severity: ticket, runbook: RB-4}
         annotations:
           summary: "{{ $labels.instance }} will run out of disk space within a day at the current rate"
+      - alert: MortarMQGroupHoldsRetention
+        expr: mortarmq_retention_held_bytes{reason="unsettled"} > 0
+        for: 15m
+        labels: {severity: ticket, runbook: RB-4}
+        annotations:
+          summary: "{{ $labels.topic }}/{{ $labels.group }} holds {{ $value | humanize1024 }}B past its retention; run mortarmq doctor"
+      # A long delay is often intended, so only its cost raises an alert.
+      - alert: MortarMQDelayHoldsRetention
+        expr: mortarmq_retention_held_bytes{reason="delayed"} > 1024 * 1024 * 1024
+        for: 15m
+        labels: {severity: ticket, runbook: RB-4}
+        annotations:
+          summary: "a delayed message holds {{ $value | humanize1024 }}B of {{ $labels.topic }} past its retention; run mortarmq doctor"
       - alert: MortarMQDamage
         expr: mortarmq_scrub_damaged > 0 or mortarmq_group_unreadable > 0
         labels: {severity: page, runbook: RB-2}

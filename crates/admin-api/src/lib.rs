@@ -44,7 +44,7 @@ pub use messages::{
 };
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use sqs::{SqsConfig, SqsView};
-pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
+pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};
 pub use summary::{SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};

@@ -47,6 +47,24 @@ pub struct TopicStats {
     pub unread: u64,
     /// Its groups.
     pub groups: Vec<GroupStats>,
+    /// The groups and delayed messages that keep its data past `retention_ms`; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retention_holds: Vec<RetentionHold>,
+}
+
+/// A group, or a topic's delayed messages, keeping data past `retention_ms`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct RetentionHold {
+    /// `unsettled` or `delayed`.
+    pub reason: String,
+    /// The group; `null` for delayed messages, and for dead letters in a topic without groups.
+    pub group: Option<String>,
+    /// The partition in which it holds the most.
+    pub partition: u16,
+    /// The message at which retention stops there.
+    pub seq: u64,
+    /// Approximate bytes of the records that it holds in all partitions.
+    pub bytes: u64,
 }
 
 /// The counters of one partition.

@@ -15,6 +15,7 @@
 //!    do not exceed the partition's total.
 
 pub(crate) mod delays;
+pub mod holds;
 pub(crate) mod unfinished;
 
 use crate::names::source_name;

@@ -341,6 +341,7 @@ fn stats() -> StatsView {
         partitions: vec![partition],
         unread: 0,
         groups: vec![group_stats()],
+        retention_holds: Vec::new(),
     };
     StatsView {
         node: 0,

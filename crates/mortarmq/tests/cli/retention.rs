@@ -1,8 +1,16 @@
 //! Retention with the real binary and disk: files are deleted, space is freed, and counters balance across a kill and a stop.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
+use mortarmq_admin_api::StatsView;
+use mortarmq_util::testing::skip_test;
+use serde_json::json;
+
+use crate::alerts::Scrapes;
+use crate::http::client::Api;
+use crate::sqs;
 use crate::support::{Broker, wait_for};
 
 /// Flags that get files deleted early.
@@ -103,4 +111,92 @@ fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a
     assert_eq!(counters(&broker, "audit"), [last + 1 - first, last + 1 - first, 0, 0, 0]);
     assert_eq!(broker.stop(), Some(0));
     assert_eq!(crate::support::run(&["verify", data.to_str().expect("text")]).code, Some(0));
+}
+
+/// Runs a program 30 days in the future.
+const A_MONTH_LATER: &str = "unshare --map-root-user --time --boottime 2592000";
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+fn p4_unfinished_work_survives_a_month() {
+    let probe = Command::new("sh").args(["-c", &format!("{A_MONTH_LATER} true")]).output();
+    if !probe.is_ok_and(|output| output.status.success()) {
+        return skip_test("it needs unshare and time namespaces");
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut broker = Broker::start_with(&dir.path().join("data"), &sqs::LISTEN);
+    leave_work(&broker);
+
+    assert_eq!(broker.stop(), Some(0));
+    broker.set_prelude(&format!(r#"exec {A_MONTH_LATER} "$0" "$@""#));
+    broker.restart();
+    wait_for(LONG, || {
+        (nonempty_topics(&broker) == ["$dlq.failed", "delayed", "http", "sqs", "target", "wire"]).then_some(())
+    });
+
+    let report = broker.run(&["doctor"]).stdout;
+    for holder in ["$dlq.failed/default", "delayed", "http/default", "sqs/default", "target/default", "wire/billing"] {
+        assert!(report.contains(&format!("retention\tfinding\t{holder} holds about ")), "{holder}: {report}");
+    }
+    assert!(report.contains("partition 0, sequence 1 is delayed"), "{report}");
+    let mut scrapes = Scrapes::default();
+    scrapes.add(&broker);
+    scrapes.expect_alerts("GroupHoldsRetention", 5);
+
+    broker.rows(&["dlq", "redrive", "failed"]);
+    for (topic, group) in [("failed", "default"), ("http", "default"), ("target", "default"), ("wire", "billing")] {
+        assert_eq!(broker.rows(&["sub", topic, "-g", group, "--count", "1", "--raw"]), "job\n", "{topic}");
+    }
+    broker.rows(&["topics", "set", "sqs", "retention_ms=7d"]);
+    broker.rows(&["topics", "purge", "delayed"]);
+    wait_for(LONG, || nonempty_topics(&broker).is_empty().then_some(()));
+
+    assert!(broker.run(&["doctor"]).stdout.contains("retention\tok"));
+    scrapes.add(&broker);
+    scrapes.expect_alerts("GroupHoldsRetention", 0);
+    scrapes.check();
+}
+
+/// Leaves one message in each of several topics. Consumers come before it, so only those that fail it ever get a lease.
+fn leave_work(broker: &Broker) {
+    let api = Api::new(&broker.listen.http);
+    for topic in ["wire", "http", "sqs", "unread", "delayed", "failed", "target"] {
+        api.create(topic, json!({"partitions": 1, "max_attempts": 1}));
+    }
+    api.create("explicit", json!({"retention_ms": 604_800_000}));
+    let policy = json!({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:target", "maxReceiveCount": 1});
+    sqs::call(
+        broker,
+        "CreateQueue",
+        json!({"QueueName": "source", "Attributes": {"RedrivePolicy": policy.to_string()}}),
+    );
+    sqs::call(broker, "CreateQueue", json!({"QueueName": "amazon"}));
+
+    broker.rows(&["sub", "wire", "-g", "billing", "--timeout", "100ms"]);
+    broker.rows(&["groups", "create", "unread/declared"]);
+    for topic in ["http", "explicit"] {
+        api.topic(topic).consume("").expect(204);
+    }
+    for queue in ["sqs", "amazon"] {
+        sqs::call(broker, "ReceiveMessage", sqs::call(broker, "GetQueueUrl", json!({"QueueName": queue})));
+    }
+
+    for topic in ["wire", "http", "sqs", "unread", "failed", "explicit", "source", "amazon"] {
+        broker.rows(&["pub", topic, "job"]);
+    }
+    broker.rows(&["pub", "delayed", "job", "--delay", "365d"]);
+    broker.rows(&["peek", "unread"]);
+    for topic in [api.topic("failed"), api.topic("source")] {
+        topic.settle(&topic.take(""), "extend=0").expect(204);
+    }
+}
+
+fn nonempty_topics(broker: &Broker) -> Vec<String> {
+    let stats: StatsView = serde_json::from_str(&get(broker, "/stats")).expect("JSON");
+    let nonempty =
+        stats.topics.into_iter().filter(|topic| topic.partitions.iter().any(|it| it.first_seq <= it.last_seq));
+
+    let mut names: Vec<String> = nonempty.map(|topic| topic.topic).collect();
+    names.sort();
+    names
 }

@@ -336,7 +336,7 @@ impl Node {
         let lease_scan_limit = lease_scan_limit(shown.iter().map(|(_, topic)| *topic));
         let diagnosis = Diagnosis::new(self, lease_scan_limit);
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
-            let mut row = stats::topic_stats(state, id, topic, leader);
+            let mut row = stats::topic_stats(state, id, topic, leader, self.time());
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
                 self.admin.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
                 group.waiting_by = diagnosis.counts(*path);

@@ -18,6 +18,7 @@ pub(super) fn series(stats: &StatsView, per_partition: bool) -> Vec<Series> {
     all.push(unread_series(&stats.topics));
     all.extend(path_series(&stats.topics));
     all.extend(enqueue_series(&stats.topics));
+    all.push(held_series(&stats.topics));
     all.extend(link_series(&stats.links));
     if per_partition {
         all.extend(partition_series(&stats.topics));
@@ -66,6 +67,19 @@ fn enqueue_series(topics: &[TopicStats]) -> [Series; 2] {
         before_start.add(&labels, group.before_start);
     }
     [requeued, before_start]
+}
+
+fn held_series(topics: &[TopicStats]) -> Series {
+    let help = "Bytes kept past retention_ms for an unsettled or a delayed message; absent if none";
+    let mut held = Series::gauge("mortarmq_retention_held_bytes", help);
+
+    for topic in topics {
+        for hold in &topic.retention_holds {
+            let group = hold.group.as_deref().unwrap_or_default();
+            held.add(&[("topic", &topic.topic), ("group", group), ("reason", &hold.reason)], hold.bytes);
+        }
+    }
+    held
 }
 
 /// Reads one value from a consumer group's stats.

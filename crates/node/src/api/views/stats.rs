@@ -2,11 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{GroupPartitionStats, GroupStats, PartitionStats, TopicStats};
+use mortarmq_admin_api::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, TopicStats};
+use mortarmq_shard::retention::holds::HoldReason;
 use mortarmq_shard::{Path, State, Topic};
-use mortarmq_types::{Cause, DropReason, TopicIncarnation};
+use mortarmq_types::{Cause, ClusterTime, DropReason, Partition, TopicIncarnation};
 
-pub(crate) fn topic_stats(state: &State, id: TopicIncarnation, topic: &Topic, leader: Option<u16>) -> TopicStats {
+pub(crate) fn topic_stats(
+    state: &State,
+    id: TopicIncarnation,
+    topic: &Topic,
+    leader: Option<u16>,
+    now: ClusterTime,
+) -> TopicStats {
     let partitions = topic
         .partitions
         .iter()
@@ -24,6 +31,7 @@ pub(crate) fn topic_stats(state: &State, id: TopicIncarnation, topic: &Topic, le
         topic: topic.name.clone(),
         id: id.to_hex(),
         produced: super::topics::messages(topic),
+        retention_holds: retention_holds(state, topic, now),
         partitions,
         unread: super::topics::unread_messages(topic),
         groups: topic.paths.values().map(|id| group_stats(state, &state.paths[id])).collect(),
@@ -77,4 +85,30 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
         state: if path.members.is_empty() { "empty" } else { "active" }.to_owned(),
         partitions,
     }
+}
+
+/// Sums a topic's holds over its partitions, so that the response does not grow with them.
+fn retention_holds(state: &State, topic: &Topic, now: ClusterTime) -> Vec<RetentionHold> {
+    let mut holds = Vec::new();
+    for number in 0..topic.partitions.len() {
+        holds.extend(state.retention_holds(topic, number, now).into_iter().map(|hold| (number, hold)));
+    }
+    holds.sort_by_key(|(_, hold)| std::cmp::Reverse(hold.bytes));
+
+    let mut rows = BTreeMap::new();
+    for (number, hold) in holds {
+        let (reason, group) = match hold.reason {
+            HoldReason::Delayed => ("delayed", None),
+            HoldReason::Unsettled(group) => ("unsettled", group),
+        };
+        let row = rows.entry(hold.reason).or_insert_with(|| RetentionHold {
+            reason: reason.to_owned(),
+            group: group.map(|id| state.paths[&id].group.clone()),
+            partition: Partition::from_index(number).get(),
+            seq: hold.seq.get(),
+            bytes: 0,
+        });
+        row.bytes += hold.bytes;
+    }
+    rows.into_values().collect()
 }
