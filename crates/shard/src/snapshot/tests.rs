@@ -225,14 +225,14 @@ fn refused(damage: impl FnOnce(&mut State)) -> (Section, &'static str) {
 #[test]
 fn version_1_has_these_bytes() {
     // Frozen: checkpoints contain these bytes. A layout change needs a new version.
-    let golden = from_hex(include_str!("v1.hex"));
+    let golden = from_hex(include_str!("golden/v1.hex"));
     assert_eq!(encoded(&small()), golden);
     assert_eq!(Shard::from_snapshot(golden).expect("layout 1 stays readable").state(), small().state());
 }
 
 #[test]
 fn version_2_is_version_1_with_sections_for_the_catalog_links_and_queues() {
-    let (old, catalog) = (from_hex(include_str!("v1.hex")), from_hex(include_str!("catalog.hex")));
+    let (old, catalog) = (from_hex(include_str!("golden/v1.hex")), from_hex(include_str!("golden/catalog.hex")));
     let bytes = encoded(&with_a_catalog());
     // The shard section comes first and differs, because it holds the apply version and the missed time.
     let topics_at = 5 + HEADER_BYTES + usize::from(u16::from_be_bytes([old[22], old[23]])) + 4;
@@ -246,14 +246,14 @@ fn version_2_is_version_1_with_sections_for_the_catalog_links_and_queues() {
 
 #[test]
 fn the_links_section_has_these_bytes() {
-    let (bytes, golden) = (encoded(&with_links()), from_hex(include_str!("links.hex")));
+    let (bytes, golden) = (encoded(&with_links()), from_hex(include_str!("golden/links.hex")));
     assert!(bytes.ends_with(&[golden, no_queues(4)].concat()));
     assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_links().state());
 }
 
 #[test]
 fn p11_invalid_links_are_rejected_despite_a_correct_checksum() {
-    let (whole, links) = (encoded(&with_links()), from_hex(include_str!("links.hex")));
+    let (whole, links) = (encoded(&with_links()), from_hex(include_str!("golden/links.hex")));
     // Each case overwrites 8 bytes at an offset of the body. The links begin at 8 and 90, and the ended link at 212.
     for (at, value, expected, case) in [
         (0, 99, "links", "more than the body holds"),
@@ -297,7 +297,7 @@ fn p11_invalid_links_are_rejected_despite_a_correct_checksum() {
 
 #[test]
 fn the_queues_section_has_these_bytes() {
-    let (bytes, golden) = (encoded(&with_queues()), from_hex(include_str!("queues.hex")));
+    let (bytes, golden) = (encoded(&with_queues()), from_hex(include_str!("golden/queues.hex")));
     let hex: String = bytes[bytes.len().saturating_sub(300)..].iter().map(|byte| format!("{byte:02x}")).collect();
     assert!(bytes.ends_with(&golden), "the snapshot ends with {hex}");
     assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_queues().state());
@@ -305,7 +305,7 @@ fn the_queues_section_has_these_bytes() {
 
 #[test]
 fn p11_any_change_of_the_queues_section_is_rejected_or_leaves_a_valid_state() {
-    let (whole, queues) = (encoded(&with_queues()), from_hex(include_str!("queues.hex")));
+    let (whole, queues) = (encoded(&with_queues()), from_hex(include_str!("golden/queues.hex")));
     let (body, mut rejected) = (&queues[HEADER_BYTES..queues.len() - 4], BTreeSet::new());
     for (at, byte) in (0..body.len()).flat_map(|at| [0, 1, 9, b'a', 0xFF].map(|byte| (at, byte))) {
         let mut bytes = BytesMut::from(&whole[..whole.len() - queues.len()]);
@@ -372,7 +372,7 @@ fn p11_a_layout_that_does_not_match_the_apply_version_is_rejected() {
 #[test]
 fn p11_an_invalid_catalog_is_rejected_despite_a_correct_checksum() {
     let rejected = |from: &[u8], to: &[u8]| {
-        let (whole, catalog) = (encoded(&with_a_catalog()), from_hex(include_str!("catalog.hex")));
+        let (whole, catalog) = (encoded(&with_a_catalog()), from_hex(include_str!("golden/catalog.hex")));
         let body = &catalog[HEADER_BYTES..catalog.len() - 4];
         let at = body.windows(from.len()).position(|it| it == from).expect("the catalog contains it");
         let mut bytes = BytesMut::from(&whole[..whole.len() - catalog.len() - no_links().len() - no_queues(1).len()]);
@@ -645,7 +645,7 @@ fn lineage_keeps_its_encoding() {
     shard.snapshot().encode(&mut bytes);
 
     assert_eq!(bytes[4], 3);
-    assert!(bytes.ends_with(&from_hex(include_str!("lineage.hex"))), "{bytes:x}");
+    assert!(bytes.ends_with(&from_hex(include_str!("golden/lineage.hex"))), "{bytes:x}");
     assert_eq!(Shard::from_snapshot(bytes.freeze()).expect("it is intact").state(), shard.state());
 }
 
