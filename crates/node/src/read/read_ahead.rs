@@ -38,6 +38,8 @@ struct Buffer {
     is_used: bool,
     /// A refill starts when fewer records than this remain; 0 once it has started, or after a short read.
     refill_below: usize,
+    /// The first sequence of the latest refill. The next one drops the records below it, which would each pin a whole read.
+    refilled_from: Seq,
 }
 
 impl ReadAhead {
@@ -54,7 +56,7 @@ impl ReadAhead {
         }
         let refill_below = refill_below(records.len());
         debug_assert!(records.iter().is_sorted_by_key(|record| record.seq), "invariant 2: records are in order");
-        self.buffers.insert(key, Buffer { records, is_used: true, refill_below });
+        self.buffers.insert(key, Buffer { records, is_used: true, refill_below, refilled_from: Seq::ZERO });
         assert!(self.buffers.len() <= BUFFERS_MAX, "invariant 1: {} paths have records read ahead", self.buffers.len());
     }
 
@@ -77,21 +79,21 @@ impl ReadAhead {
         let ReadResult::Records(records) = result else { return None };
         let ahead = self.buffers.get_mut(&key)?;
         if ahead.records.back()?.seq.next() == records.first()?.seq {
+            ahead.records.retain(|record| record.seq >= ahead.refilled_from);
+            ahead.refilled_from = records[0].seq;
             ahead.refill_below = refill_below(records.len());
             ahead.records.extend(records.into_iter().map(Stored::from));
         }
         None
     }
 
-    /// Takes a record if it is buffered, and drops earlier ones, which the path has passed. With `is_shared` the record
+    /// Takes a record if it is buffered. Earlier ones stay, because a FIFO receive skips other keys. With `is_shared` the record
     /// is copied, so that a slow member's queued messages do not each pin the buffer of a whole read.
     pub(crate) fn take(&mut self, key: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
         let ahead = self.buffers.get_mut(&key)?;
         ahead.is_used = true;
-        while ahead.records.front().is_some_and(|record| record.seq < seq) {
-            ahead.records.pop_front();
-        }
-        let found = ahead.records.pop_front_if(|record| record.seq == seq);
+        let index = ahead.records.binary_search_by_key(&seq, |record| record.seq).ok()?;
+        let found = ahead.records.remove(index);
         if ahead.records.is_empty() {
             self.buffers.remove(&key);
         }
@@ -153,8 +155,9 @@ mod tests {
         assert_eq!(take(&mut ahead, 2, 10), None, "that is another path");
         assert_eq!(take(&mut ahead, 1, 9), None, "it was not read");
         assert_eq!((take(&mut ahead, 1, 10), take(&mut ahead, 1, 10)), (Some(10), None));
-        assert_eq!((take(&mut ahead, 1, 15), take(&mut ahead, 1, 12)), (Some(15), None), "it went on");
+        assert_eq!((take(&mut ahead, 1, 15), take(&mut ahead, 1, 12)), (Some(15), Some(12)), "in any order");
         assert_eq!((take(&mut ahead, 1, 19), take(&mut ahead, 1, 20)), (Some(19), None));
+        assert!((10..20).filter_map(|seq| take(&mut ahead, 1, seq)).eq([11, 13, 14, 16, 17, 18]));
         assert!(ahead.buffers.is_empty(), "what is used up takes no place");
     }
 
@@ -170,7 +173,8 @@ mod tests {
         let mut ahead = ReadAhead::default();
         ahead.keep(key_of(1), records(0..200));
         ahead.keep(key_of(2), records(0..100));
-        assert!(take(&mut ahead, 1, 99).is_some() && take(&mut ahead, 2, 98).is_some());
+        assert!((0..100).all(|seq| take(&mut ahead, 1, seq).is_some()));
+        assert!((0..99).all(|seq| take(&mut ahead, 2, seq).is_some()));
         assert_eq!((ahead.take_refill(key_of(1)), ahead.take_refill(key_of(2))), (None, None));
         take(&mut ahead, 1, 100);
         assert_eq!((ahead.take_refill(key_of(1)), ahead.take_refill(key_of(1))), (Some(Seq::new(200)), None));
@@ -179,6 +183,10 @@ mod tests {
         assert!(ahead.refilled(2, read(150..400)).is_none() && ahead.refilled(3, read(200..300)).is_none());
         assert!(ahead.refilled(4, read(300..400)).is_some(), "that is somebody else's");
         assert!(ahead.buffers[&key_of(1)].records.iter().map(|record| record.seq.get()).eq(101..300));
+
+        ahead.refilling(5, key_of(1));
+        ahead.refilled(5, read(300..400));
+        assert_eq!((take(&mut ahead, 1, 199), take(&mut ahead, 1, 200)), (None, Some(200)), "only two reads are kept");
     }
 
     #[test]
