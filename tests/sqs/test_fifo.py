@@ -225,3 +225,44 @@ def test_waiting_repeats_share_their_messages_and_leave_others_theirs(create_jso
         received = [bodies(poll.result()) for poll in polls]
     assert received[0] == received[1]
     assert {body for (body,) in received} == set(sent)
+
+
+def test_a_receive_fills_its_batch_from_one_group(create):
+    queue = create(fifo=True)
+    for body in "a1", "b1", "a2":
+        queue.send(body, MessageGroupId=body[0])
+    assert [bodies(queue.receive(MaxNumberOfMessages=2)) for _ in range(2)] == [["a1", "a2"], ["b1"]]
+
+
+@pytest.mark.parametrize("fifo", [True, False])
+def test_a_returned_message_goes_to_the_back(create, fifo):
+    queue = create(fifo=fifo)
+    for body in "abc":
+        queue.send(body, MessageGroupId=body)
+    for body in "abcabc":
+        message = queue.take()
+        assert message["Body"] == body
+        queue.change(message, 0)
+
+
+def test_a_deep_backlog_is_received_by_group(node, create_json):
+    # More messages than a partition caches index entries for.
+    queue = create_json(fifo=True)
+    messages = [{"key": group, "payload": n} for n in range(100) for group in "abcdefghij"]
+    for _ in range(18):
+        node.http("POST", f"/v1/topics/{queue.name}/produce/batch", {"messages": messages})
+
+    for group in "abcdefghij":
+        attempt = {"ReceiveRequestAttemptId": group} if group in "bdf" else {}
+        batch = queue.receive(WaitTimeSeconds=20, **attempt)
+        assert [(m["Attributes"]["MessageGroupId"], m["Body"]) for m in batch] == [(group, str(n)) for n in range(10)]
+
+
+@pytest.mark.parametrize("order", ["none", None])
+def test_order_outlasts_a_change_of_the_topic(node, create, order):
+    queue = create(fifo=True)
+    queue.fill(["a", "b"])
+    node.http("PATCH", f"/v1/topics/{queue.name}", {"order": order})
+
+    assert bodies(queue.receive(MaxNumberOfMessages=1)) == ["a"]
+    assert queue.receive() == []

@@ -51,6 +51,7 @@ mod tests {
             max_acked_ahead: 0,
             max_in_flight: 0,
             max_attempts: 0,
+            queue_end: None,
         }
     }
 

@@ -135,7 +135,7 @@ impl PathPartition {
             && let Some((due, seq)) = self.schedule.first()
             && due <= now.cluster
         {
-            self.retry_is_due(seq);
+            self.retry_is_due(seq, rules);
             *budget -= 1;
         }
         self.runs.forget(now.cluster, FORGET_PER_CALL);
@@ -202,12 +202,12 @@ impl PathPartition {
     }
 
     /// Ends a retry's backoff; the message now waits only for its key.
-    pub(crate) fn retry_is_due(&mut self, seq: Seq) {
+    pub(crate) fn retry_is_due(&mut self, seq: Seq, rules: &PathRules) {
         let State::Scheduled { due } = self.entry(seq).state else {
             panic!("invariant 3: message {seq} has a due time but is not scheduled");
         };
         self.schedule.remove(&(due, seq));
-        self.wait(seq);
+        self.wait_for_retry(seq, rules);
     }
 
     /// Removes a lease from the indexes, so that no member holds it.
@@ -282,7 +282,7 @@ impl PathPartition {
             Failure::GivenBack | Failure::Follower { .. } | Failure::Held | Failure::Rejected => 0,
         };
         if delay_ms == 0 {
-            self.wait(seq);
+            self.wait_for_retry(seq, rules);
         } else {
             let due = now.cluster.after_ms(delay_ms);
             entry.state = State::Scheduled { due };
@@ -310,7 +310,7 @@ impl PathPartition {
     pub(crate) fn wait(&mut self, seq: Seq) {
         let entry = self.entry_mut(seq);
         if !entry.is_waiting() {
-            entry.state = State::Waiting { fell_due: ClusterTime::ZERO };
+            entry.state = State::Waiting { fell_due: ClusterTime::ZERO, requeued: None };
         }
         let key = entry.key_hash;
         if self.stands_in_queue(key, seq) {

@@ -1,5 +1,7 @@
 //! An entry: the state of one unsettled message that the path's position has passed.
 
+use std::num::NonZeroU32;
+
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, mutant};
 
 use crate::ending::Failure;
@@ -40,6 +42,8 @@ pub enum State {
     Waiting {
         /// When it became due, if it was delayed and has not been delivered yet; 0 otherwise.
         fell_due: ClusterTime,
+        /// Set if it has lost its place by failing.
+        requeued: Option<Requeued>,
     },
     /// It is in backoff, or was nacked with a delay.
     Scheduled {
@@ -50,6 +54,15 @@ pub enum State {
     Leased(Lease),
     /// It is unreadable: it is neither delivered nor dropped, and it blocks its key (failure rule 3).
     Held,
+}
+
+/// The state of a partition when a failed message went to the back of its queue. An entry has no space for whole numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Requeued {
+    /// The partition's next sequence minus the message's, saturated.
+    pub distance: NonZeroU32,
+    /// The lower half of the group's count of acks.
+    pub acks: u32,
 }
 
 /// A live lease: at most one per message and group (P5). [`PathPartition::granted`](crate::PathPartition::granted) returns its
@@ -83,7 +96,7 @@ impl Entry {
             given_back: 0,
             alone: false,
             first_received: 0,
-            state: State::Waiting { fell_due: due },
+            state: State::Waiting { fell_due: due, requeued: None },
         }
     }
 
@@ -110,8 +123,17 @@ impl Entry {
     #[must_use]
     pub const fn fell_due(&self) -> ClusterTime {
         match self.state {
-            State::Waiting { fell_due } => fell_due,
+            State::Waiting { fell_due, .. } => fell_due,
             State::Scheduled { .. } | State::Leased(_) | State::Held => ClusterTime::ZERO,
+        }
+    }
+
+    /// Where the message waits, if it has lost its place by failing.
+    #[must_use]
+    pub const fn requeued(&self) -> Option<Requeued> {
+        match self.state {
+            State::Waiting { requeued, .. } => requeued,
+            State::Scheduled { .. } | State::Leased(_) | State::Held => None,
         }
     }
 

@@ -6,6 +6,7 @@ use mortarmq_types::{
 
 use crate::entry::{Entry, Lease, State};
 use crate::message_index::MessageIndex;
+use crate::ordering::ready::ReadySlot;
 use crate::path_partition::PathPartition;
 use crate::rules::{Grant, Now, Order, PathRules};
 use crate::tenure::Granted;
@@ -142,13 +143,14 @@ pub(crate) struct Call<'a> {
     /// Whether a due message had to stay in the schedule because of the passed-over limit. No new message may overtake it.
     left_behind: bool,
     /// Messages that are ready only because this call leased their predecessor in the key.
-    unlocked: Vec<(ClusterTime, Seq)>,
+    unlocked: Vec<ReadySlot>,
 }
 
 impl PathPartition {
     /// Leases the next messages: due retries, lowest first; then due delayed messages, by due time; then messages never
     /// offered, from the position on. Expired messages are dropped instead. The request gives a consumer and limits,
-    /// never sequences, so the choice is made here, identically on every replica.
+    /// never sequences, so the choice is made here, identically on every replica. The exceptions to this order are
+    /// [requeued](crate::Requeued) retries and [batches by key](Visibility::batches_by_key).
     ///
     /// `last_delivery_id` is the id of the shard's latest delivery, or 0 before the first. Every lease raises it.
     ///
@@ -182,8 +184,8 @@ impl PathPartition {
         }
         let stop = self.serve(&mut call, facts, last_delivery_id, handed);
         // Messages that were unlocked but not leased wait again, for those that this call leased (P8).
-        for place in call.unlocked {
-            self.ready.remove(&place);
+        for slot in call.unlocked {
+            self.leave_ready(slot);
         }
         handed.steps += request.limits.steps - call.steps_left;
         stop
@@ -203,7 +205,7 @@ impl PathPartition {
                 return LeaseStop::StepsSpent;
             }
             call.steps_left -= 1;
-            self.retry_is_due(seq);
+            self.retry_is_due(seq, call.rules);
         }
         if let Err(stop) = self.pass_due(call, facts, handed) {
             return stop;
@@ -211,6 +213,13 @@ impl PathPartition {
         if call.request.alone {
             return self.serve_alone(call, last_delivery_id, handed);
         }
+
+        let first_position = self.position;
+        let is_by_key = call.request.visibility.is_some_and(|visibility| visibility.batches_by_key);
+        if is_by_key && call.request.may_pass_over {
+            self.look_ahead(call, facts, handed);
+        }
+
         loop {
             if call.messages_left == 0 {
                 return LeaseStop::LimitReached;
@@ -221,23 +230,35 @@ impl PathPartition {
             if call.steps_left == 0 {
                 return LeaseStop::StepsSpent;
             }
-            // During a replay, messages still to be replayed come before ready messages above the position (P8).
-            let ready = self.ready.first().map(|(_, seq)| seq);
-            let went_on = match ready.filter(|seq| *seq < self.position) {
+
+            let same_key = if is_by_key { self.next_in_batch(handed) } else { None };
+            let went_on = match same_key.or_else(|| self.next_offered(call.rules, call.request.may_pass_over)) {
                 Some(seq) => self.lease_passed(seq, call, last_delivery_id, handed),
-                None => match (self.lease_new(call, facts, last_delivery_id, handed), ready) {
-                    // Nothing new can be offered, so lease the ready message. Waiting for the replay would deadlock.
-                    (Err(LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull), Some(seq)) => {
-                        self.lease_passed(seq, call, last_delivery_id, handed)
-                    }
-                    (went_on, _) => went_on,
-                },
+                None => self.lease_new(call, facts, last_delivery_id, handed).or_else(|stop| {
+                    let seq = self.next_out_of_turn(stop, first_position).ok_or(stop)?;
+                    self.lease_passed(seq, call, last_delivery_id, handed)
+                }),
             };
             if let Err(stop) = went_on {
                 return stop;
             }
             call.steps_left -= 1;
         }
+    }
+
+    /// The ready message to lease early, because the messages that it waits for cannot be offered.
+    fn next_out_of_turn(&self, stop: LeaseStop, first_position: Seq) -> Option<Seq> {
+        let requeued = self.requeued.first().map(|turn| turn.seq);
+        if matches!(stop, LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull) {
+            // Waiting for a replay would deadlock.
+            return self.ready.first().map(|(_, seq)| seq).or(requeued);
+        }
+
+        // The index may be unreadable. If the call has moved the position, the next one continues instead.
+        if stop == (LeaseStop::FactsMissing { seq: first_position }) {
+            return requeued.filter(|seq| *seq < self.position);
+        }
+        None
     }
 
     /// Moves the due position over due messages. Those that the position skipped become passed-over entries.
@@ -291,21 +312,20 @@ impl PathPartition {
         Ok(())
     }
 
-    /// Leases the message at the position, or passes it over if its key is blocked. Skips a message that is already passed over,
-    /// was settled since a seek backwards, or is delayed.
-    fn lease_new(
+    /// The entry for the message at the position. Returns `None` after skipping a message that is already passed over, was settled
+    /// since a seek backwards, is delayed or has expired.
+    pub(crate) fn entry_at_position(
         &mut self,
-        call: &mut Call<'_>,
+        call: &Call<'_>,
         facts: &dyn MessageIndex,
-        last_delivery_id: &mut DeliveryId,
         handed: &mut LeaseOutcome,
-    ) -> Result<(), LeaseStop> {
+    ) -> Result<Option<Entry>, LeaseStop> {
         let seq = self.position;
         if seq > call.request.last_seq {
             return Err(LeaseStop::NothingReady);
         }
         if self.skip_at_position() {
-            return Ok(());
+            return Ok(None);
         }
         if call.left_behind || !self.has_room(call.rules) {
             return Err(LeaseStop::PassedOverFull);
@@ -316,34 +336,49 @@ impl PathPartition {
         if facts.due_of(seq).is_some_and(|due| self.is_delayed(due, seq)) {
             self.advance_to(seq.next());
             self.delayed += 1;
-            return Ok(());
+            return Ok(None);
         }
         let Some(fact) = facts.fact(seq) else { return Err(LeaseStop::FactsMissing { seq }) };
         if fact.has_expired(call.request.now.cluster) {
             self.advance_to(seq.next());
             self.expire(seq, DeliveryId::ZERO, handed);
-            return Ok(());
+            return Ok(None);
         }
-        let must_wait = self.must_wait(fact.key_hash, seq, call.before);
+        Ok(Some(if seq < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, ClusterTime::ZERO) }))
+    }
+
+    /// Leases the message at the position, or passes it over if its key is blocked.
+    fn lease_new(
+        &mut self,
+        call: &mut Call<'_>,
+        facts: &dyn MessageIndex,
+        last_delivery_id: &mut DeliveryId,
+        handed: &mut LeaseOutcome,
+    ) -> Result<(), LeaseStop> {
+        let seq = self.position;
+        let Some(entry) = self.entry_at_position(call, facts, handed)? else { return Ok(()) };
+        let Entry { key_hash, size_bytes, .. } = entry;
+
+        let must_wait = self.must_wait(key_hash, seq, call.before);
         if must_wait && !call.request.may_pass_over {
             return Err(LeaseStop::PassedOverFull);
         }
-        if !must_wait && !call.has_room_for(fact.size_bytes) {
-            return Err(LeaseStop::TooLarge { size_bytes: fact.size_bytes });
+        if !must_wait && !call.has_room_for(size_bytes) {
+            return Err(LeaseStop::TooLarge { size_bytes });
         }
+
         let is_replay = seq < self.replay_end;
-        let entry = if is_replay { Entry::replayed(fact) } else { Entry::new(fact, ClusterTime::ZERO) };
         self.advance_to(seq.next());
         if must_wait {
             self.pass_over(seq, entry, call.rules);
             return Ok(());
         }
         self.entries.insert(seq, entry);
-        self.join_key(fact.key_hash, seq);
+        self.join_key(key_hash, seq);
         self.grant(seq, call, last_delivery_id, handed);
         if is_replay {
             // The former head of the key now follows this message: it is leased with it or waits for it.
-            self.unlock_next(fact.key_hash, seq, call);
+            self.unlock_next(key_hash, seq, call);
         }
         Ok(())
     }
@@ -354,10 +389,10 @@ impl PathPartition {
         if let Some(next) = self.next_of_key(key, seq)
             && self.packed.first_of(key).is_none_or(|packed| next < packed)
             && let Some(entry) = self.entries.get(&next).filter(|entry| entry.is_waiting() && !entry.alone)
-            && let place = (entry.fell_due(), next)
-            && self.ready.insert(place)
+            && let slot = ReadySlot::new(next, entry)
+            && self.enter_ready(slot)
         {
-            call.unlocked.push(place);
+            call.unlocked.push(slot);
         }
     }
 
@@ -381,7 +416,8 @@ impl PathPartition {
         let entry = self.entry_mut(seq);
         assert!(entry.is_waiting(), "P5: message {seq} is leased while it is {:?}", entry.state);
         assert!(entry.previous < delivery_id, "P10: delivery {delivery_id} of {seq} follows {}", entry.previous);
-        let (key, fell_due, alone) = (entry.key_hash, entry.fell_due(), entry.alone);
+        let Entry { key_hash: key, alone, .. } = *entry;
+        let slot = ReadySlot::new(seq, entry);
         let is_repeatable = call.request.visibility.is_some_and(|visibility| visibility.is_repeatable);
         let lease = Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low };
         entry.state = State::Leased(lease);
@@ -389,7 +425,7 @@ impl PathPartition {
             entry.first_received = visibility.stamp();
         }
         let leased = Leased::new(seq, entry, &lease, source);
-        self.leave_ready(seq, fell_due, alone);
+        self.leave_ready(slot);
         if self.keyed.remove(&(key, seq)) {
             self.leased_keys.insert((key, seq));
         }

@@ -11,7 +11,7 @@
 //! Checkpoints take [`PathPartition::snapshot`] between batches and encode it elsewhere; [`PathPartition::decode`] restores it.
 //!
 //! Start at [`path_partition`] (state and invariants), then [`lease`], [`settle`], [`ending`] and [`visibility`]. Directories:
-//! `admin` (purge, seek, redrive, retention), `ordering` (key order, hot keys, poison messages), `collections` (compact maps and
+//! `admin` (purge, seek, redrive, retention), `ordering` (retries, key order, hot keys, poison messages), `collections` (compact maps and
 //! sets) and `snapshot` (the checkpoint encoding).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -40,7 +40,7 @@ pub use admin::redrive::{Redriven, Refused};
 pub use collections::chunked::ChunkedMap;
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};
-pub use entry::{Entry, Lease, State};
+pub use entry::{Entry, Lease, Requeued, State};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta};
 pub use ordering::blockers::{Limit, ReachedLimit};

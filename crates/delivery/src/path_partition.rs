@@ -42,6 +42,7 @@ use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
+use crate::ordering::ready::Turn;
 use crate::rules::{Now, Order, PathRules};
 use crate::runs::Runs;
 use crate::tenure::Granted;
@@ -90,10 +91,12 @@ pub struct PathPartition {
     pub(crate) keyed: PairSet<KeyHash>,
     /// The rest of each key's queue: the messages leased in key order.
     pub(crate) leased_keys: PairSet<KeyHash>,
-    /// Messages that can be leased now: retries by sequence, then delayed messages by due time.
+    /// Messages that can be leased now and have kept their place: by sequence, then delayed messages by due time.
     pub(crate) ready: PairSet<ClusterTime>,
+    /// Requeued messages that can be leased now.
+    pub(crate) requeued: BTreeSet<Turn>,
     /// Isolated messages that can be leased now.
-    pub(crate) lone: BTreeSet<Seq>,
+    pub(crate) lone: BTreeSet<Turn>,
     /// The leases of isolated messages, by member.
     pub(crate) lone_leases: BTreeSet<(MemberId, Seq)>,
     /// Retries in backoff, by due time.
@@ -154,6 +157,7 @@ impl PathPartition {
             keyed: PairSet::new(),
             leased_keys: PairSet::new(),
             ready: PairSet::new(),
+            requeued: BTreeSet::new(),
             lone: BTreeSet::new(),
             lone_leases: BTreeSet::new(),
             schedule: PairSet::new(),
@@ -279,16 +283,17 @@ impl PathPartition {
     /// The number of offered messages that can be leased now, including isolated ones.
     #[must_use]
     pub fn ready_messages(&self) -> u64 {
-        (self.ready.len() + self.lone.len()) as u64
+        (self.ready.len() + self.requeued.len() + self.lone.len()) as u64
     }
 
     /// Candidates for the ready message that has waited longest, each with its due time, or 0 if it was due when stored.
     pub fn longest_ready(&self, last_seq: Seq) -> impl Iterator<Item = (Seq, ClusterTime)> {
         let retry = self.ready.first().filter(|(due, _)| *due == ClusterTime::ZERO);
         let fell_due = self.ready.range((ClusterTime::new(1), Seq::ZERO)..).next();
-        let alone = self.lone.first().map(|seq| (ClusterTime::ZERO, *seq));
+        let requeued = self.requeued.first().map(|turn| (ClusterTime::ZERO, turn.seq));
+        let alone = self.lone.first().map(|turn| (ClusterTime::ZERO, turn.seq));
         let next = (self.position <= last_seq).then_some((ClusterTime::ZERO, self.position));
-        [retry, fell_due, alone, next].into_iter().flatten().map(|(due, seq)| (seq, due))
+        [retry, fell_due, requeued, alone, next].into_iter().flatten().map(|(due, seq)| (seq, due))
     }
 
     /// The command that granted the first of the live leases, among the `at_most` unsettled messages with the lowest sequences.

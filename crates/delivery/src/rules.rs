@@ -1,6 +1,6 @@
 //! Inputs passed with every call: the group's settings and the current time.
 
-use mortarmq_types::{ClusterTime, LeaseTime};
+use mortarmq_types::{ClusterTime, LeaseTime, Seq};
 
 /// Whether messages with one key wait for one another (P8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,6 +31,8 @@ pub struct PathRules {
     /// The number of attempts after which a message is dead-lettered. It is checked when a delivery ends, so a lower value takes
     /// effect at the next failure. 0 = no limit.
     pub max_attempts: u32,
+    /// The partition's next sequence, before which a failing message is requeued. With `None`, every retry keeps its place.
+    pub queue_end: Option<Seq>,
 }
 
 impl PathRules {

@@ -52,7 +52,9 @@
 //! | given_back | 2 | consecutive releases | a tight redelivery loop |
 //! | alone | 1 | 1 if isolated, from attempt 3 on; plus 128 if the next field follows | a poison message crashing other work |
 //! | first_received | 4 | after a visibility timeout only: lower half of the wall time, not 0 | a time that differs between receives |
-//! | state | 1 | 0 waiting, 1 scheduled, 2 leased, 3 held | |
+//! | state | 1 | 0 waiting, 1 scheduled, 2 leased, 3 held, 4 requeued (apply version 3) | |
+//! | distance | 4 | requeued only: the partition's next sequence at that time minus `seq`, not 0 | a retry that starves others |
+//! | acks | 4 | requeued only: lower half of `delivered` at that time | a retry that waits for a whole backlog |
 //! | due | 8 | scheduled only: cluster time | a retry that never happens (P4) |
 //! | delivery_id | 8 | leased only: newer than `previous`, unique | a late settle applied to this delivery (P5) |
 //! | member | 8 | leased only: the holder | a lease that outlives its session |

@@ -1,9 +1,10 @@
 //! Visibility timeouts: leases as SQS clients expect them. Such a client thinks of a message as hidden, not as leased, and so
 //! settles the message instead of one delivery of it.
 //!
-//! A message that has had such a lease differs in three ways until it is settled:
+//! A message that has had such a lease differs in four ways until it is settled:
 //!
 //! - It remembers when it was first received.
+//! - It goes behind the waiting messages after every failure, including its first.
 //! - It is never isolated. These clients let leases expire routinely, and would then get one message per receive.
 //! - If its lease ends because an earlier one of its key failed (P8), it stays hidden until its own deadline.
 //!
@@ -28,6 +29,8 @@ pub struct Visibility {
     pub wall: WallTime,
     /// See [`Lease::is_repeatable`].
     pub is_repeatable: bool,
+    /// Whether, under key order, the request takes all that it can of one key before the next.
+    pub batches_by_key: bool,
 }
 
 impl Visibility {
@@ -107,7 +110,9 @@ impl PathPartition {
             (Settle::Hide { for_ms }, State::Leased(lease)) => {
                 self.extend(seq, lease, now.lease.after_ms(u64::from(for_ms)));
             }
-            (Settle::Hide { for_ms }, State::Waiting { .. } | State::Scheduled { .. }) => self.hide(seq, for_ms, now),
+            (Settle::Hide { for_ms }, State::Waiting { .. } | State::Scheduled { .. }) => {
+                self.hide(seq, for_ms, rules, now);
+            }
             _ => return Err(SettleError::Unknown),
         }
         // A repeated `AckMessage` succeeds anyway, so it needs no memory. A delivery is remembered only once.
@@ -128,10 +133,10 @@ impl PathPartition {
     }
 
     /// Sets the time at which a waiting or scheduled message can be leased again.
-    fn hide(&mut self, seq: Seq, for_ms: u32, now: Now) {
+    fn hide(&mut self, seq: Seq, for_ms: u32, rules: &PathRules, now: Now) {
         self.unindex(seq);
         if for_ms == 0 {
-            return self.wait(seq);
+            return self.wait_for_retry(seq, rules);
         }
         let due = now.cluster.after_ms(u64::from(for_ms));
         self.entry_mut(seq).state = State::Scheduled { due };

@@ -87,16 +87,19 @@ impl PathPartition {
         hot.into_iter().chain(waiting).find_map(|(key, seq)| self.key_blocker(key, seq))
     }
 
-    /// The offered message that is leased next, unless it is isolated.
+    /// The offered message that is leased next, unless it is isolated or requeued behind new messages.
     #[must_use]
-    pub fn next_ready(&self) -> Option<Seq> {
-        self.ready.first().map(|(_, seq)| seq)
+    pub fn next_ready(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+        let requeued = self.requeued.first().map(|turn| turn.seq).filter(|seq| *seq >= self.position);
+        let after_replay = self.ready.first().map(|(_, seq)| seq).or(requeued);
+        self.next_offered(rules, may_pass_over).or(after_replay)
     }
 
-    /// The isolated message that is leased next.
+    /// The isolated message that is leased next, unless it is requeued behind other messages.
     #[must_use]
-    pub fn next_isolated(&self) -> Option<Seq> {
-        self.lone.first().copied()
+    pub fn next_isolated(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+        let turn = *self.lone.first()?;
+        self.has_turn(turn, rules, may_pass_over).then_some(turn.seq)
     }
 
     /// The message whose backoff ends first.

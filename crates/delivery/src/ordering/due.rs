@@ -65,10 +65,7 @@ impl PathPartition {
             return self.expire(at.seq, DeliveryId::ZERO, outcome);
         }
 
-        self.pass_over(at.seq, Entry::new(fact, at.due), rules);
-        if self.entries.contains_key(&at.seq) {
-            self.wait(at.seq);
-        }
+        self.enqueue(at.seq, Entry::new(fact, at.due), rules);
     }
 
     fn has_skipped(&self, delayed: Seq) -> bool {

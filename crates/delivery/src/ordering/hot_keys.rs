@@ -52,6 +52,14 @@ impl PathPartition {
         self.passed_over() < limit && self.packed.len() < PACKED_MAX
     }
 
+    /// Stores a message that is offered but not leased, and makes it ready unless it waits for its key.
+    pub(crate) fn enqueue(&mut self, seq: Seq, entry: Entry, rules: &PathRules) {
+        self.pass_over(seq, entry, rules);
+        if self.entries.contains_key(&seq) {
+            self.wait(seq);
+        }
+    }
+
     /// Stores a message that waits for its key: as an entry, or packed if the key is hot.
     pub(crate) fn pass_over(&mut self, seq: Seq, entry: Entry, rules: &PathRules) {
         let key = entry.key_hash;
@@ -136,6 +144,10 @@ impl PathPartition {
 
     /// Whether a key has at least `count` entries.
     fn has_entries(&self, key: KeyHash, count: u32) -> bool {
+        if self.passed_over() < u64::from(count) {
+            return false;
+        }
+
         let of_key = (key, Seq::ZERO)..=(key, Seq::MAX);
         let leased = self.leased_keys.range(of_key.clone());
         leased.chain(self.keyed.range(of_key)).nth(count as usize - 1).is_some()
@@ -207,6 +219,7 @@ mod tests {
         max_acked_ahead: 0,
         max_in_flight: 0,
         max_attempts: 0,
+        queue_end: None,
     };
     const NOW: Now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO, delay: ClusterTime::ZERO };
 

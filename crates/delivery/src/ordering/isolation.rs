@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Seq, mutant};
+use mortarmq_types::{Attempt, DeliveryId, MemberId, Seq, mutant};
 
 use crate::{
     ending::Failure,
@@ -81,33 +81,11 @@ impl PathPartition {
         LeaseStop::LimitReached
     }
 
-    /// Adds a message to its ready set, and returns whether it was absent.
-    pub(crate) fn make_ready(&mut self, seq: Seq) -> bool {
-        let entry = self.entry(seq);
-        let (due, alone) = (entry.fell_due(), entry.alone);
-        if alone { self.lone.insert(seq) } else { self.ready.insert((due, seq)) }
-    }
-
-    /// Removes a message from its ready set, because it is blocked or leased.
-    pub(crate) fn make_unready(&mut self, seq: Seq) {
-        let entry = self.entry(seq);
-        self.leave_ready(seq, entry.fell_due(), entry.alone);
-    }
-
-    /// Like `make_unready`, for a caller that has already read the entry.
-    pub(crate) fn leave_ready(&mut self, seq: Seq, fell_due: ClusterTime, alone: bool) {
-        if alone {
-            self.lone.remove(&seq);
-        } else {
-            self.ready.remove(&(fell_due, seq));
-        }
-    }
-
-    /// The lowest isolated message that can be leased. One above the position waits for the replay, unless the group cannot offer
+    /// The next isolated message that can be leased. One above the position waits for the replay, unless the group cannot offer
     /// new messages or pass them over: only settling offered messages frees capacity then.
     fn next_alone(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
         let is_stuck = || !may_pass_over || !self.may_offer(rules);
-        self.lone.first().copied().filter(|seq| *seq < self.position || is_stuck())
+        self.next_isolated(rules, may_pass_over).filter(|seq| *seq < self.position || is_stuck())
     }
 
     pub(crate) fn check_alone(&self) {

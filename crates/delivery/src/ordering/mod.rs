@@ -4,4 +4,6 @@ pub(crate) mod blockers;
 mod due;
 pub(crate) mod hot_keys;
 pub(crate) mod isolation;
+mod key_batches;
 pub(crate) mod key_order;
+pub(crate) mod ready;

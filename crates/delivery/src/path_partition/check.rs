@@ -117,16 +117,7 @@ impl PathPartition {
             let is_busy = has_queue && self.leased_of_key(entry.key_hash).is_some();
             let is_free = entry.is_waiting() && is_first && !is_busy;
             ready += usize::from(is_free);
-            assert_eq!(
-                self.ready.contains(&(entry.fell_due(), *seq)),
-                is_free && !entry.alone,
-                "invariant 5, P8: message {seq} in the ready set"
-            );
-            assert_eq!(
-                self.lone.contains(seq),
-                is_free && entry.alone,
-                "invariant 5, P8: message {seq} in the isolated set"
-            );
+            assert_eq!(self.is_in_ready_set(*seq), is_free, "invariant 5, P8: message {seq} in its ready set");
             let was_delivered = entry.previous != DeliveryId::ZERO;
             let is_late = entry.fell_due() != ClusterTime::ZERO;
             assert!(!is_late || !was_delivered, "invariant 8: {seq} was delivered but still has its due time");
@@ -140,7 +131,7 @@ impl PathPartition {
         }
         assert_eq!(self.leased_keys.len(), leased, "invariant 12: the leased keys have stale entries");
         assert_eq!(self.keyed.len() + self.leased_keys.len(), queued, "invariant 4: the key queues have stale entries");
-        assert_eq!(self.ready.len() + self.lone.len(), ready, "invariant 5: the ready sets have stale entries");
+        assert_eq!(self.ready_messages(), ready as u64, "invariant 5: the ready sets have stale entries");
     }
 
     fn check_deliveries(&self) {

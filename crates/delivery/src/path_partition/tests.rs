@@ -36,6 +36,7 @@ fn path() -> PathPartition {
         max_acked_ahead: 0,
         max_in_flight: 0,
         max_attempts: 0,
+        queue_end: None,
     };
     let now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO, delay: ClusterTime::ZERO };
     let limits = LeaseLimits { messages: 8, bytes: 100, steps: 100, first_may_exceed_bytes: false };
@@ -139,7 +140,7 @@ fn check_finds_a_message_that_overtook_its_key() {
     assert_found("invariant 6, P8", |path| {
         let held = *path.entry(seq(1)).lease().expect("it is leased");
         path.forget_lease(seq(1), &held);
-        path.entry_mut(seq(1)).state = State::Waiting { fell_due: ClusterTime::ZERO };
+        path.entry_mut(seq(1)).state = State::Waiting { fell_due: ClusterTime::ZERO, requeued: None };
     });
 }
 
@@ -156,7 +157,7 @@ fn check_finds_a_delayed_message_that_was_lost_or_came_twice() {
     assert_found("invariant 13", |path| path.due_start = seq(12));
     assert_found("invariant 8", |path| {
         path.ready = PairSet::new();
-        path.entry_mut(seq(3)).state = State::Waiting { fell_due: ClusterTime::new(5) };
+        path.entry_mut(seq(3)).state = State::Waiting { fell_due: ClusterTime::new(5), requeued: None };
         path.ready.insert((ClusterTime::new(5), seq(3)));
     });
 }

@@ -1,5 +1,6 @@
 //! Snapshot encoding of entries: unsettled messages that were offered.
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -9,7 +10,7 @@ use mortarmq_types::{
 
 use super::{Fields, NUMBER_MAX, SnapshotError};
 use crate::{
-    entry::{Entry, Lease, State},
+    entry::{Entry, Lease, Requeued, State},
     rules::Grant,
     tenure::{Granted, Tenures},
 };
@@ -29,7 +30,12 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
         out.put_u32(entry.first_received);
     }
     match &entry.state {
-        State::Waiting { .. } => out.put_u8(0),
+        State::Waiting { requeued: None, .. } => out.put_u8(0),
+        State::Waiting { requeued: Some(requeued), .. } => {
+            out.put_u8(4);
+            out.put_u32(requeued.distance.get());
+            out.put_u32(requeued.acks);
+        }
         State::Held => out.put_u8(3),
         State::Scheduled { due } => {
             out.put_u8(1);
@@ -95,11 +101,12 @@ fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) 
     }
     let (alone, first_received) = take_flags(fields, attempt, cause)?;
     let state = match fields.try_get_u8()? {
-        0 => State::Waiting { fell_due: due },
+        0 => State::Waiting { fell_due: due, requeued: None },
         1 => State::Scheduled { due: ClusterTime::new(fields.try_get_u64()?) },
         2 => State::Leased(take_lease(fields, previous, tenures)?),
         // Only a delivery can find a message unreadable.
         3 if previous != DeliveryId::ZERO => State::Held,
+        4 if previous != DeliveryId::ZERO => State::Waiting { fell_due: due, requeued: Some(take_requeued(fields)?) },
         found => return Err(SnapshotError::Field { field: "state", found: u64::from(found) }),
     };
     if due != ClusterTime::ZERO && !matches!(state, State::Waiting { .. }) {
@@ -144,6 +151,12 @@ fn take_flags(fields: &mut Bytes, attempt: Attempt, cause: Cause) -> Result<(boo
 /// Whether a delivery with this cause has no predecessor: it is the first, or the first since a replay.
 const fn previous_is_none(cause: Cause) -> bool {
     matches!(cause, Cause::First | Cause::Replayed)
+}
+
+fn take_requeued(fields: &mut Bytes) -> Result<Requeued, SnapshotError> {
+    let distance =
+        NonZeroU32::new(fields.try_get_u32()?).ok_or(SnapshotError::Field { field: "distance", found: 0 })?;
+    Ok(Requeued { distance, acks: fields.try_get_u32()? })
 }
 
 fn take_lease(fields: &mut Bytes, previous: DeliveryId, tenures: &mut Tenures) -> Result<Lease, SnapshotError> {

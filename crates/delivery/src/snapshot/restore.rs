@@ -11,6 +11,7 @@ use super::SnapshotError;
 use crate::entries::Entries;
 use crate::entry::{Entry, State};
 use crate::ordering::key_order::Ahead;
+use crate::ordering::ready::ReadySlot;
 use crate::path_partition::PathPartition;
 use crate::rules::Order;
 use crate::runs::Kind;
@@ -81,8 +82,8 @@ impl PathPartition {
                 before.push(entry);
             }
             match &entry.state {
-                State::Waiting { fell_due } if is_first => {
-                    heads.push((has_queue.then_some(key), entry.alone, (*fell_due, *seq)));
+                State::Waiting { .. } if is_first => {
+                    heads.push((has_queue.then_some(key), ReadySlot::new(*seq, entry)));
                 }
                 State::Waiting { .. } => {}
                 State::Held => held.push(*seq),
@@ -105,9 +106,14 @@ impl PathPartition {
         self.leased_keys = leased_keys.into_iter().collect();
         // A head that joined its key's queue late is not ready while a later message is leased.
         heads.retain(|(key, ..)| key.is_none_or(|key| self.leased_of_key(key).is_none()));
-        let ready = |wanted: bool| heads.iter().filter(move |(_, alone, _)| *alone == wanted).map(|(.., place)| *place);
-        self.ready = ready(false).collect();
-        self.lone = ready(true).map(|(_, seq)| seq).collect();
+        let mut in_order = Vec::new();
+        for (_, slot) in heads {
+            match slot {
+                ReadySlot::InOrder(due, seq) => in_order.push((due, seq)),
+                ReadySlot::Requeued(_) | ReadySlot::Isolated(_) => _ = self.enter_ready(slot),
+            }
+        }
+        self.ready = in_order.into_iter().collect();
         self.lone_leases = lone_leases.into_iter().collect();
         self.schedule = schedule.into_iter().collect();
         self.deadlines = deadlines.into_iter().collect();

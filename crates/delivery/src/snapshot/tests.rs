@@ -35,6 +35,7 @@ const RULES: PathRules = PathRules {
     max_acked_ahead: 0,
     max_in_flight: 0,
     max_attempts: 0,
+    queue_end: None,
 };
 const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40), delay: ClusterTime::new(50) };
 const LAST_SEQ: Seq = Seq::new(10);
@@ -154,7 +155,7 @@ fn lease_of(path: &mut PathPartition, seq: u64) -> &mut Lease {
 
 /// Marks a message as delayed and now due.
 fn fell_due(path: &mut PathPartition, seq: u64) {
-    path.entry_mut(Seq::new(seq)).state = State::Waiting { fell_due: ClusterTime::new(5) };
+    path.entry_mut(Seq::new(seq)).state = State::Waiting { fell_due: ClusterTime::new(5), requeued: None };
 }
 
 /// Moves a lease to another consumer.

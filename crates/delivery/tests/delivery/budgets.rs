@@ -74,6 +74,7 @@ const RULES: PathRules = PathRules {
     max_acked_ahead: 0,
     max_in_flight: 0,
     max_attempts: 3,
+    queue_end: None,
 };
 
 impl TestRun {

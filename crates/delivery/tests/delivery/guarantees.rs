@@ -78,6 +78,7 @@ impl Bench {
                 max_acked_ahead: 0,
                 max_in_flight: 0,
                 max_attempts: 0,
+                queue_end: None,
             },
             facts: keys.iter().map(fact).collect(),
             known: usize::MAX,

@@ -30,6 +30,7 @@ const fn rules(order: Order, max_passed_over: u32) -> PathRules {
         max_acked_ahead: 0,
         max_in_flight: 0,
         max_attempts: 0,
+        queue_end: None,
     }
 }
 

@@ -203,7 +203,8 @@ impl Node {
             Some(create) => self.add_command(&create, WaiterKind::Take { slot }),
             // A retry must reach the log even if nothing is ready, in order to collect the leases of its first attempt.
             None if is_retry || may_expire || is_first => {
-                self.propose_take(slot, 0, None);
+                let range = self.lookahead_range(slot);
+                self.propose_take(slot, 0, range);
                 self.wake_path(queue.0);
             }
             None => {
@@ -211,6 +212,29 @@ impl Node {
                 self.wake_path(queue.0);
             }
         }
+    }
+
+    /// The number of index entries that a FIFO receive needs besides those of its messages, to fill its batch key by key.
+    fn lookahead(&self, slot: u64, lagging: &[Partition]) -> u64 {
+        let state = self.shard.state();
+        let wait = &self.takes().waits[&slot];
+        if lagging.is_empty() || wait.receive.style == LeaseStyle::Plain || state.defaults().apply_version < 3 {
+            return 0;
+        }
+
+        let path = &state.paths[&wait.queue.0];
+        let rules = path.settings.rules();
+        lagging.iter().map(|partition| path.partitions[partition.index()].lookahead_missing(&rules)).max().unwrap_or(0)
+    }
+
+    /// The index entries for a receive that is proposed without being scheduled.
+    fn lookahead_range(&mut self, slot: u64) -> Option<IndexRange> {
+        let (path, _) = self.takes().waits[&slot].queue;
+        let lagging = lagging(&self.supplies(path).collect::<Vec<_>>());
+        let entries = usize::try_from(self.lookahead(slot, &lagging)).ok().filter(|entries| *entries > 0)?;
+
+        // Slots ascend, so they rotate the partitions as the turns of the scheduler do.
+        self.ranges_among(path, slot, entries, 1, &lagging).pop()
     }
 
     fn requeue(&mut self, slot: u64) {
@@ -274,7 +298,7 @@ impl Node {
             let expected = u64::from(wanted).min(messages - planned);
             planned += expected;
 
-            let entries = usize::try_from(reserved + planned).unwrap_or(usize::MAX);
+            let entries = usize::try_from(reserved + planned + self.lookahead(slot, &lagging)).unwrap_or(usize::MAX);
             let range = self.ranges_among(round.path, round.turn, entries, 1, &lagging).pop();
             self.propose_take(slot, expected, range);
             added += 1;

@@ -136,10 +136,10 @@ impl<'a> PartitionDiagnosis<'a> {
         let has_turn = |seq: Seq| seq < position || new.is_none_or(|new| self.offer_limit(new).is_some());
 
         let mut candidates = Vec::from_iter(new.map(Candidate::New));
-        if self.deliveries.next_ready().is_some_and(has_turn) {
+        if self.deliveries.next_ready(&self.rules, self.state.has_room()).is_some_and(has_turn) {
             candidates.push(Candidate::Ready);
         }
-        if let Some(seq) = self.deliveries.next_isolated()
+        if let Some(seq) = self.deliveries.next_isolated(&self.rules, self.state.has_room())
             && has_turn(seq)
         {
             candidates.push(Candidate::Isolated(seq));
@@ -158,7 +158,10 @@ impl<'a> PartitionDiagnosis<'a> {
         }
 
         // Nothing overtakes a ready message that is too large for the consumer's credit.
-        let ready = self.deliveries.next_ready().and_then(|seq| self.deliveries.lease_of(seq));
+        let ready = self
+            .deliveries
+            .next_ready(&self.rules, self.state.has_room())
+            .and_then(|seq| self.deliveries.lease_of(seq));
         let ready_bytes = ready.map(|entry| entry.size_bytes);
 
         let need = match candidate {

@@ -12,7 +12,7 @@ use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, Pulled, State, topic_of};
 use mortarmq_delivery::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Visibility};
 use mortarmq_types::{
-    Attempt, DeliveryId, MemberId, Partition, PathId, Position, Seq, TopicIncarnation, WallTime, mutant, mutants,
+    Attempt, DeliveryId, MemberId, Partition, PathId, Position, Seq, TopicIncarnation, mutant, mutants,
 };
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
@@ -155,7 +155,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
         return LeaseOutcome::default();
     }
     let partition = &state.topics[&path.topic].partitions[number];
-    let mut rules = path.settings.rules();
+    let mut rules = state.rules(path, number);
     if let Some(lease_ms) = deliver.grant.as_take().and_then(|take| take.lease_ms) {
         rules.lease_ms = u64::from(lease_ms);
     }
@@ -177,7 +177,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
         now,
         granted_at: state.position(),
         alone: budget.is_isolated,
-        visibility: visibility(deliver.grant, state.wall),
+        visibility: visibility(deliver.grant, state),
     };
     let topic = path.topic;
     let mut handed = LeaseOutcome::default();
@@ -201,9 +201,13 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     handed
 }
 
-fn visibility(grant: Grant, wall: WallTime) -> Option<Visibility> {
+fn visibility(grant: Grant, state: &State) -> Option<Visibility> {
     let style = grant.as_take()?.style;
-    (style != LeaseStyle::Plain).then_some(Visibility { wall, is_repeatable: style == LeaseStyle::Repeatable })
+    (style != LeaseStyle::Plain).then_some(Visibility {
+        wall: state.wall,
+        is_repeatable: style == LeaseStyle::Repeatable,
+        batches_by_key: state.defaults().apply_version >= 3,
+    })
 }
 
 /// Drops the index entries that every group and link has passed. Only a position that moved can have been the lowest.

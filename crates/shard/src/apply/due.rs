@@ -46,7 +46,7 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
     while budget > 0 {
         let Some((_, (id, number))) = state.timers.due(state.time) else { break };
         budget -= 1;
-        let rules = state.rules(&state.paths[&id]);
+        let rules = state.rules(&state.paths[&id], number.index());
         let path = state.paths.get_mut(&id).expect("invariant 5: timers are removed with their group");
         let found = &state.topics[&path.topic].partitions[number.index()];
         let mut ended = Vec::new();
@@ -98,10 +98,10 @@ pub(super) fn finish_ending(state: &mut State, budget: &mut u32, effects: &mut V
             state.ending.pop_front();
             continue;
         };
-        let rules = state.rules(path);
         let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
         let mut all_done = true;
         for number in partitions {
+            let rules = state.rules(&state.paths[&id], number);
             let Some(partition) = held_partition(state, id, member, number) else { continue };
             let mut ended = Vec::new();
             all_done &= partition.end_member(member, cause, budget, &rules, now, &mut ended);

@@ -82,7 +82,8 @@ fn release(
     budget: &mut u32,
     effects: &mut Vec<Effect>,
 ) -> bool {
-    let (now, rules) = (state.now(), state.rules(&state.paths[&id]));
+    let now = state.now();
+    let rules = state.rules(&state.paths[&id], number);
     let Some(partition) = state.path_mut(id).and_then(|path| path.partitions.get_mut(number)) else { return true };
     let mut ended = Vec::new();
     let is_done = partition.end_member(member, Cause::Released, budget, &rules, now, &mut ended);

@@ -36,7 +36,8 @@ fn apply_item(
 ) {
     let now = state.now();
     let path = &state.paths[&id];
-    let (is_dead_letter, rules) = (state.topics[&path.topic].holds_dead_letters(), state.rules(path));
+    let is_dead_letter = state.topics[&path.topic].holds_dead_letters();
+    let rules = state.rules(path, item.partition.index());
     let path = state.path_mut(id).expect("checked by the caller; settling removes no group");
     let rules = match item.kind {
         SettleKind::ExtendFor { lease_ms: 0 } => rules.without_backoff(),

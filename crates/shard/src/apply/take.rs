@@ -97,9 +97,10 @@ fn has_isolated(state: &State, id: PathId, take: Take) -> bool {
 
 /// Expires the leases that were just granted for 0 ms. Their messages are available again at once.
 fn expire(state: &mut State, id: PathId, holder: MemberId, effects: &mut Vec<Effect>) {
-    let (now, path) = (state.now(), &state.paths[&id]);
-    let (rules, mut steps) = (state.rules(path).without_backoff(), STEPS_MAX);
-    for number in partitions_held(path, holder) {
+    let now = state.now();
+    let mut steps = STEPS_MAX;
+    for number in partitions_held(&state.paths[&id], holder) {
+        let rules = state.rules(&state.paths[&id], number.index()).without_backoff();
         let partition = state.path_mut(id).expect("expiring removes no group").partitions.make(number.index());
         let mut ended = Vec::new();
         let is_done = partition.end_member(holder, Cause::LeaseExpired, &mut steps, &rules, now, &mut ended);

@@ -24,6 +24,7 @@ mod links;
 mod pulls;
 mod redrive;
 mod takes;
+mod turns;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const PATH: PathId = PathId::new(1);

@@ -125,6 +125,7 @@ impl GroupSettings {
             max_acked_ahead: small(Setting::MaxAckedAhead),
             max_in_flight: small(Setting::MaxInFlight),
             max_attempts: small(Setting::MaxAttempts),
+            queue_end: None,
         }
     }
 }

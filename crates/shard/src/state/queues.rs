@@ -76,9 +76,13 @@ impl State {
         own.next_due_below(range.end, &queue.settings.rules(), &index, self.now()).map(|next| next.at.seq)
     }
 
-    /// A group's delivery rules. A queue whose dead letters cannot reach their topic keeps its messages instead.
-    pub(crate) fn rules(&self, path: &Path) -> PathRules {
-        let rules = path.settings.rules();
+    /// A group's delivery rules in a partition. A queue whose dead letters cannot reach their topic keeps its messages instead.
+    pub(crate) fn rules(&self, path: &Path, number: usize) -> PathRules {
+        let mut rules = path.settings.rules();
+        if self.defaults().apply_version >= 3 {
+            rules.queue_end = self.topics[&path.topic].partitions.get(number).map(|it| it.last_seq.next());
+        }
+
         let is_missing =
             rules.max_attempts != 0 && self.dead_letter_name(path).is_some() && self.forwards_to(path).is_none();
         if is_missing { PathRules { max_attempts: 0, ..rules } } else { rules }

@@ -33,6 +33,7 @@ const RULES: PathRules = PathRules {
     max_passed_over: 100,
     max_in_flight: 0,
     max_attempts: 1,
+    queue_end: None,
 };
 const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40), delay: ClusterTime::new(50) };
 const LAST: Seq = Seq::new(9);

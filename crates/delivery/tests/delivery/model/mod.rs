@@ -5,6 +5,7 @@
 
 mod moves;
 mod naive;
+mod turns;
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -12,9 +13,11 @@ use bytes::BytesMut;
 use mortarmq_delivery::{
     Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex,
     MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle, SettleError, Settled,
-    State,
+    State, Visibility,
 };
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_types::{
+    Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq, WallTime,
+};
 use naive::{Model, Status, Why};
 use proptest::{
     collection::vec,
@@ -25,20 +28,60 @@ use proptest::{
 
 #[derive(Clone, Debug)]
 enum Command {
-    Publish { key: u64, size_bytes: u32, delay_ms: u64, ttl_ms: u64 },
-    Lease { member: u64, pull: bool, alone: bool, limits: LeaseLimits, known: u64 },
-    Settle { which: usize, how: Settle, twist: Twist },
-    Pass { ms: u64, is_gap: bool },
+    Publish {
+        key: u64,
+        size_bytes: u32,
+        delay_ms: u64,
+        ttl_ms: u64,
+    },
+    Lease {
+        member: u64,
+        pull: bool,
+        alone: bool,
+        limits: LeaseLimits,
+        known: u64,
+    },
+    Settle {
+        which: usize,
+        how: Settle,
+        twist: Twist,
+    },
+    Pass {
+        ms: u64,
+        is_gap: bool,
+    },
     PassToNextDue,
-    EndDue { budget: u32 },
-    EndMember { member: u64, cause: Cause, budget: u32 },
-    SetOrder { order: Order },
-    SetMaxAttempts { max_attempts: u32 },
-    Purge { budget: u32 },
-    Seek { to: u64, budget: u32 },
-    GoOn { budget: u32 },
-    Trim { below: u64, budget: u32 },
+    EndDue {
+        budget: u32,
+    },
+    EndMember {
+        member: u64,
+        cause: Cause,
+        budget: u32,
+    },
+    SetOrder {
+        order: Order,
+    },
+    SetMaxAttempts {
+        max_attempts: u32,
+    },
+    Purge {
+        budget: u32,
+    },
+    Seek {
+        to: u64,
+        budget: u32,
+    },
+    GoOn {
+        budget: u32,
+    },
+    Trim {
+        below: u64,
+        budget: u32,
+    },
     Restore,
+    /// Turns on requeueing, and makes the pulls of member 0 visibility timeouts in batches by key.
+    Upgrade,
 }
 
 /// How a settle deviates from one that identifies its delivery correctly.
@@ -133,6 +176,7 @@ impl Pair<'_> {
                 let expires_at_ms = if *ttl_ms == 0 { 0 } else { self.cluster_ms + ttl_ms };
                 let fact = MessageMeta { key_hash: KeyHash::new(*key), size_bytes: *size_bytes, expires_at_ms };
                 self.model.publish(fact, (*delay_ms > 0).then(|| self.cluster_ms + delay_ms));
+                self.rules.queue_end = self.rules.queue_end.map(Seq::next);
             }
             Command::Lease { member, pull, alone, limits, known } => {
                 let grant = if *pull { Grant::Pull } else { Grant::Push };
@@ -188,6 +232,7 @@ impl Pair<'_> {
             }
             Command::Trim { below, budget } => self.trim(*below, *budget),
             Command::Restore => self.restore(),
+            Command::Upgrade => self.rules.queue_end = Some(Seq::new(self.model.last_seq() + 1)),
         }
         self.compare();
     }
@@ -293,6 +338,8 @@ impl Pair<'_> {
 
     fn lease(&mut self, member: MemberId, grant: Grant, alone: bool, limits: LeaseLimits, known: u64) {
         let last_seq = Seq::new(self.model.last_seq());
+        let is_visibility = self.rules.queue_end.is_some() && grant == Grant::Pull && member.get() == 0;
+        let visibility = Visibility { wall: WallTime::new(1), is_repeatable: false, batches_by_key: true };
         let request = LeaseRequest {
             member,
             grant,
@@ -302,7 +349,7 @@ impl Pair<'_> {
             now: self.now(),
             granted_at: Position::default(),
             alone,
-            visibility: None,
+            visibility: is_visibility.then_some(visibility),
         };
         let to = self.model.position.saturating_add(known).min(self.model.last_seq());
         let (mut real, mut model) = (LeaseOutcome::default(), LeaseOutcome::default());
@@ -330,6 +377,9 @@ impl Pair<'_> {
         let is_due = |place: &(u64, u64)| place.0 <= self.cluster_ms && place.1 < self.model.position;
         if stop == LeaseStop::PassedOverFull && self.model.delayed().first().is_some_and(is_due) {
             self.saw("left behind".to_owned());
+        }
+        if !real.is_empty() && !self.model.requeued(u64::MAX).is_empty() {
+            self.saw("leased before a requeued message".to_owned());
         }
         if self.model.waits_for_what_is_out() {
             self.saw("joined before what is out".to_owned());
@@ -463,6 +513,8 @@ impl Pair<'_> {
         assert_eq!((late, expires), (expected, message.fact.expires_at_ms), "message {seq}");
         assert_eq!((entry.attempt.get(), entry.cause), (message.attempt, message.cause), "message {seq}");
         assert_eq!((entry.previous.get(), entry.alone), (previous, message.alone), "message {seq}");
+        let behind = entry.requeued().map_or(0, |requeued| seq + u64::from(requeued.distance.get()));
+        assert_eq!(behind, message.behind, "message {seq}");
         match (&entry.state, message.status) {
             (State::Waiting { .. }, Status::Waiting) | (State::Held, Status::Held) => {}
             (State::Scheduled { due }, Status::Scheduled(model_due)) => assert_eq!(due.get(), model_due),
@@ -489,7 +541,7 @@ impl Pair<'_> {
             Command::EndMember { .. } => "packed: member ends".to_owned(),
             Command::Trim { .. } => "packed: trim".to_owned(),
             Command::Publish { .. } | Command::Lease { .. } | Command::Pass { .. } | Command::PassToNextDue => return,
-            Command::EndDue { .. } | Command::SetMaxAttempts { .. } | Command::GoOn { .. } => return,
+            Command::EndDue { .. } | Command::SetMaxAttempts { .. } | Command::GoOn { .. } | Command::Upgrade => return,
         });
     }
 
@@ -568,6 +620,7 @@ fn command() -> impl Strategy<Value = Command> {
         3 => budget.clone().prop_map(|budget| Command::GoOn { budget }),
         3 => (below, budget).prop_map(|(below, budget)| Command::Trim { below, budget }),
         6 => Just(Command::Restore),
+        4 => Just(Command::Upgrade),
     ]
 }
 
@@ -589,6 +642,7 @@ fn rules() -> impl Strategy<Value = PathRules> {
             max_acked_ahead,
             max_in_flight,
             max_attempts,
+            queue_end: None,
         },
     )
 }
@@ -631,6 +685,7 @@ fn delivery_does_what_the_naive_model_does() {
 
 /// Cases that the histories must reach often for the comparison to be meaningful.
 const REACHED: &[&str] = &[
+    "leased before a requeued message",
     "stop NothingReady",
     "stop LimitReached",
     "stop TooLarge",

@@ -40,6 +40,10 @@ pub(crate) struct Message {
     pub(crate) attempt: u32,
     pub(crate) cause: Cause,
     pub(crate) given_back: u32,
+    /// If it is requeued, the messages below this sequence go first; otherwise 0.
+    pub(crate) behind: u64,
+    /// Whether it has had a visibility timeout.
+    pub(crate) is_received: bool,
     /// Whether it is isolated.
     pub(crate) alone: bool,
     /// Whether it is packed, waiting after the entries of a hot key.
@@ -145,6 +149,8 @@ impl Model {
             attempt,
             cause,
             given_back,
+            behind: 0,
+            is_received: false,
             alone,
             packed,
             deliveries,
@@ -244,14 +250,16 @@ impl Model {
         all
     }
 
-    /// The offered messages that are ready but isolated, lowest first.
+    /// The offered messages that are ready but isolated, in their order.
     pub(crate) fn ready_alone(&self) -> Vec<u64> {
         let passed = self.passed();
         let may_leave = |seq: &u64| {
             let message = self.message(*seq);
             message.status == Status::Waiting && message.alone && self.may_leave(*seq, &passed, u64::MAX)
         };
-        passed.iter().copied().filter(may_leave).collect()
+        let mut ready: Vec<u64> = passed.iter().copied().filter(may_leave).collect();
+        ready.sort_by_key(|seq| self.turn(*seq));
+        ready
     }
 
     /// The ready, non-isolated messages below the position. `call_from` is the first delivery number of the current call.
@@ -340,6 +348,15 @@ impl Model {
             Ok(left_behind) => left_behind,
             Err(stop) => return stop,
         };
+        let first_position = self.position;
+        if request.visibility.is_some() && !request.alone {
+            while *steps > limits.messages
+                && self.looks_ahead(rules)
+                && self.offer_ahead(left_behind, known_to, rules, now, handed)
+            {
+                *steps -= 1;
+            }
+        }
         loop {
             let has_one = request.alone && !handed.leased.is_empty();
             if has_one || handed.leased.len() as u32 == limits.messages {
@@ -353,8 +370,12 @@ impl Model {
             }
             let next = if request.alone {
                 self.next_alone(rules).map(|seq| Some((seq, false))).ok_or(LeaseStop::NothingReady)
+            } else if let Some(seq) = self.preferred(request, rules, call_from, handed) {
+                Ok(Some((seq, false)))
             } else {
-                self.next(left_behind, call_from, known_to, rules, now, handed)
+                self.next(left_behind, call_from, known_to, rules, now, handed).or_else(|stop| {
+                    self.out_of_turn(stop, call_from, first_position).map(|seq| Some((seq, false))).ok_or(stop)
+                })
             };
             let (seq, is_new) = match next {
                 Ok(Some(found)) => found,
@@ -389,6 +410,29 @@ impl Model {
         }
     }
 
+    /// Moves the position by one message without leasing it. Returns whether that was possible.
+    fn offer_ahead(
+        &mut self,
+        left_behind: bool,
+        known_to: u64,
+        rules: &PathRules,
+        now: u64,
+        handed: &mut LeaseOutcome,
+    ) -> bool {
+        if self.is_skipped(self.position) {
+            self.position += 1;
+            return true;
+        }
+
+        let known = self.full(left_behind, rules).map_or(Ok(known_to), Err);
+        let next = self.next_new(u64::MAX, known, rules, now, handed);
+        if let Ok(Some(seq)) = next {
+            self.offer(seq);
+            self.pass_over(seq, rules, u64::MAX);
+        }
+        next.is_ok()
+    }
+
     /// The next message to lease and whether it is newly offered; `None` if the position only advanced.
     fn next(
         &mut self,
@@ -416,11 +460,14 @@ impl Model {
 
     fn next_alone(&self, rules: &PathRules) -> Option<u64> {
         let is_full = self.full(false, rules).is_some();
-        self.ready_alone().first().copied().filter(|seq| *seq < self.position || is_full)
+        self.ready_alone()
+            .first()
+            .copied()
+            .filter(|seq| (*seq < self.position || is_full) && self.has_turn(*seq, rules, u64::MAX))
     }
 
     /// The reason why no new message may be offered, if any.
-    fn full(&self, left_behind: bool, rules: &PathRules) -> Option<LeaseStop> {
+    pub(crate) fn full(&self, left_behind: bool, rules: &PathRules) -> Option<LeaseStop> {
         if left_behind || self.entries().len() as u32 >= rules.max_passed_over {
             return Some(LeaseStop::PassedOverFull);
         }
@@ -440,9 +487,9 @@ impl Model {
 
     /// The next already offered message to lease, if it precedes the unoffered ones. A message above the position
     /// qualifies only if nothing new may be offered.
-    fn offered(&self, call_from: u64, is_full: bool) -> Option<u64> {
+    pub(crate) fn offered(&self, call_from: u64, is_full: bool) -> Option<u64> {
         let is_stuck = is_full && self.position <= self.last_seq();
-        self.ready(call_from).first().copied().filter(|seq| *seq < self.position || is_stuck)
+        self.in_place(call_from).first().copied().filter(|seq| *seq < self.position || is_stuck)
     }
 
     /// Makes retries and delayed messages fall due. Returns whether one had to be left behind.
@@ -455,7 +502,7 @@ impl Model {
     ) -> Result<bool, LeaseStop> {
         while let Some((_, seq)) = self.scheduled().first().copied().filter(|(due, _)| *due <= now) {
             *steps = steps.checked_sub(1).ok_or(LeaseStop::StepsSpent)?;
-            self.message_mut(seq).status = Status::Waiting;
+            self.retry(seq, rules);
         }
         while let Some((due, seq)) = self.next_to_fall_due().filter(|(due, _)| *due <= now) {
             let left = steps.checked_sub(1).ok_or(LeaseStop::StepsSpent)?;
@@ -504,6 +551,8 @@ impl Model {
             message.status = Status::Waiting;
             (message.attempt, message.cause, message.given_back, message.late) = (1, Cause::Replayed, 0, 0);
             (message.alone, message.packed) = (false, false);
+            message.behind = 0;
+            message.is_received = false;
             message.former.append(&mut message.deliveries);
         }
     }
@@ -558,6 +607,8 @@ impl Model {
         let (member, grant) = (request.member, request.grant);
         message.deliveries.push(Delivery { id, member, grant, deadline, together, settled: None });
         message.status = Status::Leased;
+        message.behind = 0;
+        message.is_received |= request.visibility.is_some();
         let leased = Leased {
             seq: Seq::new(seq),
             delivery_id: DeliveryId::new(id),
@@ -567,7 +618,7 @@ impl Model {
             size_bytes: message.fact.size_bytes,
             deadline: LeaseTime::new(deadline),
             source: None,
-            first_received: 0,
+            first_received: message.is_received.into(),
         };
         if leased.cause != Cause::First {
             self.retries.push(leased.cause);
@@ -655,7 +706,7 @@ impl Model {
             if due > now.cluster.get() {
                 break;
             }
-            self.message_mut(seq).status = Status::Waiting;
+            self.retry(seq, rules);
             *budget -= 1;
         }
     }
@@ -715,6 +766,12 @@ impl Model {
         self.fail_one(seq, why, rules, now, real, ended);
         for follower in followers {
             self.fail_one(follower, Why::Follower, rules, now, real, ended);
+            let message = self.message_mut(follower);
+            let left_ms = message.deliveries.last().unwrap().deadline.saturating_sub(now.lease.get());
+            if message.is_owed() && message.is_received && left_ms > 0 && matches!(why, Why::Expired | Why::Nacked(_)) {
+                message.status = Status::Scheduled(now.cluster.get() + left_ms);
+                message.behind = 0;
+            }
         }
     }
 
@@ -756,7 +813,7 @@ impl Model {
             Why::Expired | Why::Lost | Why::Nacked(_) => {
                 message.attempt += 1;
                 message.given_back = 0;
-                message.alone = message.attempt >= 3 && matches!(why, Why::Expired | Why::Lost);
+                message.alone = message.attempt >= 3 && !message.is_received && matches!(why, Why::Expired | Why::Lost);
             }
             Why::GivenBack => message.given_back += 1,
             Why::Follower | Why::Unreadable | Why::Rejected => {}
@@ -773,6 +830,9 @@ impl Model {
             _ if times < 2 => Status::Waiting,
             _ => backed_off(now, (1..times - 1).fold(rules.backoff_base_ms, |wait, _| wait * 2), rules, seq, real),
         };
+        if message.status == Status::Waiting {
+            self.retry(seq, rules);
+        }
     }
 
     pub(crate) fn ended(&self, seq: u64, end: End) -> Ended {

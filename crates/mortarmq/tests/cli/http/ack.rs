@@ -119,6 +119,10 @@ fn a_nack_counts_an_attempt_and_a_release_does_not() {
     {
         orders.settle(&message, query).expect(204);
         orders.settle(&message, "").expect(410);
+        if query == "settle=nack" {
+            // After its second failure, the message goes behind the one that was waiting.
+            assert_fields(&orders.take("lease_ms=600000"), json!({"offset": 1, "attempt": 1}));
+        }
         let again = orders.take("");
         assert_fields(&again, json!({"offset": 0, "attempt": attempt, "cause": cause}));
         assert_stale(&orders, &message);

@@ -159,7 +159,7 @@ fn compare_pairs(
         allowed!(partition.is_packed(at) == is_packed, "message {seq} is packed: {}; {pair:?}", !is_packed);
         let Some(open) = pair.open.as_mut().filter(|open| open.offered && !open.packed) else { continue };
         let Some((found, entry)) = entries.next() else { return Err(format!("P4: message {seq} is gone: {open:?}")) };
-        let is_same = found == at && compare_entry(open, entry, partition);
+        let is_same = found == at && compare_entry(open, at, entry, partition);
         allowed!(is_same, "P5, P7: message {found} is {entry:?}, expected message {seq} as {open:?}");
     }
     allowed!(entries.next().is_none(), "messages of which the model knows nothing");
@@ -167,12 +167,14 @@ fn compare_pairs(
     Ok(())
 }
 
-fn compare_entry(open: &mut Open, entry: &Entry, partition: &PathPartition) -> bool {
+fn compare_entry(open: &mut Open, seq: Seq, entry: &Entry, partition: &PathPartition) -> bool {
     use mortarmq_delivery::State;
     let of_entry = (entry.attempt.get(), entry.cause, entry.previous.get(), entry.fell_due().get());
     // A leased message is already ordered, so its due time no longer matters.
     let due = if open.stands == Stands::Waiting { open.due } else { 0 };
-    if of_entry != (open.attempt, open.cause, open.previous, due)
+    let behind = entry.requeued().map_or(0, |requeued| seq.get() + u64::from(requeued.distance.get()));
+    if (open.stands == Stands::Waiting && open.behind != behind)
+        || of_entry != (open.attempt, open.cause, open.previous, due)
         || (entry.alone, entry.first_received) != (open.alone, open.first_received)
     {
         return false;

@@ -142,6 +142,7 @@ const CASES_THAT_MATTER: &[&str] = &[
     "message hidden after its lease ended",
     "old handle that changes nothing",
     "follower that stays hidden",
+    "retry that is requeued",
     "repeated take that restarts its leases",
     "repeat of a take whose leases have changed",
     "dead letter in a named topic",

@@ -1,7 +1,10 @@
 //! Model of `Deliver`: selects the next messages of a path. Due retries come first, lowest sequence first; then delayed messages
 //! that are due, by due time; then messages never offered, from the position on. During a replay, the messages to be offered
-//! again precede those waiting at higher sequences.
+//! again precede those waiting at higher sequences. `turns` has the exceptions.
 
+mod turns;
+
+use self::turns::Queue;
 use super::capacity::entries_of;
 use super::pulls::check_granted_at;
 use super::{Fate, Lease, LedgerRow, Message, Messages, Model, Obligation, Open, Path, Seen, Stands, Verdict, allowed};
@@ -38,6 +41,8 @@ struct Call {
     lease_ms: u64,
     /// The wall time if the leases are visibility timeouts, and otherwise 0.
     received_at: u32,
+    /// Whether the batch is filled key by key.
+    by_key: bool,
     now: u64,
     lease_now: u64,
     granted_at: u64,
@@ -221,6 +226,7 @@ impl Model {
         let is_visibility = matches!(deliver.grant, Grant::Take(take) if take.style != LeaseStyle::Plain);
         Call {
             received_at: if is_visibility { self.wall.get() as u32 } else { 0 },
+            by_key: is_visibility && path.keeps_order() && self.defaults().apply_version >= 3,
             id: deliver.path,
             member: deliver.member,
             pull: !matches!(deliver.grant, Grant::Push { .. }),
@@ -345,7 +351,7 @@ impl Model {
         let all = path.partitions.iter().zip(&self.topics[&path.topic].partitions).enumerate();
         all.filter(|(number, _)| pinned.is_none_or(|pinned| pinned == *number)).any(|(_, (obligation, messages))| {
             let is_full = limits.in_flight != 0 && obligation.leases().count() as u64 >= limits.in_flight;
-            !is_full && next_lone(obligation, messages, limits, may_pass).is_some()
+            !is_full && Queue::new(obligation, messages, limits, may_pass, u64::MAX).next_isolated().is_some()
         })
     }
 
@@ -388,6 +394,8 @@ impl InPartition<'_> {
     fn lease(&mut self, call: &mut Call) -> Vec<Leased> {
         let mut leased = Vec::new();
         let Some(left_behind) = self.fall_due(call, (u64::MAX, 0)) else { return leased };
+        let first_position = self.obligation.position;
+        self.look_ahead(call, left_behind);
         let oversized = call.room.clone();
         while call.room.messages > 0 && call.room.steps > 0 {
             let in_flight = self.obligation.leases().count() as u64;
@@ -395,13 +403,21 @@ impl InPartition<'_> {
                 break;
             }
             let position = self.obligation.position;
+            let queue = self.queue(call);
+            let preferred = self.same_key(call, &leased).or_else(|| queue.due_retry());
             // During a replay, replayed messages precede waiting messages above them and any queued after those.
-            let next = match self.next_offered(call) {
-                _ if call.lone => next_lone(self.obligation, self.messages, self.limits, call.passing[self.number]),
+            let next = match preferred.or(queue.first_in_place()) {
+                _ if call.lone => queue.next_isolated(),
                 Some(seq) if seq < position => Some(seq),
-                Some(_) | None => match self.next_new(call, left_behind) {
+                Some(_) | None => match self.next_new(call, left_behind, queue.first_requeued().is_some()) {
                     Ok(seq) => Some(seq),
-                    Err(Stop::Full) => self.next_offered(call),
+                    Err(Stop::Full) => {
+                        let queue = self.queue(call);
+                        queue.first_in_place().or(queue.first_requeued())
+                    }
+                    Err(Stop::Nothing) if self.obligation.position == first_position => {
+                        queue.first_requeued().filter(|seq| *seq < position)
+                    }
                     Err(Stop::Again) => continue,
                     Err(Stop::Nothing | Stop::Spent) => None,
                 },
@@ -458,21 +474,14 @@ impl InPartition<'_> {
         Some(false)
     }
 
-    /// The first offered message that is deliverable: retries by sequence, then messages that fell due.
-    fn next_offered(&self, call: &Call) -> Option<u64> {
-        let offered = self.obligation.unsettled().filter(|(_, open)| open.offered && !open.packed && !open.alone);
-        let waiting = offered.filter(|(_, open)| open.stands == Stands::Waiting);
-        waiting
-            .filter(|(seq, _)| !self.is_blocked(*seq, call))
-            .map(|(seq, open)| (open.due, seq))
-            .min()
-            .map(|(_, seq)| seq)
-    }
-
-    /// The next deliverable message not yet offered. Blocked messages before it are passed over.
-    fn next_new(&mut self, call: &mut Call, left_behind: bool) -> Result<u64, Stop> {
+    /// The next deliverable message not yet offered. Blocked messages before it are passed over, with `one_step` only one.
+    fn next_new(&mut self, call: &mut Call, left_behind: bool, one_step: bool) -> Result<u64, Stop> {
+        let first = self.obligation.position;
         loop {
             let seq = self.obligation.position;
+            if one_step && seq > first {
+                return Err(Stop::Again);
+            }
             if seq > self.messages.last() {
                 return Err(Stop::Nothing);
             }
@@ -593,6 +602,7 @@ impl InPartition<'_> {
         let pair = self.obligation.pairs.get_mut(&seq).expect("it is unsettled");
         let open = pair.open.as_mut().expect("it is unsettled");
         open.stands = Stands::Leased(lease);
+        open.behind = 0;
         if open.first_received == 0 {
             open.first_received = call.received_at;
         }
@@ -634,15 +644,6 @@ fn is_blocked(obligation: &Obligation, messages: &Messages, in_order: bool, seq:
             Stands::Leased(_) | Stands::Waiting | Stands::Scheduled { .. } | Stands::Held => other < seq,
         },
     )
-}
-
-/// The lowest deliverable isolated message. If new messages can be offered, one that a replay reaches first precedes those above
-/// it.
-fn next_lone(obligation: &Obligation, messages: &Messages, limits: Limits, may_pass: bool) -> Option<u64> {
-    let waiting = obligation.unsettled().filter(|(_, open)| open.alone && open.stands == Stands::Waiting);
-    let mut free = waiting.filter(|(seq, _)| !is_blocked(obligation, messages, limits.order, *seq, u64::MAX));
-    let is_full = !may_pass || is_full(obligation, limits);
-    free.next().map(|(seq, _)| seq).filter(|seq| *seq < obligation.position || is_full)
 }
 
 /// Whether no new message can be offered: too many are unsettled, or too many are settled past the oldest unsettled one. Delayed

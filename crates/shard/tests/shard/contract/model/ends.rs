@@ -86,8 +86,26 @@ impl Model {
     /// As [`Self::fail`], but the message is available again at once.
     pub(super) fn fail_without_backoff(&mut self, id: PathId, number: usize, seq: u64, failure: Failure) {
         self.fail(id, number, seq, failure, "");
-        if let Some(open) = &mut self.pair_mut(id, number, seq).open {
-            open.stands = Stands::Waiting;
+        self.retry(id, number, seq);
+    }
+
+    /// Makes a message wait for its next delivery, unless it is settled. One that keeps failing goes behind all stored messages.
+    pub(super) fn retry(&mut self, id: PathId, number: usize, seq: u64) {
+        let end = self.topic_of(id).partitions[number].last() + 1;
+        let requeues = self.defaults().apply_version >= 3;
+        let has_limit = self.paths[&id].get(Setting::MaxAttempts) != 0 && self.route(id) != Route::Missing;
+        let Some(open) = &mut self.pair_mut(id, number, seq).open else { return };
+        open.stands = Stands::Waiting;
+
+        let tries = match open.cause {
+            Cause::Released => open.given_back,
+            _ if open.first_received != 0 => u64::MAX,
+            _ => u64::from(open.attempt) - 1,
+        };
+        let is_requeued = requeues && tries >= if has_limit { 5 } else { 2 };
+        open.behind = if is_requeued { end } else { 0 };
+        if is_requeued {
+            self.reach("retry that is requeued");
         }
     }
 
@@ -165,6 +183,9 @@ impl Model {
             Some((least, most)) => Stands::Scheduled { earliest: now + least, latest: now + most },
             None => Stands::Waiting,
         };
+        if open.stands == Stands::Waiting {
+            self.retry(id, number, seq);
+        }
         self.tell_end(id, number, seq, lease, attempts, LedgerKind::LeaseEnded(failure.cause()));
     }
 

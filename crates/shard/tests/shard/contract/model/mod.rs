@@ -254,6 +254,8 @@ pub(crate) struct Open {
     pub(crate) cause: Cause,
     pub(crate) previous: u64,
     given_back: u64,
+    /// If it is waiting and requeued, the messages below this sequence go first; otherwise 0.
+    pub(crate) behind: u64,
     /// Whether it is isolated (wire rule 6).
     pub(crate) alone: bool,
     /// The wall time of its first lease with a visibility timeout; 0 if it has had none.
@@ -628,6 +630,7 @@ impl Open {
             cause: Cause::First,
             previous: 0,
             given_back: 0,
+            behind: 0,
             alone: false,
             first_received: 0,
             packed: false,

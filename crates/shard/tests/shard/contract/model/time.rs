@@ -15,13 +15,14 @@ impl Model {
         self.expired_now.clear();
         self.group_went = false;
         let (now, lease_now) = (self.time, self.lease_time());
+        let mut retries = Vec::new();
         let mut over = Vec::new();
-        for (id, path) in &mut self.paths {
-            for (number, obligation) in path.partitions.iter_mut().enumerate() {
-                for (seq, pair) in &mut obligation.pairs {
-                    let Some(open) = &mut pair.open else { continue };
+        for (id, path) in &self.paths {
+            for (number, obligation) in path.partitions.iter().enumerate() {
+                for (seq, pair) in &obligation.pairs {
+                    let Some(open) = &pair.open else { continue };
                     match open.stands {
-                        Stands::Scheduled { latest, .. } if latest <= now => open.stands = Stands::Waiting,
+                        Stands::Scheduled { latest, .. } if latest <= now => retries.push((*id, number, *seq)),
                         Stands::Leased(lease) if lease.deadline <= lease_now => {
                             over.push((lease.deadline, *id, number, *seq, lease.delivery));
                         }
@@ -29,6 +30,9 @@ impl Model {
                     }
                 }
             }
+        }
+        for (id, number, seq) in retries {
+            self.retry(id, number, seq);
         }
         over.sort_unstable();
         for (_, id, number, seq, delivery) in over {

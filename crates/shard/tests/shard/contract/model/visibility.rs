@@ -46,6 +46,9 @@ impl Model {
                 let open = self.pair_mut(id, number, seq).open.as_mut().expect("it is unsettled");
                 open.stands =
                     if *for_ms == 0 { Stands::Waiting } else { Stands::Scheduled { earliest: due, latest: due } };
+                if *for_ms == 0 && is_hidden {
+                    self.retry(id, number, seq);
+                }
                 self.told
                     .extend((*for_ms != 0).then(|| LedgerRow::new(id, number, LedgerKind::Extended, seq, delivery)));
                 self.reach("message hidden after its lease ended");

@@ -1,0 +1,149 @@
+//! The order of ready messages. A retry keeps its place by sequence, unless it is *requeued* behind the messages that are stored
+//! when it becomes ready. A message that always fails thus starves no other, and later messages cannot starve a retry.
+
+use std::num::NonZeroU32;
+
+use mortarmq_types::{ClusterTime, DeliveryId, Seq};
+
+use crate::entry::{Entry, Requeued, State};
+use crate::path_partition::PathPartition;
+use crate::rules::PathRules;
+
+/// The sort key of a requeued or isolated message. One that is not requeued sorts first, by sequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Turn {
+    /// The ready messages below this sequence go first.
+    behind: Seq,
+    /// The delivery that failed. It rotates the failing messages while nothing is published.
+    previous: DeliveryId,
+    pub(crate) seq: Seq,
+}
+
+impl Turn {
+    fn new(seq: Seq, entry: &Entry) -> Self {
+        match entry.requeued() {
+            Some(requeued) => Self { behind: seq.plus(requeued.distance.get().into()), previous: entry.previous, seq },
+            None => Self { behind: Seq::ZERO, previous: DeliveryId::ZERO, seq },
+        }
+    }
+}
+
+/// The set that holds a ready message, and its key there.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReadySlot {
+    InOrder(ClusterTime, Seq),
+    Requeued(Turn),
+    Isolated(Turn),
+}
+
+impl ReadySlot {
+    pub(crate) fn new(seq: Seq, entry: &Entry) -> Self {
+        if entry.alone {
+            Self::Isolated(Turn::new(seq, entry))
+        } else if entry.requeued().is_some() {
+            Self::Requeued(Turn::new(seq, entry))
+        } else {
+            Self::InOrder(entry.fell_due(), seq)
+        }
+    }
+}
+
+impl PathPartition {
+    /// Makes a message wait for its next delivery, once its lease or backoff has ended.
+    pub(crate) fn wait_for_retry(&mut self, seq: Seq, rules: &PathRules) {
+        let acks = self.delivered as u32;
+        let entry = self.entry_mut(seq);
+        if let Some(end) = rules.queue_end
+            && !entry.is_waiting()
+            && loses_place(entry, rules)
+        {
+            let distance = NonZeroU32::new(u32::try_from(end.above(seq)).unwrap_or(u32::MAX));
+            let requeued = distance.map(|distance| Requeued { distance, acks });
+            entry.state = State::Waiting { fell_due: ClusterTime::ZERO, requeued };
+        }
+
+        self.wait(seq);
+    }
+
+    /// Whether a requeued or isolated message precedes all others that can be leased.
+    pub(crate) fn has_turn(&self, turn: Turn, rules: &PathRules, may_pass_over: bool) -> bool {
+        let Some(requeued) = self.entry(turn.seq).requeued() else { return true };
+        if (self.delivered as u32).wrapping_sub(requeued.acks) >= OVERTAKEN_MAX {
+            return true;
+        }
+        if self.requeued.first().is_some_and(|first| *first < turn && first.seq < self.position) {
+            return false;
+        }
+
+        match self.next_in_order() {
+            Some(next) => turn.behind <= next,
+            // At a limit, retries go first, because they need no further entry.
+            None => turn.behind <= self.position || !may_pass_over || !self.may_offer(rules),
+        }
+    }
+
+    /// The next offered message to lease, unless the message at the position precedes it.
+    pub(crate) fn next_offered(&self, rules: &PathRules, may_pass_over: bool) -> Option<Seq> {
+        match self.requeued.first() {
+            Some(turn) if turn.seq < self.position && self.has_turn(*turn, rules, may_pass_over) => Some(turn.seq),
+            _ => self.next_in_order(),
+        }
+    }
+
+    /// The first ready message that has kept its place. One above the position waits for the replay (P8).
+    fn next_in_order(&self) -> Option<Seq> {
+        self.ready.first().map(|(_, seq)| seq).filter(|seq| *seq < self.position)
+    }
+
+    /// Adds a message to its ready set.
+    pub(crate) fn make_ready(&mut self, seq: Seq) {
+        self.enter_ready(ReadySlot::new(seq, self.entry(seq)));
+    }
+
+    /// Removes a message from its ready set, because it is blocked or leased.
+    pub(crate) fn make_unready(&mut self, seq: Seq) {
+        self.leave_ready(ReadySlot::new(seq, self.entry(seq)));
+    }
+
+    /// Fills a slot, and returns whether it was empty.
+    pub(crate) fn enter_ready(&mut self, slot: ReadySlot) -> bool {
+        match slot {
+            ReadySlot::InOrder(due, seq) => self.ready.insert((due, seq)),
+            ReadySlot::Requeued(turn) => self.requeued.insert(turn),
+            ReadySlot::Isolated(turn) => self.lone.insert(turn),
+        }
+    }
+
+    pub(crate) fn leave_ready(&mut self, slot: ReadySlot) {
+        match slot {
+            ReadySlot::InOrder(due, seq) => self.ready.remove(&(due, seq)),
+            ReadySlot::Requeued(turn) => self.requeued.remove(&turn),
+            ReadySlot::Isolated(turn) => self.lone.remove(&turn),
+        };
+    }
+
+    pub(crate) fn is_in_ready_set(&self, seq: Seq) -> bool {
+        match ReadySlot::new(seq, self.entry(seq)) {
+            ReadySlot::InOrder(due, seq) => self.ready.contains(&(due, seq)),
+            ReadySlot::Requeued(turn) => self.requeued.contains(&turn),
+            ReadySlot::Isolated(turn) => self.lone.contains(&turn),
+        }
+    }
+}
+
+/// Whether a retry is requeued. SQS clients expect that after any failure; other clients expect a retry before newer messages.
+fn loses_place(entry: &Entry, rules: &PathRules) -> bool {
+    let limit = if rules.max_attempts == 0 { TRIES_IN_PLACE } else { TRIES_IN_PLACE_WITH_LIMIT };
+    if entry.cause.counts() {
+        entry.first_received != 0 || entry.attempt.get() > limit
+    } else {
+        u32::from(entry.given_back) >= limit
+    }
+}
+
+/// A message is requeued after this many failed attempts, or consecutive releases.
+const TRIES_IN_PLACE: u32 = 2;
+/// The same for a group with `max_attempts`. Under the default limit, a message is dead-lettered without losing its place.
+const TRIES_IN_PLACE_WITH_LIMIT: u32 = 5;
+/// After this many acks in its partition, a requeued message stops waiting, so that a deep backlog does not postpone it for hours.
+const OVERTAKEN_MAX: u32 = 1000;
