@@ -1,8 +1,10 @@
-//! Connection timeouts, computed as a pure function of event timestamps.
+//! Connection timeouts, computed as a pure function of event timestamps, and the timer that checks them.
 
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use mortarmq_wire::frame::{CONNECT_TIMEOUT_MS, HALF_FRAME_IDLE_MS, HALF_FRAME_TOTAL_MS, KEEPALIVE_TIMEOUT_MS};
+use tokio::time::{Interval, MissedTickBehavior};
 
 /// Connection timeouts. They are not configurable, because clients rely on them; tests may shorten them.
 ///
@@ -111,6 +113,11 @@ impl Deadlines {
         self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) >= self.timeouts.slow_grace)
     }
 
+    /// When a connection that stays silent times out.
+    pub(crate) fn keepalive_deadline(&self) -> Instant {
+        self.last_frame + self.timeouts.keepalive
+    }
+
     /// Checks whether a timeout has expired.
     ///
     /// # Source
@@ -138,12 +145,59 @@ impl Deadlines {
     }
 }
 
+/// The timer of a connection's periodic checks. It pauses while the connection is idle, because there may be thousands.
+pub(super) struct CheckTimer {
+    interval: Interval,
+    pause: Pause,
+}
+
+#[derive(Clone, Copy)]
+enum Pause {
+    Off,
+    /// The pause began in this turn of the connection's loop.
+    New,
+    /// The connection waits. Its next event ends the pause.
+    Waiting,
+}
+
+impl CheckTimer {
+    pub(super) fn new() -> Self {
+        let mut interval = tokio::time::interval(CHECK_PERIOD);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self { interval, pause: Pause::Off }
+    }
+
+    pub(super) fn poll_tick(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.interval.poll_tick(context).map(|_| ())
+    }
+
+    /// Skips the checks before `deadline`, unless the connection has an event first.
+    pub(super) fn pause_until(&mut self, deadline: Instant) {
+        self.interval.reset_at(deadline.into());
+        self.pause = Pause::New;
+    }
+
+    /// Must be called each time before the connection waits for an event.
+    pub(super) fn before_wait(&mut self, is_idle: bool) {
+        match self.pause {
+            Pause::Off => {}
+            Pause::New if is_idle => self.pause = Pause::Waiting,
+            Pause::New | Pause::Waiting => {
+                self.interval.reset();
+                self.pause = Pause::Off;
+            }
+        }
+    }
+}
+
+/// The interval between the checks of a connection that is not idle.
+const CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// The minimum bytes per second, after the grace period, of a frame that blocks others. The largest then takes about a minute.
 const MIN_BYTES_PER_S: u64 = 256 << 10;
 
 #[cfg(test)]
 mod tests {
-    use super::{Deadlines, Timeouts, Verdict};
+    use super::{CHECK_PERIOD, CheckTimer, Deadlines, Timeouts, Verdict};
     use std::time::{Duration, Instant};
 
     /// Deadlines of a connection that has completed CONNECT, and a function that returns later instants.
@@ -152,6 +206,18 @@ mod tests {
         let mut deadlines = Deadlines::new(Timeouts::PROTOCOL, opened);
         deadlines.handle_connect();
         (deadlines, move |seconds| opened + Duration::from_secs(seconds))
+    }
+
+    #[tokio::test]
+    async fn checks_pause_until_the_next_event() {
+        let mut timer = CheckTimer::new();
+        timer.pause_until(Instant::now() + Duration::from_secs(3600));
+
+        timer.before_wait(true);
+        assert!(tokio::time::timeout(2 * CHECK_PERIOD, timer.interval.tick()).await.is_err(), "paused");
+
+        timer.before_wait(true);
+        assert!(tokio::time::timeout(Duration::from_secs(60), timer.interval.tick()).await.is_ok(), "resumed");
     }
 
     #[test]

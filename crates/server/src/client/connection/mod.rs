@@ -29,7 +29,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::BytesMut;
 use mortarmq_node::Failure;
@@ -45,7 +45,7 @@ use crate::runtime::event::Event;
 use crate::runtime::sender::{ConnectionReceiver, connection_channel};
 use crate::runtime::shared::Shared;
 use closing::{end_tls, linger};
-use deadlines::{Deadlines, Verdict};
+use deadlines::{CheckTimer, Deadlines, Verdict};
 use deliveries::Backlog;
 use frame_stream::{FrameStream, Interest, IoEvent};
 use intake::{NO_OP, decode_frames};
@@ -179,8 +179,7 @@ impl Connection {
         // Create these futures once, so that they stay registered across wakeups, which happen twice per request.
         let overflow = self.inbox.overflow_signal();
         let (mut too_high, mut stop) = (pin!(overflow.wait()), pin!(stop_requested(stopping)));
-        let mut check = tokio::time::interval(CHECK_PERIOD);
-        check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut check = CheckTimer::new();
         let (mut reload, wake_flag) = (pin!(self.shared.queue.access().replaced()), WakeFlag::for_current_task().await);
         loop {
             self.flush()?;
@@ -199,6 +198,8 @@ impl Connection {
                 self.decode_input();
                 continue;
             }
+            check.before_wait(self.is_idle());
+
             let wants = Interest { read: self.may_read(), write: self.is_blocked || self.stream.wants_write() };
             let (may_evict, may_stop) = (!self.is_last_written, self.session.stage != Stage::Ending);
             let mut poll_signal = |context: &mut Context<'_>| {
@@ -212,13 +213,13 @@ impl Connection {
                 if may_stop && stop.as_mut().poll(context).is_ready() {
                     return Poll::Ready(Signal::Stop);
                 }
-                check.poll_tick(context).map(|_| Signal::Check)
+                check.poll_tick(context).map(|()| Signal::Check)
             };
             // Poll rare events first, or a busy connection would starve them. The channel is drained above in any case.
             tokio::select! {
                 biased;
                 signal = poll_fn(|_| wake_flag.poll(&mut poll_signal)) => {
-                    if let Some(reason) = self.handle_signal(signal)? {
+                    if let Some(reason) = self.handle_signal(signal, &mut check)? {
                         return Ok(reason);
                     }
                 }
@@ -243,7 +244,7 @@ impl Connection {
     }
 
     /// Handles a signal. Returns the reason if the connection must end.
-    fn handle_signal(&mut self, signal: Signal) -> io::Result<Option<&'static str>> {
+    fn handle_signal(&mut self, signal: Signal, check: &mut CheckTimer) -> io::Result<Option<&'static str>> {
         match signal {
             Signal::BacklogOverflow => self.evict(),
             Signal::Stop => self.end_requests(),
@@ -262,6 +263,9 @@ impl Connection {
                     self.read()?;
                 }
                 self.free_buffers();
+                if self.is_idle() {
+                    check.pause_until(self.deadlines.keepalive_deadline());
+                }
                 return Ok(self.check_send_budget().or_else(|| self.check_deadlines()));
             }
         }
@@ -280,10 +284,18 @@ impl Connection {
         self.has_capacity() && !self.is_held && self.proxy_to.is_none() && !self.grant.is_waiting()
     }
 
+    /// Whether only the keepalive can time out: no frame is partly read or written. A pull may be outstanding.
+    fn is_idle(&self) -> bool {
+        self.input.is_empty() && self.is_written() && self.may_read() && self.session.stage == Stage::Open
+    }
+
+    fn is_written(&self) -> bool {
+        self.outbox.is_empty() && self.backlog.is_empty() && !self.stream.wants_write()
+    }
+
     /// Whether no request is outstanding and all output has been written.
     fn is_drained(&self) -> bool {
-        let is_written = self.outbox.is_empty() && self.backlog.is_empty() && !self.stream.wants_write();
-        is_written && self.session.outstanding.is_empty() && self.session.stage == Stage::Open
+        self.is_written() && self.session.outstanding.is_empty() && self.session.stage == Stage::Open
     }
 
     fn may_decode(&self) -> bool {
@@ -445,8 +457,6 @@ async fn stop_requested(mut stopping: watch::Receiver<bool>) {
 
 /// The size of one read, unless a frame is larger: enough for many small publishes, but cheap for an idle connection.
 const READ_BYTES: usize = 64 << 10;
-/// The interval between timeout checks.
-const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {
