@@ -18,6 +18,8 @@ pub(crate) struct Parsed {
     /// The deepest nesting of arrays and objects.
     pub(crate) depth: usize,
     pub(crate) key_bytes_max: usize,
+    /// The byte offset of a member name that its object already had. The last value is kept.
+    pub(crate) repeated_name: Option<usize>,
     /// The byte offset and the stored value of every number that lost digits.
     pub(crate) rounded: Vec<(usize, f64)>,
 }
@@ -92,9 +94,14 @@ impl Parser<'_> {
                 self.open(depth);
                 let mut members = Map::new();
                 while !self.close() {
+                    let start = self.offset;
                     let name = self.string()?;
                     self.parsed.key_bytes_max = self.parsed.key_bytes_max.max(name.len());
-                    members.insert(name, self.value(depth + 1)?);
+
+                    let member = self.value(depth + 1)?;
+                    if members.insert(name, member).is_some() {
+                        self.parsed.repeated_name.get_or_insert(start);
+                    }
                 }
                 Ok(Value::Object(members))
             }

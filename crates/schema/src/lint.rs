@@ -7,20 +7,28 @@ use serde_json::json;
 
 use crate::compare::ANNOTATIONS;
 use crate::error::{describe, quote};
-use crate::json::members;
+use crate::json::{members, parse};
 use crate::metered::Metered;
-use crate::outline::{Outline, parse_document};
+use crate::outline::{DEPTH_MAX, Outline, parse_document};
 use crate::stack::on_large_stack;
 
-/// Describes the first ten keywords and formats that validation ignores. An invalid document has no warnings.
+/// Describes the first ten keywords, formats and repeated names that validation ignores. An invalid document has no warnings.
 #[must_use]
 pub fn warnings(document: &str) -> Vec<String> {
-    let lint = || Some(ignored_parts(&Outline::new(&parse_document(document).ok()?).ok()?));
+    let lint = || {
+        let root = parse_document(document).ok()?;
+        let repeated_name = parse(document, DEPTH_MAX).ok()?.repeated_name;
+        Some(ignored_parts(&Outline::new(&root).ok()?, repeated_name))
+    };
     on_large_stack(lint).ok().flatten().unwrap_or_default()
 }
 
-fn ignored_parts(outline: &Outline<'_>) -> Vec<String> {
+fn ignored_parts(outline: &Outline<'_>, repeated_name: Option<usize>) -> Vec<String> {
     let mut warnings = Vec::new();
+    if let Some(offset) = repeated_name {
+        warnings.push(format!("the schema repeats a member name at byte {offset}, and its earlier value is ignored"));
+    }
+
     let mut formats = BTreeMap::new();
     for (pointer, schema) in &outline.subschemas {
         for (keyword, value) in members(schema) {

@@ -234,7 +234,7 @@ const DESCENDING: [&str; 9] = [
 ];
 
 const EXTERNAL: &str = "refers outside the document; a reference must start with '#'";
-const DEPTH_MAX: usize = 64;
+pub(crate) const DEPTH_MAX: usize = 64;
 
 // These bound the memory of a compiled schema, which stores a path per subschema and an automaton per pattern.
 const SUBSCHEMAS_MAX: usize = 16_384;

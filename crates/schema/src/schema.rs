@@ -60,6 +60,11 @@ impl Schema {
     pub fn validate(&self, payload: &[u8]) -> Result<(), Violation> {
         let text = str::from_utf8(payload).map_err(|_| Violation("payload is not valid UTF-8".to_owned()))?;
         let parsed = json::parse(text, PAYLOAD_DEPTH_MAX).map_err(|problem| Violation(format!("payload {problem}")))?;
+        // Consumers get the original bytes, and parsers differ in which of the values they keep.
+        if let Some(offset) = parsed.repeated_name {
+            return Err(Violation(format!("payload repeats a member name at byte {offset}")));
+        }
+
         // Rounding keeps the order of numbers, so it can only change a comparison that ends in a tie, or a division.
         let matters = |rounded: f64| self.has_multiple_of || self.numbers.contains(&rounded.to_bits());
         if let Some((offset, _)) = parsed.rounded.iter().find(|(_, rounded)| matters(*rounded)) {

@@ -143,3 +143,11 @@ fn ignored_keywords_cause_warnings() {
     assert_eq!(warnings(correct), [""; 0]);
     assert_eq!(warnings(json!({"allOf": vec![json!({"typ": 1}); 50]})).len(), 10);
 }
+
+#[test]
+fn repeated_keyword_causes_a_warning() {
+    let document = r#"{"required":["a"],"required":[]}"#;
+
+    assert_eq!(Schema::compile(document).unwrap().validate(b"{}"), Ok(()), "stored schemas must keep compiling");
+    assert!(mortarmq_schema::warnings(document)[0].contains("repeats a member name at byte 18"));
+}

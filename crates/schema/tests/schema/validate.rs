@@ -22,11 +22,20 @@ fn payload_is_exactly_one_json_text() {
     }
     assert_refused(schema.validate(b"\"\xff\""), "UTF-8");
     assert_refused(schema.validate(br#"["\ud800"]"#), "surrogate");
-    let text = r#" { "a" : 0, "a" : [ -1.5E+1 , "é\"\ud83d\ude00", true,false,null, {}, [ ] ], "" : ",:]" } "#;
+    let text = r#" { "b" : 0, "a" : [ -1.5E+1 , "é\"\ud83d\ude00", true,false,null, {}, [ ] ], "" : ",:]" } "#;
     let value: Value = serde_json::from_str(text).unwrap();
     assert_eq!(compiled(&json!({"const": value})).validate(text.as_bytes()), Ok(()));
     let disguised = br#"{"$serde_json::private::RawValue":"1"}"#;
     assert_refused(compiled(&json!({"type": "integer"})).validate(disguised), "'type'");
+}
+
+#[test]
+fn repeated_name_is_rejected() {
+    let schema = compiled(&json!({"properties": {"a": {"type": "integer"}}}));
+
+    assert_refused(schema.validate(br#"{"a":"secret", "a":1}"#), "repeats a member name at byte 15");
+    assert_refused(schema.validate(br#"[{"b":{"a":1,"\u0061":1}}]"#), "repeats a member name");
+    assert_eq!(schema.validate(br#"{"a":1,"A":{"a":1},"b":[{"a":1},{"a":1}]}"#), Ok(()));
 }
 
 #[test]
@@ -38,7 +47,7 @@ fn violation_names_the_keyword_and_place_but_no_value() {
         },
         "additionalProperties": false,
     }));
-    assert_eq!(schema.validate(r#"{"id":"secret","id":1,"name":"é😀"}"#.as_bytes()), Ok(()));
+    assert_eq!(schema.validate(r#"{"id":1,"name":"é😀"}"#.as_bytes()), Ok(()));
     assert_refused(schema.validate(b"{}"), "'required' at the root fails: 'id' is missing");
     assert_refused(schema.validate(br#"{"id":"secret"}"#), "'type' at '/id'");
     assert_refused(schema.validate(br#"{"id":1,"tag":"secret"}"#), "'enum' at '/tag'");

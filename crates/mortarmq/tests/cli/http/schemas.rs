@@ -26,7 +26,7 @@ fn a_payload_that_violates_the_schema_is_refused() {
     for (payload, cause) in [
         (&br#"{"name":"a"}"#[..], "required"),
         (br#"{"id":"1"}"#, "/id"),
-        (br#"{"id":1,"id":"the last wins"}"#, "/id"),
+        (br#"{"id":"x","id":1}"#, "repeats a member name"),
         (br#"{"id":1,"name":"abc"}"#, "maxLength"),
         (br#"{"id":1,"day":"tomorrow"}"#, "format"),
         (b"hello", "JSON"),
@@ -46,7 +46,7 @@ fn a_payload_that_violates_the_schema_is_refused() {
     orders.produce_batch(json!([{"payload": {}}, {"key": "k"}])).expect_refused(400, "message 1: ");
     assert_eq!(orders.stored(), 0);
     let large = format!(r#"{{"id":1,"padding":"{}"}}"#, "x".repeat(100_000));
-    for payload in [r#"{"id":1,"name":"éé","day":"2026-01-31"}"#, r#"{"id":"x","id":1}"#, &nested(256), &large] {
+    for payload in [r#"{"id":1,"name":"éé","day":"2026-01-31"}"#, &nested(256), &large] {
         orders.produce("", payload).expect(202);
     }
 }
