@@ -9,7 +9,7 @@ use std::fmt::Write;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
-use crate::number;
+use crate::number::{self, Rounding};
 
 /// A parsed JSON text.
 #[derive(Default)]
@@ -20,8 +20,37 @@ pub(crate) struct Parsed {
     pub(crate) key_bytes_max: usize,
     /// The byte offset of a member name that its object already had. The last value is kept.
     pub(crate) repeated_name: Option<usize>,
-    /// The byte offset and the stored value of every number that lost digits.
-    pub(crate) rounded: Vec<(usize, f64)>,
+    pub(crate) rounded: Vec<Rounded>,
+}
+
+/// The numbers that lost digits, in a tree that has the shape of the value.
+pub(crate) enum Rounded {
+    Number(RoundedNumber),
+    /// A child that is or contains such a number. The list is never empty.
+    Child(Place, Vec<Rounded>),
+}
+
+pub(crate) struct RoundedNumber {
+    pub(crate) offset: usize,
+    pub(crate) value: f64,
+    pub(crate) lost_fraction: bool,
+}
+
+/// The position of a child in its parent.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Place {
+    Element(usize),
+    Member(String),
+}
+
+impl Rounded {
+    /// The byte offset of the first number.
+    pub(crate) fn offset(&self) -> usize {
+        match self {
+            Self::Number(number) => number.offset,
+            Self::Child(_, inside) => inside[0].offset(),
+        }
+    }
 }
 
 /// Parses one JSON text. The error is a predicate, for the caller to put a subject before.
@@ -85,7 +114,7 @@ impl Parser<'_> {
                 self.open(depth);
                 let mut elements = Vec::new();
                 while !self.close() {
-                    elements.push(self.value(depth + 1)?);
+                    elements.push(self.child(depth, || Place::Element(elements.len()))?);
                 }
                 elements.shrink_to_fit();
                 Ok(Value::Array(elements))
@@ -98,7 +127,7 @@ impl Parser<'_> {
                     let name = self.string()?;
                     self.parsed.key_bytes_max = self.parsed.key_bytes_max.max(name.len());
 
-                    let member = self.value(depth + 1)?;
+                    let member = self.child(depth, || Place::Member(name.clone()))?;
                     if members.insert(name, member).is_some() {
                         self.parsed.repeated_name.get_or_insert(start);
                     }
@@ -108,6 +137,17 @@ impl Parser<'_> {
             Some(b'"') => self.string().map(Value::String),
             _ => self.literal(),
         }
+    }
+
+    fn child(&mut self, depth: usize, place: impl FnOnce() -> Place) -> Result<Value, String> {
+        let mark = self.parsed.rounded.len();
+        let value = self.value(depth + 1)?;
+
+        if self.parsed.rounded.len() > mark {
+            let inside = self.parsed.rounded.split_off(mark);
+            self.parsed.rounded.push(Rounded::Child(place(), inside));
+        }
+        Ok(value)
     }
 
     /// Skips whitespace and separators, and returns the first byte of the next token.
@@ -151,9 +191,14 @@ impl Parser<'_> {
             "true" => Value::Bool(true),
             "false" => Value::Bool(false),
             text => {
-                let (number, exact) = number::parse(text)
-                    .ok_or_else(|| format!("has a number at byte {start} whose exponent or precision is too large"))?;
-                self.parsed.rounded.extend(number.as_f64().filter(|_| !exact).map(|float| (start, float)));
+                let (number, rounding) = number::parse(text)
+                    .ok_or_else(|| format!("has a number at byte {start} whose exponent is too large"))?;
+                if rounding != Rounding::Exact
+                    && let Some(value) = number.as_f64()
+                {
+                    let lost_fraction = rounding == Rounding::LostFraction;
+                    self.parsed.rounded.push(Rounded::Number(RoundedNumber { offset: start, value, lost_fraction }));
+                }
                 Value::Number(number)
             }
         })

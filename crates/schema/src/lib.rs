@@ -12,6 +12,7 @@ mod metered;
 mod number;
 mod outline;
 mod pattern;
+mod precision;
 mod schema;
 mod stack;
 

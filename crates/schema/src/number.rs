@@ -4,12 +4,19 @@ use std::cmp::Ordering;
 
 use serde_json::Number;
 
-/// Converts a valid JSON number and reports whether the result is exact.
-///
-/// Returns `None` if the number is out of range, or if rounding would turn a fraction into an integer.
-pub(crate) fn parse(text: &str) -> Option<(Number, bool)> {
+/// How a converted number differs from its text.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rounding {
+    Exact,
+    LostDigits,
+    /// The result is an integer, but the text is not.
+    LostFraction,
+}
+
+/// Converts a valid JSON number. Returns `None` if it is out of range.
+pub(crate) fn parse(text: &str) -> Option<(Number, Rounding)> {
     if let Some(integer) = text.parse().ok().and_then(Number::from_i128) {
-        return Some((integer, true));
+        return Some((integer, Rounding::Exact));
     }
     let decimal = Decimal::parse(text)?;
     let float: f64 = text.parse().ok()?;
@@ -17,15 +24,15 @@ pub(crate) fn parse(text: &str) -> Option<(Number, bool)> {
         && let Some(magnitude) = decimal.scaled(0)
         && let Some(integer) = Number::from_i128(if float < 0.0 { -magnitude } else { magnitude })
     {
-        return Some((integer, true));
+        return Some((integer, Rounding::Exact));
     }
     let number = Number::from_f64(float)?;
     if float.fract() == 0.0 && decimal.exponent < 0 {
-        return None;
+        return (float != 0.0).then_some((number, Rounding::LostFraction));
     }
     // Integers just below the 64-bit range round to its first value, and would compare as equal to it.
     let exact = float != i64::MIN as f64 && Decimal::parse(&number.to_string())? == decimal;
-    Some((number, exact))
+    Some((number, if exact { Rounding::Exact } else { Rounding::LostDigits }))
 }
 
 /// Returns the value of a whole number, however it is written.

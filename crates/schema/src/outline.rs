@@ -11,7 +11,7 @@ use jsonschema::Draft;
 use serde_json::Value;
 
 use crate::error::SchemaError;
-use crate::json::{self, join, members};
+use crate::json::{self, Rounded, join, members};
 use crate::number::FLOAT_INTEGER_MAX;
 
 /// The size limit of a schema document.
@@ -144,13 +144,29 @@ impl<'a> Outline<'a> {
     }
 }
 
+/// The subschemas for the elements of an array, however the draft spells them.
+pub(crate) struct Items<'a> {
+    pub(crate) prefix: &'a [Value],
+    pub(crate) rest: Option<&'a Value>,
+}
+
+impl<'a> Items<'a> {
+    pub(crate) fn new(schema: &'a Value, draft: Draft) -> Self {
+        match (schema.get("items"), &schema["prefixItems"]) {
+            (Some(Value::Array(prefix)), _) => Self { prefix, rest: schema.get("additionalItems") },
+            (rest, Value::Array(prefix)) if draft == Draft::Draft202012 => Self { prefix, rest },
+            (rest, _) => Self { prefix: &[], rest },
+        }
+    }
+}
+
 /// Parses a schema document.
 pub(crate) fn parse_document(document: &str) -> Result<Value, SchemaError> {
     if document.len() > DOCUMENT_BYTES_MAX {
         return Err(SchemaError(format!("document exceeds the maximum of {DOCUMENT_BYTES_MAX} bytes")));
     }
     let parsed = json::parse(document, DEPTH_MAX).map_err(|problem| SchemaError(format!("document {problem}")))?;
-    if let Some((offset, _)) = parsed.rounded.first() {
+    if let Some(offset) = parsed.rounded.first().map(Rounded::offset) {
         return Err(SchemaError(format!("the number at byte {offset} does not fit a 64-bit integer or float")));
     }
     match parsed.value {

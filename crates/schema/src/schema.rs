@@ -13,6 +13,7 @@ use crate::json::{self, Parsed};
 use crate::metered::{Budget, Enum, Metered, View};
 use crate::outline::{Outline, anchor_in_id, parse_document};
 use crate::pattern::{self, Pattern, Width};
+use crate::precision::NumberChecks;
 use crate::stack::{INLINE_NESTING_MAX, on_large_stack};
 
 /// One compiled version of a topic's schema.
@@ -22,9 +23,7 @@ pub struct Schema {
     expansion: Expansion,
     subschemas: usize,
     name_width: Width,
-    /// The bits of the numbers that a payload may be compared with, as floats.
-    numbers: BTreeSet<u64>,
-    has_multiple_of: bool,
+    number_checks: NumberChecks,
 }
 
 impl Schema {
@@ -38,15 +37,12 @@ impl Schema {
             let root = parse_document(document)?;
             let outline = Outline::new(&root)?;
             let expansion = Expansion::largest(&outline)?;
-            let mut numbers = BTreeSet::new();
-            collect_numbers(&root, &mut numbers);
             Ok(Self {
                 validator: Some(build(&outline)?),
                 expansion,
                 subschemas: outline.subschemas.len(),
                 name_width: name_patterns(&outline).map(Width::of).fold(Width::ZERO, Width::plus),
-                numbers,
-                has_multiple_of: outline.subschemas.values().any(|schema| schema.get("multipleOf").is_some()),
+                number_checks: NumberChecks::new(&outline),
             })
         })
         .map_err(SchemaError)?
@@ -65,18 +61,20 @@ impl Schema {
             return Err(Violation(format!("payload repeats a member name at byte {offset}")));
         }
 
-        // Rounding keeps the order of numbers, so it can only change a comparison that ends in a tie, or a division.
-        let matters = |rounded: f64| self.has_multiple_of || self.numbers.contains(&rounded.to_bits());
-        if let Some((offset, _)) = parsed.rounded.iter().find(|(_, rounded)| matters(*rounded)) {
-            return Err(Violation(format!(
-                "payload has a number at byte {offset} with too many digits to check exactly"
-            )));
-        }
         let budget = Budget {
             steps: STEPS_MIN.saturating_add(payload.len().saturating_mul(STEPS_PER_BYTE)),
             steps_per_child: 1 + self.expansion.count / SUBSCHEMAS_PER_STEP,
             name_width: self.name_width,
         };
+        if !parsed.rounded.is_empty()
+            && let Some(offset) =
+                budget.run(|| self.number_checks.first_inexact(&parsed.rounded)).ok_or_else(too_costly)?
+        {
+            return Err(Violation(format!(
+                "payload has a number at byte {offset} with too many digits to check exactly"
+            )));
+        }
+
         let nesting = (parsed.depth + 1) * self.expansion.depth;
         let evaluate = || self.evaluate(&parsed, budget, nesting);
         if nesting <= INLINE_NESTING_MAX { evaluate() } else { on_large_stack(evaluate).map_err(Violation)? }
@@ -84,11 +82,10 @@ impl Schema {
 
     fn evaluate(&self, payload: &Parsed, budget: Budget, nesting: usize) -> Result<(), Violation> {
         let validator = self.validator.as_ref().expect("only drop takes the validator");
-        match budget.run(|| validator.is_valid(View(&payload.value))) {
-            Some(true) => return Ok(()),
-            Some(false) => {}
-            None => return Err(Violation("payload is too costly to validate against this schema".to_owned())),
+        if budget.run(|| validator.is_valid(View(&payload.value))).ok_or_else(too_costly)? {
+            return Ok(());
         }
+
         // The library builds an error for each failed branch, and each holds its paths in the payload and the schema.
         let path_bytes = payload.depth * payload.key_bytes_max;
         let can_explain = nesting <= EXPLAINED_NESTING_MAX
@@ -168,6 +165,10 @@ fn name_patterns<'a>(outline: &Outline<'a>) -> impl Iterator<Item = &'a str> {
     members.map(|(source, _)| source).collect::<BTreeSet<_>>().into_iter()
 }
 
+fn too_costly() -> Violation {
+    Violation("payload is too costly to validate against this schema".to_owned())
+}
+
 fn explain(error: &ValidationError<'_>) -> String {
     let problem = match error.kind() {
         ValidationErrorKind::Required { property: Value::String(name) } => format!("fails: {} is missing", quote(name)),
@@ -184,11 +185,6 @@ fn explain(error: &ValidationError<'_>) -> String {
         kind => kind.keyword(),
     };
     describe(keyword, error.instance_path().as_str(), &problem)
-}
-
-fn collect_numbers(value: &Value, numbers: &mut BTreeSet<u64>) {
-    numbers.extend(value.as_f64().map(f64::to_bits));
-    json::children(value).for_each(|child| collect_numbers(child, numbers));
 }
 
 const PAYLOAD_DEPTH_MAX: usize = 256;

@@ -1,7 +1,7 @@
 use mortarmq_schema::Schema;
 use serde_json::{Value, json};
 
-use crate::{assert_refused, chain, compiled, nested};
+use crate::{DRAFT_7, assert_refused, chain, compiled, nested};
 
 /// Returns an array of about 1 MiB that repeats `element` and ends with `last`.
 fn large_array(element: &str, last: &str) -> Vec<u8> {
@@ -153,7 +153,7 @@ fn numbers_are_exact_or_refused() {
         (r#"{"maximum":0.3}"#, "0.10000000000000000001", "0.30000000000000000001", "digits"),
         (r#"{"multipleOf":0.01}"#, "19.99", "19.991", "'multipleOf'"),
         (r#"{"multipleOf":2}"#, "1e30", "100000000000000000000000000001", "digits"),
-        (r#"{"type":"integer"}"#, "100000000000000000000000000001", "1.00000000000000000001", "precision"),
+        (r#"{"type":"integer"}"#, "100000000000000000000000000001", "1.00000000000000000001", "digits"),
         ("true", "1e308", "1e309", "exponent"),
         ("true", "-0e1000", "0e1001", "exponent"),
         ("true", "5e-324", "1e-400", "exponent"),
@@ -163,6 +163,30 @@ fn numbers_are_exact_or_refused() {
         assert_eq!(schema.validate(valid.as_bytes()), Ok(()), "{valid}");
         assert_refused(schema.validate(invalid.as_bytes()), reason);
     }
+}
+
+#[test]
+fn rounding_matters_only_where_it_is_checked() {
+    let almost_one = "0.9999999999999999999999999999";
+    for check in [json!({"multipleOf": 0.5}), json!({"type": "integer"}), json!({"minimum": 1}), json!({"enum": [1]})] {
+        for (document, unchecked, checked) in [
+            (json!({"properties": {"a": check, "b": {"maximum": 90}}}), r#"{"a":1,"b":N,"c":{"a":N}}"#, r#"{"a":N}"#),
+            (json!({"properties": {"a": {}}, "additionalProperties": check}), r#"{"a":N}"#, r#"{"a":N,"b":N}"#),
+            (json!({"patternProperties": {"a": check}}), "N", r#"{"a":N}"#),
+            (json!({"prefixItems": [{"default": 1}], "items": check}), "[N,1]", "[N,N]"),
+            (json!({"$schema": DRAFT_7, "items": [{}], "additionalItems": check}), "[N,1]", "[N,N]"),
+            (json!({"contains": {"$ref": "#/$defs/a"}, "$defs": {"a": {"not": check}}}), "N", "[N]"),
+            (json!({"anyOf": [{"type": ["number", "integer"]}, {"const": [{"a": 1}]}]}), "N", r#"[{"a":N}]"#),
+        ] {
+            let schema = compiled(&document);
+            assert_eq!(schema.validate(unchecked.replace('N', almost_one).as_bytes()), Ok(()), "{document}");
+            assert_refused(schema.validate(checked.replace('N', almost_one).as_bytes()), "too many digits");
+        }
+    }
+
+    let recursive = compiled(&json!({"items": {"$ref": "#"}}));
+    assert_eq!(recursive.validate(nested("[", almost_one, "]", 256).as_bytes()), Ok(()));
+    assert_eq!(recursive.validate(&large_array("0.10000000000000001", "12345678901234567890.5")), Ok(()));
 }
 
 #[test]
