@@ -3,26 +3,94 @@
 //! Matching is linear in the input, but each byte can cost one step per active state. `a[ab]{3000}c` is small enough to
 //! compile and would still take minutes on a large string.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jsonschema::json::Node;
 use jsonschema::{Keyword, PatternOptions, Regex, ValidationError, Validator};
+use regex_syntax::ast::ErrorKind;
 use serde_json::{Value, json};
 
 use crate::metered::{Metered, View, charge};
+
+/// The compiled patterns of a schema.
+///
+/// The engine repeats the automaton of a Unicode class for each count, so even `\p{L}{1,9}` exceeds [`SMALL_BYTES`].
+/// Patterns that do so share one budget.
+#[derive(Default)]
+pub(crate) struct Patterns {
+    compiled: BTreeMap<String, Pattern>,
+    large_bytes: usize,
+}
 
 /// A compiled pattern.
 #[derive(Clone)]
 pub(crate) struct Pattern {
     validator: Arc<Validator>,
     width: Width,
+    /// The size limit under which it compiled.
+    pub(crate) limit_bytes: usize,
+}
+
+impl Patterns {
+    /// Compiles a pattern once. The error is a predicate, for the caller to put a subject before.
+    pub(crate) fn compile(&mut self, source: &str) -> Result<Pattern, String> {
+        if let Some(pattern) = self.get(source) {
+            return Ok(pattern);
+        }
+
+        let pattern = Pattern::compile(source, SMALL_BYTES).map_or_else(|| self.compile_large(source), Ok)?;
+        self.compiled.insert(source.to_owned(), pattern.clone());
+        Ok(pattern)
+    }
+
+    pub(crate) fn get(&self, source: &str) -> Option<Pattern> {
+        self.compiled.get(source).cloned()
+    }
+
+    pub(crate) const fn has_large(&self) -> bool {
+        self.large_bytes > 0
+    }
+
+    /// The library does not report the size of a pattern, so this doubles the limit until it fits.
+    fn compile_large(&mut self, source: &str) -> Result<Pattern, String> {
+        // While it matches, the engine may keep the positions of every capturing group for every state.
+        let weight = 1 + count_groups(source)? / 4;
+
+        let mut limit_bytes = 2 * SMALL_BYTES;
+        while limit_bytes * weight <= LARGE_BYTES_MAX {
+            let total_bytes = self.large_bytes + limit_bytes * weight;
+            if total_bytes > TOTAL_BYTES_MAX {
+                return Err(format!(
+                    "is too large: all patterns may compile to {} MiB; {REMEDY}",
+                    TOTAL_BYTES_MAX >> 20
+                ));
+            }
+
+            if let Some(pattern) = Pattern::compile(source, limit_bytes) {
+                self.large_bytes = total_bytes;
+                return Ok(pattern);
+            }
+            limit_bytes *= 2;
+        }
+        Err(format!("is too large: it compiles to more than {} MiB; {REMEDY}", LARGE_BYTES_MAX >> 20))
+    }
 }
 
 impl Pattern {
-    pub(crate) fn compile(pattern: &str) -> Option<Self> {
-        let validator =
-            jsonschema::options().with_pattern_options(options()).build(&json!({"pattern": pattern})).ok()?;
-        Some(Self { validator: Arc::new(validator), width: Width::of(pattern) })
+    fn compile(source: &str, limit_bytes: usize) -> Option<Self> {
+        let builder = jsonschema::options().with_pattern_options(options(limit_bytes));
+        let validator = builder.build(&json!({"pattern": source})).ok()?;
+        Some(Self { validator: Arc::new(validator), width: Width::of(source), limit_bytes })
+    }
+
+    /// Returns the charge for matching a string.
+    pub(crate) fn steps(&self, text: &str) -> usize {
+        self.width.steps(text.len())
+    }
+
+    pub(crate) fn is_match(&self, text: &Value) -> bool {
+        self.validator.is_valid(text)
     }
 }
 
@@ -32,7 +100,7 @@ impl<'a> Keyword<'a, Metered> for Pattern {
     }
 
     fn is_valid(&self, value: View<&'a Value>) -> bool {
-        value.as_string().is_none_or(|text| charge(self.width.steps(text.len())) && self.validator.is_valid(value.0))
+        value.as_string().is_none_or(|text| charge(self.steps(&text)) && self.is_match(value.0))
     }
 }
 
@@ -109,8 +177,8 @@ impl Width {
 }
 
 /// Selects the linear-time engine.
-pub(crate) fn options() -> PatternOptions<Regex> {
-    PatternOptions::regex().size_limit(COMPILED_BYTES_MAX).dfa_size_limit(COMPILED_BYTES_MAX)
+pub(crate) fn options(limit_bytes: usize) -> PatternOptions<Regex> {
+    PatternOptions::regex().size_limit(limit_bytes).dfa_size_limit(SMALL_BYTES)
 }
 
 /// Returns the check for `"format": "regex"`. The library's own is quadratic, so this one limits the length.
@@ -118,6 +186,24 @@ pub(crate) fn regex_format() -> impl Fn(&str) -> bool + Send + Sync + 'static {
     let validator = jsonschema::options().should_validate_formats(true).build(&json!({"format": "regex"}));
     let validator = validator.expect("the schema is a valid constant");
     move |text| text.len() <= FORMAT_BYTES_MAX && validator.is_valid(&Value::from(text))
+}
+
+/// Returns the number of capturing groups, or the reason why the engine cannot run a pattern at any size.
+fn count_groups(source: &str) -> Result<usize, String> {
+    let translated = jsonschema_regex::to_rust_regex(source).ok();
+
+    Err(match regex_syntax::parse(translated.as_deref().unwrap_or(source)) {
+        Ok(parsed) if translated.is_some() => return Ok(parsed.properties().explicit_captures_len()),
+        Err(regex_syntax::Error::Parse(error)) => match error.kind() {
+            ErrorKind::UnsupportedLookAround => "uses look-around, which is not supported".to_owned(),
+            kind if *kind == ErrorKind::UnsupportedBackreference || source.contains(r"\k<") => {
+                "uses a back-reference, which is not supported".to_owned()
+            }
+            kind => format!("{INVALID}: {kind}"),
+        },
+        Err(regex_syntax::Error::Translate(error)) => format!("{INVALID}: {}", error.kind()),
+        Ok(_) | Err(_) => INVALID.to_owned(),
+    })
 }
 
 /// Skips the rest of an escape or a class.
@@ -137,7 +223,14 @@ fn skip_atom(first: char, chars: &mut std::str::Chars<'_>) {
     }
 }
 
-const COMPILED_BYTES_MAX: usize = 256 << 10;
+pub(crate) const INVALID: &str = "is not a valid regular expression";
+const REMEDY: &str = "replace a count such as {1,500} with + and 'maxLength'";
+
+/// Every pattern may have this compiled size. It is the only limit of release 0.2.0.
+pub(crate) const SMALL_BYTES: usize = 256 << 10;
+/// Enough for `\p{L}{1,255}`.
+const LARGE_BYTES_MAX: usize = 16 << 20;
+const TOTAL_BYTES_MAX: usize = 64 << 20;
 const FORMAT_BYTES_MAX: usize = 4096;
 
 /// The estimate is a worst case that few patterns reach, so it is discounted.

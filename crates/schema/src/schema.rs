@@ -1,6 +1,6 @@
 //! A compiled schema and the validation of payloads.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use jsonschema::error::ValidationErrorKind;
@@ -12,7 +12,7 @@ use crate::expansion::{Expansion, SUBSCHEMA_SIZE};
 use crate::json::{self, Parsed};
 use crate::metered::{Budget, Enum, Metered, View};
 use crate::outline::{Outline, anchor_in_id, parse_document};
-use crate::pattern::{self, Pattern, Width};
+use crate::pattern::{self, Patterns, Width};
 use crate::precision::NumberChecks;
 use crate::stack::{INLINE_NESTING_MAX, on_large_stack};
 
@@ -24,6 +24,7 @@ pub struct Schema {
     subschemas: usize,
     name_width: Width,
     number_checks: NumberChecks,
+    has_large_pattern: bool,
 }
 
 impl Schema {
@@ -37,8 +38,12 @@ impl Schema {
             let root = parse_document(document)?;
             let outline = Outline::new(&root)?;
             let expansion = Expansion::largest(&outline)?;
+            let mut patterns = compile_patterns(&outline)?;
+            let name_limit = measure_name_patterns(&outline, &mut patterns);
+
             Ok(Self {
-                validator: Some(build(&outline)?),
+                has_large_pattern: patterns.has_large(),
+                validator: Some(build(&outline, patterns, name_limit)?),
                 expansion,
                 subschemas: outline.subschemas.len(),
                 name_width: name_patterns(&outline).map(Width::of).fold(Width::ZERO, Width::plus),
@@ -46,6 +51,12 @@ impl Schema {
             })
         })
         .map_err(SchemaError)?
+    }
+
+    /// Whether a pattern is too large for release 0.2.0 to compile.
+    #[must_use]
+    pub const fn has_large_pattern(&self) -> bool {
+        self.has_large_pattern
     }
 
     /// Checks that a payload is one JSON text that the schema accepts.
@@ -113,23 +124,28 @@ impl Drop for Schema {
     }
 }
 
-fn build(outline: &Outline<'_>) -> Result<Validator<Metered>, SchemaError> {
+/// Builds the validator. An error in `name_limit` counts only if the library needs the pattern: it skips unused ones.
+fn build(
+    outline: &Outline<'_>,
+    patterns: Patterns,
+    name_limit: Result<usize, SchemaError>,
+) -> Result<Validator<Metered>, SchemaError> {
     // Without a base URI, the library can resolve a reference only in this document, as the outline does.
     let document = outline.without(|keyword, value| {
         keyword == "$schema"
             || keyword == outline.id_keyword() && value.as_str().is_some_and(|id| anchor_in_id(id).is_none())
     });
-    let patterns = compile_patterns(outline)?;
+
     jsonschema::options_for::<Metered>()
         .with_draft(outline.draft)
         .offline()
         .should_validate_formats(true)
         // Older drafts would parse JSON inside strings, outside this crate's limits.
         .without_content_media_type_support("application/json")
-        .with_pattern_options(pattern::options())
+        .with_pattern_options(pattern::options(*name_limit.as_ref().unwrap_or(&pattern::SMALL_BYTES)))
         .with_format("regex", pattern::regex_format())
         .with_keyword("pattern", move |_, source, _| match source.as_str().and_then(|source| patterns.get(source)) {
-            Some(pattern) => Ok(Box::new(pattern.clone())),
+            Some(pattern) => Ok(Box::new(pattern)),
             None => Err(ValidationError::schema("not a string")),
         })
         .with_keyword("enum", |_, values, _| Ok(Box::new(Enum::new(values))))
@@ -141,22 +157,33 @@ fn build(outline: &Outline<'_>) -> Result<Validator<Metered>, SchemaError> {
                     SchemaError("a '$ref' or an anchor cannot be resolved".to_owned())
                 }
                 ValidationErrorKind::Format { format } if format == "regex" => {
-                    SchemaError::at("pattern", pointer, BAD_PATTERN)
+                    name_limit.err().unwrap_or_else(|| SchemaError::at("pattern", pointer, pattern::INVALID))
                 }
                 kind => SchemaError::at(kind.keyword(), pointer, "fails in the meta-schema"),
             }
         })
 }
 
-fn compile_patterns(outline: &Outline<'_>) -> Result<BTreeMap<String, Pattern>, SchemaError> {
-    let mut patterns = BTreeMap::new();
+fn compile_patterns(outline: &Outline<'_>) -> Result<Patterns, SchemaError> {
+    let mut patterns = Patterns::default();
     for (pointer, schema) in &outline.subschemas {
-        if let Some(source) = schema["pattern"].as_str().filter(|source| !patterns.contains_key(*source)) {
-            let pattern = Pattern::compile(source).ok_or_else(|| SchemaError::at("pattern", pointer, BAD_PATTERN))?;
-            patterns.insert(source.to_owned(), pattern);
+        if let Some(source) = schema["pattern"].as_str() {
+            patterns.compile(source).map_err(|problem| SchemaError::at("pattern", pointer, &problem))?;
         }
     }
     Ok(patterns)
+}
+
+/// Charges the keys of `patternProperties` to the budget, and returns the size limit that the library needs for them.
+fn measure_name_patterns(outline: &Outline<'_>, patterns: &mut Patterns) -> Result<usize, SchemaError> {
+    let mut limit_bytes = pattern::SMALL_BYTES;
+    for (pointer, schema) in &outline.subschemas {
+        for (source, _) in json::members(&schema["patternProperties"]) {
+            let invalid = |problem: String| SchemaError::at("patternProperties", pointer, &problem);
+            limit_bytes = limit_bytes.max(patterns.compile(source).map_err(invalid)?.limit_bytes);
+        }
+    }
+    Ok(limit_bytes)
 }
 
 /// Returns the distinct keys of all `patternProperties`.
@@ -188,8 +215,6 @@ fn explain(error: &ValidationError<'_>) -> String {
 }
 
 const PAYLOAD_DEPTH_MAX: usize = 256;
-
-const BAD_PATTERN: &str = "is invalid, too large, or uses look-around or a back-reference";
 
 // A step is one read of a value or of a byte in a string. An ordinary schema needs a few steps per payload byte.
 const STEPS_MIN: usize = 1 << 20;

@@ -112,10 +112,20 @@ fn long_descending_chain_compiles_and_drops() {
 
 #[test]
 fn patterns_must_be_linear_and_small() {
-    for pattern in ["(?=a)", "(?<!a)b", r"(a)\1", "(", "((a|b){1000}){1000}", &nested("(", "a", ")", 500)] {
-        assert_refused(compile(json!({"pattern": pattern})), "pattern");
-        assert_refused(compile(json!({"patternProperties": {pattern: {"type": "null"}}})), "pattern");
-        assert_refused(compile(json!({"patternProperties": {pattern: {}}, "additionalProperties": false})), "pattern");
+    for (pattern, cause) in [
+        ("(?=a)", "look-around"),
+        ("(?<!a)b", "look-around"),
+        (r"(a)\1", "back-reference"),
+        (r"(?<a>b)\k<a>", "back-reference"),
+        ("(", "not a valid regular expression: unclosed group"),
+        (r"\p{Nothing}", "not a valid regular expression"),
+        (&nested("(", "a", ")", 500), "nested"),
+        ("((a|b){1000}){1000}", "too large"),
+        (&format!("^{}.{{1,999}}$", "(a)".repeat(100)), "too large"),
+    ] {
+        assert_refused(compile(json!({"pattern": pattern})), cause);
+        assert_refused(compile(json!({"patternProperties": {pattern: {"type": "null"}}})), cause);
+        assert_refused(compile(json!({"patternProperties": {pattern: {}}, "additionalProperties": false})), cause);
     }
     let patterns: Vec<_> = (0..129).map(|index| json!({"pattern": format!("a{index}")})).collect();
     assert_refused(compile(json!({"anyOf": patterns})), "128 patterns");
@@ -124,6 +134,35 @@ fn patterns_must_be_linear_and_small() {
     }
     let payload = format!("\"{}!\"", "a".repeat(100_000));
     assert_refused(compiled(&json!({"pattern": "^(a+)+$"})).validate(payload.as_bytes()), "'pattern'");
+}
+
+#[test]
+fn everyday_patterns_compile() {
+    for (pattern, text) in [
+        ("^[^@]{1,64}@[^@]{1,255}$", "é@a"),
+        (r"^\S.{0,254}$", "a b"),
+        (r"^https://\S{1,2048}$", "https://a"),
+        (r"^\p{Lu}\p{L}{1,9}$", "Éa"),
+    ] {
+        let schema = compiled(&json!({"pattern": pattern, "patternProperties": {pattern: false}}));
+
+        assert!(schema.has_large_pattern());
+        assert_eq!(schema.validate(json!(text).to_string().as_bytes()), Ok(()));
+        assert_refused(schema.validate(b"\" \""), "'pattern'");
+        assert!(schema.validate(json!({text: 1}).to_string().as_bytes()).is_err());
+    }
+    assert!(!compiled(&json!({"pattern": "^a+b$"})).has_large_pattern());
+}
+
+#[test]
+fn large_patterns_share_a_budget() {
+    let patterns = |count| (0..count).map(|index| format!("^{index}{}.{{1,300}}$", "(a)".repeat(60)));
+    let values = |count| json!({"anyOf": Vec::from_iter(patterns(count).map(|source| json!({"pattern": source})))});
+    let names: Value = patterns(9).map(|source| (source, false)).collect();
+
+    compiled(&values(4));
+    assert_refused(compile(values(9)), "all patterns may compile to 64 MiB");
+    assert_refused(compile(json!({"patternProperties": names})), "all patterns may compile to 64 MiB");
 }
 
 #[test]
