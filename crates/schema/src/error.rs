@@ -12,8 +12,14 @@ pub struct Violation(pub(crate) String);
 
 /// The reason why a schema cannot follow the previous version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("schema is not backward compatible: {0}")]
-pub struct Incompatible(pub(crate) String);
+pub enum Incompatible {
+    /// It is stricter, or removes a property.
+    #[error("schema is not backward compatible: {0}")]
+    Breaking(String),
+    /// It may be compatible, but no rule shows that.
+    #[error("cannot prove that the schema is backward compatible: {0}")]
+    Unproven(String),
+}
 
 impl SchemaError {
     pub(crate) fn at(keyword: &str, pointer: &str, problem: &str) -> Self {

@@ -53,15 +53,16 @@ fn ignored_parts(outline: &Outline<'_>, repeated_name: Option<usize>) -> Vec<Str
     warnings
 }
 
-/// References reach `$defs` in every draft, and `x-` is the customary prefix of a deliberate extension.
+/// References reach `$defs` in every draft, and `x-` is the customary prefix of a deliberate extension. pydantic
+/// writes `discriminator` for every tagged union.
 fn is_known_keyword(draft: Draft, keyword: &str) -> bool {
     draft.is_known_keyword(keyword)
         || ANNOTATIONS.contains(&keyword)
-        || matches!(keyword, "$defs" | "$vocabulary")
+        || matches!(keyword, "$defs" | "$vocabulary" | "discriminator")
         || keyword.starts_with("x-")
 }
 
-fn is_known_format(draft: Draft, name: &str) -> bool {
+pub(crate) fn is_known_format(draft: Draft, name: &str) -> bool {
     let options = jsonschema::options_for::<Metered>().with_draft(draft).offline();
     options.should_validate_formats(true).should_ignore_unknown_formats(false).build(&json!({"format": name})).is_ok()
 }

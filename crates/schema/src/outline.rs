@@ -158,6 +158,10 @@ impl<'a> Items<'a> {
             (rest, _) => Self { prefix: &[], rest },
         }
     }
+
+    pub(crate) fn at(&self, index: usize) -> Option<&'a Value> {
+        self.prefix.get(index).or(self.rest)
+    }
 }
 
 /// Parses a schema document.

@@ -132,7 +132,7 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
 }
 
 fn suggest_force(failure: Failure) -> Failure {
-    if !failure.cause().starts_with("schema is not backward compatible") {
+    if !failure.cause().contains(" backward compatible: ") {
         return failure;
     }
     failure.with_remedy("make it accept what the current version does, or as an admin pass --force".to_owned())

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use crate::{DRAFT_4, DRAFT_7, assert_refused, chain, compiled};
 
-fn change(old: &Value, new: &Value) -> Result<Change, Incompatible> {
+pub(crate) fn change(old: &Value, new: &Value) -> Result<Change, Incompatible> {
     let _ = (compiled(old), compiled(new));
     compare(&old.to_string(), &new.to_string())
 }
@@ -33,7 +33,7 @@ fn each_rule_allows_one_direction() {
         (json!({"items": {"type": "null"}}), json!({"items": true}), "'type' at '/items'"),
         (json!({"anyOf": [{"const": 1}]}), json!({"anyOf": [{"const": 2}, {"const": 1}]}), "anyOf"),
         (json!({"allOf": [{"minimum": 1}, {"maximum": 2}]}), json!({"allOf": [{"maximum": 3}]}), "allOf"),
-        (json!({"oneOf": [true], "not": false}), json!({"not": false}), "oneOf"),
+        (json!({"oneOf": [{"type": "null"}], "not": false}), json!({"not": false}), "oneOf"),
         (json!({"$ref": "#/$defs/a", "$defs": {"a": {"const": 1}}}), json!({"enum": [1, 2]}), "const"),
         (json!({"items": {"$ref": "#"}, "maxItems": 1}), json!({"items": {"$ref": "#"}, "maxItems": 2}), "maxItems"),
     ] {
@@ -53,6 +53,7 @@ fn properties_can_be_added_but_not_removed() {
     assert_refused(change(&old, &version(json!({"id": integer}))), "not backward compatible");
     assert_refused(change(&version(json!({})), &old), "/properties/id");
     assert_refused(change(&old, &json!({})), "'properties'");
+    assert_eq!(change(&json!({"allOf": [{"type": "object"}, old]}), &json!({"type": "object"})), Ok(Change::Widened));
     assert_eq!(change(&json!({"items": old}), &json!({"items": {}})), Ok(Change::Widened));
 }
 
@@ -70,13 +71,42 @@ fn comparison_is_bounded() {
     let double = |next: Value| json!({"anyOf": [{"items": next}, {"items": next}]});
     let (old, new) = (chain(100, double, narrow.clone()), chain(100, double, wide.clone()));
     assert_eq!(change(&old, &new), Ok(Change::Widened));
-    assert_refused(change(&new, &old), "too complex");
+    assert_refused(change(&new, &old), "'anyOf'");
     let descend = |next| json!({"items": next});
     assert_refused(change(&chain(2000, descend, narrow), &chain(2000, descend, wide)), "too complex");
     let root = json!({"$ref": "#"});
     assert_refused(change(&chain(100, descend, root.clone()), &chain(101, descend, root)), "too complex");
     let values = |count| json!({"enum": Vec::from_iter(0..count)});
     assert_eq!(change(&values(40_000), &values(40_001)), Ok(Change::Widened));
+    let constants = |count| json!({"anyOf": Vec::from_iter((0..count).map(|value| json!({"const": value})))});
+    assert_eq!(change(&constants(4000), &constants(4001)), Ok(Change::Widened));
+}
+
+#[test]
+fn many_unions_are_bounded() {
+    let union = |index, limit| {
+        let name = format!("p{index}");
+        json!({"anyOf": [{"properties": {&name: {"maximum": limit}}}, {"properties": {&name: {"type": "null"}}}]})
+    };
+    let all =
+        |last| json!({"allOf": Vec::from_iter((0..40).map(|index| union(index, if index == 39 { last } else { 1 })))});
+
+    assert_eq!(change(&all(1), &all(2)), Ok(Change::Widened));
+    assert_refused(change(&all(2), &all(1)), "backward compatible");
+}
+
+#[test]
+fn missing_rule_says_cannot_prove() {
+    for (old, new) in [
+        (json!({"pattern": "^a$"}), json!({"pattern": "^[ab]$"})),
+        (json!({"pattern": "^a$"}), json!({"maxLength": 1})),
+        (json!({"format": "uri"}), json!({"format": "uri-reference"})),
+        (json!({"type": "integer", "minimum": 1, "maximum": 2}), json!({"enum": [1, 2]})),
+        (json!({"unevaluatedItems": false, "maxItems": 1}), json!({"unevaluatedItems": false})),
+        (json!({}), json!({"$schema": DRAFT_7})),
+    ] {
+        assert_refused(change(&old, &new), "cannot prove");
+    }
 }
 
 /// Tries every change of one keyword in a schema of two. The declared property is required or unconstrained, because a

@@ -2,6 +2,8 @@
 
 mod compare;
 mod compile;
+mod models;
+mod soundness;
 mod validate;
 
 use mortarmq_schema::Schema;
