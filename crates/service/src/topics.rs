@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
 use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse, Settings};
-use mortarmq_schema::{Change, Schema, compare};
+use mortarmq_schema::{Change, compare};
 use mortarmq_shard::{Listing, NextSchema, Profile, Refusal};
 use mortarmq_types::Position;
 use serde_json::json;
@@ -60,7 +60,7 @@ impl Queue {
         let NewTopic { name, settings, queue, omits_queue, schema, parent, profile } = topic;
         caller.require(Action::Create, &name)?;
         if let Some(document) = schema.clone() {
-            self.schemas.run(move || Schema::compile(&document).map(drop).map_err(refused)).await?;
+            self.check_schema(document).await?;
         }
         let mut link = None;
         if let Some(parent) = &parent {
@@ -119,7 +119,10 @@ impl Queue {
         }
         let topic = listing.id;
         let schema = match schema {
-            Some(document) => self.schemas.run(move || next_schema(&listing, document, schema_force)).await?,
+            Some(document) => {
+                self.check_schema(document.clone()).await?;
+                self.schemas.run(move || next_schema(&listing, document, schema_force)).await?
+            }
             None => None,
         };
 
@@ -188,9 +191,8 @@ impl Queue {
     }
 }
 
-/// Checks a document as a topic's next schema. Returns `None` if it means the same as the current one.
+/// Checks a valid document as a topic's next schema. Returns `None` if it means the same as the current one.
 fn next_schema(listing: &Listing, document: String, is_forced: bool) -> Result<Option<NextSchema>, Failure> {
-    Schema::compile(&document).map_err(refused)?;
     let change = match listing.schemas.last().map(|current| compare(current, &document)).transpose() {
         Err(_) if is_forced => None,
         result => result.map_err(refused)?,

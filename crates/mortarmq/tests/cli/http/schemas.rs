@@ -78,6 +78,7 @@ fn an_unacceptable_schema_creates_no_topic_and_fetches_nothing() {
     }
     assert_eq!(listener.accept().expect_err("nothing connected").kind(), ErrorKind::WouldBlock);
     api.create("any", json!({"schema": true})).produce("", "not JSON").expect_refused(400, "schema");
+    api.create("lines", json!({"schema": {"pattern": r"^\S.{0,254}$"}})).produce("", r#""a b""#).expect(202);
     let tree = api.create("tree", json!({"schema": {"type": "array", "items": {"$ref": "#"}}}));
     tree.produce("", "[[],[[]]]").expect(202);
     tree.produce("", "[[],[[1]]]").expect(400);
