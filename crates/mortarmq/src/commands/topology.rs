@@ -35,12 +35,12 @@ pub(crate) enum Command {
     /// List what `apply` would change
     ///
     /// Columns: action, kind, name, detail. The action is `create`, `update`, `conflict` for a change that `apply` refuses,
-    /// `extra` for something that only the broker has, or `deferred` for a dead-letter topic that does not exist yet. Exits with 1
-    /// if there is anything but `extra` and `deferred`.
+    /// `force` for a schema that --force-schema lets through, `extra` for something that only the broker has, or `deferred` for a
+    /// dead-letter topic that does not exist yet. Exits with 1 if there is anything but `extra` and `deferred`.
     #[command(after_help = "Examples:\n  mortarmq topology diff topology.toml")]
     Diff {
-        /// Topology file, or - for stdin
-        file: PathBuf,
+        #[command(flatten)]
+        file: FileArgs,
         #[command(flatten)]
         admin: AdminArgs,
         #[command(flatten)]
@@ -52,13 +52,23 @@ pub(crate) enum Command {
     /// each change as in `diff` once it is made; after a failure, run it again.
     #[command(after_help = "Examples:\n  mortarmq topology apply topology.toml")]
     Apply {
-        /// Topology file, or - for stdin
-        file: PathBuf,
+        #[command(flatten)]
+        file: FileArgs,
         #[command(flatten)]
         broker: BothArgs,
         #[command(flatten)]
         rows: RowArgs,
     },
+}
+
+/// The arguments that `diff` and `apply` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct FileArgs {
+    /// Topology file, or - for stdin
+    file: PathBuf,
+    /// Accept this topic's schema even if it is incompatible; repeatable; needs the admin grant
+    #[arg(long, value_name = "TOPIC")]
+    force_schema: Vec<String>,
 }
 
 /// Runs the subcommand.
@@ -97,8 +107,8 @@ fn export(admin: &Admin) -> Result<(), Failure> {
 }
 
 /// Reads and validates a file, and compares it with the broker.
-fn changes(file: &std::path::Path, admin: &Admin) -> Result<Vec<Change>, Failure> {
-    let (name, text) = crate::values::file_or_stdin(file, FILE_BYTES_MAX)?;
+fn changes(args: &FileArgs, admin: &Admin) -> Result<Vec<Change>, Failure> {
+    let (name, text) = crate::values::file_or_stdin(&args.file, FILE_BYTES_MAX)?;
     let invalid = |cause| Failure::arguments(format!("{name}: {cause}"), "see the format: mortarmq topology export");
     let wanted = Topology::parse(&text).map_err(invalid)?;
     let defaults = fetch::defaults(admin)?;
@@ -109,7 +119,16 @@ fn changes(file: &std::path::Path, admin: &Admin) -> Result<Vec<Change>, Failure
     let mut found = fetch::topology(admin)?;
     found.remove_automatic(&defaults, &wanted);
     warnings::print_for_file(&wanted, &found, &defaults);
-    Ok(plan::changes(&wanted, &found))
+
+    let mut changes = plan::changes(&wanted, &found);
+    for topic in &args.force_schema {
+        if wanted.topics.get(topic).is_none_or(|topic| topic.schema.is_none()) {
+            let cause = format!("{name} has no schema for the topic {topic:?}");
+            return Err(Failure::arguments(cause, "correct or remove --force-schema"));
+        }
+        plan::force_schema(&mut changes, topic);
+    }
+    Ok(changes)
 }
 
 /// Enough for the most topics and the largest schemas that a cluster can hold.

@@ -17,7 +17,11 @@ use crate::session::{self, QUESTION_LIMIT, ServerArgs, patiently};
 pub(super) fn run(mut changes: Vec<Change>, admin: &Admin, server: &ServerArgs, rows: RowArgs) -> Result<(), Failure> {
     if let Some(change) = changes.iter().find(|change| change.action == Action::Conflict) {
         let what = format!("{} {}: {} (nothing was changed)", change.subject, change.name(), change.detail);
-        return Err(Failure::refused(what, "list all conflicts: mortarmq topology diff FILE"));
+        let mut remedy = "list all conflicts: mortarmq topology diff FILE".to_owned();
+        if matches!(change.subject, Subject::Schema(_)) {
+            remedy = format!("{remedy}; to accept this one, pass --force-schema {}", change.topic);
+        }
+        return Err(Failure::refused(what, remedy));
     }
     let exception = plan::exception(&changes);
     changes.retain(|change| !change.action.is_skipped());
@@ -64,7 +68,11 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
                 .patch_of_topic::<TopicView>(
                     topic,
                     route,
-                    &schemas::Change { schema, schema_base_version: None, schema_force: false },
+                    &schemas::Change {
+                        schema,
+                        schema_base_version: None,
+                        schema_force: change.action == Action::Force,
+                    },
                 )
                 .map(drop)
         }

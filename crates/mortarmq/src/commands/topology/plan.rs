@@ -24,6 +24,8 @@ pub(super) enum Action {
     Update,
     /// The change would drop messages, or is impossible.
     Conflict,
+    /// An incompatible schema that the user has accepted.
+    Force,
     /// Only the broker has it.
     Extra,
     /// It is on a dead-letter topic that does not exist yet.
@@ -106,6 +108,15 @@ pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
         Subject::Link { .. } => 3,
     });
     changes
+}
+
+/// Overrides a conflict in a topic's schema.
+pub(super) fn force_schema(changes: &mut [Change], topic: &str) {
+    for change in changes {
+        if change.topic == topic && change.action == Action::Conflict && matches!(change.subject, Subject::Schema(_)) {
+            change.action = Action::Force;
+        }
+    }
 }
 
 /// Qualifies the statement that the broker matches the file.

@@ -1,6 +1,6 @@
 //! Tests of `schemas`.
 
-use crate::support::Broker;
+use crate::support::{Broker, broker_with_topic};
 
 #[test]
 fn a_schema_is_set_enforced_and_printed_unchanged() {
@@ -53,6 +53,30 @@ fn a_rejected_schema_command_names_its_cause_and_changes_nothing() {
 
     let forced = broker.run_with_stdin(&["schemas", "set", "orders", "-", "--force"], br#"{"type":"string"}"#);
     assert_eq!(forced.stdout, "2\n", "{forced:?}");
+}
+
+#[test]
+fn topology_forces_only_the_named_schemas() {
+    let (_folder, broker) = broker_with_topic(&[]);
+    let run = |args: &[&str], kind: &str| {
+        let file = ["a", "b"].map(|name| format!("[topics.{name}]\nschema = '{{\"type\":\"{kind}\"}}'\n")).concat();
+        broker.run_with_stdin(&[&["topology"], args, &["-"]].concat(), file.as_bytes())
+    };
+    assert_eq!(run(&["apply"], "number").code, Some(0));
+
+    for (args, code, text, versions) in [
+        (&["diff", "--force-schema=a"][..], 1, "force\tschema\ta\tschema is not backward compatible", 1),
+        (&["apply", "--force-schema=a"], 4, "pass --force-schema b", 1),
+        (&["apply", "--force-schema=orders"], 2, "has no schema for the topic \"orders\"", 1),
+        (&["apply", "--force-schema=a", "--force-schema=b"], 0, "force\tschema\tb", 2),
+        (&["apply", "--force-schema=a"], 0, "already matches", 2),
+    ] {
+        let done = run(args, "integer");
+
+        assert_eq!(done.code, Some(code), "{args:?}: {done:?}");
+        assert!(done.stdout.contains(text) || done.stderr.contains(text), "{args:?}: {done:?}");
+        assert_eq!(broker.rows(&["schemas", "list", "a"]).lines().count(), versions, "{args:?}");
+    }
 }
 
 /// Its key order, line ends and number would not survive parsing and printing.
