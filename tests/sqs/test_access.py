@@ -105,6 +105,7 @@ def test_a_signature_covers_the_request(node, queue, change):
     )
     expected = (403, f"{MISMATCH};Sender", (0, 0, 0)) if change else (200, None, (1, 0, 0))
     assert (response.status, response.headers["x-amzn-query-error"], queue.counts()) == expected
+    assert (b"is not supported" in response.body) == (change == "service")
 
 
 def test_presigned_gets(node, queue):

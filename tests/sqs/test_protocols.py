@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from harness.nodes import request
-from support.queues import ACCOUNT, INVALID, NO_QUEUE, bodies, md5
+from support.queues import ACCOUNT, INVALID, NO_QUEUE, Queue, bodies, md5, rejected, text
 
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 XMLNS = 'xmlns="http://queue.amazonaws.com/doc/2012-11-05/"'
@@ -74,6 +74,48 @@ def test_the_path_names_the_queue_unless_a_url_is_given(node, create_json):
     post_form(node, send, path)
     post_form(node, send | {"QueueUrl": by_url.url}, path)
     assert (bodies(by_path.drain()), bodies(by_url.drain())) == (["a b+é"] * 2, ["a b+é"])
+
+
+def test_ended_handles_get_the_phrases_of_aws(create):
+    queue = create(fifo=True)
+    queue.send()
+    first = queue.take()
+    queue.change(first, 0)
+    with rejected(INVALID, "The receipt handle has expired"):
+        queue.delete(first)
+
+    second = queue.take()
+    queue.delete(second)
+    phrase = "Message does not exist or is not available for visibility timeout change"
+    with rejected(INVALID, phrase):
+        queue.change(second, 5)
+
+    entry = {"Id": "a", "ReceiptHandle": second["ReceiptHandle"], "VisibilityTimeout": 5}
+    (failed,) = queue.change_message_visibility_batch(Entries=[entry])["Failed"]
+    assert (failed["Code"], failed["Message"]) == ("ReceiptHandleIsInvalid", phrase)
+
+
+def test_size_errors_get_the_phrase_of_aws(create):
+    queue = create(MaximumMessageSize=1024)
+    phrase = "Message must be shorter than 1024 bytes"
+    with rejected(INVALID, phrase):
+        queue.send("x" * 1025)
+    with rejected(INVALID, phrase):
+        queue.send(MessageAttributes={"a": text("x" * 1024)})
+    with rejected(INVALID, "Message must be shorter than 1048576 bytes"):
+        create().send("x" * 1048577)
+
+    entries = [{"Id": "a", "MessageBody": "x"}, {"Id": "b", "MessageBody": "x" * 1025}]
+    (failed,) = queue.send_message_batch(Entries=entries)["Failed"]
+    assert phrase in failed["Message"]
+
+
+def test_the_queue_is_checked_before_the_handle(sqs):
+    missing = Queue(sqs, "missing")
+    with rejected(NO_QUEUE, "The specified queue does not exist"):
+        missing.delete({"ReceiptHandle": "x"})
+    with rejected(NO_QUEUE):
+        missing.change({"ReceiptHandle": "x"}, 5)
 
 
 def test_query_lists_are_sorted_as_numbers(node, create_json):

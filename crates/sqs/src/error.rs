@@ -59,7 +59,7 @@ impl Error {
     }
 
     pub(crate) fn no_queue() -> Self {
-        Self::new(Code::NonExistentQueue, "the specified queue does not exist")
+        Self::new(Code::NonExistentQueue, "The specified queue does not exist.")
     }
 
     /// Converts the failure of a change to the catalog. Unlike the quotas of a send, that of the catalog does not pass with time.

@@ -200,8 +200,13 @@ fn action_of(request: &Request<'_>, protocol: Protocol) -> Result<Action, Error>
         Protocol::Json => ("AmazonSQS.", request.parts.headers[TARGET].to_str().unwrap_or("")),
         Protocol::Query => ("", request.input.required("Action")?),
     };
-    let unknown =
-        || Error::new(Code::InvalidAction, format!("the action {} is not valid for this endpoint", quoted(given)));
+    let unknown = || {
+        let text = format!(
+            "the action {} is not valid for this endpoint; services other than SQS are not supported",
+            quoted(given)
+        );
+        Error::new(Code::InvalidAction, text)
+    };
     given.strip_prefix(prefix).and_then(|name| name.parse().ok()).ok_or_else(unknown)
 }
 

@@ -21,6 +21,7 @@ use crate::text::quoted;
 pub(crate) struct Signature {
     pub(crate) key_id: String,
     region: String,
+    service: String,
     signed_at: SystemTime,
     /// The lifetime of a presigned URL; `None` for a signature in the header.
     expires_in: Option<Duration>,
@@ -55,7 +56,15 @@ impl Signature {
             let date = parameter("Date").filter(|_| parameter("Algorithm").as_deref() == Some(ALGORITHM));
             date.zip(expires_s).and_then(|(date, s)| Self::parse(parameter, &date, Some(Duration::from_secs(s))))
         };
-        parsed.ok_or_else(|| mismatch("the signature is malformed; use AWS Signature Version 4 for the service sqs"))
+
+        match parsed {
+            Some(signature) if signature.service == "sqs" => Ok(signature),
+            Some(Self { service, .. }) => Err(mismatch(&format!(
+                "the service {} is not supported; this endpoint serves only SQS",
+                quoted(&service)
+            ))),
+            None => Err(mismatch("the signature is malformed; use AWS Signature Version 4 for the service sqs")),
+        }
     }
 
     /// The error for a request without a signature.
@@ -65,7 +74,7 @@ impl Signature {
 
     fn parse(field: impl Fn(&str) -> Option<String>, date: &str, expires_in: Option<Duration>) -> Option<Self> {
         let credential = field("Credential")?;
-        let [key_id, day, region, "sqs", "aws4_request"] = credential.splitn(5, '/').collect::<Vec<_>>()[..] else {
+        let [key_id, day, region, service, "aws4_request"] = credential.splitn(5, '/').collect::<Vec<_>>()[..] else {
             return None;
         };
         if date.len() != "YYYYMMDDThhmmssZ".len() || date.split_once('T')?.0 != day {
@@ -74,6 +83,7 @@ impl Signature {
         Some(Self {
             key_id: key_id.to_owned(),
             region: region.to_owned(),
+            service: service.to_owned(),
             signed_at: OffsetDateTime::parse(date, &Iso8601::PARSING).ok()?.into(),
             expires_in,
             signed_headers: field("SignedHeaders")?,

@@ -54,10 +54,11 @@ def assert_error(error: Any, code: str) -> None:
 
 
 @contextmanager
-def rejected(code: str) -> Iterator[None]:
+def rejected(code: str, phrase: str = "") -> Iterator[None]:
     with pytest.raises(ClientError) as caught:
         yield
     assert_error(caught.value, code)
+    assert phrase in caught.value.response["Error"]["Message"]
 
 
 def fresh_name() -> str:

@@ -133,7 +133,11 @@ impl<'a> Target<'a> {
     /// Stores messages atomically, and returns their locations.
     async fn publish(&self, publish: &Publish) -> Result<Vec<MessageLocation>, Failure> {
         let Request { api, caller, .. } = self.request;
-        let (_, published) = api.queue.publish(caller, self.name, publish).await?;
+        let (_, published) = match api.queue.publish(caller, self.name, publish).await {
+            Ok(published) => published,
+            Err(failure) => return Err(Box::pin(self.reword_size_limit(publish, failure)).await),
+        };
+
         let deduplicated = published.iter().filter(|message| message.deduplicated).count();
         let plain = publish.messages.iter().filter(|message| message.idempotency_key.is_none()).count();
         api.process.count_publish(deduplicated as u64, plain as u64);
@@ -143,6 +147,22 @@ impl<'a> Target<'a> {
             .into_iter()
             .map(|Published { partition, seq, .. }| MessageLocation { topic, partition, seq })
             .collect())
+    }
+
+    /// Gives the failure of an oversized message the phrase of AWS, which clients search for.
+    async fn reword_size_limit(&self, publish: &Publish, mut failure: Failure) -> Failure {
+        if failure.code == ErrorCode::TooLarge
+            && let [Message { size_bytes: Some(size), .. }] = publish.messages[..]
+            && let Ok(view) = self.request.service().describe_queue(&self.request.caller, self.name).await
+            && u64::from(size) > view.max_message_bytes
+        {
+            failure.message = format!(
+                "Message must be shorter than {} bytes. Its body and attributes have {size}, which exceeds the queue's \
+                 MaximumMessageSize.",
+                view.max_message_bytes
+            );
+        }
+        failure
     }
 
     /// Stores messages together or, if the topic rejects one of them, one by one.
