@@ -63,8 +63,8 @@ def test_query_responses(node, create_json):
     queue.send("a\r\n&")
     assert "<Body>a&#xD;\n&amp;</Body>" in xml(post_form(node, receive))
     error = xml(post_form(node, {"Action": "GetQueueUrl", "QueueName": "missing"}))
-    fields = f"<Type>Sender</Type><Code>{NO_QUEUE}</Code><Message>.+</Message>"
-    assert re.fullmatch(f"<ErrorResponse.*><Error>{fields}.*</Error><RequestId>ID</RequestId></ErrorResponse>", error)
+    fields = f"<Type>Sender</Type><Code>{NO_QUEUE}</Code><Message>.+</Message><Detail/>"
+    assert re.fullmatch(f"<ErrorResponse.*><Error>{fields}</Error><RequestId>ID</RequestId></ErrorResponse>", error)
 
 
 def test_the_path_names_the_queue_unless_a_url_is_given(node, create_json):
@@ -74,6 +74,17 @@ def test_the_path_names_the_queue_unless_a_url_is_given(node, create_json):
     post_form(node, send, path)
     post_form(node, send | {"QueueUrl": by_url.url}, path)
     assert (bodies(by_path.drain()), bodies(by_url.drain())) == (["a b+é"] * 2, ["a b+é"])
+
+
+def test_a_queue_url_needs_an_action_on_the_queue(node, create_json):
+    path = f"/{ACCOUNT}/{create_json().name}"
+    response = request(node.ports["sqs"], "GET", path)
+    assert response.status == 404
+    assert xml(response).startswith("<UnknownOperationException>")
+
+    for query in "Action=ListQueues", "Action=CreateQueue&QueueName=behind-a-proxy":
+        assert "<Code>InvalidAction</Code>" in xml(request(node.ports["sqs"], "GET", f"{path}?{query}"))
+        assert request(node.ports["sqs"], "GET", f"/proxy/sqs?{query}").status == 200
 
 
 def test_ended_handles_get_the_phrases_of_aws(create):

@@ -34,6 +34,7 @@ pub(crate) enum Code {
     BatchRequestTooLong,
     ReceiptHandleIsInvalid,
     ResourceNotFoundException,
+    UnknownOperationException,
     MissingAuthenticationToken,
     InvalidClientTokenId,
     SignatureDoesNotMatch,
@@ -123,7 +124,9 @@ impl Code {
             | Self::BatchEntryIdsNotDistinct
             | Self::InvalidBatchEntryId
             | Self::BatchRequestTooLong => StatusCode::BAD_REQUEST,
-            Self::ReceiptHandleIsInvalid | Self::ResourceNotFoundException => StatusCode::NOT_FOUND,
+            Self::ReceiptHandleIsInvalid | Self::ResourceNotFoundException | Self::UnknownOperationException => {
+                StatusCode::NOT_FOUND
+            }
             Self::MissingAuthenticationToken
             | Self::InvalidClientTokenId
             | Self::SignatureDoesNotMatch

@@ -196,6 +196,18 @@ fn action_of(request: &Request<'_>, protocol: Protocol) -> Result<Action, Error>
     if method != Method::POST && (protocol, method) != (Protocol::Query, &Method::GET) {
         return Err(Error::new(Code::InvalidAction, "use POST, or GET with the Query protocol"));
     }
+
+    if method == Method::GET && names::is_queue_path(request.parts.uri.path()) {
+        match request.input.text("Action")? {
+            None => return Err(Error::new(Code::UnknownOperationException, "the request has no parameter Action")),
+            Some(action @ ("CreateQueue" | "ListQueues")) => {
+                let text = format!("The action {action} is not valid for this endpoint. Use a URL without a queue.");
+                return Err(Error::new(Code::InvalidAction, text));
+            }
+            Some(_) => {}
+        }
+    }
+
     let (prefix, given) = match protocol {
         Protocol::Json => ("AmazonSQS.", request.parts.headers[TARGET].to_str().unwrap_or("")),
         Protocol::Query => ("", request.input.required("Action")?),

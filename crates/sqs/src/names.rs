@@ -32,6 +32,12 @@ pub(crate) fn in_url(url: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
+/// Whether a path ends in an account and a name. Any other may be the prefix under which a proxy serves the endpoint.
+pub(crate) fn is_queue_path(path: &str) -> bool {
+    let account = path.trim_end_matches('/').rsplit('/').nth(1).unwrap_or("");
+    account.len() == ACCOUNT.len() && account.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 /// The last of an ARN's six fields.
 pub(crate) fn in_arn(arn: &str) -> Result<&str, Error> {
     let name = arn.strip_prefix("arn:").and_then(|fields| fields.splitn(5, ':').nth(4));

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
-use crate::error::Error;
+use crate::error::{Code, Error};
 use crate::text::is_allowed;
 
 /// The protocol of a request and its response.
@@ -68,12 +68,15 @@ impl Output {
                 output.text("message", &error.message);
                 output.raw(&["}"]);
             }
+            Protocol::Query if error.code == Code::UnknownOperationException => {
+                output.member(error.code.name(), |output| output.text("Message", &error.message));
+            }
             Protocol::Query => {
                 output.raw(&[PROLOG, "<ErrorResponse", NAMESPACE, "><Error>"]);
                 output.text("Type", fault);
                 output.text("Code", error.code.name());
                 output.text("Message", &error.message);
-                output.raw(&["</Error><RequestId>", request_id, "</RequestId></ErrorResponse>"]);
+                output.raw(&["<Detail/></Error><RequestId>", request_id, "</RequestId></ErrorResponse>"]);
             }
         }
         output.bytes
