@@ -252,6 +252,9 @@ def test_permissions_edit_the_policy(create):
     assert (two["Action"], len(two["Principal"]["AWS"])) == (["SQS:SendMessage", "SQS:ReceiveMessage"], 2)
     with rejected(INVALID):
         queue.add_permission(Label="one", AWSAccountIds=[first], Actions=["DeleteMessage"])
+    for action in "RemovePermission", "DeleteQueue":
+        with rejected(INVALID, action):
+            queue.add_permission(Label="three", AWSAccountIds=[first], Actions=["SendMessage", action])
     with rejected(INVALID):
         queue.remove_permission(Label="three")
     queue.remove_permission(Label="one")

@@ -15,6 +15,10 @@ pub(super) async fn add(request: &Request<'_>) -> Result<(), Error> {
     if !is_label(label) {
         return Err(Error::invalid("Label must have 1 to 80 characters of A-Z a-z 0-9 _ -"));
     }
+    if let Some(action) = request.input.texts("Actions")?.into_iter().find(|action| OWNER_ONLY.contains(action)) {
+        return Err(Error::invalid(format!("only a queue's owner may call {action}, so no permission can include it")));
+    }
+
     let statement = json!({
         "Sid": label,
         "Effect": "Allow",
@@ -86,3 +90,15 @@ async fn edit_statements(
     })
     .await
 }
+
+/// The actions that AWS does not let an owner share with another account.
+const OWNER_ONLY: [&str; 8] = [
+    "AddPermission",
+    "RemovePermission",
+    "CreateQueue",
+    "DeleteQueue",
+    "ListQueues",
+    "SetQueueAttributes",
+    "TagQueue",
+    "UntagQueue",
+];
