@@ -296,3 +296,14 @@ def test_a_move_keeps_the_order_of_a_group_whose_first_message_is_in_flight(crea
     target.change(first, 0)
     assert target.await_move_task()["Status"] == "COMPLETED"
     assert bodies(destination.drain()) == ["other", "a", "b", "c"]
+
+
+def test_a_late_delete_leaves_the_dead_letter(create_json):
+    target = create_json()
+    source = create_json(RedrivePolicy=target.redrive_policy())
+    source.send()
+    message = source.take(VisibilityTimeout=1)
+    target.await_counts(1, 0, 0)
+
+    source.delete(message)
+    assert target.counts() == (1, 0, 0)
