@@ -118,3 +118,15 @@ pub struct Dropped {
     /// Unsettled messages that were dropped.
     pub dropped: u64,
 }
+
+/// The shell command that applies `KEY=VALUE` arguments to a group.
+#[must_use]
+pub fn group_set_command(topic: &str, group: &str, arguments: &[String]) -> String {
+    // No other character of a valid name is special to a shell or to the argument parser.
+    let escape = match topic.chars().next() {
+        Some('$') => "\\",
+        Some('-') => "-- ",
+        _ => "",
+    };
+    format!("mortarmq groups set {escape}{topic}/{group} {}", arguments.join(" "))
+}

@@ -51,7 +51,7 @@ pub use mortarmq_http::CrossSiteGuard;
 pub use mortarmq_node::drive::{
     ForeignData, RecoverError, RestoreError, Restored, describe_damage, restore, restore_damaged, verify,
 };
-pub use mortarmq_service::{backoff_warning, group_set_command};
+pub use mortarmq_service::backoff_warning;
 pub use mortarmq_shard::settings::canonical_key;
 pub use mortarmq_sqs::config as sqs_config;
 pub use mortarmq_sqs::is_key_id as is_sqs_key_id;

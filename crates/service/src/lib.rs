@@ -31,4 +31,4 @@ pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
-pub use warnings::{attempts_warning, backoff_warning, group_set_command};
+pub use warnings::{attempts_warning, backoff_warning};

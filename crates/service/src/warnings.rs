@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{GroupView, TopicView};
+use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
 use mortarmq_node::{Query, QueryResponse, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_shard::queue::QUEUE_GROUP;
@@ -80,18 +80,6 @@ pub fn attempts_warning(given: &Settings, current: &Settings, sources: &BTreeMap
     (attempts > 1 && lacks_backoff).then(|| {
         format!("the preset simple has no backoff, so a brief failure can use up all {attempts} attempts; set {base}")
     })
-}
-
-/// The shell command that applies `KEY=VALUE` arguments to a group.
-#[must_use]
-pub fn group_set_command(topic: &str, group: &str, arguments: &[String]) -> String {
-    // No other character of a valid name is special to a shell or to the argument parser.
-    let escape = match topic.chars().next() {
-        Some('$') => "\\",
-        Some('-') => "-- ",
-        _ => "",
-    };
-    format!("mortarmq groups set {escape}{topic}/{group} {}", arguments.join(" "))
 }
 
 fn override_warning(topic: &TopicView, group: &GroupView, changed: &[Setting]) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::WaitView;
+use mortarmq_admin_api::{WaitView, group_set_command};
 use mortarmq_delivery::State as MessageState;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{ClusterTime, KeyHash, LeaseTime, MemberId, Partition, PathId, Seq};
@@ -147,8 +147,8 @@ fn summary(wait: &Wait) -> String {
 }
 
 fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
-    let path = argument(&format!("{topic}/{group}"));
-    let set = |advice: &str, setting: &str| format!("{advice}: mortarmq groups set {path} {setting}");
+    let set =
+        |advice: &str, setting: &str| format!("{advice}: {}", group_set_command(topic, group, &[setting.to_owned()]));
 
     Some(match wait.reason {
         WaitReason::Unavailable => "check the nodes: mortarmq broker status".into(),
@@ -175,15 +175,6 @@ fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
             return None;
         }
     })
-}
-
-/// Writes a name as a positional argument. Only its first character can be special, to a shell or as the start of a flag.
-fn argument(name: &str) -> String {
-    match name.chars().next() {
-        Some('$') => format!("'{name}'"),
-        Some('-') => format!("-- {name}"),
-        _ => name.to_owned(),
-    }
 }
 
 /// Formats a duration in its two largest units, after rounding it up to a second.

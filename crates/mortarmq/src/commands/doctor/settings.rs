@@ -1,7 +1,6 @@
 //! Finds the queues that keep a harmful default of version 0.2.0. Setting a value explicitly accepts it.
 
-use mortarmq_admin_api::{GroupView, SqsView, TopicView};
-use mortarmq_server::group_set_command;
+use mortarmq_admin_api::{GroupView, SqsView, TopicView, group_set_command};
 use mortarmq_wire::ErrorCode;
 
 use super::Row;
