@@ -35,8 +35,9 @@ fn every_interface_names_the_limit() {
     assert!(metrics.contains(row), "{metrics}");
 
     let remedy = ["groups", "set", "jobs/default", "max_acked_ahead=0"];
-    for command in [&["groups", "describe", "jobs/default"][..], &["trace", "jobs", "0", "300"]] {
-        let notes = broker.run(command).stderr;
+    for command in [&["groups", "describe", "jobs/default"][..], &["trace", "jobs", "0", "300"], &["doctor"]] {
+        let done = broker.run(command);
+        let notes = done.stdout + &done.stderr;
         for part in ["max_acked_ahead: the limit of 10", "message 1 of partition 0 is leased", &remedy.join(" ")] {
             assert!(notes.contains(part), "{command:?}: {notes}");
         }
