@@ -40,6 +40,23 @@ fn start_with_queue(folder: &tempfile::TempDir) -> Broker {
 }
 
 #[test]
+fn move_task_includes_redriven_message() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = start_with_queue(&folder);
+    let arn = |queue| format!("arn:aws:sqs:us-east-1:000000000000:{queue}");
+    let dead = crate::http::client::Api::new(&broker.listen.http).create("dead", json!({"max_attempts": 1}));
+    let policy = json!({"deadLetterTargetArn": arn("dead"), "maxReceiveCount": 1}).to_string();
+    call(&broker, "CreateQueue", json!({"QueueName": "source", "Attributes": {"RedrivePolicy": policy}}));
+
+    broker.rows(&["pub", "dead", "job"]);
+    dead.settle(&dead.take(""), "extend=0").expect(204);
+    broker.rows(&["dlq", "redrive", "dead"]);
+    call(&broker, "StartMessageMoveTask", json!({"SourceArn": arn("dead"), "DestinationArn": arn("jobs")}));
+
+    assert_eq!(broker.rows(&["sub", "jobs", "-g", "default", "--count", "1", "--timeout", "30s", "--raw"]), "job\n");
+}
+
+#[test]
 fn invalid_sqs_settings_fail_the_start() {
     let folder = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

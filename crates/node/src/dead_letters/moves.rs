@@ -109,7 +109,12 @@ impl Node {
         let found = &state.topics[&topic].partitions[partition.index()];
         let queue =
             state.topics[&topic].paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[partition.index()]);
-        let start = queue.map_or(range.end, |queue| found.settled_below(queue)).max(range.start);
+        let first = queue.map_or(range.end, |queue| {
+            // The floor includes redriven messages, which can be read only while their own record is retained.
+            let floor = queue.floor(found.last_seq, None).max(found.kept.first_seq);
+            found.settled_below(queue).min(floor)
+        });
+        let start = first.max(range.start);
         // Due messages must become visible first, or later ones would overtake them (P8).
         let scan = if state.move_awaits_due(topic).is_some() { 0 } else { SCAN_MAX };
         let limit = start.plus(scan).min(range.end);

@@ -29,7 +29,14 @@ pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refu
     let topic = &state.topics[&id];
     let partitions = state.paths[&topic.paths[QUEUE_GROUP]].partitions_of(topic).enumerate();
     let ranges = partitions
-        .map(|(number, (own, found))| (Partition::from_index(number), found.settled_below(own)..found.last_seq.next()))
+        .map(|(number, (own, found))| {
+            let mut first = found.settled_below(own);
+            if state.defaults().apply_version >= 3 {
+                // The floor includes redriven messages.
+                first = first.min(own.floor(found.last_seq, None));
+            }
+            (Partition::from_index(number), first..found.last_seq.next())
+        })
         .collect();
     let (to_move, status) = (state.queue_counts(topic).visible, MoveStatus::Running);
     let task = MoveTask {

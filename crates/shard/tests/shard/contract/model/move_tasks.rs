@@ -25,7 +25,11 @@ impl Model {
         for (number, obligation) in self.paths[&queue].partitions.iter().enumerate() {
             let range = ranges.iter().find(|(partition, _)| partition.index() == number).map(|(_, range)| range);
             let covers = |seq: u64| range.is_some_and(|range| range.contains(&seq.into()));
-            allowed!(obligation.unsettled().all(|(seq, _)| covers(seq)), "P4: the task misses messages: {ranges:?}");
+            // Version 2 left out the redriven messages at the start, and must replay so.
+            let mut wanted = obligation
+                .unsettled()
+                .skip_while(|(_, open)| self.defaults().apply_version < 3 && open.source.is_some());
+            allowed!(wanted.all(|(seq, _)| covers(seq)), "P4: the task misses messages: {ranges:?}");
             allowed!(!covers(obligation.pairs.len() as u64 + 1), "the task covers later messages: {ranges:?}");
         }
         let task = MoveTask {
