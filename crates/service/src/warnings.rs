@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
 use mortarmq_node::{Query, QueryResponse, Settings};
 use mortarmq_shard::Setting;
-use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::{Scope, Source};
 
 use crate::queue::Queue;
@@ -91,7 +90,7 @@ fn override_warning(topic: &TopicView, group: &GroupView, changed: &[Setting]) -
         let key = setting.key();
         let source = group.sources.get(key).map_or("", String::as_str);
         let is_own = source == Source::Group.name() || source == Source::Stored.name();
-        let can_inherit = !source.is_empty() && !(setting == Setting::ExpireIdleMs && group.stats.group == QUEUE_GROUP);
+        let can_inherit = !source.is_empty();
         if group.settings.get(key) == topic.settings.get(key) || (can_inherit && !is_own) {
             continue;
         }

@@ -7,7 +7,7 @@ use super::moves;
 use crate::command::ChangeGroup;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
-use crate::settings::{GroupSettings, Setting, SettingsPatch};
+use crate::settings::{GroupSettings, Setting, SettingsPatch, Source};
 use crate::state::State;
 use mortarmq_types::{Partition, PathId, TopicIncarnation};
 
@@ -45,6 +45,7 @@ fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut
     for (id, settings) in changes {
         let order = settings.rules().order;
         let path = state.path_mut(id).expect("looked up by the caller");
+        let has_new_expiry = expiry(&path.settings) != expiry(&settings);
         path.settings = settings;
 
         let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
@@ -53,10 +54,20 @@ fn store(state: &mut State, changes: Vec<(PathId, GroupSettings)>, effects: &mut
             path.partitions.make(number).follow_order(order, &mut left);
             state.retime(id, Partition::from_index(number));
         }
-        state.retime_idle(id);
+
+        // Empty receives are logged only as often as the old expiry required, so a group that polls may seem idle.
+        if has_new_expiry && state.defaults().apply_version >= 3 {
+            state.restart_idle(id);
+        } else {
+            state.retime_idle(id);
+        }
 
         // The new limits may allow more deliveries, and the session timeout may have changed.
         effects.push(Effect::PathChanged(id));
         effects.push(Effect::PathMoved(id));
     }
+}
+
+fn expiry(settings: &GroupSettings) -> (u64, Source) {
+    (settings.get(Setting::ExpireIdleMs), settings.source(Setting::ExpireIdleMs))
 }

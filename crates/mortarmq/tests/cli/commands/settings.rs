@@ -84,7 +84,7 @@ fn groups_follow_topic() {
     assert_group(&broker, "orders/own", &["max_attempts 3 topic"]);
 
     let warning = run(&broker, "topics set orders max_attempts=unset expire_idle_ms=1h");
-    assert!(warning.contains("groups set orders/default expire_idle_ms=3600000"), "{warning}");
+    assert!(!warning.contains("orders/default expire_idle_ms"), "the backlog must not expire: {warning}");
     assert_group(&broker, "orders/default", &["max_attempts 5 preset", "expire_idle_ms 0 preset"]);
 }
 

@@ -126,3 +126,21 @@ fn p4_default_expiry_waits_for_backlog() {
         assert_eq!(bench.shard.state().paths.len(), 0);
     }
 }
+
+#[test]
+fn p4_new_expiry_counts_from_the_change() {
+    for (apply_version, groups) in [(2, 0), (3, 1)] {
+        let mut bench = Bench::without_groups(&[version(apply_version)], &[]);
+        let leave = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false });
+        bench.run(&[join("billing", MEMBER), leave]);
+
+        bench.time_ms = 100_000;
+        let settings = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 3000)] };
+        bench.run(&[Command::ChangeGroup(crate::command::ChangeGroup { path: PATH, settings })]);
+
+        bench.trim_at(102_999);
+        assert_eq!(bench.shard.state().paths.len(), groups);
+        bench.trim_at(103_000);
+        assert_eq!(bench.shard.state().paths.len(), 0);
+    }
+}

@@ -84,7 +84,14 @@ impl Model {
 
     pub(super) fn set_group_settings(&mut self, id: PathId, patch: &SettingsPatch) {
         let settings = self.changed_settings(id, patch);
+        let version = self.defaults().apply_version;
         let path = self.paths.get_mut(&id).expect("the caller found it");
+
+        let expiry = |of: &GroupSettings| (of.get(Setting::ExpireIdleMs), of.source(Setting::ExpireIdleMs));
+        if version >= 3 && expiry(&path.settings) != expiry(&settings) {
+            path.idle_since = self.time;
+        }
+
         let keeps_order = path.keeps_order();
         path.settings = settings;
         let (mut leases, mut retries) = (false, false);
