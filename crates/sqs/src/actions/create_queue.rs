@@ -73,9 +73,11 @@ fn defaults(name: &str) -> QueueEdit {
         numbers.into_iter().map(|(key, number)| (key.to_owned(), Value::from(number))).collect();
     settings.insert("order".to_owned(), if is_fifo(name) { "key" } else { "none" }.into());
 
-    QueueEdit {
-        settings,
-        queue: Settings::new(),
-        profile: Profile { has_strict_keys: is_fifo(name), ..Profile::default() },
+    // A later change of the topic must not take away the order that FIFO promises.
+    let mut queue = Settings::new();
+    if is_fifo(name) {
+        queue.insert("order".to_owned(), "key".into());
     }
+
+    QueueEdit { settings, queue, profile: Profile { has_strict_keys: is_fifo(name), ..Profile::default() } }
 }
