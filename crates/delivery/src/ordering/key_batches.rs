@@ -20,6 +20,11 @@ impl PathPartition {
             return 0;
         }
 
+        // `max_acked_ahead` only stops the position, so looking further ahead would defeat it.
+        if (1..LOOKAHEAD).contains(&u64::from(rules.max_acked_ahead)) {
+            return 0;
+        }
+
         // Delayed messages sort last, so they would starve if the position kept running ahead of them.
         let delayed = self.ready.range((ClusterTime::new(1), Seq::ZERO)..).next();
         let oldest = self.ready.first().into_iter().chain(delayed).map(|(_, seq)| seq).fold(self.position, Seq::min);

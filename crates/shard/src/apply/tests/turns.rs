@@ -123,3 +123,13 @@ fn rule_9_retries_rotate_at_the_entry_limit() {
     queue.set(Setting::MaxPassedOver, 3);
     assert_eq!(queue.one_by_one(7, &NACK), [1, 2, 3, 1, 2, 3, 1]);
 }
+
+#[test]
+fn lookahead_respects_max_acked_ahead() {
+    let mut queue = Queue::new(3, Visibility, &format!("a{}", "b".repeat(100)));
+    queue.set(Setting::MaxAckedAhead, 10);
+    assert_eq!(queue.take(1, None), [1]);
+
+    let acked = queue.one_by_one(100, &SettleKind::Ack).len();
+    assert!((10..=20).contains(&acked), "{acked}");
+}

@@ -78,7 +78,7 @@ impl InPartition<'_> {
 
     /// For a batch by key, offers the 1,000 messages from the oldest ready one on.
     pub(super) fn look_ahead(&mut self, call: &mut Call, left_behind: bool) {
-        if !call.by_key || call.lone || !call.passing[self.number] {
+        if !call.by_key || call.lone || !call.passing[self.number] || (1..1000).contains(&self.limits.acked_ahead) {
             return;
         }
 
