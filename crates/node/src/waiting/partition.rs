@@ -135,11 +135,14 @@ impl<'a> PartitionDiagnosis<'a> {
         // After a seek backwards, offered messages wait for the replay, unless a limit has stopped it.
         let has_turn = |seq: Seq| seq < position || new.is_none_or(|new| self.offer_limit(new).is_some());
 
+        // A requeued message does not wait for the messages that the position will skip.
+        let may_pass_over = self.state.has_room() && new.is_some();
+
         let mut candidates = Vec::from_iter(new.map(Candidate::New));
-        if self.deliveries.next_ready(&self.rules, self.state.has_room()).is_some_and(has_turn) {
+        if self.deliveries.next_ready(&self.rules, may_pass_over).is_some_and(has_turn) {
             candidates.push(Candidate::Ready);
         }
-        if let Some(seq) = self.deliveries.next_isolated(&self.rules, self.state.has_room())
+        if let Some(seq) = self.deliveries.next_isolated(&self.rules, may_pass_over)
             && has_turn(seq)
         {
             candidates.push(Candidate::Isolated(seq));
@@ -158,10 +161,9 @@ impl<'a> PartitionDiagnosis<'a> {
         }
 
         // Nothing overtakes a ready message that is too large for the consumer's credit.
-        let ready = self
-            .deliveries
-            .next_ready(&self.rules, self.state.has_room())
-            .and_then(|seq| self.deliveries.lease_of(seq));
+        let may_pass_over = self.state.has_room() && !matches!(candidate, Candidate::Ready);
+        let ready =
+            self.deliveries.next_ready(&self.rules, may_pass_over).and_then(|seq| self.deliveries.lease_of(seq));
         let ready_bytes = ready.map(|entry| entry.size_bytes);
 
         let need = match candidate {

@@ -106,7 +106,24 @@ fn key_waits_for_retry() {
     assert_eq!(traced(&mut rig, 2), Some(("key_order", Some(1))));
     assert_eq!(traced(&mut rig, 9), Some(("key_order", Some(1))), "it is packed");
 
-    assert_eq!(apply_remedy(&mut rig), 8);
+    change_group(&mut rig, "order", "none");
+    assert_eq!(rig.take_deliveries().len(), 8);
+}
+
+#[test]
+fn retry_behind_delayed_message_has_reason() {
+    let (mut rig, topic) = start(1, r#"{"max_attempts":0,"retry_backoff_base_ms":0,"max_in_flight":1}"#);
+    request(&mut rig, publish(topic, 9, 1..3, b""));
+    request(&mut rig, publish_timed(topic, 9, 3..4, b"", Times { delay_ms: HOUR_MS.into(), ttl_ms: 0 }));
+
+    let mut delivery = join(&mut rig, topic, 100).remove(0);
+    for _ in 0..2 {
+        let nack = SettleKind::Nack { delay_ms: 0, error: String::new() };
+        delivery = request(&mut rig, settle(1, &delivery, nack)).remove(0);
+    }
+
+    assert_eq!(delivery.seq.get(), 2, "the first message is requeued");
+    assert_eq!(reasons_of(&mut rig), ["max_in_flight", "delayed"]);
 }
 
 #[test]
