@@ -3,9 +3,9 @@
 use mortarmq_node::Request;
 
 use crate::random_runs::groups::GroupOptions;
-use crate::random_runs::run::{Expect, RandomRun};
+use crate::random_runs::run::{Expect, RandomRun, options_of};
 use crate::support::Crashed;
-use mortarmq_types::Partition;
+use mortarmq_types::{ConnectionId, Partition, TopicIncarnation};
 
 /// Exceeds the step limits of one command and one batch combined.
 const MESSAGES: u64 = 2200;
@@ -15,12 +15,7 @@ impl RandomRun {
     /// Publishes many messages and leases them all to one member, which then leaves or expires. Another member takes over.
     pub(crate) fn flood(&mut self) -> Result<(), Crashed> {
         let connection = self.connect();
-        let (name, partitions) = ("flood".to_owned(), 2);
-        let request =
-            Request::Declare { name: name.clone(), partitions, options: crate::random_runs::run::options_of(&name) };
-        self.send(connection, request, vec![Expect::Declare { name, partitions }]);
-        self.finish_all()?;
-        let topic = *self.record.topics.keys().next().expect("it was just made");
+        let topic = self.declare_first_topic(connection, "flood")?;
         for _ in 0..MESSAGES / BATCH {
             let messages: Vec<(u64, u64)> = (0..BATCH).map(|_| (0, self.new_message(topic, Partition::ANY))).collect();
             for (_, message) in &messages {
@@ -58,6 +53,19 @@ impl RandomRun {
         self.record.topic_mut(topic).delete_sent = true;
         self.send(other, Request::Delete { name: "flood".to_owned() }, vec![Expect::Delete { topic }]);
         self.finish_all()
+    }
+
+    /// Creates the first topic of a run.
+    pub(crate) fn declare_first_topic(
+        &mut self,
+        connection: ConnectionId,
+        name: &str,
+    ) -> Result<TopicIncarnation, Crashed> {
+        let request = Request::Declare { name: name.to_owned(), partitions: 2, options: options_of(name) };
+        self.send(connection, request, vec![Expect::Declare { name: name.to_owned(), partitions: 2 }]);
+        self.finish_all()?;
+
+        Ok(*self.record.topics.keys().next().expect("it was just made"))
     }
 
     /// Completes all in-flight work.

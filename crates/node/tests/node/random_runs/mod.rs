@@ -80,7 +80,12 @@ const STEPS: u64 = 300;
 #[test]
 fn every_promise_holds_in_random_lives() {
     let (first, lives) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 60));
-    let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
+
+    let mut directed = RandomRun::new(1);
+    directed.resume_with_unsent_lease().expect("no crash was asked for");
+    directed.end();
+
+    let mut reached: BTreeMap<&str, u64> = directed.record.reached.clone();
     for seed in first..first + lives {
         let told = ReplayHint(seed);
         let mut life = RandomRun::new(seed);

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use crate::random_runs::consumers::Subscription;
 use crate::random_runs::record::PathName;
 use crate::random_runs::run::{Expect, RandomRun};
+use crate::support::Crashed;
 
 /// The deliveries that a resume may resend.
 #[derive(Clone, Debug)]
@@ -109,6 +110,31 @@ impl RandomRun {
             }
         }
         self.send(connection, request, vec![Expect::Resume { member, is_mine }]);
+    }
+
+    /// Breaks a member's connection while a lease for it is being committed, and resumes it. Random steps rarely do this.
+    pub(crate) fn resume_with_unsent_lease(&mut self) -> Result<(), Crashed> {
+        let producer = self.connect();
+        let topic = self.declare_first_topic(producer, "unsent")?;
+        let consumer = self.connect();
+        let options = self.groups[0].clone();
+        self.join(consumer, (topic, options.name.clone()), 20, &options);
+        self.finish_all()?;
+
+        self.rig.slow = true;
+        self.publish_unnumbered(producer, 5);
+        self.rig.pump()?;
+        self.disconnect(consumer);
+        self.finish_all()?;
+
+        // This tells the model of a position after the lease.
+        self.publish_unnumbered(producer, 1);
+        self.finish_all()?;
+
+        while !self.parted.is_empty() {
+            self.resume(producer);
+        }
+        self.finish_all()
     }
 
     pub(crate) fn judge_resume(&mut self, member: MemberId, is_mine: bool, result: Result<Response, Failure>) {
