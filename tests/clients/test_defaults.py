@@ -75,6 +75,9 @@ class Case(NamedTuple):
     def settings(self):
         """The values that must be in effect."""
         defaults, settings = VARIANTS[self.variant]
+        if self.creator == "sqs_fifo":
+            # Its group has an order of its own, which a change of the topic leaves alone.
+            settings = settings | {"order": "key"}
         # An SQS queue behaves as on AWS, whatever the operator's defaults.
         return CREATORS[self.creator][1] | ({} if self.creator.startswith("sqs") else defaults) | settings
 
