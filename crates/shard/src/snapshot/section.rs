@@ -225,6 +225,11 @@ impl Reader {
         Ok(Body { bytes: whole.slice(HEADER_BYTES..), section, offset })
     }
 
+    /// Reads the next section if it is `section`.
+    pub(super) fn optional_section(&mut self, section: Section) -> Result<Option<Body>, SnapshotError> {
+        if self.bytes.starts_with(&section.tag()) { self.section(section).map(Some) } else { Ok(None) }
+    }
+
     /// Checks that nothing is left.
     pub(super) fn finish(self) -> Result<(), SnapshotError> {
         if self.bytes.is_empty() { Ok(()) } else { Err(SnapshotError::TrailingSection { offset: self.offset }) }
