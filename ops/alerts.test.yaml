@@ -214,7 +214,7 @@ tests:
       - eval_time: 30m
         alertname: MortarMQSlowFsync
         exp_alerts:
-          - exp_labels: {instance: a, severity: ticket, runbook: RB-4}
+          - exp_labels: {instance: a, severity: ticket}
             exp_annotations: {summary: "a has a p99 fsync latency above 100 ms, which delays every publish and ack"}
       - {eval_time: 30m, alertname: MortarMQCheckpointOld}
       - eval_time: 90m
@@ -228,6 +228,8 @@ tests:
     input_series:
       - {series: 'mortarmq_group_lag{instance="a", topic="orders", group="billing"}', values: '5x60'}
       - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="orders", group="billing"}', values: '40x60'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="orders", group="billing"}', values: '1x60'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="orders", group="stock"}', values: '0x60'}
       - {series: 'mortarmq_group_lag{instance="a", topic="orders", group="stock"}', values: '5x60'}
       - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="orders", group="stock"}', values: '0+1x60'}
       - {series: 'mortarmq_topic_messages_dlq_total{instance="a", topic="orders", group="billing"}', values: '0x20 1x40'}
@@ -245,7 +247,7 @@ tests:
       - eval_time: 25m
         alertname: MortarMQDeadLetters
         exp_alerts:
-          - exp_labels: {instance: a, topic: orders, group: billing, severity: ticket}
+          - exp_labels: {topic: orders, group: billing, severity: ticket}
             exp_annotations: {summary: "orders/billing has new dead letters; run mortarmq dlq list orders"}
       - {eval_time: 45m, alertname: MortarMQDeadLetters}
       - eval_time: 25m
@@ -328,3 +330,55 @@ tests:
           - exp_labels: {instance: a, certificate: tls_cert, severity: ticket}
             exp_annotations: {summary: "a cannot reload tls_cert; see its log before you restart it"}
       - {eval_time: 45m, alertname: MortarMQCertificateExpires}
+
+  - name: delayed messages, dead letters and paused groups are meant to wait
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_group_lag{instance="a", topic="orders", group="delayed"}', values: '5x60'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="orders", group="delayed"}', values: '5x60'}
+      - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="orders", group="delayed"}', values: '0x60'}
+      - {series: 'mortarmq_group_oldest_ready_seconds{instance="a", topic="orders", group="delayed"}', values: '0x60'}
+      - {series: 'mortarmq_group_lag{instance="a", topic="$dlq.orders", group="default"}', values: '5x60'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="$dlq.orders", group="default"}', values: '0x60'}
+      - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="$dlq.orders", group="default"}', values: '0x60'}
+      - {series: 'mortarmq_group_oldest_ready_seconds{instance="a", topic="$dlq.orders", group="default"}', values: '0+60x60'}
+      - {series: 'mortarmq_group_lag{instance="a", topic="orders", group="paused"}', values: '5x60'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="orders", group="paused"}', values: '0x60'}
+      - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="orders", group="paused"}', values: '0x60'}
+      - {series: 'mortarmq_group_oldest_ready_seconds{instance="a", topic="orders", group="paused"}', values: '0+60x60'}
+      - {series: 'mortarmq_group_paused{instance="a", topic="orders", group="paused"}', values: '1x60 stale'}
+      - {series: 'mortarmq_group_paused{instance="b", topic="orders", group="paused"}', values: '_x61 1x400'}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: MortarMQGroupDoesNotMove}
+      - {eval_time: 1h, alertname: MortarMQOldestReady}
+      - {eval_time: 5h, alertname: MortarMQGroupStaysPaused}
+      - eval_time: 6h5m
+        alertname: MortarMQGroupStaysPaused
+        exp_alerts:
+          - exp_labels: {topic: orders, group: paused, severity: ticket}
+            exp_annotations: {summary: "orders/paused has been paused for six hours; run mortarmq groups resume orders/paused"}
+
+  - name: dead letters across a failover
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_topic_messages_dlq_total{instance="a", topic="orders", group="billing"}', values: '0x20 stale'}
+      - {series: 'mortarmq_topic_messages_dlq_total{instance="b", topic="orders", group="billing"}', values: '_x21 50x20'}
+      - {series: 'mortarmq_topic_messages_dlq_total{instance="a", topic="orders", group="stock"}', values: '7x20 stale'}
+      - {series: 'mortarmq_topic_messages_dlq_total{instance="b", topic="orders", group="stock"}', values: '_x21 7x20'}
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: MortarMQDeadLetters
+        exp_alerts:
+          - exp_labels: {topic: orders, group: billing, severity: ticket}
+            exp_annotations: {summary: "orders/billing has new dead letters; run mortarmq dlq list orders"}
+
+  - name: all targets leave service discovery
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mortarmq", instance="a"}', values: '1x5 stale'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MortarMQDown
+        exp_alerts:
+          - exp_labels: {job: mortarmq, severity: page, runbook: RB-3}
+            exp_annotations: {summary: "every node is down or unreachable"}

@@ -2,12 +2,13 @@
 groups:
   - name: mortarmq
     rules:
+      # A target that has left service discovery has no "up" series.
       - alert: MortarMQDown
-        expr: up{job="mortarmq"} == 0
+        expr: up{job="mortarmq"} == 0 or absent(up{job="mortarmq"})
         for: 1m
         labels: {severity: page, runbook: RB-3}
         annotations:
-          summary: "{{ $labels.instance }} is down or unreachable"
+          summary: '{{ or $labels.instance "every node" }} is down or unreachable'
       - alert: MortarMQBooksDoNotBalance
         expr: >-
           mortarmq_path_obliged_total
@@ -40,6 +41,8 @@ groups:
         expr: max without(instance, pod, node) (mortarmq_leader_epoch unless on(instance) mortarmq_quorum_state == 2)
       - record: mortarmq:topic_incarnation:max
         expr: max without(instance, pod, node) (mortarmq_topic_incarnation unless on(instance) mortarmq_quorum_state == 2)
+      - record: mortarmq:dead_letters:max
+        expr: max without(instance, pod, node) (mortarmq_topic_messages_dlq_total unless on(instance) mortarmq_quorum_state == 2)
       # Without metrics_per_partition, this is the sum of a topic's last sequences.
       - record: mortarmq:last_seq:max
         expr: >-
@@ -114,7 +117,7 @@ groups:
       - alert: MortarMQSlowFsync
         expr: histogram_quantile(0.99, sum by(instance, le) (rate(mortarmq_journal_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m
-        labels: {severity: ticket, runbook: RB-4}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has a p99 fsync latency above 100 ms, which delays every publish and ack"
       - alert: MortarMQCheckpointOld
@@ -123,18 +126,28 @@ groups:
         labels: {severity: ticket, runbook: RB-4}
         annotations:
           summary: "{{ $labels.instance }} has not written a checkpoint for a day, and its journal exceeds 2 GB"
+      # Delayed messages, dead letters and the messages of a paused group are meant to wait.
       - alert: MortarMQGroupDoesNotMove
-        expr: mortarmq_group_lag > 0 and on(instance, topic, group) rate(mortarmq_topic_messages_delivered_total[15m]) == 0
+        expr: >-
+          mortarmq_group_lag{topic!~"[$]dlq[.].*"} - mortarmq_group_scheduled > 0
+          and rate(mortarmq_topic_messages_delivered_total[15m]) == 0
+          unless mortarmq_group_paused == 1
         for: 15m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} has unsettled messages but is not acking any; run mortarmq groups describe {{ $labels.topic }}/{{ $labels.group }}"
       - alert: MortarMQOldestReady
-        expr: mortarmq_group_oldest_ready_seconds > 15 * 60
+        expr: mortarmq_group_oldest_ready_seconds{topic!~"[$]dlq[.].*"} > 15 * 60 unless mortarmq_group_paused == 1
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }}: the oldest ready message has waited for {{ $value | humanizeDuration }}"
+      - alert: MortarMQGroupStaysPaused
+        expr: max without(instance, pod, node) (mortarmq_group_paused) == 1
+        for: 6h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.topic }}/{{ $labels.group }} has been paused for six hours; run mortarmq groups resume {{ $labels.topic }}/{{ $labels.group }}"
       # Due messages exclude those that wait for a link's delay. A busy link may have a few in any scrape.
       - alert: MortarMQLinkLags
         expr: mortarmq_link_due > 60 * rate(mortarmq_link_copied_total[5m])
@@ -143,7 +156,7 @@ groups:
         annotations:
           summary: "the link from {{ $labels.parent }} to {{ $labels.child }} is stalled or more than a minute behind"
       - alert: MortarMQDeadLetters
-        expr: increase(mortarmq_topic_messages_dlq_total[10m]) > 0
+        expr: increase(mortarmq:dead_letters:max[10m]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} has new dead letters; run mortarmq dlq list {{ $labels.topic }}"
