@@ -18,7 +18,7 @@ existingSecret: ""
 
 # Node configuration: any key of docs/reference/configuration.md except node_id and data_dir. A key here replaces the value from
 # the chart or from existingSecret. Listeners must keep their ports. The values are stored in a ConfigMap, so avoid
-# peer_secret and admin_password here; tokens and users hold only hashes. For example:
+# peer_secret, sqs_secret and admin_password here; tokens and users hold only hashes. For example:
 #   users:
 #     - {name: anna, argon2: "HASH FROM mortarmq hash-password", grants: [{action: produce, patterns: ["orders*"]}]}
 config:
@@ -38,6 +38,10 @@ tls:
 # server and client authentication and name *.RELEASE-mortarmq-peers.NAMESPACE.svc.DOMAIN. If empty, peer traffic is unencrypted.
 peerTls:
   existingSecret: ""
+
+# The Amazon SQS API, on port 9324. It needs the key sqs-secret (at least 32 bytes) in existingSecret.
+sqs:
+  enabled: false
 
 clusterDomain: cluster.local
 
@@ -59,6 +63,9 @@ service:
   type: ClusterIP
   annotations: {}
 
+# How long a terminating pod keeps serving, while load balancers stop sending to it. It counts toward the grace period.
+# By default 5 from Kubernetes 1.30 on. Older versions cannot delay a stop, and allow only 0.
+preStopSeconds: null
 # On SIGTERM, a node transfers leadership and finishes the requests in flight.
 terminationGracePeriodSeconds: 60
 # In a rolling update, the time that a ready node gets to catch up before the next one restarts.
@@ -84,8 +91,9 @@ serviceAccount:
   annotations: {}
 
 networkPolicy:
-  # Restricts the peer port to the nodes, and the others to the listed sources. clientsFrom covers the wire protocol and
-  # the HTTP API. An empty list allows any source.
+  # Restricts the peer port to the nodes, and the others to the listed sources. An empty list allows any source.
+  # clientsFrom covers the wire protocol, HTTP and SQS. operatorsFrom covers the admin port, which has the console.
+  # The HTTP port serves the admin API too, so only grants keep clients away from it.
   enabled: false
   clientsFrom: []
   operatorsFrom: []

@@ -24,6 +24,28 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{ if .Values.tls.existingSecret }}HTTPS{{ else }}HTTP{{ end }}
 {{- end }}
 
+{{/* The port of the SQS listener, or nothing if it is off. As for every key, config overrides the chart. */}}
+{{- define "mortarmq.sqsPort" -}}
+{{- $address := (.Values.config).listen_sqs -}}
+{{- if not (kindIs "invalid" $address) -}}
+  {{- toString $address | regexFind "[0-9]+$" -}}
+{{- else if (.Values.sqs).enabled -}}
+  9324
+{{- end -}}
+{{- end }}
+
+{{/* The image has no sleep command, and the sleep action of a hook needs Kubernetes 1.30. */}}
+{{- define "mortarmq.preStopSeconds" -}}
+{{- $canSleep := semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}
+{{- if kindIs "invalid" .Values.preStopSeconds -}}
+  {{- ternary 5 0 $canSleep | min (div .Values.terminationGracePeriodSeconds 2) -}}
+{{- else if and (int .Values.preStopSeconds) (not $canSleep) -}}
+  {{- fail "preStopSeconds needs Kubernetes 1.30 or later" -}}
+{{- else -}}
+  {{- int .Values.preStopSeconds -}}
+{{- end -}}
+{{- end }}
+
 {{/*
 Rejects an unsafe change of replicas. `lookup` finds nothing under `helm template`, so this guards only installs and upgrades.
 Scaling to or from 0 stops or starts the same nodes, and is not checked.

@@ -3,6 +3,9 @@
     listen_client = "0.0.0.0:7188"
     listen_admin = "0.0.0.0:7190"
     listen_http = "0.0.0.0:7191"
+    {{- with include "mortarmq.sqsPort" . }}
+    listen_sqs = "0.0.0.0:{{ . }}"
+    {{- end }}
     data_dir = "/var/lib/mortarmq"
     {{- if .Values.tls.existingSecret }}
     tls_cert = "/etc/mortarmq/tls/tls.crt"

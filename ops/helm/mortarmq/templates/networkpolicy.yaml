@@ -13,7 +13,7 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "mortarmq.selector" . | nindent 14 }}
-    - ports: [{ port: client }, { port: http }]
+    - ports: [{ port: client }, { port: http }{{ if include "mortarmq.sqsPort" . }}, { port: sqs }{{ end }}]
       {{- with .Values.networkPolicy.clientsFrom }}
       from: {{- toYaml . | nindent 8 }}
       {{- end }}

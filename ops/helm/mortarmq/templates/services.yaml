@@ -30,3 +30,6 @@ spec:
     - { name: client, port: 7188, targetPort: client }
     - { name: admin, port: 7190, targetPort: admin }
     - { name: http, port: 7191, targetPort: http }
+    {{- with include "mortarmq.sqsPort" . }}
+    - { name: sqs, port: {{ . }}, targetPort: sqs }
+    {{- end }}

@@ -107,11 +107,27 @@ spec:
                   name: {{ required "existingSecret must name a Secret with the keys peer-secret and tokens (see values.yaml)" .Values.existingSecret | quote }}
                   key: tokens
             {{- end }}
+            {{- if and (include "mortarmq.sqsPort" .) (not $config.sqs_secret) }}
+            - name: MORTARMQ_SQS_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: {{ required "existingSecret must name a Secret with the key sqs-secret (see values.yaml)" .Values.existingSecret | quote }}
+                  key: sqs-secret
+            {{- end }}
           ports:
             - { name: client, containerPort: 7188 }
             - { name: peer, containerPort: 7189 }
             - { name: admin, containerPort: 7190 }
             - { name: http, containerPort: 7191 }
+            {{- with include "mortarmq.sqsPort" . }}
+            - { name: sqs, containerPort: {{ . }} }
+            {{- end }}
+          {{- with include "mortarmq.preStopSeconds" . | int }}
+          # Kubernetes removes the endpoint and stops the pod at the same time, so new connections still arrive for a moment.
+          lifecycle:
+            preStop:
+              sleep: { seconds: {{ . }} }
+          {{- end }}
           startupProbe:
             httpGet: { path: /healthz, port: admin, scheme: {{ include "mortarmq.scheme" . }} }
             periodSeconds: {{ int .Values.startupProbe.periodSeconds }}
