@@ -54,6 +54,24 @@ def test_a_node_that_hangs_is_noticed(page, node):
     expect(page.locator(".banner")).to_be_empty()
 
 
+def test_hung_peers_are_marked(page, cluster):
+    node = cluster.leader()
+    first, second = cluster.followers()
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders")
+
+    first.send_signal(signal.SIGSTOP)
+    page.get_by_role("link", name="Degraded: node down").click()
+    expect(page.get_by_role("list", name="Problems").get_by_role("link")).to_have_text(
+        ["Runbook: node down or lagging"]
+    )
+
+    second.send_signal(signal.SIGSTOP)
+    states = ["no leader" if member is node else "unreachable" for member in cluster.nodes]
+    expect(page.get_by_role("group", name="Nodes").locator(".badge")).to_have_text(states)
+    expect(page.get_by_role("link", name="Degraded: quorum lost")).to_be_visible()
+
+
 def test_each_chart_follows_its_counter_and_a_deletion_is_no_negative_rate(page, node):
     create(node, "orders")
     page.goto(node.console)
@@ -140,4 +158,8 @@ def test_a_hidden_tab_and_a_page_that_was_left_make_no_requests(page, node):
     page.clock.run_for(10_000)
     assert page.evaluate("calls") == []
     page.evaluate("delete document.hidden; document.dispatchEvent(new Event('visibilitychange'))")
-    assert {url.split("&")[0] for url in page.evaluate("calls")} == {"v1/broker", "v1/summary?sort=dead_letters"}
+    assert {url.split("&")[0] for url in page.evaluate("calls")} == {
+        "v1/broker",
+        "v1/cluster/members",
+        "v1/summary?sort=dead_letters",
+    }

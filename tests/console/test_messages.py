@@ -181,4 +181,9 @@ def test_a_link_with_an_invalid_name_makes_no_request(page, node, path):
     page.on("request", lambda request: requests.append(request.url.removeprefix(node.console)))
     page.goto(f"{node.console}#/{path}")
     expect(page.get_by_role("heading", name="Page not found")).to_be_visible()
-    assert {url for url in requests if not url.startswith("console/")} <= {"", "v1/whoami", "v1/broker"}
+    assert {url for url in requests if not url.startswith("console/")} <= {
+        "",
+        "v1/whoami",
+        "v1/broker",
+        "v1/cluster/members",
+    }

@@ -1,13 +1,14 @@
-// What every page has at its top: navigation, the node, the theme, the user, and the warning about stale data.
+// What every page has at its top: navigation, the node, the theme, the user, and the warnings.
 
 import { h, update } from "../lib/dom.js";
 import { clock } from "../lib/format.js";
 import { events, live, staleness } from "../lib/live.js";
 import { identity, signOut } from "../lib/session.js";
+import { problemSign } from "./problems.js";
 import { button, userText } from "./widgets.js";
 
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Broker } from "../lib/types.js" */
+/** @import { Broker, Members } from "../lib/types.js" */
 
 const THEME_KEY = "mortarmq.theme";
 /** @type {[string, string][]} */
@@ -35,18 +36,24 @@ export function header(main) {
   addEventListener("hashchange", markCurrent);
   const skip = button("Skip to content", main.focus.bind(main, {}), { class: "skip" });
   const user = identity.name !== null && [userText(identity.name), button("Sign out", signOut)];
-  const node = live(new AbortController().signal, loadNode, (broker) =>
-    h("span", { class: "node", title: `MortarMQ ${broker.version}` }, `Node ${broker.node_id}`),
+  const node = live(new AbortController().signal, loadNode, ({ broker, cluster }) =>
+    h(
+      "div",
+      { class: "row" },
+      problemSign(broker, cluster),
+      h("span", { class: "node", title: `MortarMQ ${broker.version}` }, `Node ${broker.node_id}`),
+    ),
   );
   return h("header", { class: "top" }, skip, brand(), sections, h("div", { class: "row" }, node, themeButton(), user));
 }
 
-/** @type {(reader: Reader) => Promise<Broker>} */
+/** @type {(reader: Reader) => Promise<{ broker: Broker, cluster: Members }>} */
 async function loadNode(reader) {
-  /** @type {Broker} */
-  const broker = await reader.get("v1/broker");
+  /** @type {[Broker, Members]} */
+  const responses = await Promise.all([reader.get("v1/broker"), reader.get("v1/cluster/members")]);
+  const [broker, cluster] = responses;
   reader.isStale = broker.leader_id === undefined;
-  return broker;
+  return { broker, cluster };
 }
 
 /** @type {() => HTMLElement} */

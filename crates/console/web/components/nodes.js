@@ -14,6 +14,15 @@ export const healthOf = (broker, id) => (id === broker.node_id ? broker.health :
 /** @type {(broker: Broker, id: number) => NonNullable<Broker["peers"]>[number]["link"]} */
 const linkTo = (broker, id) => broker.peers?.find((peer) => peer.id === id)?.link;
 
+/**
+ * A node that hangs keeps its connection, but stops reporting its health. Release 0.1.0 never reports it.
+ * @type {(broker: Broker, id: number) => boolean}
+ */
+export function isUnresponsive(broker, id) {
+  const link = linkTo(broker, id);
+  return link !== undefined && (!link.up || (!link.health && link.version !== "0.1.0"));
+}
+
 /** @type {(broker: Broker, members: Member[]) => HTMLElement} */
 export const nodeTable = (broker, members) =>
   table(
@@ -32,7 +41,7 @@ export const nodeTable = (broker, members) =>
 function state(broker, { id, leader, voter, state }) {
   if (leader) return badge("leader", "info");
   // Only a leader knows how far the others are.
-  if (!state) return linkTo(broker, id)?.up === false ? badge("unreachable", "bad") : badge("no leader", "warn");
+  if (!state) return isUnresponsive(broker, id) ? badge("unreachable", "bad") : badge("no leader", "warn");
   if (state === "current") return voter ? badge("follower", "good") : badge("learner", "warn");
   return badge(words(state), state === "silent" ? "bad" : "warn");
 }

@@ -3,16 +3,17 @@
 import { h } from "../lib/dom.js";
 import { plural, size } from "../lib/format.js";
 import { runbookUrl } from "../lib/urls.js";
-import { healthOf } from "./nodes.js";
+import { healthOf, isUnresponsive } from "./nodes.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Broker, Members, Summary } from "../lib/types.js" */
 
 /** @typedef {{ text: string, tone: "warn" | "bad", runbook: [string, string] }} Problem */
 
-/** @type {Record<"quorum" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
+/** @type {Record<"quorum" | "node" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
 const RUNBOOKS = {
   quorum: ["RB-1-quorum-lost", "quorum lost"],
+  node: ["RB-1-quorum-lost", "node down or lagging"],
   corrupt: ["RB-2-quarantine", "corrupt data"],
   disk: ["RB-4-disk-full", "disk full"],
   lost: ["RB-5-lost-disk", "lost disk"],
@@ -26,11 +27,16 @@ const FOLLOWER_STATES = {
   catching_up: "is catching up from a snapshot",
 };
 
-/**
- * @param {{ broker: Broker, cluster: Members, summary: Summary, linksLag: boolean }} status
- * @returns {Child}
- */
-export function problems({ broker, cluster, summary, linksLag }) {
+/** The sign in the header of every page. @type {(broker: Broker, cluster: Members) => Child} */
+export function problemSign(broker, cluster) {
+  const found = nodeProblems(broker, cluster);
+  const worst = found.find(({ tone }) => tone === "bad") ?? found[0];
+  const title = found.map(({ text }) => text).join("\n");
+  return worst && h("a", { class: `badge ${worst.tone}`, href: "#/", title }, `Degraded: ${worst.runbook[1]}`);
+}
+
+/** @type {(broker: Broker, cluster: Members) => Problem[]} */
+function nodeProblems(broker, cluster) {
   /** @type {Problem[]} */
   const found = [];
   if (broker.leader_id === undefined || broker.quorum_state === 2) {
@@ -38,9 +44,12 @@ export function problems({ broker, cluster, summary, linksLag }) {
     found.push({ text, tone: "bad", runbook: RUNBOOKS.quorum });
   }
   for (const { id, state = "", voter } of cluster.members) {
-    const [node, health, trouble] = [`Node ${id}`, healthOf(broker, id), FOLLOWER_STATES[state]];
+    const node = `Node ${id}`;
+    const health = healthOf(broker, id);
+    const trouble = state ? FOLLOWER_STATES[state] : isUnresponsive(broker, id) && "does not respond";
+
     if (!voter) found.push({ text: `${node} does not vote yet.`, tone: "warn", runbook: RUNBOOKS.lost });
-    else if (trouble) found.push({ text: `${node} ${trouble}.`, tone: "warn", runbook: RUNBOOKS.quorum });
+    else if (trouble) found.push({ text: `${node} ${trouble}.`, tone: "warn", runbook: RUNBOOKS.node });
     if (health?.disk_low) {
       const text = `${node} is too low on disk space to store messages: ${size(health.disk_free_bytes)} is free.`;
       found.push({ text, tone: "bad", runbook: RUNBOOKS.disk });
@@ -57,6 +66,16 @@ export function problems({ broker, cluster, summary, linksLag }) {
       runbook: RUNBOOKS.lost,
     });
   }
+  return found;
+}
+
+/**
+ * @param {{ broker: Broker, cluster: Members, summary: Summary, linksLag: boolean }} status
+ * @returns {Child}
+ */
+export function problems({ broker, cluster, summary, linksLag }) {
+  const found = nodeProblems(broker, cluster);
+
   const { unreadable, link_due } = summary.totals;
   if (unreadable > 0) {
     const text = `Corrupt records keep ${plural(unreadable, "message")} from being delivered.`;
