@@ -242,3 +242,18 @@ def test_a_settled_dead_letter_says_so_and_offers_no_actions(page, node):
     recreate(node, 1, "precious")
     expect(page.get_by_text("deleted and created again")).to_be_visible()
     expect(actions).to_have_count(0)
+
+
+def test_causes_ignore_numbers_and_ids(page, node):
+    create(node, "orders")
+    ids = ["7", "1234", "3.5", "abcdefab-9c1d-4e2f-beef-0a1b2c3d4e5f"]
+    errors = [f"order {order} not found" for order in ids]
+    for error in [*errors, "HTTP 503", "HTTP 404", "took 30s"]:
+        fail(node, 1, error)
+
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    expect(page.locator("tbody a")).to_have_text(["order # not found", "HTTP 503", "HTTP 404", "took 30s"])
+    expect(page.locator(".notice")).to_have_count(0)
+
+    page.get_by_role("link", name="not found").click()
+    expect(page.locator("tbody tr")).to_contain_text(errors)

@@ -48,6 +48,24 @@ export async function scanDeadLetters(reader, topic) {
   return { group, scan };
 }
 
+/** Numbers, and hexadecimal ids such as UUIDs. A status code is kept, because it tells causes apart. */
+const VARIABLE =
+  /(\b(?:http|status|code|errno|returned)[ :=]{1,3}\d{1,3}\b)|\b(?=[a-f-]{0,35}\d)[\da-f-]{8,}\b|\d+(?:\.\d+)*/gi;
+
+/** @type {(error: string) => string} */
+const withoutNumbers = (error) =>
+  error.replace(VARIABLE, (_, /** @type {string | undefined} */ status) => status ?? "#");
+
+/** @type {(failure: { reason: string, error: string }) => string} */
+export const causeKey = ({ reason, error }) => `${reason} ${withoutNumbers(error)}`;
+
+/** @type {(key: string, letters: DeadLetter[]) => Cause} */
+function cause(key, letters) {
+  const { reason = "", error = "" } = letters[0] ?? {};
+  const isExact = letters.every((letter) => letter.error === error);
+  return { key, reason, error: isExact ? error : withoutNumbers(error), letters };
+}
+
 /** @type {(group: Group) => string} */
 const versionOf = ({ produced, depth }) => String([produced, depth]);
 
@@ -100,8 +118,8 @@ export class DeadLetterScan {
     const ranks = new Map(shown.map(({ key }, index) => [key, index]));
     /** @type {(cause: Cause) => number} */
     const rank = ({ key }) => ranks.get(key) ?? ranks.size;
-    return [...Map.groupBy(this.letters, ({ reason, error }) => `${reason} ${error}`)]
-      .map(([key, letters]) => ({ key, reason: letters[0]?.reason ?? "", error: letters[0]?.error ?? "", letters }))
+    return [...Map.groupBy(this.letters, causeKey)]
+      .map(([key, letters]) => cause(key, letters))
       .sort((one, other) => rank(one) - rank(other) || other.letters.length - one.letters.length);
   }
 }

@@ -6,7 +6,7 @@ import { topicFrame } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
 import { badge, button, card, empty, muted, pager, table } from "../components/widgets.js";
 import { topicPath } from "../lib/api.js";
-import { readAgain, scanDeadLetters } from "../lib/dead-letter-scan.js";
+import { causeKey, readAgain, scanDeadLetters } from "../lib/dead-letter-scan.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, plural, position, words } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
@@ -36,7 +36,7 @@ export function deadLettersPage({ signal, topic, query }) {
   const view = ({ status, target }) => {
     if (!status) return target ? targetNotice(target) : h("div", { class: "card" }, noDeadLetters());
     causes = status.scan.causes(causes);
-    const cause = causes.find((cause) => cause.reason === reason && cause.error === error);
+    const cause = causes.find(({ key }) => key === causeKey({ reason: reason ?? "", error }));
     const back = h("a", { href: withQuery({}) }, "All causes");
     const gone = h("div", { class: "card" }, empty(absence(status), back));
     const selected = cause ? letterList(status.scan, cause, page, back) : gone;
@@ -46,9 +46,10 @@ export function deadLettersPage({ signal, topic, query }) {
         { class: "contents" },
         target && targetNotice(target),
         holdNotices(`$dlq.${topic}`, status.holds),
-        notices(status),
+        status.running && runningCard(status.running),
       ),
       reason === null ? causeList(status, causes, page) : selected,
+      !status.running && coverage(status),
     ];
   };
   return topicFrame(
@@ -90,25 +91,27 @@ function absence({ group, scan }) {
   return `No dead letters with this cause${scan.isCurrent(group) ? "" : " when they were last read"}`;
 }
 
-/** @type {(status: Status) => Child} */
-function notices({ group, scan, running }) {
-  if (running) {
-    const title = running.action === "purge" ? "A purge is running" : "A redrive is running";
-    return card(title, progress(running.done, running.done + running.remaining, running.waiting_for));
-  }
+/** @type {(running: NonNullable<Status["running"]>) => Child} */
+function runningCard({ action, done, remaining, waiting_for }) {
+  const title = action === "purge" ? "A purge is running" : "A redrive is running";
+  return card(title, progress(done, done + remaining, waiting_for));
+}
+
+/** It is below the list, or its appearance would push another row under the pointer. @type {(status: Status) => Child} */
+function coverage({ group, scan }) {
+  const isCurrent = scan.isCurrent(group);
+  const isPartial = scan.unread.length > 0;
+  if (isCurrent && !isPartial) return undefined;
+
   const readMore = () => {
     scan.wantsMore = true;
     refresh();
   };
-  const [isCurrent, isPartial] = [scan.isCurrent(group), scan.unread.length > 0];
-  // The notice is always there, because one that appeared would push another row under the pointer.
   return h(
     "p",
-    { class: isCurrent ? "notice info" : "notice warn" },
+    { class: `notice pinned ${isCurrent ? "info" : "warn"}` },
     isPartial && `The causes cover the first ${plural(scan.letters.length, "dead letter")}. `,
-    isCurrent
-      ? !isPartial && "The causes cover all dead letters."
-      : "The dead letters have changed since they were read.",
+    !isCurrent && "The dead letters have changed since they were read.",
     h("span", { class: "row" }, button("Read again", readAgain), isPartial && button("Read more", readMore)),
   );
 }
@@ -146,6 +149,7 @@ function causeList({ group, scan }, causes, page) {
 /** @type {(scan: DeadLetterScan, cause: Cause, page: number, back: Child) => Child} */
 function letterList(scan, cause, page, back) {
   const { reason, error, letters } = cause;
+  const hasVariants = letters.some((letter) => letter.error !== error);
   const list = table(
     "Dead letters",
     [
@@ -159,9 +163,10 @@ function letterList(scan, cause, page, back) {
       { title: "Group", class: "tight", cell: ({ origin }) => origin.path.split("/")[1] },
       {
         title: "Key",
-        class: "grow",
+        class: hasVariants ? "key optional" : "grow",
         cell: ({ message: { key, key_encoding } }) => (key ? textOrHex(key, key_encoding) : muted("none")),
       },
+      ...(hasVariants ? [{ title: "Error text", class: "grow", cell: errorText }] : []),
       { title: "Attempts", class: "number optional", cell: ({ attempts }) => count(attempts) },
     ],
     letters.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
