@@ -274,3 +274,34 @@ def test_units_and_unsetting_need_confirmation(page, node):
         expect(page.get_by_role("dialog")).to_contain_text(warning)
         page.get_by_role("button", name="Save anyway").click()
         expect(control).to_have_value(stored)
+
+
+def test_rates_per_topic(page, node):
+    create(node, "orders")
+    page.clock.install(time=0)
+    page.clock.pause_at(3600)
+    page.goto(f"{node.console}#/topics")
+    rates = page.locator("td:nth-child(6), td:nth-child(7)")
+    expect(rates).to_have_text(["\N{EN DASH}"] * 2)
+
+    publish(node, "orders", [{"payload": 1}] * 100)
+    settle(node, "orders", consume(node, "orders", 30))
+    page.clock.fast_forward(10_000)
+    expect(rates).to_have_text(["10", "3"])
+
+    page.get_by_role("link", name="orders").click()
+    expect(fact(page, "Published/s")).to_have_text("10")
+
+
+def test_time_zone_and_singular(browser, node):
+    create(node, "orders")
+    publish(node, "orders", [{"payload": 1}])
+
+    with browser.new_context(timezone_id="Asia/Kolkata") as context:
+        page = context.new_page()
+        page.goto(node.console)
+        expect(page.locator(".chart.depth .value")).to_have_text("1 message")
+
+        page.goto(f"{node.console}#/topics/orders/messages/0/1")
+        expect(fact(page, "Stored")).to_contain_text("GMT+5:30")
+        expect(page.locator(".timeline time")).to_contain_text("GMT+5:30")

@@ -35,6 +35,7 @@ const FILES: &[(&str, &str)] = files![
     "lib/dom.js",
     "lib/format.js",
     "lib/live.js",
+    "lib/rates.js",
     "lib/session.js",
     "lib/urls.js",
     "main.js",

@@ -2,6 +2,7 @@
 
 import { h } from "../lib/dom.js";
 import { count, duration, words } from "../lib/format.js";
+import { rate } from "../lib/rates.js";
 import { balanceBar, equation } from "./balance.js";
 import { CAUSES } from "./timeline.js";
 import { waitReasons } from "./waiting.js";
@@ -14,6 +15,7 @@ import { facts, figure, muted } from "./widgets.js";
 export function groupFigures(topic, group) {
   const { depth, in_flight, scheduled, members } = group;
   const figures = facts(
+    ["Acked/s", rate(`${topic}/${group.group} acked`, group.delivered)],
     ["Oldest waiting", age(group.oldest_ready_s, depth > in_flight + scheduled)],
     ["Leased", figure(in_flight)],
     ["Oldest lease", age(group.oldest_leased_s, in_flight > 0)],

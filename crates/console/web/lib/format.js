@@ -2,6 +2,7 @@
 
 const exact = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const rounded = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 3 });
+const zoned = new Intl.DateTimeFormat("en-US", { timeZoneName: "short" });
 
 /** @type {(value: number) => string} */
 export const count = (value) => exact.format(value);
@@ -39,14 +40,17 @@ function local(ms) {
   return shifted.toISOString().slice(0, -1).replace("T", " ");
 }
 
-/** @type {(ms: number) => string} */
-export const dateTime = (ms) => local(ms).slice(0, -4);
+/** The browser's time zone at that time, such as `UTC` or `GMT+1`. @type {(ms: number) => string} */
+const zone = (ms) => zoned.formatToParts(ms).find(({ type }) => type === "timeZoneName")?.value ?? "";
 
 /** @type {(ms: number) => string} */
-export const clock = (ms) => local(ms).slice(11, -4);
+export const dateTime = (ms) => `${local(ms).slice(0, -4)} ${zone(ms)}`;
 
 /** @type {(ms: number) => string} */
-export const preciseClock = (ms) => local(ms).slice(11);
+export const clock = (ms) => dateTime(ms).slice(11);
+
+/** @type {(ms: number) => string} */
+export const preciseClock = (ms) => `${local(ms).slice(11)} ${zone(ms)}`;
 
 /** A message's position, as the command line writes it. @type {(partition: number, sequence: number) => string} */
 export const position = (partition, sequence) => `${partition}:${sequence}`;

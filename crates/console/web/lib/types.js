@@ -57,6 +57,7 @@
 
 /**
  * @typedef {object} Topic
+ * @property {string} name
  * @property {string} [preset]
  * @property {number} [unread]
  * @property {number} retention_ms

@@ -9,6 +9,7 @@ import { card, empty, figure, heading, muted, table } from "../components/widget
 import { h } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { GAP_MAX_MS, GAP_MIN_MS } from "../lib/rates.js";
 import { identity } from "../lib/session.js";
 import { topicUrl } from "../lib/urls.js";
 
@@ -20,8 +21,6 @@ import { topicUrl } from "../lib/urls.js";
 
 /** The totals that this tab has seen. The node keeps no history. @type {{ time: number, totals: Totals }[]} */
 let samples = [];
-/** Samples that are further apart are not joined, and closer ones would give a noisy rate. */
-const [GAP_MAX_MS, GAP_MIN_MS] = [30_000, 1000];
 /** A busy link always has something to copy, so it lags only if that has not shrunk for this long. */
 const LINK_LAG_MS = 20_000;
 
@@ -41,11 +40,12 @@ async function load(reader) {
 
 /** @type {(status: { summary: Summary, cluster: Members, broker: Broker }) => Child} */
 function view({ summary, cluster, broker }) {
+  const backlog = series(backlogOf);
   const charts = [
     chart({ title: "Published", unit: "per second", color: "published" }, rates("stored")),
     chart({ title: "Acked", unit: "per second", color: "delivered" }, rates("delivered")),
     chart({ title: "Redelivered", unit: "per second", color: "redelivered" }, rates("redeliveries")),
-    chart({ title: "Backlog", unit: "messages", color: "depth" }, series(backlogOf)),
+    chart({ title: "Backlog", unit: backlog.at(-1)?.value === 1 ? "message" : "messages", color: "depth" }, backlog),
   ];
   return [
     h("div", { class: "contents" }, problems({ broker, cluster, summary, linksLag: linksLag() })),

@@ -9,6 +9,7 @@ import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { rate } from "../lib/rates.js";
 import { identity } from "../lib/session.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
@@ -54,11 +55,15 @@ export function topicPage({ signal, topic, query }) {
 }
 
 /** @type {(topic: Topic) => Child} */
-function description({ partition_stats: partitions, preset, unread, retention_ms, schema_version, owner, parent }) {
+function description(topic) {
+  const { name, partition_stats: partitions, preset, unread, retention_ms, schema_version, owner, parent } = topic;
   /** @type {(value: (partition: Partition) => number) => number} */
   const sum = (value) => partitions.reduce((total, partition) => total + value(partition), 0);
+  const published = sum((partition) => partition.last_seq);
+
   return facts(
-    ["Published", count(sum((partition) => partition.last_seq))],
+    ["Published", count(published)],
+    ["Published/s", rate(`${name} stored`, published)],
     ["Retained", count(sum((partition) => partition.last_seq + 1 - partition.first_seq))],
     unread !== undefined && ["Unread", count(unread)],
     ["Size", size(sum((partition) => partition.size_bytes))],

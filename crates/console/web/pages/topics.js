@@ -6,6 +6,7 @@ import { card, empty, figure, heading, muted, pager, table } from "../components
 import { h } from "../lib/dom.js";
 import { count, plural, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
+import { rate } from "../lib/rates.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
@@ -77,6 +78,8 @@ function topicList({ summary, search, sort = "name", page }) {
     { title: "Published", class: "number optional", cell: (row) => figure(row.stored) },
     { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(backlogOf(row)) },
     { title: "Dead letters", class: "number", sort: by("dead_letters"), cell: deadLetterLink },
+    { title: "Published/s", class: "number optional", cell: (row) => rate(`${row.topic} stored`, row.stored) },
+    { title: "Acked/s", class: "number optional", cell: (row) => rate(`${row.topic} acked`, row.delivered) },
     { title: "Groups", class: "number optional", cell: (row) => figure(row.groups) },
     { title: "Partitions", class: "number optional", cell: (row) => count(row.partitions) },
     { title: "Size", class: "number optional", sort: by("bytes"), cell: (row) => size(row.bytes) },
