@@ -138,6 +138,19 @@ def test_deeply_nested_json_does_not_grow_quadratically(page, node):
     assert 4000 < len(page.locator("pre").text_content()) < 200_000
 
 
+def test_rendered_payload_is_bounded(page, node):
+    create(node, "orders")
+    nested = b"[" * 100_000 + b"]" * 100_000
+    cases = [(nested, 200_000), (b"\n" * 200_000, 9_999), (b"\0" * 200_000, 300_000)]
+
+    for sequence, (data, characters) in enumerate(cases, 1):
+        publish(node, "orders", [raw(data)])
+        page.goto(f"{node.console}#/topics/orders/messages/0/{sequence}")
+        expect(page.get_by_role("heading", level=1)).to_have_text(f"Message 0:{sequence}")
+        assert len(page.locator("pre").text_content()) == characters
+        expect(page.get_by_text("too long to show")).to_be_visible(visible=data != nested)
+
+
 def test_markup_from_users_and_links_is_shown_as_text(page, node):
     create(node, "orders")
     publish(node, "orders", [raw(MARKUP.encode(), key=MARKUP, headers={MARKUP: MARKUP})])

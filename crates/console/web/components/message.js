@@ -10,6 +10,9 @@ import { badge, button, card, code, copyButton, facts, muted, table, userText } 
 
 /** The most of a payload that a page shows. */
 export const SHOWN_BYTES = 256 * 1024;
+/** Laying out more than this blocks the tab. Indenting, escaping and hex multiply the size of a payload. */
+const CHARACTERS_MAX = 300_000;
+const LINES_MAX = 10_000;
 
 /** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string) => Child} */
 export const textOrHex = (text, encoding) =>
@@ -48,8 +51,12 @@ function payloadCard({ payload, payload_bytes }) {
   const bytes = fromBase64(payload);
   const isCut = bytes.length < payload_bytes;
   const { text, isValid } = decode(bytes, { isCut });
-  const formats = { JSON: isValid && !isCut ? indentJson(text) : undefined, Text: text, Hex: hexDump(bytes) };
-  const [choices, content] = [h("div", { class: "segments", role: "group", "aria-label": "Format" }), code("")];
+  const json = isValid && !isCut ? indentJson(text, LINES_MAX) : undefined;
+  const formats = { JSON: json, Text: text, Hex: hexDump(bytes) };
+
+  const choices = h("div", { class: "segments", role: "group", "aria-label": "Format" });
+  const content = code("");
+  const overflow = muted("The rest is too long to show in this format. Copy includes it.");
   let shown = "";
   /** @type {(format: string) => void} */
   const show = (format) => {
@@ -59,10 +66,13 @@ function payloadCard({ payload, payload_bytes }) {
       return button(name, show.bind(null, name), state);
     });
     update(choices, buttons);
-    content.textContent = readable(shown);
+
+    const whole = readable(shown);
+    content.textContent = whole.slice(0, CHARACTERS_MAX).split("\n", LINES_MAX).join("\n");
+    overflow.hidden = content.textContent === whole;
     content.classList.toggle("wrap", format !== "Hex");
   };
   show(formats.JSON ? "JSON" : isValid ? "Text" : "Hex");
   const note = `These are the first ${count(bytes.length)} of ${count(payload_bytes)} bytes.`;
-  return card("Payload", [content, isCut && muted(note)], [choices, copyButton(() => shown)]);
+  return card("Payload", [content, overflow, isCut && muted(note)], [choices, copyButton(() => shown)]);
 }

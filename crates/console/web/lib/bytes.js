@@ -24,19 +24,21 @@ export function decode(bytes, { isCut }) {
 }
 
 /**
- * Indents JSON, or returns `undefined` for other text. It copies the tokens, because parsing and printing would round
- * large numbers and drop repeated keys.
- * @type {(text: string) => string | undefined}
+ * Indents JSON. Returns `undefined` for other text, or if it takes too many lines. It copies the tokens, because parsing
+ * and printing would round large numbers and drop repeated keys.
+ * @type {(text: string, linesMax: number) => string | undefined}
  */
-export function indentJson(text) {
+export function indentJson(text, linesMax) {
   try {
     JSON.parse(text);
   } catch {
     return undefined;
   }
+
   let depth = 0;
-  const line = () => `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`;
-  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+  let lines = 1;
+  const line = () => (++lines > linesMax ? "" : `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}`);
+  const indented = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
     if (token === "{" || token === "[") depth++;
     if (token === "}" || token === "]") depth--;
     if (token === "{" || token === "[" || token === ",") return token + line();
@@ -44,6 +46,7 @@ export function indentJson(text) {
     if (token === ":") return ": ";
     return token.startsWith('"') ? token : token.replace(/\s/g, "");
   });
+  return lines > linesMax ? undefined : indented;
 }
 
 /** @type {(bytes: Uint8Array) => string} */
