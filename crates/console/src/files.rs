@@ -29,6 +29,7 @@ const FILES: &[(&str, &str)] = files![
     "components/waiting.js",
     "components/widgets.js",
     "icon.svg",
+    "jobs/limits.js",
     "lib/api.js",
     "lib/bytes.js",
     "lib/dead-letter-scan.js",

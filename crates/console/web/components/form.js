@@ -2,9 +2,10 @@
 
 import { h } from "../lib/dom.js";
 import { readable } from "../lib/format.js";
+import { refresh } from "../lib/live.js";
 import { button } from "./widgets.js";
 
-/** @import { Child, Children } from "../lib/dom.js" */
+/** @import { Attributes, Child, Children } from "../lib/dom.js" */
 
 /**
  * A form that runs `submit` once at a time, and shows its result or its error.
@@ -59,4 +60,38 @@ export function openDialog(title, ...content) {
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
+}
+
+/**
+ * Opens a dialog that makes one change. It then closes, unless `submit` fails or returns something to read.
+ * @type {(title: string, fields: Child, verb: string, submit: () => Promise<Child>) => void}
+ */
+export function changeDialog(title, fields, verb, submit) {
+  const close = closeButton("Close");
+  const confirm = submitButton(verb);
+
+  const run = async () => {
+    const result = await submit().finally(refresh);
+    confirm.disabled = true;
+    if (result) close.focus();
+    else dialog.close();
+    return result;
+  };
+  const dialog = openDialog(title, form(fields, [close, confirm], run));
+}
+
+/**
+ * A button that acts at once, and opens a dialog if that fails. The action must be safe to repeat.
+ * @type {(label: string, action: () => Promise<unknown>, attributes?: Attributes) => HTMLElement}
+ */
+export function actionButton(label, action, attributes) {
+  const run = async () => {
+    try {
+      await action();
+    } catch (error) {
+      openDialog(label, failure(error), h("div", { class: "row actions" }, closeButton("Close")));
+    }
+    refresh();
+  };
+  return button(label, run, { "data-key": label, ...attributes });
 }

@@ -6,28 +6,42 @@ import { rate } from "../lib/rates.js";
 import { balanceBar, equation } from "./balance.js";
 import { CAUSES } from "./timeline.js";
 import { waitReasons } from "./waiting.js";
-import { facts, figure, muted } from "./widgets.js";
+import { badge, facts, figure, muted } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Group } from "../lib/types.js" */
 
 /** @type {(topic: string, group: Group) => Child} */
 export function groupFigures(topic, group) {
-  const { depth, in_flight, scheduled, members } = group;
+  const { depth, in_flight, scheduled, settings } = group;
   const figures = facts(
     ["Acked/s", rate(`${topic}/${group.group} acked`, group.delivered)],
     ["Oldest waiting", age(group.oldest_ready_s, depth > in_flight + scheduled)],
     ["Leased", figure(in_flight)],
     ["Oldest lease", age(group.oldest_leased_s, in_flight > 0)],
     ["Delayed or backing off", figure(scheduled)],
-    ["Connected consumers", figure(members.length)],
+    ["Consumers", figure(consumerCount(group))],
+    Boolean(settings.rate_limit) && [
+      "Rate limit",
+      `${count(Number(settings.rate_limit))} per ${duration(Number(settings.rate_interval_ms))}`,
+    ],
+    Boolean(settings.max_leases) && ["Lease limit", count(Number(settings.max_leases))],
   );
   const reasons = facts(
     ["Redeliveries by cause", breakdown(group.retries_by, CAUSES)],
     group.dropped > 0 && ["Dropped by reason", breakdown(group.dropped_by, {})],
   );
   reasons.classList.add("wide");
-  return [balanceBar(group), equation(group), figures, reasons, waitReasons(topic, group.waiting ?? [])];
+  return [balanceBar(group), equation(group), figures, reasons, waitReasons(topic, group.group, group.waiting ?? [])];
+}
+
+/** A leader of release 0.2.0 knows only connected consumers. @type {(group: Group) => number} */
+export const consumerCount = ({ consumers, members }) => consumers ?? members.length;
+
+/** @type {(group: Group) => HTMLElement} */
+export function groupState(group) {
+  if (group.paused) return badge("paused", "warn");
+  return consumerCount(group) > 0 || group.in_flight > 0 ? badge("active", "good") : badge("idle");
 }
 
 /** @type {(seconds: number, exists: boolean) => Child} */

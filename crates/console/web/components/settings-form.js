@@ -15,7 +15,7 @@ import { badge, button, field, muted } from "./widgets.js";
 /** @typedef {number | boolean | string | null} Value `null` unsets a setting. */
 
 /** The settings that are changed most often come first, and the others follow by name. */
-const FIRST = /^(partitions|retention_.*|lease_ms|max_attempts|order|retry_.*)$/;
+const FIRST = /^(partitions|retention_.*|lease_ms|max_attempts|order|retry_.*|rate_.*|max_leases)$/;
 
 /** @type {Record<string, string>} */
 const SOURCES = {
@@ -49,9 +49,10 @@ export async function loadSchemas(reader) {
  * @param {Configured} options.initial
  * @param {Schema} options.schema
  * @param {string | false} options.forbidden
+ * @param {HTMLElement} [options.actions] Shown beside the button that saves.
  * @returns {HTMLElement}
  */
-export function settingsForm({ signal, path, level, initial, schema, forbidden }) {
+export function settingsForm({ signal, path, level, initial, schema, forbidden, actions }) {
   const rows = Object.entries(schema)
     .filter(([key]) => key in initial.settings)
     .sort(([one], [other]) => Number(FIRST.test(other)) - Number(FIRST.test(one)))
@@ -87,7 +88,7 @@ export function settingsForm({ signal, path, level, initial, schema, forbidden }
     return [`Saved ${Object.keys(body).join(", ")}.`, warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
   };
   const fields = h("div", { class: "settings" }, ...rows.map(({ element }) => element));
-  return form([fields, poll], forbidden ? muted(forbidden) : submitButton("Save changes"), save);
+  return form([fields, poll], forbidden ? muted(forbidden) : [actions, submitButton("Save changes")], save);
 }
 
 /** The field of one setting, with its source. An empty field stands for "unset". */

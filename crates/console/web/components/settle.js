@@ -5,7 +5,7 @@ import { readAgain } from "../lib/dead-letter-scan.js";
 import { h, update } from "../lib/dom.js";
 import { count, plural, words } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
-import { whyUnmanaged } from "../lib/session.js";
+import { needsOwner } from "../lib/session.js";
 import { closeButton, failure, form, openDialog } from "./form.js";
 import { badge, button, field, muted, userText } from "./widgets.js";
 
@@ -75,8 +75,7 @@ export const causeLine = (cause) => h("p", {}, badge(words(cause.reason), "bad")
 /** The buttons that redrive and purge. @type {(selection: Selection) => Child} */
 export function settleButtons(selection) {
   const suffix = selection.places ? "…" : " all…";
-  const title = whyUnmanaged(selection.topic);
-  const grant = title ? { disabled: true, title } : {};
+  const grant = needsOwner(selection.topic);
   /** @type {(action: Action) => () => Promise<void>} */
   const open = (action) => () => settleDialog(action, selection);
   return [

@@ -56,10 +56,14 @@ function view(topic, { events, standing }) {
   return [...paths].map((path) => {
     const { standing: state, waiting } = standing.find((row) => row.path === path) ?? {};
     const [label, tone] = STANDINGS[state ?? ""] ?? [state, "plain"];
-    const title = path.includes("->") ? `Link ${path.replace("->", " → ")}` : `Group ${path.split("/")[1] ?? ""}`;
+    const group = path.split("/")[1] ?? "";
+    const title = path.includes("->") ? `Link ${path.replace("->", " → ")}` : `Group ${group}`;
     return card(
       title,
-      [list([...stored, ...events.filter((event) => event.path === path)]), waiting && waitReasons(topic, [waiting])],
+      [
+        list([...stored, ...events.filter((event) => event.path === path)]),
+        waiting && waitReasons(topic, group, [waiting]),
+      ],
       label && badge(label, tone),
     );
   });

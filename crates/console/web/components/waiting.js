@@ -2,24 +2,28 @@
 
 import { h } from "../lib/dom.js";
 import { plural, position, readable, size } from "../lib/format.js";
-import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
+import { isDeadLetterTopic, messageUrl } from "../lib/urls.js";
 import { muted } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Hold, Wait } from "../lib/types.js" */
 
-/** @type {(topic: string, waits: Wait[]) => Child} */
-export const waitReasons = (topic, waits) =>
+/** @type {(topic: string, group: string, waits: Wait[]) => Child} */
+export const waitReasons = (topic, group, waits) =>
   h(
     "div",
     { class: "contents" },
     waits.length > 0 &&
-      h("ul", { class: "problems", "aria-label": "Why messages wait" }, ...waits.map((wait) => reason(topic, wait))),
+      h(
+        "ul",
+        { class: "problems", "aria-label": "Why messages wait" },
+        ...waits.map((wait) => reason(topic, group, wait)),
+      ),
   );
 
-/** @type {(topic: string, wait: Wait) => HTMLElement} */
-function reason(topic, { reason, blocking, partitions = 1, partition, sequence, detail, remedy }) {
+/** @type {(topic: string, group: string, wait: Wait) => HTMLElement} */
+function reason(topic, group, { reason, blocking, partitions = 1, partition, sequence, detail, remedy }) {
   const tone = blocking ? "warn" : "plain";
   const text = h(
     "div",
@@ -34,7 +38,12 @@ function reason(topic, { reason, blocking, partitions = 1, partition, sequence, 
     ),
     remedy && h("p", {}, h("b", {}, "Remedy"), ": ", readable(remedy)),
   );
-  return h("li", { class: `notice ${tone}` }, text, sequence !== undefined && messageLink(topic, partition, sequence));
+  return h(
+    "li",
+    { class: `notice ${tone}` },
+    text,
+    sequence !== undefined && messageLink(topic, partition, sequence, group),
+  );
 }
 
 /** @type {(reader: Reader, topic: string) => Promise<Hold[]>} */
@@ -60,6 +69,6 @@ function holdNotice(topic, { reason, group, partition, seq, bytes }) {
   return h("p", { class: "notice warn" }, h("span", {}, text), messageLink(topic, partition, seq));
 }
 
-/** @type {(topic: string, partition: number, sequence: number) => HTMLElement} */
-const messageLink = (topic, partition, sequence) =>
-  h("a", { href: topicUrl(topic, "messages", partition, sequence) }, `Message ${position(partition, sequence)}`);
+/** @type {(topic: string, partition: number, sequence: number, group?: string) => HTMLElement} */
+const messageLink = (topic, partition, sequence, group) =>
+  h("a", { href: messageUrl(topic, partition, sequence, group) }, `Message ${position(partition, sequence)}`);

@@ -25,8 +25,11 @@ export const events = new EventTarget();
 /** @type {() => Staleness | undefined} */
 export const staleness = () => [...stale.values()][0];
 
+let refreshes = 0;
+
 /** Reloads everything now, for example after a change. @returns {void} */
 export function refresh() {
+  refreshes++;
   events.dispatchEvent(new Event("refresh"));
 }
 
@@ -122,7 +125,11 @@ export function live(signal, load, view, { once = false, isCostly = false } = {}
   void (async () => {
     for (let previousMs = 0; !signal.aborted;) {
       const started = performance.now();
+      const refreshesBefore = refreshes;
       if ((await attempt()) && once) return;
+      // A response that was in flight during a change may not show it.
+      if (refreshes !== refreshesBefore && !document.hidden) continue;
+
       // One slow response, such as during a failover, says nothing about the cost.
       const tookMs = performance.now() - started;
       const restMs = isCostly ? Math.min(REST_FACTOR * Math.min(previousMs, tookMs), REST_MAX_MS) : 0;

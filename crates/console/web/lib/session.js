@@ -52,3 +52,9 @@ export const owners = new Map();
  */
 export const whyUnmanaged = (topic) =>
   !identity.admin && owners.get(topic) !== identity.name && "Only the topic's owner or an admin can do this.";
+
+/** The attributes of a button that needs the topic's owner. @type {(topic: string) => ReturnType<typeof needs>} */
+export function needsOwner(topic) {
+  const title = whyUnmanaged(topic);
+  return title ? { disabled: true, title } : {};
+}

@@ -46,6 +46,8 @@
  * @property {Totals} totals
  * @property {string[]} unbalanced
  * @property {TopicRow[]} topics
+ * @property {{ topic: string, group: string, reason: string, depth: number }[]} [stalled]
+ * @property {number} [stalled_count]
  * @property {boolean} [stale]
  */
 
@@ -87,6 +89,9 @@
 /**
  * @typedef {object} GroupDetails
  * @property {string} group
+ * @property {boolean} [paused]
+ * @property {number} [consumers]
+ * @property {Worker[]} [workers]
  * @property {Wait[]} [waiting]
  * @property {number} in_flight
  * @property {number} scheduled
@@ -98,6 +103,11 @@
  * @property {{ member: string, held_messages: number, held_bytes: number }[]} members
  * @property {{ partition: number, floor: number, depth: number }[]} partitions
  * @property {{ partitions: Ownership[] }} [assignment] Only an exclusive group has one.
+ */
+
+/**
+ * @typedef {Record<"protocol" | "address" | "user" | "client", string> &
+ *   Record<"count" | "waiting" | "leases" | "last_poll_s", number>} Worker
  */
 
 /** @typedef {Balance & GroupDetails} Group */

@@ -16,6 +16,10 @@ import { queryString } from "./api.js";
 /** @type {(topic: string, ...rest: (string | number)[]) => string} */
 export const topicUrl = (topic, ...rest) => `#/topics/${[topic, ...rest].map(encodeURIComponent).join("/")}`;
 
+/** @type {(topic: string, partition: number, sequence: number, group?: string) => string} */
+export const messageUrl = (topic, partition, sequence, group) =>
+  topicUrl(topic, "messages", partition, sequence) + queryString({ group: group === "default" ? undefined : group });
+
 /** The current page with other parameters. @type {(query: Record<string, string | number | undefined>) => string} */
 export const withQuery = (query) => (location.hash.split("?")[0] ?? "") + queryString(query);
 

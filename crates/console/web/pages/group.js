@@ -1,21 +1,22 @@
 // One consumer group: its figures, consumers, backlog by partition, partition owners, and settings.
 
-import { groupFigures } from "../components/group.js";
+import { consumerCount, groupFigures, groupState } from "../components/group.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
-import { badge, card, code, copyButton, empty, figure, muted, pager, table } from "../components/widgets.js";
+import { badge, card, code, copyButton, empty, figure, muted, pager, table, userText } from "../components/widgets.js";
+import { groupButtons } from "../jobs/limits.js";
 import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, position, size } from "../lib/format.js";
+import { count, duration, plural, position, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { whyUnmanaged } from "../lib/session.js";
-import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Group, Ownership } from "../lib/types.js" */
+/** @import { Group, Ownership, Worker } from "../lib/types.js" */
 /** @import { Route } from "../lib/urls.js" */
 
 const ROWS_MAX = 16;
@@ -27,7 +28,10 @@ export function groupPage({ signal, topic, group, query }) {
   const page = Math.max(1, numberIn(query, "page") ?? 1);
   const path = topicPath(topic, "groups", group);
   /** @type {(reader: Reader) => Promise<Group>} */
-  const load = (reader) => reader.get(path);
+  const load = async (reader) => {
+    await topicId(topic, reader);
+    return reader.get(path);
+  };
   const figures = live(
     signal,
     async (reader) => ({ group: await load(reader), holds: await loadHolds(reader, topic) }),
@@ -36,17 +40,18 @@ export function groupPage({ signal, topic, group, query }) {
         topic,
         holds.filter((hold) => hold.group === group.group),
       ),
-      card("Balance", groupFigures(topic, group), group.assignment && badge("exclusive", "info")),
+      card("Balance", groupFigures(topic, group), [
+        group.assignment && badge("exclusive", "info"),
+        groupState(group),
+        groupButtons(topic, group),
+      ]),
       h("div", { class: "columns" }, consumers(group), backlog(topic, group)),
       group.assignment && [owners(group.assignment.partitions, page), joinCommand(topic, group.group)],
     ],
   );
   const settings = live(
     signal,
-    async (reader) => {
-      await topicId(topic, reader);
-      return { initial: await load(reader), schema: (await loadSchemas(reader)).group };
-    },
+    async (reader) => ({ initial: await load(reader), schema: (await loadSchemas(reader)).group }),
     (found) =>
       card("Settings", settingsForm({ signal, path, level: "group", forbidden: whyUnmanaged(topic), ...found })),
     { once: true },
@@ -58,15 +63,16 @@ export function groupPage({ signal, topic, group, query }) {
 const cutNote = (total) => total > ROWS_MAX && muted(`The top ${count(ROWS_MAX)} of ${count(total)}`);
 
 /** @type {(group: Group) => HTMLElement} */
-function consumers({ members, assignment }) {
+function consumers(group) {
+  const { members, assignment, workers = [] } = group;
   const owned = Map.groupBy(assignment?.partitions ?? [], ({ member }) => member);
   /** @type {Column<{ member: string }>} */
   const partitions = { title: "Partitions", cell: ({ member }) => ranges(owned.get(member) ?? []) };
   const none = empty(
-    "No connected consumers",
+    "No consumers",
     assignment
       ? "No partition has an owner until a consumer joins."
-      : "HTTP and SQS consumers hold leases without a connection, and are not listed.",
+      : "None is connected, holds a lease, or has polled in the last 30 seconds.",
   );
   const list = table(
     "Consumers",
@@ -79,8 +85,41 @@ function consumers({ members, assignment }) {
     members.toSorted((one, other) => other.held_messages - one.held_messages).slice(0, ROWS_MAX),
     ({ member }) => member,
   );
-  return card("Consumers", members.length ? list : none, cutNote(members.length));
+
+  const total = consumerCount(group);
+  const unlisted =
+    workers.length === 0 &&
+    total > members.length &&
+    muted(
+      `${plural(total - members.length, "HTTP or SQS worker")}. Only the topic's owner and admins see their addresses.`,
+    );
+  const lists = [members.length > 0 && list, workers.length > 0 && workerTable(workers), unlisted];
+  return card("Consumers", total > 0 ? lists : none, cutNote(Math.max(members.length, workers.length)));
 }
+
+/** @type {(workers: Worker[]) => HTMLElement} */
+const workerTable = (workers) =>
+  table(
+    "HTTP and SQS workers",
+    [
+      { title: "Worker", cell: workerName },
+      { title: "Leases", class: "number", cell: ({ leases }) => figure(leases) },
+      {
+        title: "Last poll",
+        class: "number",
+        cell: ({ waiting, last_poll_s }) =>
+          waiting > 0 || last_poll_s === 0 ? "now" : `${duration(last_poll_s * 1000)} ago`,
+      },
+    ],
+    workers.slice(0, ROWS_MAX),
+    ({ protocol, address, user, client }) => String([protocol, address, user, client]),
+  );
+
+/** @type {(worker: Worker) => Child} */
+const workerName = ({ protocol, address, user, client, count }) => [
+  h("div", {}, badge(protocol.toUpperCase()), " ", userText(client)),
+  muted(userText(user ? `${user}@${address}` : address), count > 1 && `, ${plural(count, "worker")}`),
+];
 
 /** Ascending partitions as `0–3, 8`, cut after a few ranges. @type {(owned: Ownership[]) => Child} */
 function ranges(owned) {
@@ -148,7 +187,7 @@ function joinCommand(topic, group) {
 }
 
 /** @type {(topic: string, group: Group) => HTMLElement} */
-function backlog(topic, { partitions }) {
+function backlog(topic, { group, partitions }) {
   const behind = partitions.filter(({ depth }) => depth > 0).sort((one, other) => other.depth - one.depth);
   const list = table(
     "Backlog by partition",
@@ -159,7 +198,7 @@ function backlog(topic, { partitions }) {
         title: "First unsettled",
         class: "number",
         cell: ({ partition, floor }) =>
-          h("a", { href: topicUrl(topic, "messages", partition, floor) }, position(partition, floor)),
+          h("a", { href: messageUrl(topic, partition, floor, group) }, position(partition, floor)),
       },
     ],
     behind.slice(0, ROWS_MAX),

@@ -5,7 +5,7 @@ import { chart, SPAN_MAX_MS } from "../components/chart.js";
 import { newTopicButton } from "../components/create.js";
 import { nodeTable } from "../components/nodes.js";
 import { problems } from "../components/problems.js";
-import { card, empty, figure, heading, muted, table } from "../components/widgets.js";
+import { badge, card, empty, figure, heading, muted, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -48,11 +48,36 @@ function view({ summary, cluster, broker }) {
     chart({ title: "Backlog", unit: backlog.at(-1)?.value === 1 ? "message" : "messages", color: "depth" }, backlog),
   ];
   return [
-    h("div", { class: "contents" }, problems({ broker, cluster, summary, linksLag: linksLag() })),
+    h(
+      "div",
+      { class: "contents" },
+      problems({ broker, cluster, summary, linksLag: linksLag() }),
+      stalledGroups(summary),
+    ),
     balance(summary),
     h("div", { class: "charts" }, charts),
     h("div", { class: "columns" }, backlogs(summary), card("Nodes", nodeTable(broker, cluster.members))),
   ];
+}
+
+/** @type {(summary: Summary) => Child} */
+function stalledGroups({ stalled = [], stalled_count = 0 }) {
+  const title = "Paused or blocked groups";
+  const list = table(
+    title,
+    [
+      {
+        title: "Group",
+        cell: ({ topic, group }) => h("a", { href: topicUrl(topic, "groups", group) }, `${topic}/${group}`),
+      },
+      { title: "Reason", class: "tight", cell: ({ reason }) => badge(reason, "warn") },
+      { title: "Backlog", class: "number", cell: ({ depth }) => figure(depth) },
+    ],
+    stalled,
+    ({ topic, group }) => `${topic}/${group}`,
+  );
+  const cut = stalled_count > stalled.length && muted(`The top ${count(stalled.length)} of ${count(stalled_count)}`);
+  return stalled.length > 0 && card(title, list, cut);
 }
 
 /** @type {(summary: Summary) => HTMLElement} */

@@ -1,16 +1,17 @@
 // A topic's first tab: its size, its groups and its children.
 
 import { newGroupButton } from "../components/create.js";
-import { groupFigures } from "../components/group.js";
+import { groupFigures, groupState } from "../components/group.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
 import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
+import { groupButtons } from "../jobs/limits.js";
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { rate } from "../lib/rates.js";
-import { identity } from "../lib/session.js";
+import { identity, owners } from "../lib/session.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -27,6 +28,7 @@ export function topicPage({ signal, topic, query }) {
     async (reader) => {
       /** @type {Topic} */
       const about = await reader.get(topicPath(topic));
+      owners.set(topic, about.owner);
       /** @type {{ groups: Group[] }} */
       const { groups } = await reader.get(topicPath(topic, "groups"));
       /** @type {{ children: ChildTopic[] }} */
@@ -44,6 +46,7 @@ export function topicPage({ signal, topic, query }) {
           card(
             ["Group ", h("a", { href: topicUrl(topic, "groups", group.group) }, group.group)],
             groupFigures(topic, group),
+            [groupState(group), groupButtons(topic, group)],
           ),
         ),
       pager({ page, size: GROUPS_PER_PAGE, total: groups.length }, (page) => withQuery({ page })),

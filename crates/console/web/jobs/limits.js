@@ -1,0 +1,68 @@
+// The buttons that pause, resume and limit a group.
+
+import { actionButton, changeDialog, closeButton, openDialog } from "../components/form.js";
+import { loadSchemas, settingsForm } from "../components/settings-form.js";
+import { button } from "../components/widgets.js";
+import { request, topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { live } from "../lib/live.js";
+import { needsOwner } from "../lib/session.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Group } from "../lib/types.js" */
+
+const LIMITS = ["rate_limit", "rate_interval_ms", "max_leases"];
+
+/** @type {(topic: string, group: Group) => Child} */
+export const groupButtons = (topic, { group, paused }) => [
+  limitsButton(topic, group),
+  paused ? resumeButton(topic, group) : button("Pause…", pauseDialog.bind(null, topic, group), needsOwner(topic)),
+];
+
+/** @type {(topic: string, group: string) => HTMLElement} */
+export const resumeButton = (topic, group) =>
+  actionButton("Resume the group", () => post(topic, group, "resume"), { class: "primary", ...needsOwner(topic) });
+
+/** @type {(topic: string, group: string, keys?: string[]) => HTMLElement} */
+export const limitsButton = (topic, group, keys = LIMITS) =>
+  button("Change limits…", limitsDialog.bind(null, topic, group, keys), needsOwner(topic));
+
+/** @type {(topic: string, group: string, action: string) => Promise<undefined>} */
+async function post(topic, group, action) {
+  await request("POST", topicPath(topic, "groups", group, action), { body: {} });
+}
+
+/** @type {(topic: string, group: string) => void} */
+function pauseDialog(topic, group) {
+  const effect =
+    "Its consumers get no more messages until you resume it. Running jobs finish, and publishing continues.";
+  changeDialog(`Pause group ${group}`, h("p", {}, effect), "Pause", () => post(topic, group, "pause"));
+}
+
+/** @type {(topic: string, group: string, keys: string[]) => void} */
+function limitsDialog(topic, group, keys) {
+  const path = topicPath(topic, "groups", group);
+  const closed = new AbortController();
+  const { signal } = closed;
+
+  const content = live(
+    signal,
+    async (reader) => ({ initial: /** @type {Group} */ (await reader.get(path)), all: await loadSchemas(reader) }),
+    ({ initial, all }) => {
+      const schema = Object.fromEntries(Object.entries(all.group).filter(([key]) => keys.includes(key)));
+      return settingsForm({
+        signal,
+        path,
+        level: "group",
+        initial,
+        schema,
+        forbidden: false,
+        actions: closeButton("Close"),
+      });
+    },
+    { once: true },
+  );
+  openDialog(`Limits of group ${group}`, content).addEventListener("close", () => {
+    closed.abort();
+  });
+}
