@@ -305,3 +305,22 @@ def test_time_zone_and_singular(browser, node):
         page.goto(f"{node.console}#/topics/orders/messages/0/1")
         expect(fact(page, "Stored")).to_contain_text("GMT+5:30")
         expect(page.locator(".timeline time")).to_contain_text("GMT+5:30")
+
+
+def test_priorities(page, node):
+    page.goto(node.console)
+    page.get_by_role("button", name="Create a topic").click()
+    page.get_by_label("Name").fill("orders")
+    page.get_by_label("Highest priority").fill("3")
+    page.keyboard.press("Enter")
+    expect(fact(page, "Priorities")).to_have_text("0 to 3")
+    publish(node, "orders", [{"payload": 1}] * 5)
+
+    page.get_by_role("button", name="Publish a message").click()
+    page.get_by_label("Priority").fill("2")
+    page.keyboard.press("Enter")
+    page.get_by_role("link", name="Follow this message").click()
+    expect(fact(page, "Priority")).to_have_text("2")
+
+    page.goto(f"{node.console}#/topics/orders/groups/default")
+    expect(page.get_by_role("group", name="Backlog by priority").get_by_role("link")).to_have_text(["2:1", "0:1"])

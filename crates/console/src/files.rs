@@ -30,6 +30,7 @@ const FILES: &[(&str, &str)] = files![
     "components/widgets.js",
     "icon.svg",
     "jobs/limits.js",
+    "jobs/publish.js",
     "lib/api.js",
     "lib/bytes.js",
     "lib/dead-letter-scan.js",

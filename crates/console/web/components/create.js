@@ -4,12 +4,11 @@ import { ApiError, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { needs } from "../lib/session.js";
 import { topicUrl } from "../lib/urls.js";
-import { closeButton, form, openDialog, submitButton } from "./form.js";
+import { closeButton, form, NAME_HINT, nameIn, nameInput, openDialog, select, submitButton } from "./form.js";
 import { button, field } from "./widgets.js";
 
 /** The preset `standard`, for a cluster that has not finished its upgrade to `apply_version` 3. */
 const STANDARD = { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 };
-const NAME_HINT = "Letters, digits, dots, hyphens and underscores.";
 
 /** @type {() => HTMLElement} */
 export const newTopicButton = () => button("Create a topic", newTopicDialog, { class: "primary", ...needs("create") });
@@ -23,6 +22,7 @@ function newTopicDialog() {
   const name = nameInput();
   const preset = select({ standard: "standard", simple: "simple" });
   const partitions = h("input", { type: "number", min: 1, max: 1024, placeholder: "Default" });
+  const priority = h("input", { type: "number", min: 0, max: 255, placeholder: "No priorities" });
   const attempts = h("input", { type: "number", min: 0, max: 1000, placeholder: "Default" });
   const defaultGroup = select({ now: "Create it now", later: "Omit it" });
   const fields = [
@@ -33,6 +33,11 @@ function newTopicDialog() {
       "Standard has order by key, five attempts and backoff. Simple has no order, attempt limit or backoff.",
     ),
     field("Partitions", partitions, "You can add more later."),
+    field(
+      "Highest priority",
+      priority,
+      "It cannot be changed later. Each priority is one partition, so leave Partitions empty.",
+    ),
     field("Attempts", attempts, "A message that fails this often becomes a dead letter. 0 means no limit."),
     field("Default group", defaultGroup, "Omit it if all consumers use other groups, or its backlog only grows."),
   ];
@@ -41,6 +46,7 @@ function newTopicDialog() {
     const body = {
       name: name.value.trim(),
       ...(partitions.value && { partitions: partitions.valueAsNumber }),
+      ...(priority.value && { max_priority: priority.valueAsNumber }),
       ...(attempts.value && { max_attempts: attempts.valueAsNumber }),
       ...(defaultGroup.value === "later" && { default_group: false }),
     };
@@ -73,20 +79,10 @@ function newGroupDialog(topic) {
   ];
 
   const create = async () => {
-    const group = name.value.trim();
-    // The browser removes such a segment, so the request would go to another route.
-    if (["", ".", ".."].includes(group)) throw new Error(`"${group}" is not a valid name.`);
-
+    const group = nameIn(name);
     await request("PUT", topicPath(topic, "groups", group), { body: { start: start.value } });
     location.hash = topicUrl(topic, "groups", group);
     return undefined;
   };
   openDialog("Create a group", form(fields, [closeButton("Cancel"), submitButton("Create")], create));
 }
-
-/** @type {() => HTMLInputElement} */
-const nameInput = () => h("input", { required: true, autocapitalize: "none", spellcheck: "false" });
-
-/** @type {(labels: Record<string, string>) => HTMLSelectElement} */
-const select = (labels) =>
-  h("select", {}, ...Object.entries(labels).map(([value, label]) => h("option", { value }, label)));

@@ -3,7 +3,7 @@
 import { h } from "../lib/dom.js";
 import { readable } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
-import { button } from "./widgets.js";
+import { button, field } from "./widgets.js";
 
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
 
@@ -94,4 +94,46 @@ export function actionButton(label, action, attributes) {
     refresh();
   };
   return button(label, run, { "data-key": label, ...attributes });
+}
+
+export const NAME_HINT = "Letters, digits, dots, hyphens and underscores.";
+
+/** @type {() => HTMLInputElement} */
+export const nameInput = () => h("input", { required: true, autocapitalize: "none", spellcheck: "false" });
+
+/** A name that will be part of a request's path. @type {(input: HTMLInputElement) => string} */
+export function nameIn(input) {
+  const name = input.value.trim();
+  // The browser removes such a segment, so the request would go to another route.
+  if (["", ".", ".."].includes(name)) throw new Error(`"${name}" is not a valid name.`);
+  return name;
+}
+
+/** @type {(labels: Record<string, string>, current?: string) => HTMLSelectElement} */
+export const select = (labels, current) =>
+  h(
+    "select",
+    {},
+    ...Object.entries(labels).map(([value, label]) => h("option", { value, selected: value === current }, label)),
+  );
+
+const UNITS = { 1000: "seconds", 60_000: "minutes", 3_600_000: "hours", 86_400_000: "days" };
+
+/** A number with a choice of units. @type {(label: string, ms: number) => { element: HTMLElement, ms: () => number }} */
+export function durationField(label, ms) {
+  const length = Object.keys(UNITS).findLast((length) => ms > 0 && ms % Number(length) === 0) ?? "1000";
+  const amount = h("input", {
+    type: "number",
+    min: 0,
+    max: 1e8,
+    step: "any",
+    required: true,
+    value: ms / Number(length),
+  });
+  const unit = select(UNITS, length);
+
+  return {
+    element: h("div", { class: "fields" }, field(label, amount), field("Unit", unit)),
+    ms: () => Math.round(amount.valueAsNumber * Number(unit.value)),
+  };
 }

@@ -31,6 +31,7 @@ export function messageCards(message) {
   const { key, key_encoding, headers = [] } = message;
   const details = facts(
     ["Key", key === undefined ? muted("none") : textOrHex(key, key_encoding)],
+    message.priority !== undefined && ["Priority", String(message.priority)],
     ["Size", size(message.payload_bytes)],
     ["Stored", dateTime(message.timestamp * 1000)],
   );

@@ -3,6 +3,7 @@
 import { authorization, owners, signOut } from "./session.js";
 
 /** @import { Reader } from "./live.js" */
+/** @import { Topic } from "./types.js" */
 
 /** A failed request. */
 export class ApiError extends Error {
@@ -86,12 +87,18 @@ function parse(text) {
 const UNKNOWN_OUTCOME = " The change may have been applied.";
 
 /**
- * What tells a topic from an earlier or later one of the same name. It also records the owner.
+ * Reads a topic with only one partition's figures, and records its owner.
+ * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<Topic>}
+ */
+export async function loadTopic(topic, reader) {
+  /** @type {Topic} */
+  const about = await reader.get(topicPath(topic), { partition: 0 });
+  owners.set(topic, about.owner);
+  return about;
+}
+
+/**
+ * What tells a topic from an earlier or later one of the same name.
  * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<string>}
  */
-export async function topicId(topic, reader) {
-  /** @type {{ id: string, owner?: string }} */
-  const { id, owner } = await reader.get(topicPath(topic), { partition: 0 });
-  owners.set(topic, owner);
-  return id;
-}
+export const topicId = async (topic, reader) => (await loadTopic(topic, reader)).id;

@@ -47,7 +47,7 @@ export const needs = (action, topic) =>
 export const owners = new Map();
 
 /**
- * Why the user cannot manage a topic, or false if it can. Call `topicId` first.
+ * Why the user cannot manage a topic, or false if it can. Call `loadTopic` first.
  * @type {(topic: string) => string | false}
  */
 export const whyUnmanaged = (topic) =>

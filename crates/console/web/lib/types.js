@@ -60,6 +60,8 @@
 /**
  * @typedef {object} Topic
  * @property {string} name
+ * @property {string} id
+ * @property {number} [max_priority]
  * @property {string} [preset]
  * @property {number} [unread]
  * @property {number} retention_ms
@@ -122,9 +124,23 @@
  * @property {number} timestamp
  * @property {string} payload
  * @property {number} payload_bytes
+ * @property {number} [priority]
  * @property {string} [key]
  * @property {string} [key_encoding]
  * @property {{ name: string, name_encoding?: string, value: string, value_encoding?: string }[]} [headers]
+ */
+
+/**
+ * A message of a batch or a schedule.
+ * @typedef {object} Outgoing
+ * @property {string} payload
+ * @property {"base64"} payload_encoding
+ * @property {string} [key]
+ * @property {string} [key_encoding]
+ * @property {Record<string, string>} [headers]
+ * @property {number} [partition]
+ * @property {number} [priority]
+ * @property {number} [delay_ms]
  */
 
 /**

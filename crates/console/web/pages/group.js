@@ -6,7 +6,7 @@ import { detailHeading } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
 import { badge, card, code, copyButton, empty, figure, muted, pager, table, userText } from "../components/widgets.js";
 import { groupButtons } from "../jobs/limits.js";
-import { topicId, topicPath } from "../lib/api.js";
+import { loadTopic, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, plural, position, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -16,7 +16,7 @@ import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Group, Ownership, Worker } from "../lib/types.js" */
+/** @import { Group, Ownership, Topic, Worker } from "../lib/types.js" */
 /** @import { Route } from "../lib/urls.js" */
 
 const ROWS_MAX = 16;
@@ -27,15 +27,12 @@ const OWNERS_PER_PAGE = 32;
 export function groupPage({ signal, topic, group, query }) {
   const page = Math.max(1, numberIn(query, "page") ?? 1);
   const path = topicPath(topic, "groups", group);
-  /** @type {(reader: Reader) => Promise<Group>} */
-  const load = async (reader) => {
-    await topicId(topic, reader);
-    return reader.get(path);
-  };
+  /** @type {(reader: Reader) => Promise<{ about: Topic, group: Group }>} */
+  const load = async (reader) => ({ about: await loadTopic(topic, reader), group: await reader.get(path) });
   const figures = live(
     signal,
-    async (reader) => ({ group: await load(reader), holds: await loadHolds(reader, topic) }),
-    ({ group, holds }) => [
+    async (reader) => ({ ...(await load(reader)), holds: await loadHolds(reader, topic) }),
+    ({ about, group, holds }) => [
       holdNotices(
         topic,
         holds.filter((hold) => hold.group === group.group),
@@ -45,13 +42,13 @@ export function groupPage({ signal, topic, group, query }) {
         groupState(group),
         groupButtons(topic, group),
       ]),
-      h("div", { class: "columns" }, consumers(group), backlog(topic, group)),
+      h("div", { class: "columns" }, consumers(group), backlog(about, group)),
       group.assignment && [owners(group.assignment.partitions, page), joinCommand(topic, group.group)],
     ],
   );
   const settings = live(
     signal,
-    async (reader) => ({ initial: await load(reader), schema: (await loadSchemas(reader)).group }),
+    async (reader) => ({ initial: (await load(reader)).group, schema: (await loadSchemas(reader)).group }),
     (found) =>
       card("Settings", settingsForm({ signal, path, level: "group", forbidden: whyUnmanaged(topic), ...found })),
     { once: true },
@@ -186,13 +183,16 @@ function joinCommand(topic, group) {
   );
 }
 
-/** @type {(topic: string, group: Group) => HTMLElement} */
-function backlog(topic, { group, partitions }) {
-  const behind = partitions.filter(({ depth }) => depth > 0).sort((one, other) => other.depth - one.depth);
+/** @type {(topic: Topic, group: Group) => HTMLElement} */
+function backlog({ name: topic, max_priority }, { group, partitions }) {
+  const title = max_priority ? "Backlog by priority" : "Backlog by partition";
+  const order = max_priority ? "partition" : "depth";
+  const behind = partitions.filter(({ depth }) => depth > 0).sort((one, other) => other[order] - one[order]);
+
   const list = table(
-    "Backlog by partition",
+    title,
     [
-      { title: "Partition", cell: ({ partition }) => String(partition) },
+      { title: max_priority ? "Priority" : "Partition", cell: ({ partition }) => String(partition) },
       { title: "Backlog", class: "number", cell: ({ depth }) => count(depth) },
       {
         title: "First unsettled",
@@ -205,5 +205,5 @@ function backlog(topic, { group, partitions }) {
     ({ partition }) => String(partition),
   );
   const none = empty("No backlog", "This group has settled every message.");
-  return card("Backlog by partition", behind.length ? list : none, cutNote(behind.length));
+  return card(title, behind.length ? list : none, cutNote(behind.length));
 }

@@ -70,7 +70,7 @@ function description(topic) {
     ["Retained", count(sum((partition) => partition.last_seq + 1 - partition.first_seq))],
     unread !== undefined && ["Unread", count(unread)],
     ["Size", size(sum((partition) => partition.size_bytes))],
-    ["Partitions", count(partitions.length)],
+    topic.max_priority ? ["Priorities", `0 to ${topic.max_priority}`] : ["Partitions", count(partitions.length)],
     preset !== undefined && ["Preset", preset],
     ["Retention", retention_ms ? duration(retention_ms) : "forever"],
     schema_version > 0 && ["Schema", `version ${count(schema_version)}`],

@@ -1,0 +1,121 @@
+// The fields of a message to send, and the dialog that publishes one.
+
+import { closeButton, durationField, form, openDialog, submitButton } from "../components/form.js";
+import { field } from "../components/widgets.js";
+import { request, topicPath } from "../lib/api.js";
+import { decode, fromBase64, toBase64 } from "../lib/bytes.js";
+import { h } from "../lib/dom.js";
+import { position } from "../lib/format.js";
+import { refresh } from "../lib/live.js";
+import { messageUrl } from "../lib/urls.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Outgoing, Topic } from "../lib/types.js" */
+
+/** @type {Outgoing} */
+const EXAMPLE = { payload: toBase64('{"hello": "world"}'), payload_encoding: "base64" };
+
+/** @type {(topic: string) => void} */
+export function publishDialog(topic) {
+  const message = messageFields(topic);
+  const delay = durationField("Delay", 0);
+  const publish = publisher(topic);
+
+  const submit = () => publish({ ...message.read(), delay_ms: delay.ms() || undefined });
+  openDialog(
+    `Publish to ${topic}`,
+    form([message.fields, delay.element], [closeButton("Close"), submitButton("Publish")], submit),
+  );
+}
+
+/**
+ * Returns a function that publishes a message and links to it. Sending the same message again after a failure repeats
+ * its idempotency key, so it cannot be stored twice.
+ * @type {(topic: string, group?: string) => (message: Outgoing) => Promise<Child>}
+ */
+export function publisher(topic, group) {
+  let unconfirmed = { json: "", id: "" };
+  return async (message) => {
+    const json = JSON.stringify(message);
+    if (json !== unconfirmed.json) unconfirmed = { json, id: crypto.getRandomValues(new Uint32Array(4)).join("-") };
+
+    const body = { messages: [{ ...message, idempotency_key: unconfirmed.id }] };
+    /** @type {{ messages: [{ partition: number, offset: number }] }} */
+    const { messages } = await request("POST", topicPath(topic, "produce", "batch"), { body });
+    unconfirmed.json = "";
+    refresh();
+
+    const [{ partition, offset }] = messages;
+    const link = h("a", { href: messageUrl(topic, partition, offset + 1, group) }, "Follow this message");
+    return [`Stored as message ${position(partition, offset + 1)}. `, link];
+  };
+}
+
+/**
+ * A field cannot hold all bytes, so `read` returns the parts of `initial` that were not edited as they are.
+ * @type {(topic: string, initial?: Outgoing) => { fields: Child, read: () => Outgoing }}
+ */
+export function messageFields(topic, initial = EXAMPLE) {
+  const { text, isValid } = decode(fromBase64(initial.payload), { isCut: false });
+  const lines = Object.entries(initial.headers ?? {}).map(([name, value]) => `${name}: ${value}`);
+  const payload = h("textarea", { rows: 4, required: true, spellcheck: "false" }, isValid ? text : initial.payload);
+  const key = h("input", { spellcheck: "false", value: initial.key });
+  const headers = h("textarea", { rows: 2, spellcheck: "false" }, lines.join("\n"));
+  const priority = h("input", { type: "number", min: 0, max: 255, placeholder: 0, value: initial.priority });
+
+  const fields = [
+    field("Payload", payload, !isValid && "In Base64, because it is not text."),
+    field(
+      "Key",
+      key,
+      initial.key_encoding
+        ? "In Base64, because it is not text."
+        : "Optional. Related messages share a key, such as a customer's id.",
+    ),
+    field("Headers", headers, "Optional. Write one per line, as name: value."),
+    priorityField(topic, priority),
+  ];
+
+  const shown = { payload: payload.value, key: key.value, headers: headers.value, priority: priority.value };
+  const read = () => ({
+    ...initial,
+    ...(payload.value !== shown.payload && { payload: isValid ? toBase64(payload.value) : payload.value }),
+    ...(key.value !== shown.key && { key: key.value || undefined }),
+    ...(headers.value !== shown.headers && { headers: parseHeaders(headers.value) }),
+    ...(priority.value !== shown.priority && { priority: Number(priority.value), partition: undefined }),
+  });
+  return { fields, read };
+}
+
+/** It appears if the topic has priorities, or if that cannot be read. @type {(topic: string, input: HTMLInputElement) => HTMLElement} */
+function priorityField(topic, input) {
+  const element = field("Priority", input, "Higher priorities are delivered first.");
+  element.hidden = true;
+
+  request("GET", topicPath(topic), { query: { partition: 0 } }).then(
+    (/** @type {Topic} */ { max_priority = 0 }) => {
+      input.max = String(max_priority);
+      input.placeholder = `0 to ${max_priority}`;
+      element.hidden = max_priority === 0;
+    },
+    () => (element.hidden = false),
+  );
+  return element;
+}
+
+/** @type {(text: string) => Record<string, string>} */
+function parseHeaders(text) {
+  const pairs = text.split("\n").flatMap(parseHeader);
+  for (const [name, same] of Map.groupBy(pairs, ([name]) => name)) {
+    if (same.length > 1) throw new Error(`The header ${name} is repeated. Give each name only once.`);
+  }
+  return Object.fromEntries(pairs);
+}
+
+/** @type {(line: string) => [string, string][]} */
+function parseHeader(line) {
+  if (!line.trim()) return [];
+  const colon = line.indexOf(":");
+  if (colon < 0) throw new Error(`This header has no colon: ${line}`);
+  return [[line.slice(0, colon).trim(), line.slice(colon + 1).trim()]];
+}
