@@ -9,6 +9,7 @@ import { groupPage } from "./pages/group.js";
 import { messagePage } from "./pages/message.js";
 import { messagesPage } from "./pages/messages.js";
 import { overviewPage } from "./pages/overview.js";
+import { schedulesPage, topicSchedulesPage } from "./pages/schedules.js";
 import { settingsPage } from "./pages/settings.js";
 import { signIn } from "./pages/sign-in.js";
 import { snippetsPage } from "./pages/snippets.js";
@@ -28,12 +29,14 @@ const PAGES = [
   ["/?", overviewPage],
   ["/topics", topicsPage],
   ["/dead-letters", deadLetterTopicsPage],
+  ["/schedules", schedulesPage],
   [TOPIC, topicPage],
   [`${TOPIC}/groups/(?<group>${NAME})`, groupPage],
   [`${TOPIC}/messages`, messagesPage],
   [`${TOPIC}/messages/${MESSAGE}`, messagePage],
   [`${TOPIC}/dead-letters`, deadLettersPage],
   [`${TOPIC}/dead-letters/${MESSAGE}`, deadLetterPage],
+  [`${TOPIC}/schedules`, topicSchedulesPage],
   [`${TOPIC}/settings`, settingsPage],
   [`${TOPIC}/snippets`, snippetsPage],
 ];

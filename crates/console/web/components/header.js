@@ -16,6 +16,7 @@ const SECTIONS = [
   ["Overview", "#/"],
   ["Topics", "#/topics"],
   ["Dead letters", "#/dead-letters"],
+  ["Schedules", "#/schedules"],
 ];
 
 /** @type {() => HTMLElement} */

@@ -13,6 +13,7 @@ const TABS = [
   ["Groups", []],
   ["Messages", ["messages"]],
   ["Dead letters", ["dead-letters"]],
+  ["Schedules", ["schedules"]],
   ["Settings", ["settings"]],
   ["Snippets", ["snippets"]],
 ];

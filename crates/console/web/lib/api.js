@@ -53,7 +53,7 @@ export async function request(method, path, { query = {}, body, signal, login } 
   } catch {
     throw new ApiError(`Cannot reach the node.${method === "GET" ? "" : UNKNOWN_OUTCOME}`, 0);
   }
-  const json = parse(text);
+  const json = response.status === 204 ? {} : parse(text);
   if (response.ok && json) return /** @type {T} */ (json);
   if (response.status === 401 && credentials && !login) signOut();
   const { error, outcome, stale } = /** @type {{ error?: string, outcome?: string, stale?: boolean }} */ (json ?? {});

@@ -171,4 +171,21 @@
 
 /** @typedef {{ running: (Counts & { action: string, remaining: number, waiting_for: string | null }) | null }} Progress */
 
+/**
+ * @typedef {object} Schedule
+ * @property {string} topic
+ * @property {string} name
+ * @property {string | null} cron
+ * @property {string | null} time_zone
+ * @property {number | null} interval_ms
+ * @property {number | null} next_at_ms
+ * @property {number | null} last_at_ms
+ * @property {number | null} last_partition
+ * @property {number | null} last_offset
+ * @property {number} published
+ * @property {number} missed
+ * @property {string | null} blocked
+ * @property {Outgoing} [message] Absent without the `consume` grant.
+ */
+
 export {};

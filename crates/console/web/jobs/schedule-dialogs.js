@@ -1,0 +1,107 @@
+// The dialogs that create, change and delete a schedule.
+
+import { actionButton, changeDialog, durationField, NAME_HINT, nameIn, nameInput, select } from "../components/form.js";
+import { button, field } from "../components/widgets.js";
+import { ApiError, request, topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { needs } from "../lib/session.js";
+import { messageFields } from "./publish.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Schedule } from "../lib/types.js" */
+
+/** @type {(topic: string) => HTMLElement} */
+export const newScheduleButton = (topic) =>
+  button("Create a schedule", createDialog.bind(null, topic), needs("produce", topic));
+
+/** @type {(schedule: Schedule) => Child} */
+export const scheduleButtons = ({ topic, name }) => [
+  // A change sends the message again, so it must be readable.
+  actionButton("Change…", () => editDialog(topic, name), { ...needs("consume", topic), ...needs("produce", topic) }),
+  button("Delete…", deleteDialog.bind(null, topic, name), { class: "danger", ...needs("produce", topic) }),
+];
+
+/** @type {(topic: string) => void} */
+function createDialog(topic) {
+  const name = nameInput();
+  const { fields, save } = editor(topic, {});
+
+  changeDialog("Create a schedule", [field("Name", name, NAME_HINT), fields], "Create", async () => {
+    const path = topicPath(topic, "schedules", nameIn(name));
+    if (await exists(path)) throw new Error("A schedule of this name exists. Change it, or choose another name.");
+    return save(path);
+  });
+}
+
+/** @type {(path: string) => Promise<boolean>} */
+async function exists(path) {
+  try {
+    await request("GET", path);
+    return true;
+  } catch (error) {
+    if (error instanceof ApiError && error.status === 404) return false;
+    throw error;
+  }
+}
+
+/** @type {(topic: string, name: string) => Promise<void>} */
+async function editDialog(topic, name) {
+  const path = topicPath(topic, "schedules", name);
+  /** @type {Schedule} */
+  const current = await request("GET", path, { query: { payload_encoding: "base64" } });
+  if (!current.message) throw new Error("Changing a schedule here needs the consume grant.");
+  // A second click may have opened it already.
+  if (document.querySelector("dialog[open]")) return;
+
+  const { fields, save } = editor(topic, current);
+  changeDialog(`Change schedule ${name}`, fields, "Save", () => save(path));
+}
+
+/** @type {(topic: string, current: Partial<Schedule>) => { fields: Child, save: (path: string) => Promise<undefined> }} */
+function editor(topic, current) {
+  const kind = select(
+    { cron: "By a cron expression", interval: "At an interval" },
+    current.interval_ms ? "interval" : "cron",
+  );
+  const cron = h("input", {
+    required: true,
+    spellcheck: "false",
+    value: current.cron ?? "",
+    placeholder: "0 9 * * MON-FRI",
+  });
+  const zone = h("input", { required: true, spellcheck: "false", value: current.time_zone ?? "UTC" });
+  const interval = durationField("Every", current.interval_ms ?? 60_000);
+  const message = messageFields(topic, current.message);
+
+  const calendar = h(
+    "div",
+    { class: "fields" },
+    field("Cron expression", cron, "Minute, hour, day, month, weekday."),
+    field("Time zone", zone, "Such as Europe/Berlin."),
+  );
+  const timing = h("div");
+  const showTiming = () => {
+    timing.replaceChildren(kind.value === "cron" ? calendar : interval.element);
+  };
+  kind.onchange = showTiming;
+  showTiming();
+
+  /** @type {(path: string) => Promise<undefined>} */
+  const save = async (path) => {
+    const times =
+      kind.value === "cron"
+        ? { cron: cron.value.trim(), time_zone: zone.value.trim() }
+        : { interval_ms: interval.ms() };
+    await request("PUT", path, { body: { ...times, message: message.read() } });
+  };
+  return { fields: [field("Repeat", kind), timing, message.fields], save };
+}
+
+/** @type {(topic: string, name: string) => void} */
+function deleteDialog(topic, name) {
+  const effect = h("p", {}, `It publishes no more messages to ${topic}. Those that it has published stay.`);
+  changeDialog(`Delete schedule ${name}`, effect, "Delete", async () => {
+    await request("DELETE", topicPath(topic, "schedules", name));
+    return undefined;
+  });
+}

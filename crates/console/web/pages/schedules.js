@@ -1,0 +1,80 @@
+// The lists of schedules: those of one topic, and all of them.
+
+import { topicFrame } from "../components/topic-frame.js";
+import { card, empty, facts, figure, heading, muted, pageLink, pager, userText } from "../components/widgets.js";
+import { newScheduleButton, scheduleButtons } from "../jobs/schedule-dialogs.js";
+import { topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { dateTime, duration, readable } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { messageUrl, numberIn, topicUrl, withQuery } from "../lib/urls.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Schedule } from "../lib/types.js" */
+/** @import { Route } from "../lib/urls.js" */
+
+/** @typedef {{ schedules: Schedule[], next_page_token: string }} Page */
+
+const PAGE_SIZE = 20;
+
+/** @type {(route: Route) => Child} */
+export function topicSchedulesPage({ signal, topic, query }) {
+  const page = Math.max(1, numberIn(query, "page") ?? 1);
+  /** @type {(all: Page) => Child} */
+  const view = ({ schedules }) => [
+    schedules.length === 0 && none("A schedule publishes a stored message by a cron expression, or at an interval."),
+    schedules.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE).map((schedule) => scheduleCard(schedule.name, schedule)),
+    pager({ page, size: PAGE_SIZE, total: schedules.length }, (page) => withQuery({ page })),
+  ];
+
+  const list = live(signal, (reader) => reader.get(topicPath(topic, "schedules")), view, { isCostly: true });
+  return topicFrame(topic, "Schedules", h("div", { class: "row" }, newScheduleButton(topic)), list);
+}
+
+/** @type {(route: Route) => Child} */
+export function schedulesPage({ signal, query }) {
+  const token = query.get("page_token") ?? undefined;
+  /** @type {(schedule: Schedule) => Child} */
+  const title = ({ topic, name }) => [h("a", { href: topicUrl(topic, "schedules") }, topic), ` / ${name}`];
+  /** @type {(page: Page) => Child} */
+  const view = ({ schedules, next_page_token: next }) => [
+    schedules.length === 0 && none("Create one on the Schedules tab of a topic."),
+    schedules.map((schedule) => scheduleCard(title(schedule), schedule)),
+    (token ?? next) &&
+      h(
+        "nav",
+        { class: "pager", "aria-label": "Pages" },
+        pageLink("First", token !== undefined && withQuery({})),
+        pageLink("Next", next !== "" && withQuery({ page_token: next })),
+      ),
+  ];
+
+  const list = live(signal, (reader) => reader.get("v1/schedules", { limit: PAGE_SIZE, page_token: token }), view);
+  return [heading("Schedules"), list];
+}
+
+/** @type {(hint: string) => HTMLElement} */
+const none = (hint) => h("div", { class: "card" }, empty("No schedules", hint));
+
+/** @type {(title: Child, schedule: Schedule) => HTMLElement} */
+function scheduleCard(title, schedule) {
+  const { topic, name, cron, time_zone, interval_ms, next_at_ms, blocked } = schedule;
+  const figures = facts(
+    ["Repeats", cron ? [userText(cron), ` in ${time_zone ?? "UTC"}`] : `every ${duration(interval_ms ?? 0)}`],
+    ["Next", next_at_ms === null ? muted("never") : dateTime(next_at_ms)],
+    ["Last", lastJob(schedule)],
+    ["Published", figure(schedule.published)],
+    ["Missed", figure(schedule.missed)],
+  );
+
+  const obstacle = blocked && h("p", { class: "notice warn" }, `Blocked: ${readable(blocked)}`);
+  const element = card(title, [figures, obstacle], scheduleButtons(schedule));
+  element.dataset.key = `${topic}/${name}`;
+  return element;
+}
+
+/** @type {(schedule: Schedule) => Child} */
+function lastJob({ topic, last_at_ms, last_partition, last_offset }) {
+  if (last_at_ms === null || last_partition === null || last_offset === null) return muted("never");
+  return h("a", { href: messageUrl(topic, last_partition, last_offset + 1) }, dateTime(last_at_ms));
+}

@@ -1,0 +1,72 @@
+"""Listing, creating, changing and deleting schedules."""
+
+import pytest
+from playwright.sync_api import expect
+
+from browser import create
+from test_messages import raw
+from test_topics import fact
+
+PATH = "/v1/topics/orders/schedules/report"
+
+
+def test_schedule_lifecycle(page, node):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders/schedules")
+    page.get_by_role("button", name="Create a schedule").click()
+    page.get_by_label("Name").fill("report")
+    page.get_by_label("Cron expression").fill("0 9 29 2 *")
+    page.get_by_label("Time zone").fill("Mars/Olympus")
+    page.keyboard.press("Enter")
+    expect(page.locator("dialog .notice.bad")).to_contain_text("Mars/Olympus")
+    page.get_by_label("Time zone").fill("Europe/Berlin")
+    page.keyboard.press("Enter")
+    expect(fact(page, "Repeats")).to_have_text("0 9 29 2 * in Europe/Berlin")
+
+    page.goto(f"{node.console}#/schedules")
+    page.get_by_role("button", name="Change").click()
+    page.get_by_label("Repeat").select_option("interval")
+    page.get_by_label("Unit").select_option("seconds")
+    page.get_by_label("Payload").fill("tick")
+    page.get_by_role("button", name="Save").click()
+    expect(fact(page, "Repeats")).to_have_text("every 1 s")
+    fact(page, "Last").get_by_role("link").click()
+    expect(page.locator("pre")).to_have_text("tick")
+
+    page.go_back()
+    page.get_by_role("button", name="Delete").click()
+    page.get_by_role("button", name="Delete", exact=True).click()
+    expect(page.get_by_text("No schedules")).to_be_visible()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+@pytest.mark.parametrize("data", [b"\xff\x00", b'{"n":\r\n9007199254740993}'], ids=["binary", "JSON"])
+def test_new_timing_keeps_the_message(page, node, data):
+    create(node, "orders", partitions=4, max_priority=3)
+    message = raw(data, key="a\nb", headers={"a:b": " c "}, ttl_ms=5000, priority=2)
+    before = node.http("PUT", f"{PATH}?payload_encoding=base64", {"interval_ms": 3_600_000, "message": message}).json()
+
+    page.goto(f"{node.console}#/schedules")
+    page.get_by_role("button", name="Change").click()
+    page.get_by_label("Every").fill("2")
+    page.keyboard.press("Enter")
+
+    expect(fact(page, "Repeats")).to_have_text("every 2 h")
+    assert node.http("GET", f"{PATH}?payload_encoding=base64").json()["message"] == before["message"]
+
+
+def test_paging_and_a_taken_name(page, node):
+    create(node, "orders")
+    for number in range(21):
+        node.http("PUT", f"{PATH}{number:02}", {"cron": "@yearly", "message": {"payload": 1}})
+
+    for path, title in [("schedules", "orders / report20"), ("topics/orders/schedules", "report20")]:
+        page.goto(f"{node.console}#/{path}")
+        page.get_by_role("link", name="Next").click()
+        expect(page.get_by_role("heading", level=2)).to_have_text([title])
+
+    page.get_by_role("button", name="Create a schedule").click()
+    page.get_by_label("Name").fill("report00")
+    page.get_by_label("Cron expression").fill("@daily")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("A schedule of this name exists")
