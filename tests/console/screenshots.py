@@ -23,6 +23,11 @@ PAGES = {
     "group": "topics/orders/groups/default",
     "messages": "topics/orders/messages",
     "message": "topics/orders/messages/0/1",
+    "delayed-job": "topics/reports/jobs/0/0",
+    "paused-job": "topics/reports/jobs/2/0",
+    "priorities": "topics/reports/messages",
+    "schedules": "schedules",
+    "topic-schedules": "topics/reports/schedules",
     "dead-letter-topics": "dead-letters",
     "dead-letters": "topics/orders/dead-letters",
     "cause": "topics/orders/dead-letters?reason=rejected&error=card+declined",
@@ -52,6 +57,17 @@ def fail_some(node: Node) -> None:
     for count, error in [(41, "card declined"), (7, "KeyError: 'currency'")]:
         send(node, "orders", count)
         reject(node, "orders", count, error)
+
+
+def hold_jobs(node: Node) -> None:
+    """Creates a paused topic with priorities, a delayed job and a schedule."""
+    create(node, "reports", partitions=3, max_priority=2, rate_limit=10)
+    node.http("POST", "/v1/topics/reports/groups/default/pause")
+
+    report = {"key": "sales", "payload": {"report": "sales"}}
+    publish(node, "reports", [{**report, "delay_ms": 3_600_000}, {**report, "priority": 2}])
+    schedule = {"cron": "0 9 * * MON-FRI", "time_zone": "Europe/Berlin", "message": report}
+    node.http("PUT", "/v1/topics/reports/schedules/daily-sales", schedule)
 
 
 @contextmanager
@@ -102,6 +118,7 @@ def capture(page: Page, node: Node, folder: Path) -> None:
         create(node, topic, partitions=2)
     create(node, "orders-audit", parent="orders", fanout_delay_ms=3_600_000)
     fail_some(node)
+    hold_jobs(node)
     with traffic(node):
         page.goto(f"{node.console}#/")
         page.reload()

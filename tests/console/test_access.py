@@ -56,7 +56,20 @@ def test_a_producer_sees_its_topics_but_no_payloads_and_changes_nothing(page, no
     page.goto(f"{node.console}#/topics/orders/messages/0/1")
     expect(page.get_by_role("alert")).to_contain_text("consume not allowed")
     expect(page.get_by_text("Became a dead letter")).to_be_visible()
+    expect(page.get_by_role("button", name="Publish again")).to_be_disabled()
     assert "secret" not in page.content()
+
+
+def test_a_producer_controls_no_jobs(page, node):
+    publish(node, "orders", [{"payload": 1, "delay_ms": 600_000}])
+    page.goto(f"{node.console}#/topics/orders/jobs/0/1")
+    enter(page, "Token", token("shop"))
+    for name in ["Run now", "Reschedule", "Cancel"]:
+        expect(page.get_by_role("button", name=name)).to_be_disabled()
+
+    page.get_by_role("link", name="default").click()
+    for name in ["Pause", "Change limits"]:
+        expect(page.get_by_role("button", name=name)).to_be_disabled()
 
 
 def test_an_owner_manages_groups_and_dead_letters(page, node):

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from browser import create, publish, reject
 from harness.nodes import Node, running, token, token_entry
-from screenshots import PAGES
+from screenshots import PAGES, hold_jobs
 
 AXE = Path(__file__).parents[2] / "crates/console/node_modules/axe-core/axe.min.js"
 LONG_NAME = "n" * 200
@@ -36,6 +36,7 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
         publish(node, "orders", [{"key": "k" * 255, "payload": "p" * 999, "headers": {"h" * 99: "v" * 999}}] * 31)
         reject(node, "orders", 30, "card declined")
         reject(node, "orders", 1, "e" * 500)
+        hold_jobs(node)
         page.goto(f"{node.console}console/runbooks/RB-6-link-lags")
         found = findings(page)
         page.goto(node.console)
@@ -43,7 +44,14 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
         found += findings(page)
         page.keyboard.press("Enter")
         expect(page.get_by_role("heading", name="Overview")).to_be_visible()
-        dialogs = {"topics": ["Create a topic"], PAGES["dead-letters"]: ["Publish a", "Redrive all", "Purge all"]}
+        dialogs = {
+            "topics": ["Create a topic"],
+            PAGES["dead-letters"]: ["Publish a", "Redrive all", "Purge all"],
+            PAGES["topic"]: ["Find a job", "Pause", "Change limits"],
+            PAGES["message"]: ["Publish again"],
+            PAGES["delayed-job"]: ["Reschedule", "Cancel"],
+            PAGES["topic-schedules"]: ["Create a schedule", "Delete"],
+        }
         for path in [*PAGES.values(), f"topics/{LONG_NAME}", f"topics/{LONG_NAME}/messages/0/1", "topics/missing"]:
             page.goto(f"{node.console}#/{path}")
             found += findings(page)

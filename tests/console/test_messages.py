@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 
 import pytest
 from playwright.sync_api import expect
@@ -95,6 +96,59 @@ def test_browsing_pages_through_a_partition_and_leases_nothing(page, node):
     assert node.http("GET", "/v1/topics/orders/groups/default").json()["in_flight"] == 0
 
 
+def test_all_partitions_in_log_order(page, node):
+    create(node, "orders", partitions=3)
+    for number in range(30):
+        publish(node, "orders", [{"partition": number % 7 % 3, "payload": number}])
+
+    page.goto(f"{node.console}#/topics/orders/messages")
+    expect(page.locator("td.grow")).to_have_text([str(number) for number in range(29, 4, -1)])
+    page.get_by_role("link", name="Older").click()
+    expect(page.locator("td.grow")).to_have_text(["4", "3", "2", "1", "0"])
+
+
+def test_filter_by_state_and_group(page, node):
+    create(node, "orders", lease_ms=600_000)
+    node.http("PUT", "/v1/topics/orders/groups/audit", {})
+    publish(node, "orders", [{"payload": 1}] * 3 + [{"payload": 1, "delay_ms": 600_000}])
+    settle(node, "orders", consume(node, "orders", 2)[:1])
+
+    page.goto(f"{node.console}#/topics/orders/messages")
+    expect(page.locator("tbody .badge")).to_have_text(["scheduled", "waiting", "leased", "settled"])
+    expect(page.get_by_role("columnheader", name="Due")).to_be_visible()
+    page.get_by_label("State").select_option("Waiting")
+    expect(page.locator("tbody a")).to_have_text(["0:3"])
+
+    page.get_by_label("In group").select_option("audit")
+    page.reload()
+    expect(page.locator("tbody a")).to_have_text(["0:3", "0:2", "0:1"])
+
+
+def test_browsing_during_an_upgrade(page, node):
+    create(node, "orders")
+    publish(node, "orders", [{"payload": 17}])
+    refusal = {"error": "finish the upgrade", "code": "UPGRADE_REQUIRED"}
+    page.route(re.compile("/v1/.*group="), lambda route: route.fulfill(status=503, json=refusal))
+
+    page.goto(f"{node.console}#/topics/orders/messages")
+    page.get_by_role("link", name="0:1").click()
+    expect(page.get_by_role("alert")).to_have_text("finish the upgrade")
+    expect(page.locator("pre")).to_have_text("17")
+    page.unroute_all(behavior="wait")
+
+
+def test_key_search_goes_in_steps(page, node):
+    create(node, "orders", partitions=2)
+    publish(node, "orders", [{"key": "anna", "payload": "needle"}])
+    publish(node, "orders", [{"key": f"anna{number}", "payload": 1} for number in range(20_000)])
+
+    page.goto(f"{node.console}#/topics/orders/messages?key=anna")
+    expect(page.get_by_text("Searched 20,000 messages")).to_be_visible()
+    expect(page.get_by_text("No match so far")).to_be_visible()
+    page.get_by_role("link", name="Older").click()
+    expect(page.locator("td.grow")).to_have_text(['"needle"'])
+
+
 def test_a_list_of_large_messages_is_complete_and_fetches_only_previews(page, node):
     create(node, "videos")
     for _ in range(12):
@@ -161,7 +215,7 @@ def test_markup_from_users_and_links_is_shown_as_text(page, node):
         expect(page.locator("#injected, main img, dialog img")).to_have_count(0)
 
     # The payload, key, header name, header value and error text, as far as each page has them.
-    for path, times in {"messages": 2, "messages/0/1": 5, "dead-letters/0/1": 6, "dead-letters": 1}.items():
+    for path, times in {"messages": 2, "messages/0/1": 6, "dead-letters/0/1": 6, "dead-letters": 1}.items():
         page.goto(f"{node.console}#/topics/orders/{path}")
         shows(times)
     page.get_by_role("link", name=MARKUP).click()

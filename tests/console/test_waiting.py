@@ -26,7 +26,7 @@ def test_blocked_group_names_its_message(page, node):
     settle(node, "orders", first)
     # A timeline that was slow to read can take 30 s to refresh.
     page.reload()
-    expect(page.get_by_text("no_consumer")).to_be_visible()
+    expect(page.get_by_role("button", name="Start a worker")).to_be_visible()
     expect(blocked).to_have_count(0)
 
 

@@ -34,6 +34,8 @@ const PAGES = [
   [`${TOPIC}/groups/(?<group>${NAME})`, groupPage],
   [`${TOPIC}/messages`, messagesPage],
   [`${TOPIC}/messages/${MESSAGE}`, messagePage],
+  // As in the API, a job is addressed by its offset.
+  [`${TOPIC}/jobs/${MESSAGE}`, (route) => messagePage({ ...route, sequence: route.sequence + 1 })],
   [`${TOPIC}/dead-letters`, deadLettersPage],
   [`${TOPIC}/dead-letters/${MESSAGE}`, deadLetterPage],
   [`${TOPIC}/schedules`, topicSchedulesPage],

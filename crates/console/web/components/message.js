@@ -32,6 +32,7 @@ export function messageCards(message) {
   const details = facts(
     ["Key", key === undefined ? muted("none") : textOrHex(key, key_encoding)],
     message.priority !== undefined && ["Priority", String(message.priority)],
+    ["Offset", String(message.sequence - 1)],
     ["Size", size(message.payload_bytes)],
     ["Stored", dateTime(message.timestamp * 1000)],
   );

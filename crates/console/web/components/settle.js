@@ -186,7 +186,7 @@ function filtersFor(places) {
 const deadLetterGroup = (topic) => request("GET", topicPath(`$dlq.${topic}`, "groups", "default"));
 
 /** A request names the topic only by name, and a new topic reuses the sequences. @type {(selection: Selection) => Promise<void>} */
-async function checkTopic({ topic, id }) {
+export async function checkTopic({ topic, id }) {
   if ((await topicId(topic, direct)) !== id) throw new Error(RECREATED);
 }
 

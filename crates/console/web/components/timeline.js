@@ -4,7 +4,7 @@ import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, plural, preciseClock, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { topicUrl } from "../lib/urls.js";
+import { messageUrl, topicUrl } from "../lib/urls.js";
 import { waitReasons } from "./waiting.js";
 import { badge, card, muted, userText } from "./widgets.js";
 
@@ -17,7 +17,7 @@ export const CAUSES = {
   nacked: "a consumer nacked it",
   lease_expired: "its lease expired",
   consumer_lost: "its consumer was lost",
-  released: "a consumer released it",
+  released: "a consumer released or postponed it",
   redriven: "it was redriven",
   replayed: "its group was rewound",
 };
@@ -34,37 +34,48 @@ const STANDINGS = {
   not_owed: ["before its start", "plain"],
 };
 
+/** @type {(state: string) => HTMLElement} */
+export const stateBadge = (state) => badge(...(STANDINGS[state] ?? [state, "plain"]));
+
+/** @typedef {{ topic: string, partition: number, sequence: number, group?: string }} Subject The page already has the status in `group`. */
+
 /** A message that is retried without limit has an unbounded history. */
 const EVENTS_MAX = 200;
 
 /**
  * A trace scans the history of the whole partition, so it is refreshed less often when that is long.
  * @param {AbortSignal} signal
- * @param {{ topic: string, partition: number, sequence: number }} message
+ * @param {Subject} subject
  * @returns {HTMLElement}
  */
-export const timeline = (signal, { topic, partition, sequence }) =>
-  live(signal, (reader) => reader.get(topicPath(topic, "trace"), { partition, sequence }), view.bind(null, topic), {
-    isCostly: true,
-  });
+export function timeline(signal, subject) {
+  const { topic, partition, sequence } = subject;
+  return live(
+    signal,
+    (reader) => reader.get(topicPath(topic, "trace"), { partition, sequence }),
+    view.bind(null, subject),
+    { isCostly: true },
+  );
+}
 
-/** @type {(topic: string, trace: Trace) => Child} */
-function view(topic, { events, standing }) {
+/** @type {(subject: Subject, trace: Trace) => Child} */
+function view({ topic, partition, sequence, group: shown }, { events, standing }) {
   const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
   const stored = events.filter(({ path }) => path === "-");
   if (paths.size === 0) return card("Timeline", [list(stored), muted("No group reads this topic yet.")]);
   return [...paths].map((path) => {
-    const { standing: state, waiting } = standing.find((row) => row.path === path) ?? {};
-    const [label, tone] = STANDINGS[state ?? ""] ?? [state, "plain"];
-    const group = path.split("/")[1] ?? "";
-    const title = path.includes("->") ? `Link ${path.replace("->", " → ")}` : `Group ${group}`;
+    const { standing: state, waiting, due_at_ms } = standing.find((row) => row.path === path) ?? {};
+    const group = path.split("/")[1];
+    const title = group ? `Group ${group}` : `Link ${path.replace("->", " → ")}`;
+    const history = list([...stored, ...events.filter((event) => event.path === path)]);
+    if (!state || (group && group === shown)) return card(title, history, state && stateBadge(state));
+
+    const due = due_at_ms !== undefined && h("p", {}, `Due at ${dateTime(due_at_ms)}`);
+    const link = group && h("a", { href: messageUrl(topic, partition, sequence, group) }, "Status and actions");
     return card(
       title,
-      [
-        list([...stored, ...events.filter((event) => event.path === path)]),
-        waiting && waitReasons(topic, group, [waiting]),
-      ],
-      label && badge(label, tone),
+      [history, due, group && waiting && waitReasons(topic, group, [waiting])],
+      [link, stateBadge(state)],
     );
   });
 }

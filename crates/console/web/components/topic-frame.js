@@ -1,5 +1,6 @@
 // The heading and tabs that all pages of a topic share.
 
+import { findDialog } from "../jobs/find.js";
 import { publishDialog } from "../jobs/publish.js";
 import { h } from "../lib/dom.js";
 import { needs } from "../lib/session.js";
@@ -25,7 +26,10 @@ export function topicFrame(topic, tab, ...content) {
     h("a", { href: topicUrl(topic, ...path), "aria-current": label === tab && "page" }, label),
   );
   const attributes = { class: "primary", ...needs("produce", topic) };
-  const actions = isOwn && button("Publish a message", publishDialog.bind(null, topic), attributes);
+  const actions = isOwn && [
+    button("Find a job", findDialog.bind(null, topic)),
+    button("Publish a message", publishDialog.bind(null, topic), attributes),
+  ];
   const top = heading(topic, { trail: [["Topics", "#/topics"]], actions });
   return [top, h("nav", { class: "tabs", "aria-label": "Topic" }, tabs), content];
 }

@@ -5,21 +5,33 @@ import { authorization, owners, signOut } from "./session.js";
 /** @import { Reader } from "./live.js" */
 /** @import { Topic } from "./types.js" */
 
+/**
+ * @typedef {object} ErrorBody
+ * @property {string} [error]
+ * @property {string} [code]
+ * @property {string} [outcome]
+ * @property {boolean} [stale] Whether a node without a leader answered from its own state.
+ * @property {string} [state] The state of a job that could not be changed.
+ */
+
 /** A failed request. */
 export class ApiError extends Error {
   /**
    * @param {string} message
    * @param {number} status 0 if there was no response.
-   * @param {boolean} isStale Whether a node without a leader answered from its own state.
+   * @param {ErrorBody} [body]
    */
-  constructor(message, status, isStale = false) {
+  constructor(message, status, { code, stale = false, state } = {}) {
     super(message);
     this.status = status;
-    this.isStale = isStale;
+    this.isStale = stale;
+    this.code = code;
+    this.state = state;
   }
 
-  /** @returns {boolean} Whether the same request may succeed later. */
+  /** @returns {boolean} Whether the same request may succeed soon. */
   get isTemporary() {
+    if (this.code === "UPGRADE_REQUIRED") return false;
     return this.status === 0 || this.status === 429 || this.status >= 500;
   }
 }
@@ -56,11 +68,13 @@ export async function request(method, path, { query = {}, body, signal, login } 
   const json = response.status === 204 ? {} : parse(text);
   if (response.ok && json) return /** @type {T} */ (json);
   if (response.status === 401 && credentials && !login) signOut();
-  const { error, outcome, stale } = /** @type {{ error?: string, outcome?: string, stale?: boolean }} */ (json ?? {});
+
+  const details = /** @type {ErrorBody} */ (json ?? {});
+  const { error, outcome } = details;
   // A proxy may have passed the request on before it failed.
   const isUnknown = method !== "GET" && (outcome ? outcome === "unknown" : response.status >= 500);
   const message = error ?? `The response to ${path} is not from the API (status ${response.status}).`;
-  throw new ApiError(message + (isUnknown ? UNKNOWN_OUTCOME : ""), response.status, stale);
+  throw new ApiError(message + (isUnknown ? UNKNOWN_OUTCOME : ""), response.status, details);
 }
 
 /**
@@ -102,3 +116,14 @@ export async function loadTopic(topic, reader) {
  * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<string>}
  */
 export const topicId = async (topic, reader) => (await loadTopic(topic, reader)).id;
+
+/**
+ * A topic's groups, and the one that a page describes: the requested one, or else `default`, or else the first.
+ * @type {(topic: string, reader: Reader, requested: string | null) => Promise<{ groups: string[], group?: string }>}
+ */
+export async function chooseGroup(topic, reader, requested) {
+  /** @type {{ groups: { group: string }[] }} */
+  const found = await reader.get(topicPath(topic, "groups"));
+  const groups = found.groups.map(({ group }) => group);
+  return { groups, group: requested ?? (groups.includes("default") ? "default" : groups[0]) };
+}

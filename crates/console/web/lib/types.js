@@ -84,6 +84,8 @@
  * @property {number} [sequence]
  * @property {string} detail
  * @property {string} [remedy]
+ * @property {string} [member]
+ * @property {number} [due_in_ms]
  */
 
 /** @typedef {{ reason: string, group: string | null, partition: number, seq: number, bytes: number }} Hold */
@@ -124,6 +126,9 @@
  * @property {number} timestamp
  * @property {string} payload
  * @property {number} payload_bytes
+ * @property {number} commit_index
+ * @property {string} [state]
+ * @property {number} [due_at_ms]
  * @property {number} [priority]
  * @property {string} [key]
  * @property {string} [key_encoding]
@@ -155,7 +160,25 @@
  * @property {{ topic: string, partition: number, sequence: number }} [counterpart]
  */
 
-/** @typedef {{ events: TraceEvent[], standing: { path: string, standing: string, waiting?: Wait }[] }} Trace */
+/** @typedef {{ events: TraceEvent[], standing: { path: string, standing: string, waiting?: Wait, due_at_ms?: number }[] }} Trace */
+
+/**
+ * A message in one group.
+ * @typedef {object} Job
+ * @property {string} topic
+ * @property {string} group
+ * @property {number} partition
+ * @property {number} sequence
+ * @property {string} state
+ * @property {number | null} due_at_ms
+ * @property {number} attempts
+ * @property {string | null} last_error
+ * @property {string | null} cause
+ * @property {Wait} [waiting]
+ * @property {{ partition: number, sequence: number }} [dead_letter]
+ * @property {{ path: string }[]} [others]
+ * @property {string[]} [warnings]
+ */
 
 /**
  * @typedef {object} DeadLetter

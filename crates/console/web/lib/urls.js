@@ -34,3 +34,13 @@ export function numberIn(query, name) {
 
 /** @type {(topic: string) => boolean} */
 export const isDeadLetterTopic = (topic) => topic.startsWith("$dlq.");
+
+/** The node's address, for use in code. @returns {string} */
+export function apiUrl() {
+  // The address comes from a link, so every character that a shell or a string literal treats specially is escaped.
+  const path = new URL(".", location.href).pathname.replace(
+    /[^\w./%-]/g,
+    (sign) => `%${sign.charCodeAt(0).toString(16)}`,
+  );
+  return location.origin + path.slice(0, -1);
+}

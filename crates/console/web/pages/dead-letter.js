@@ -9,7 +9,7 @@ import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, position, readable, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { topicUrl } from "../lib/urls.js";
+import { messageUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -43,7 +43,10 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
       ["Reason", words(reason)],
       ["Attempts", count(attempts)],
       ["Group", origin.path.split("/")[1]],
-      ["Message", h("a", { href: topicUrl(topic, "messages", origin.partition, origin.sequence) }, original)],
+      [
+        "Message",
+        h("a", { href: messageUrl(topic, origin.partition, origin.sequence, origin.path.split("/")[1]) }, original),
+      ],
     );
     const errorText = code(readable(error));
     errorText.classList.add("wrap");

@@ -1,119 +1,232 @@
-// Browses the messages of one partition, newest first, without leasing them.
+// Browses and searches the messages of a topic, newest first, without leasing them.
 
+import { select } from "../components/form.js";
 import { preview, textOrHex } from "../components/message.js";
+import { stateBadge } from "../components/timeline.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { card, empty, muted, pageLink, table } from "../components/widgets.js";
-import { topicPath } from "../lib/api.js";
+import { button, card, empty, field, muted, pageLink, table } from "../components/widgets.js";
+import { ApiError, chooseGroup, topicPath } from "../lib/api.js";
+import { fromBase64, hex } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, position, size } from "../lib/format.js";
-import { live } from "../lib/live.js";
-import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { dateTime, plural, position, size } from "../lib/format.js";
+import { live, refresh } from "../lib/live.js";
+import { Cursor, scanMessages } from "../lib/message-scan.js";
+import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
+/** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Message, Partition, Topic } from "../lib/types.js" */
+/** @import { Step } from "../lib/message-scan.js" */
+/** @import { Group, Message, Topic } from "../lib/types.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ partitions: Partition[], shown: Partition, from: number, to: number, messages: Message[] }} Page */
+/** @typedef {{ about: Topic, groups: string[], group?: string }} Choices */
 
-const PAGE_SIZE = 25;
-const PREVIEW_BYTES = 160;
+const UNSETTLED = { pending: "Waiting", scheduled: "Scheduled", leased: "Leased", unreadable: "Unreadable" };
 
 /** @type {(route: Route) => Child} */
-export function messagesPage({ signal, topic, query }) {
-  let index = numberIn(query, "partition");
-  /** Messages never change, so a refresh reads only the new ones. @type {Message[]} */
-  let known = [];
-  /** @type {(reader: Reader) => Promise<Page | undefined>} */
-  const load = async (reader) => {
-    /** @type {Topic} */
-    const { partition_stats: partitions } = await reader.get(topicPath(topic));
-    index ??= partitions.find((partition) => partition.last_seq >= partition.first_seq)?.index;
-    const shown = partitions[index ?? 0];
-    if (!shown) return undefined;
-    const to = Math.min(Math.max(numberIn(query, "to") ?? Infinity, shown.first_seq), shown.last_seq);
-    const from = Math.max(shown.first_seq, to - PAGE_SIZE + 1);
-    known = known.filter(({ sequence }) => sequence >= from && sequence <= to);
-    // A response holds fewer messages than requested if they are large.
-    for (let next; (next = (known.at(-1)?.sequence ?? from - 1) + 1) <= to;) {
-      const range = { partition: shown.index, from: next, max: to - next + 1, max_payload_bytes: PREVIEW_BYTES };
-      /** @type {{ messages: Message[] }} */
-      const { messages } = await reader.get(topicPath(topic, "peek"), range);
-      if (messages.length === 0) break;
-      known.push(...messages);
-    }
-    return { partitions, shown, from, to, messages: known.toReversed() };
+export function messagesPage(route) {
+  const { signal, topic, query } = route;
+  /** @type {(reader: Reader) => Promise<Choices>} */
+  const load = async (reader) => ({
+    about: await reader.get(topicPath(topic)),
+    ...(await chooseGroup(topic, reader, query.get("group"))),
+  });
+
+  const content = live(signal, load, (choices) => browser(route, choices), { once: true });
+  return topicFrame(topic, "Messages", content);
+}
+
+/** The filters replace only the list, so that they keep the focus. @type {(route: Route, choices: Choices) => Child} */
+function browser({ signal, topic, query }, choices) {
+  const results = h("div");
+  let replaced = new AbortController();
+
+  /** @type {(query: URLSearchParams) => void} */
+  const show = (query) => {
+    replaced.abort();
+    replaced = new AbortController();
+    results.replaceChildren(
+      list(AbortSignal.any([signal, replaced.signal]), topic, query.get("group") ?? choices.group, query),
+    );
   };
-  const missing = () => empty("No such partition", h("a", { href: withQuery({}) }, "Show the messages"));
-  return topicFrame(
-    topic,
-    "Messages",
-    live(signal, load, (page) => (page ? view(topic, page) : missing())),
+  show(query);
+  return card("Messages", [filters(choices, query, show), results]);
+}
+
+/** @type {(choices: Choices, query: URLSearchParams, show: (query: URLSearchParams) => void) => HTMLElement} */
+function filters({ about, groups, group }, query, show) {
+  /** @type {(values: (string | number)[], current?: string | null) => HTMLElement[]} */
+  const options = (values, current) =>
+    values.map(String).map((value) => h("option", { selected: value === current }, value));
+  const indexes = about.partition_stats.map(({ index }) => index);
+  const controls = {
+    key: h("input", { type: "search", spellcheck: "false", value: query.get("key") ?? "" }),
+    state: select({ "": "Any", ...UNSETTLED, settled: "Settled" }, query.get("state") ?? ""),
+    group: h("select", {}, options(groups, group)),
+    partition: h("select", {}, h("option", { value: "" }, "All"), options(indexes, query.get("partition"))),
+    to: h("input", { type: "number", min: 1, max: 1e14 }),
+  };
+
+  /** @type {(event: Event) => void} */
+  const apply = (event) => {
+    event.preventDefault();
+    const chosen = new URLSearchParams();
+    for (const [name, { value }] of Object.entries(controls)) {
+      if (value) chosen.set(name, name === "to" ? String(Number(value)) : value);
+    }
+
+    history.replaceState(null, "", withQuery(Object.fromEntries(chosen)));
+    show(chosen);
+  };
+  for (const control of [controls.state, controls.group, controls.partition]) control.onchange = apply;
+
+  return h(
+    "form",
+    { class: "fields", role: "search", onsubmit: apply },
+    field("Key", controls.key),
+    groups.length > 0 && field("State", controls.state),
+    groups.length > 1 && field("In group", controls.group),
+    field(about.max_priority ? "Priority" : "Partition", controls.partition),
+    field("Go to sequence", controls.to),
+    h("button", {}, "Search"),
   );
 }
 
-/** @type {(topic: string, page: Page) => Child} */
-function view(topic, page) {
-  const { shown, from, to, messages } = page;
-  const list = table(
-    "Messages",
-    [
-      {
-        title: "Message",
-        class: "tight",
-        cell: ({ partition, sequence }) =>
-          h("a", { href: topicUrl(topic, "messages", partition, sequence) }, position(partition, sequence)),
-      },
-      { title: "Stored", class: "tight optional", cell: ({ timestamp }) => dateTime(timestamp * 1000) },
-      {
-        title: "Key",
-        class: "key optional",
-        cell: ({ key, key_encoding }) => (key ? textOrHex(key, key_encoding) : muted("none")),
-      },
-      { title: "Payload", class: "grow", cell: preview },
-      { title: "Size", class: "number optional", cell: (message) => size(message.payload_bytes) },
-    ],
-    messages,
-    ({ sequence }) => String(sequence),
+/** @type {(signal: AbortSignal, topic: string, group: string | undefined, query: URLSearchParams) => HTMLElement} */
+function list(signal, topic, group, query) {
+  /** @type {Step | undefined} */
+  let last;
+  const readAgain = () => {
+    last = undefined;
+    refresh();
+  };
+
+  /** @type {(reader: Reader) => Promise<Step>} */
+  const load = async (reader) => {
+    if (last && !last.isCheap) return last;
+
+    try {
+      last = await search(reader, topic, group, query);
+    } catch (error) {
+      // Until an upgrade is finished, messages can be read only without their states.
+      if (!(error instanceof ApiError && error.code === "UPGRADE_REQUIRED") || query.has("state")) throw error;
+      last = await search(reader, topic, undefined, query);
+    }
+    return last;
+  };
+
+  return live(signal, load, (step) => [
+    step.messages.length > 0
+      ? table("Messages", columns(topic, group, step), step.messages, ({ partition, sequence }) =>
+          position(partition, sequence),
+        )
+      : nothing(query, step),
+    paging(query, step),
+    !step.isCheap &&
+      h(
+        "p",
+        { class: "notice info" },
+        "This list is costly to read, so it does not refresh.",
+        button("Read again", readAgain),
+      ),
+  ]);
+}
+
+/** @type {(reader: Reader, topic: string, group: string | undefined, query: URLSearchParams) => Promise<Step>} */
+async function search(reader, topic, group, query) {
+  const key = query.get("key");
+  const state = query.get("state");
+  const chosen = numberIn(query, "partition");
+
+  /** @type {Topic} */
+  const about = await reader.get(topicPath(topic));
+  const partitions = about.partition_stats.filter(({ index }) => index === (chosen ?? index));
+  if (partitions.length === 0) throw new ApiError("No such partition.", 404);
+
+  /** @type {{ groups: Group[] }} */
+  const { groups } = state && state in UNSETTLED ? await reader.get(topicPath(topic, "groups")) : { groups: [] };
+  const floors = new Map(
+    groups.find((row) => row.group === group)?.partitions.map((row) => [row.partition, row.floor]),
   );
-  /** @type {(to?: number) => string} */
-  const url = (to) => withQuery({ partition: shown.index, to });
-  const newer = to + PAGE_SIZE < shown.last_seq ? url(to + PAGE_SIZE) : url();
-  const paging = h(
+
+  // `to` has one sequence for each partition, or one for all.
+  const ends = query
+    .get("to")
+    ?.match(/\d{1,15}/g)
+    ?.map(Number) ?? [Infinity];
+  const cursors = partitions.map(
+    (partition, index) =>
+      new Cursor(partition, { from: floors.get(partition.index) ?? 1, to: ends[ends.length > 1 ? index : 0] ?? 0 }),
+  );
+  return scanMessages(
+    { topic, group, reader },
+    cursors,
+    (message) => (!key || keyOf(message) === key) && (!state || message.state === state),
+  );
+}
+
+/** The key as the list shows it. @type {(message: Message) => string} */
+const keyOf = ({ key = "", key_encoding }) => (key_encoding ? hex(fromBase64(key)) : key);
+
+/** @type {(query: URLSearchParams) => boolean} */
+const isSearch = (query) => query.has("key") || query.has("state");
+
+/** @type {(topic: string, group: string | undefined, step: Step) => Column<Message>[]} */
+function columns(topic, group, { messages }) {
+  /** @type {(name: keyof Message) => boolean} */
+  const has = (name) => messages.some((message) => name in message);
+  /** @type {(Column<Message> | false)[]} */
+  const all = [
+    {
+      title: "Message",
+      class: "tight",
+      cell: ({ partition, sequence }) =>
+        h("a", { href: messageUrl(topic, partition, sequence, group) }, position(partition, sequence)),
+    },
+    has("state") && { title: "State", class: "tight", cell: ({ state }) => state && stateBadge(state) },
+    has("priority") && { title: "Priority", class: "number optional", cell: ({ priority }) => String(priority ?? 0) },
+    { title: "Stored", class: "tight optional", cell: ({ timestamp }) => dateTime(timestamp * 1000) },
+    has("due_at_ms") && {
+      title: "Due",
+      class: "tight optional",
+      cell: ({ due_at_ms }) => due_at_ms !== undefined && dateTime(due_at_ms),
+    },
+    {
+      title: "Key",
+      class: "key optional",
+      cell: ({ key, key_encoding }) => (key ? textOrHex(key, key_encoding) : muted("none")),
+    },
+    { title: "Payload", class: "grow", cell: preview },
+    { title: "Size", class: "number optional", cell: (message) => size(message.payload_bytes) },
+  ];
+  return all.filter((column) => column !== false);
+}
+
+/** Claims no more than what was read. @type {(query: URLSearchParams, step: Step) => HTMLElement} */
+function nothing(query, { rest }) {
+  if (rest) return empty("No match so far", "Press Older to search further back.");
+  if (isSearch(query))
+    return empty(
+      query.has("to") ? "No older message matches" : "No message matches",
+      query.has("key") && "A key must match exactly.",
+    );
+  if (query.has("to") && !query.has("partition")) return empty("No older messages are retained");
+  return empty(
+    query.has("partition") ? "No messages in this partition" : "No messages",
+    "New messages appear here. Browsing does not lease them.",
+  );
+}
+
+/** @type {(query: URLSearchParams, step: Step) => HTMLElement} */
+function paging(query, { examined, rest }) {
+  /** @type {(to?: string) => string} */
+  const url = (to) => withQuery({ ...Object.fromEntries(query), to });
+  return h(
     "nav",
     { class: "pager", "aria-label": "Pages" },
-    muted(`Sequences ${count(shown.first_seq)} to ${count(shown.last_seq)} are retained.`),
-    pageLink("Newer", to < shown.last_seq && newer),
-    pageLink("Older", from > shown.first_seq && url(from - 1)),
+    muted(isSearch(query) && `Searched ${plural(examined, "message")}.`),
+    pageLink("Newest", query.has("to") && url()),
+    pageLink("Older", rest && url(rest.join("-"))),
   );
-  const none = empty("No messages in this partition", "New messages appear here. Browsing does not lease them.");
-  return card("Messages", messages.length ? [list, paging] : none, controls(page));
-}
-
-/** @type {(page: Page) => Child} */
-function controls({ partitions, shown }) {
-  const options = partitions.map(({ index }) =>
-    h("option", { value: index, selected: index === shown.index }, `Partition ${index}`),
-  );
-  /** @type {(event: Event) => void} */
-  const onchange = ({ target }) => {
-    if (target instanceof HTMLSelectElement) location.hash = withQuery({ partition: target.value });
-  };
-  /** @type {(event: Event) => void} */
-  const onsubmit = (event) => {
-    event.preventDefault();
-    const to = /** @type {HTMLFormElement} */ (event.target).querySelector("input")?.valueAsNumber;
-    location.hash = withQuery({ partition: shown.index, to: to || undefined });
-  };
-  const sequence = h("input", {
-    id: "sequence",
-    type: "number",
-    min: 1,
-    placeholder: "Go to sequence",
-    "aria-label": "Go to sequence",
-  });
-  return [
-    h("form", { onsubmit }, sequence),
-    h("select", { id: "partition", "aria-label": "Partition", onchange }, options),
-  ];
 }

@@ -4,6 +4,7 @@ import { topicFrame } from "../components/topic-frame.js";
 import { card, code, copyButton, muted } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { identity } from "../lib/session.js";
+import { apiUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Route } from "../lib/urls.js" */
@@ -13,12 +14,7 @@ const TRIAL_GROUP = "console-trial";
 
 /** @type {(route: Route) => Child} */
 export function snippetsPage({ topic }) {
-  // The address comes from a link, so every character that a shell or a string literal treats specially is escaped.
-  const path = new URL(".", location.href).pathname.replace(
-    /[^\w./%-]/g,
-    (sign) => `%${sign.charCodeAt(0).toString(16)}`,
-  );
-  const url = location.origin + path.slice(0, -1);
+  const url = apiUrl();
   const hasLogin = identity.name !== null;
   const curl = hasLogin ? 'curl -H "Authorization: Bearer $MORTARMQ_TOKEN"' : "curl";
   const base = `${url}/v1/topics/${topic}`;

@@ -1,0 +1,144 @@
+// The buttons that run, reschedule, cancel or copy one job.
+
+import { actionButton, changeDialog, durationField } from "../components/form.js";
+import { checkTopic } from "../components/settle.js";
+import { button } from "../components/widgets.js";
+import { ApiError, request, topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { position, readable } from "../lib/format.js";
+import { may, needs, whyUnmanaged } from "../lib/session.js";
+import { publisher } from "./publish.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Job, Message, Outgoing } from "../lib/types.js" */
+
+/** @typedef {Pick<Job, "topic" | "group" | "partition" | "sequence" | "others"> & { id: string }} Target `id` is the topic's. */
+
+const COPY_EFFECT =
+  "The copy has the same payload, key and headers, but a new position, and no delay or TTL of its own. Every group and child of the topic receives it.";
+
+/** @type {(job: Target, ...rest: string[]) => string} */
+export const jobPath = ({ topic, partition, sequence }, ...rest) =>
+  topicPath(topic, "jobs", String(partition), String(sequence - 1), ...rest);
+
+/** @type {(job: Target) => string} */
+const name = ({ partition, sequence }) => `message ${position(partition, sequence)}`;
+
+/** @type {(job: Target) => ReturnType<typeof needs>} */
+const changeGrant = ({ topic }) => (whyUnmanaged(topic) ? needs("consume", topic) : {});
+
+/** @type {(job: Target) => ReturnType<typeof needs>} */
+const copyGrant = ({ topic }) => needs(may("consume", topic) ? "produce" : "consume", topic);
+
+/** @type {(job: Target, label?: string) => HTMLElement} */
+export const runButton = (job, label = "Run now") =>
+  actionButton(label, () => change(job, "reschedule", { delay_ms: 0 }), { class: "primary", ...changeGrant(job) });
+
+/** @type {(job: Target) => HTMLElement} */
+export function rescheduleButton(job) {
+  const open = () => {
+    const delay = durationField("Run in", 600_000);
+    changeDialog(`Reschedule ${name(job)}`, [delay.element, otherGroups(job)], "Reschedule", async () => {
+      const { warnings = [] } = await change(job, "reschedule", { delay_ms: delay.ms() });
+      return warnings.length > 0 && ["Rescheduled.", warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
+    });
+  };
+  return button("Reschedule…", open, changeGrant(job));
+}
+
+/** @type {(job: Target, label?: string) => HTMLElement} */
+export function cancelButton(job, label = "Cancel…") {
+  const open = () => {
+    const effect = h("p", {}, `Group ${job.group} will not run this job. This cannot be undone.`);
+    changeDialog(`Cancel ${name(job)}`, [effect, otherGroups(job)], "Cancel the job", () => cancel(job));
+  };
+  return button(label, open, { class: "danger", ...changeGrant(job) });
+}
+
+/** @type {(job: Target) => HTMLElement} */
+export function republishButton(job) {
+  const open = () => {
+    const publish = publisher(job.topic, job.group);
+    changeDialog(`Publish a copy of ${name(job)}`, h("p", {}, COPY_EFFECT), "Publish the copy", async () =>
+      publish(await readCopy(job)),
+    );
+  };
+  return button("Publish again…", open, copyGrant(job));
+}
+
+/** A stored message cannot change its priority, so a copy replaces it. @type {(job: Target, priority: number) => HTMLElement} */
+export function promoteButton(job, priority) {
+  const open = () => {
+    const publish = publisher(job.topic, job.group);
+    const effect = [
+      h(
+        "p",
+        {},
+        `This cancels the job in group ${job.group}, and then publishes a copy with priority ${priority}, behind the others of that priority.`,
+      ),
+      h("p", {}, COPY_EFFECT),
+    ];
+    let hasTried = false;
+
+    changeDialog(`Raise the priority of ${name(job)}`, effect, "Replace the job", async () => {
+      const copy = await readCopy(job);
+      // If someone else has canceled the job, it must not come back.
+      /** @type {Job} */
+      const { state } = await request("GET", jobPath(job), { query: { group: job.group } });
+      if (state === "canceled" && !hasTried) throw new Error("This job has been canceled in the meantime.");
+
+      hasTried = true;
+      await cancel(job);
+      return publish({ ...copy, priority }).catch((/** @type {unknown} */ error) => {
+        const reason = error instanceof Error ? error.message : String(error);
+        throw new Error(`The job is canceled, but its copy is not confirmed. Try again. Cause: ${reason}`);
+      });
+    });
+  };
+  return button("Raise its priority…", open, copyGrant(job));
+}
+
+/** @type {(job: Target) => Child} */
+const otherGroups = ({ others }) =>
+  others && h("p", { class: "notice warn" }, `This does not affect ${others.map(({ path }) => path).join(", ")}.`);
+
+/** @type {(job: Target, action: string, options?: object) => Promise<Job>} */
+async function change(job, action, options) {
+  await checkTopic({ topic: job.topic, id: job.id });
+  return request("POST", jobPath(job, action), { body: { group: job.group, ...options } });
+}
+
+/** @type {(job: Target) => Promise<undefined>} */
+async function cancel(job) {
+  try {
+    await change(job, "cancel");
+  } catch (error) {
+    if (!(error instanceof ApiError && error.state === "canceled")) throw error;
+  }
+}
+
+/** @type {(job: Target) => Promise<Outgoing>} */
+async function readCopy({ topic, id, partition, sequence }) {
+  const query = { partition, from: sequence, max: 1, payload_encoding: "base64" };
+  /** @type {{ messages: Message[] }} */
+  const { messages } = await request("GET", topicPath(topic, "peek"), { query });
+  await checkTopic({ topic, id });
+  if (messages[0]?.sequence !== sequence) throw new Error("Retention has removed this message.");
+
+  const { payload, key, key_encoding, priority, headers: list = [] } = messages[0];
+  const headers = Object.fromEntries(list.map(({ name, value }) => [name, value]));
+  if (
+    Object.keys(headers).length < list.length ||
+    list.some((header) => header.name_encoding ?? header.value_encoding)
+  ) {
+    throw new Error("This message has repeated or binary headers, which the console cannot publish.");
+  }
+  return {
+    payload,
+    payload_encoding: "base64",
+    key,
+    key_encoding,
+    headers,
+    ...(priority === undefined ? { partition } : { priority }),
+  };
+}

@@ -1,0 +1,141 @@
+// A job's status in one group: why it has not run, and the buttons that make it run.
+
+import { closeButton, openDialog } from "../components/form.js";
+import { RECREATED, settleButtons } from "../components/settle.js";
+import { stateBadge } from "../components/timeline.js";
+import { waitReasons } from "../components/waiting.js";
+import { button, card, code, facts, userText } from "../components/widgets.js";
+import { ApiError, loadTopic } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { count, dateTime, position, words } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { apiUrl, isDeadLetterTopic, topicUrl } from "../lib/urls.js";
+import { cancelButton, jobPath, promoteButton, republishButton, rescheduleButton, runButton } from "./actions.js";
+import { limitsButton, resumeButton } from "./limits.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Reader } from "../lib/live.js" */
+/** @import { Job, Topic, Wait } from "../lib/types.js" */
+/** @import { Target } from "./actions.js" */
+
+/** @typedef {Job & Pick<Topic, "id" | "max_priority">} Status */
+
+/** For a job without a reason to wait. @type {Record<string, string>} */
+const MEANINGS = {
+  pending: "This job is ready, and waits for its turn. More workers shorten the wait.",
+  acked: "A worker has finished this job.",
+  dead: "This job failed, and is not retried. Fix the cause, then redrive its dead letter.",
+  canceled: "This job was canceled, and will not run. To run it anyway, publish it again.",
+  dropped: "This job was dropped, and will not run. To run it anyway, publish it again.",
+  settled: "This job is settled. Retention has removed the history that says how.",
+};
+
+/** @type {(signal: AbortSignal, target: Target) => HTMLElement} */
+export function jobStatus(signal, target) {
+  /** @type {(reader: Reader) => Promise<Status>} */
+  const load = async (reader) => {
+    /** @type {[Job, Topic]} */
+    const responses = await Promise.all([
+      reader.get(jobPath(target), { group: target.group }),
+      loadTopic(target.topic, reader),
+    ]);
+    const [job, { id, max_priority }] = responses;
+
+    if (id !== target.id) throw new ApiError(RECREATED, 409);
+    return { ...job, id, max_priority };
+  };
+  return live(signal, load, view, { isCostly: true });
+}
+
+/** @type {(job: Status) => Child} */
+function view(job) {
+  const { topic, group, partition, sequence, state, waiting, due_at_ms, cause, last_error } = job;
+  const figures = facts(
+    ["State", stateBadge(state)],
+    cause !== null && cause !== state && ["Cause", words(cause)],
+    due_at_ms !== null && ["Due", dateTime(due_at_ms)],
+    ["Attempts", count(job.attempts)],
+    last_error !== null && ["Last error", userText(last_error)],
+  );
+  figures.classList.add("wide");
+
+  const isOwnWait = waiting?.partition === partition && waiting.sequence === sequence;
+  const why = waiting
+    ? waitReasons(topic, group, [isOwnWait ? { ...waiting, sequence: undefined } : waiting])
+    : h("p", {}, MEANINGS[state]);
+
+  // A button must not change its meaning while it has the focus.
+  const key = String([state, waiting?.reason, waiting?.sequence, waiting?.member]);
+  const buttons = h("div", { class: "row", "data-key": key }, waiting && remedy(job, waiting), actions(job));
+  return card(["Status in group ", h("a", { href: topicUrl(topic, "groups", group) }, group)], [figures, why, buttons]);
+}
+
+/** @type {(job: Status) => Child} */
+function actions(job) {
+  const { topic, id, state, dead_letter } = job;
+  if (state === "leased") return undefined;
+  if (state === "unreadable") return cancelButton(job);
+  if (state === "pending" || state === "scheduled")
+    return [state === "scheduled" && runButton(job), rescheduleButton(job), cancelButton(job)];
+  if (isDeadLetterTopic(topic)) return undefined;
+
+  const redrive = dead_letter
+    ? settleButtons({ topic, id, places: [dead_letter] })
+    : h("a", { class: "button", href: topicUrl(topic, "dead-letters") }, "Find its dead letter");
+  return [state === "dead" && redrive, republishButton(job)];
+}
+
+/** The buttons that remove a reason to wait. @type {(job: Status, wait: Wait) => Child} */
+function remedy(job, wait) {
+  const { topic, group } = job;
+  switch (wait.reason) {
+    case "paused":
+      return resumeButton(topic, group);
+    case "rate_limit":
+    case "max_leases":
+      return limitsButton(topic, group);
+    case "max_in_flight":
+    case "max_acked_ahead":
+    case "max_passed_over":
+      return limitsButton(topic, group, [wait.reason]);
+    case "key_order":
+      return blockerButtons(job, wait);
+    case "priority":
+      return !isDeadLetterTopic(topic) && promoteButton(job, job.max_priority ?? 0);
+    case "no_consumer":
+    case "not_polling":
+      return button("Start a worker…", workerDialog.bind(null, job));
+    default:
+      return undefined;
+  }
+}
+
+/** Acts on the earlier message of the key, unless a worker holds it. @type {(job: Status, wait: Wait) => Child} */
+function blockerButtons({ topic, id, group }, { partition, sequence, member, due_in_ms }) {
+  if (sequence === undefined || member !== undefined) return undefined;
+
+  const blocker = { topic, id, group, partition, sequence };
+  const name = position(partition, sequence);
+  return [due_in_ms !== undefined && runButton(blocker, `Run ${name} now`), cancelButton(blocker, `Cancel ${name}…`)];
+}
+
+/** @type {(job: Job) => void} */
+function workerDialog({ topic, group }) {
+  const program = `from mortarmq import Client, Worker
+from your_app import handle
+
+with Client("${apiUrl()}") as client:
+    Worker(client, "${topic}", handle, group="${group}").run()`;
+
+  openDialog(
+    "Start a worker",
+    h(
+      "p",
+      {},
+      `Jobs run in your own processes. Start one that consumes the topic ${topic} in the group ${group}. If one is running, check these two names and its log. In Python:`,
+    ),
+    code(program),
+    h("p", {}, "The worker acks each job for which the handler returns."),
+    h("div", { class: "row actions" }, closeButton("Close")),
+  );
+}
