@@ -1,4 +1,7 @@
-"""Saves a screenshot of every page of the console: empty, under load, narrow, dark and degraded."""
+"""Saves a screenshot of every page of the console: empty, under load, narrow, dark and degraded.
+
+The docs use `timeline.png`. With `timeline` after the directory, only that one is saved.
+"""
 
 import itertools
 import math
@@ -11,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from playwright.sync_api import Page
+from playwright.sync_api import Browser, Page
 
 from browser import chromium, consume, create, publish, reject, settle
 from harness.nodes import Cluster, Node, running, token, token_entry
@@ -148,8 +151,27 @@ def degrade(page: Page, cluster: Cluster, node: Node, folder: Path) -> None:
         page.screenshot(path=folder / f"degraded-{name}.png", full_page=True)
 
 
-def main(folder: Path) -> None:
+def timeline(browser: Browser, node: Node, folder: Path) -> None:
+    """Saves the timeline of a message that fails, is retried after its backoff, and is acked."""
+    with running(node), browser.new_context(viewport={"width": 640, "height": 900}, timezone_id="UTC") as context:
+        create(node, "orders", preset="standard")
+        send(node, "orders", 1)
+        settle(node, "orders", consume(node, "orders"), settle="nack", reason="payment service returned 503")
+        settle(node, "orders", consume(node, "orders"))
+
+        page = context.new_page()
+        page.goto(f"{node.console}#/{PAGES['message']}")
+        page.locator(".timeline").wait_for()
+        page.wait_for_function("() => !document.querySelector('.loading')")
+        page.locator(".card:has(.timeline)").screenshot(path=folder / "timeline.png")
+
+
+def main(folder: Path, *, only_timeline: bool) -> None:
     with tempfile.TemporaryDirectory() as directory, chromium() as browser:
+        timeline(browser, Node(Path(directory) / "single"), folder)
+        if only_timeline:
+            return
+
         cluster = Cluster(Path(directory), listen_sqs="off", tokens=[token_entry("admin", admin=[])])
         with running(*cluster.nodes):
             page = browser.new_context(viewport={"width": 1280, "height": 720}).new_page()
@@ -159,4 +181,4 @@ def main(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]), only_timeline=sys.argv[2:] == ["timeline"])
