@@ -11,7 +11,7 @@ import { inspect, types } from "node:util";
 import type { Pool, PoolClient } from "pg";
 
 import { checkNames, warn } from "./checks.js";
-import { findMistake, markOutage, suspiciousResultCheck } from "./handler.js";
+import { findMistake, markOutage, suspiciousResultCheck } from "./consumer/handler.js";
 import { Publish, type Delivery } from "./message.js";
 import { findTransactionControl } from "./sql.js";
 

@@ -6,10 +6,10 @@ import { inspect } from "node:util";
 
 import { checkNames } from "./checks.js";
 import { nodesOf, type Client } from "./client.js";
-import { Consumer, type Options } from "./consumer.js";
+import { Consumer, type Options } from "./consumer/index.js";
 import { Reject, Retry } from "./errors.js";
-import { findMistake, isOutage, suspiciousResultCheck } from "./handler.js";
-import { ACK, LEASE_MIN_MS, RELEASE, type Lease, type Settlement } from "./leases.js";
+import { findMistake, isOutage, suspiciousResultCheck } from "./consumer/handler.js";
+import { ACK, LEASE_MIN_MS, RELEASE, type Lease, type Settlement } from "./consumer/leases.js";
 import { Publish, traced, type Delivery } from "./message.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`. */

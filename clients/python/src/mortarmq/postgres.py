@@ -14,10 +14,10 @@ from psycopg import AsyncConnection, Connection, Error, ProgrammingError, Rollba
 from psycopg.pq import TransactionStatus
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool, PoolTimeout, TooManyRequests
 
+from ._consumer.handler import InheritedPoolError, check_callable, mark_outage
+from ._database import BusinessKey, check_finished, record_of
+from ._database.sql import find_transaction_control
 from ._fork import ExitInChild
-from ._handler import InheritedPoolError, check_callable, mark_outage
-from ._idempotent import BusinessKey, check_finished, record_of
-from ._sql import find_transaction_control
 from .message import Delivery
 
 # `IF NOT EXISTS` alone fails in concurrent transactions, and for a role that may use the table but not create one.

@@ -6,9 +6,9 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
+from ._consumer.handler import check_callable, mark_outage
+from ._database import BusinessKey, check_finished, record_of
 from ._fork import ExitInChild
-from ._handler import check_callable, mark_outage
-from ._idempotent import BusinessKey, check_finished, record_of
 from .message import Delivery, log
 
 _CREATE = """

@@ -14,11 +14,11 @@ from contextvars import Context, copy_context
 from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options
+from ._consumer.handler import InheritedPoolError, check_callable, find_mistake, is_outage, warn_if_suspicious
+from ._consumer.leases import ACK, RELEASE, Lease, Settlement
+from ._consumer.runtime import Tasks, Threads
+from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from ._fork import ExitInChild, ProcessId, process_id
-from ._handler import InheritedPoolError, check_callable, find_mistake, is_outage, warn_if_suspicious
-from ._leases import ACK, RELEASE, Lease, Settlement
-from ._runtime import Tasks, Threads
-from ._signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from .client import AsyncClient, Client
 from .errors import Reject, Retry
 from .message import Delivery, Publish, handled, log, milliseconds

@@ -8,7 +8,7 @@ import { once } from "node:events";
 import { MessageChannel, Worker as Thread, type MessagePort } from "node:worker_threads";
 
 import { warn } from "../checks.js";
-import { LEASE_MIN_MS, type LeaseFields } from "../leases.js";
+import { LEASE_MIN_MS, type LeaseFields } from "../consumer/leases.js";
 import type { Nodes } from "../nodes.js";
 import { send, type Request } from "../request.js";
 

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { parentPort } from "node:worker_threads";
 
 import { MortarMQError } from "../errors.js";
-import { BATCH_MAX } from "../leases.js";
+import { BATCH_MAX } from "../consumer/leases.js";
 import { Nodes } from "../nodes.js";
 import { path, send, type Request } from "../request.js";
 import { clockOrigin, poll, type Registration, type SharedLeases } from "./index.js";

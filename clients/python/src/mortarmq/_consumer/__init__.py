@@ -7,12 +7,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Lease, Leases, Settlement
-from ._operations import path, transaction
-from ._retry import Request
-from ._runtime import Tasks, Threads
-from .errors import MortarMQError, OutcomeUnknownError, StaleLeaseError, UnavailableError, UnreachableError
-from .message import Publish, decode_delivery, encode_batch, log, milliseconds
+from .._operations import path, transaction
+from .._retry import Request
+from ..errors import MortarMQError, OutcomeUnknownError, StaleLeaseError, UnavailableError, UnreachableError
+from ..message import Publish, decode_delivery, encode_batch, log, milliseconds
+from .leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Lease, Leases, Settlement
+from .runtime import Tasks, Threads
 
 _TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
 _POLL_WAIT = 1.0

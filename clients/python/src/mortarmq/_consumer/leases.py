@@ -8,7 +8,7 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Literal, NamedTuple
 
-from .message import Delivery
+from ..message import Delivery
 
 BATCH_MAX = 100
 """The broker's limit on the messages of one consume or ack."""

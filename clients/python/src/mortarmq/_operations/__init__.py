@@ -7,10 +7,10 @@ from datetime import datetime
 from typing import Any, Literal, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote
 
-from . import views
-from ._retry import Request
-from .errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError
-from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
+from .. import views
+from .._retry import Request
+from ..errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError
+from ..message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]

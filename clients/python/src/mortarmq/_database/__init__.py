@@ -4,8 +4,8 @@ import inspect
 from collections.abc import Callable
 from uuid import UUID
 
-from ._handler import find_mistake, has_pending_future, warn_if_suspicious
-from .message import Delivery, Publish
+from .._consumer.handler import find_mistake, has_pending_future, warn_if_suspicious
+from ..message import Delivery, Publish
 
 BusinessKey = Callable[[Delivery], str | int | UUID]
 

@@ -3,13 +3,13 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { StaleLeaseError, UnreachableError, type MortarMQError } from "./errors.js";
+import { StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
-import { encodeBatch, type Publish } from "./message.js";
-import type { Nodes } from "./nodes.js";
-import { isTransient, path, send, transaction, type Request } from "./request.js";
-import { Standby } from "./standby/index.js";
-import type { Group } from "./views.js";
+import { encodeBatch, type Publish } from "../message.js";
+import type { Nodes } from "../nodes.js";
+import { isTransient, path, send, transaction, type Request } from "../request.js";
+import { Standby } from "../standby/index.js";
+import type { Group } from "../views.js";
 
 export interface Options {
   topic: string;

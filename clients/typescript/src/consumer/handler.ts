@@ -2,8 +2,8 @@
 
 import { types } from "node:util";
 
-import { Reject, Retry } from "./errors.js";
-import { Publish } from "./message.js";
+import { Reject, Retry } from "../errors.js";
+import { Publish } from "../message.js";
 
 /** An error if a handler's result shows that it did not mean a plain ack. */
 export function findMistake(result: unknown): TypeError | undefined {

@@ -12,8 +12,8 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar, cast
 
-from ._retry import Request
-from .client import AsyncClient, Client
+from .._retry import Request
+from ..client import AsyncClient, Client
 
 T = TypeVar("T")
 Condition = Callable[[], object]

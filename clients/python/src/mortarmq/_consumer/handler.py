@@ -7,8 +7,8 @@ import inspect
 from collections.abc import Sequence
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
-from .errors import Reject, Retry
-from .message import Delivery, Outgoing, Publish, log
+from ..errors import Reject, Retry
+from ..message import Delivery, Outgoing, Publish, log
 
 _FUNCTIONS = (FunctionType, MethodType, functools.partial)
 _UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, map)

@@ -2,9 +2,9 @@
 
 import { isDeepStrictEqual } from "node:util";
 
-import { LeaseLostError } from "./errors.js";
-import { Delivery, type DeliveryFields } from "./message.js";
-import type { SharedLeases } from "./standby/index.js";
+import { LeaseLostError } from "../errors.js";
+import { Delivery, type DeliveryFields } from "../message.js";
+import type { SharedLeases } from "../standby/index.js";
 
 /** The broker's limit on the messages of one consume or ack. */
 export const BATCH_MAX = 100;
