@@ -4,6 +4,7 @@ import json
 import math
 import socket
 import time
+from datetime import datetime, timedelta
 from urllib.parse import urlsplit
 
 import pytest
@@ -165,3 +166,18 @@ def test_long_retry_after_fails_over(connect, stub, broker, topic):
     with pytest.raises(UnavailableError):
         connect(stub.url).publish(topic, 1)
     assert len(stub.requests) == 2
+
+
+def test_timedelta_is_a_duration(connect, broker, topic):
+    client = connect(broker.url, timeout=timedelta(seconds=20))
+    client.publish(topic, 1, delay=timedelta(minutes=5), ttl=timedelta(days=1))
+
+    group = client.update_group(topic, lease_ms=timedelta(minutes=2))
+    assert (group["scheduled"], group["settings"]["lease_ms"]) == (1, 120_000)
+
+
+@pytest.mark.parametrize("name", ["delay", "ttl"])
+def test_bad_duration_is_named(client, topic, name):
+    for value in ["5m", datetime(2030, 1, 1), float("nan"), float("inf")]:
+        with pytest.raises((TypeError, ValueError), match=f"^{name} must be"):
+            client.publish(topic, 1, **{name: value})

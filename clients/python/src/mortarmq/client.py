@@ -15,6 +15,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, ge
 import httpx
 
 from . import _operations as operations
+from ._durations import Duration, seconds
 from ._fork import ProcessId, process_id
 from ._nodes import Nodes
 from ._operations import Operation
@@ -37,7 +38,7 @@ class _BaseClient(Generic[H]):
         token: str | None = None,
         auth: tuple[str, str] | None = None,
         tls_ca: str | os.PathLike[str] | ssl.SSLContext | None = None,
-        timeout: float = 20,
+        timeout: Duration = 20,
     ) -> None:
         """Configures the client. It connects with its first request.
 
@@ -50,7 +51,7 @@ class _BaseClient(Generic[H]):
                 `MORTARMQ_TLS_CA`, and then to the system's CAs.
             timeout: Seconds for which a request is retried. A node has a third of that time to respond.
         """
-        self._nodes = Nodes(urls, token, auth, tls_ca, timeout)
+        self._nodes = Nodes(urls, token, auth, tls_ca, seconds("timeout", timeout))
         # A child keeps its parent's transport untouched. Closing it could wait for a lock that no thread will release,
         # end the parent's TLS sessions, or remove sockets from the parent's event loop.
         self._transports: dict[ProcessId, H] = {process_id(): self._new_transport()}

@@ -2,6 +2,8 @@
 
 from typing import ClassVar, Literal
 
+from ._durations import Duration, seconds
+
 
 class MortarMQError(Exception):
     """A request failed. Every such error is a `RefusedError` or an `OutcomeUnknownError`."""
@@ -99,11 +101,16 @@ class Reject(Exception):
 class Retry(Exception):
     """Raise this in a handler to retry the message after `delay` seconds, instead of after the group's backoff."""
 
-    def __init__(self, reason: str = "", *, delay: float) -> None:
-        if not 0 <= delay <= _RETRY_DELAY_MAX:
-            raise ValueError(f"delay must be from 0 to {_RETRY_DELAY_MAX} seconds, not {delay}")
+    def __init__(self, reason: str = "", *, delay: Duration) -> None:
         super().__init__(reason)
-        self.delay = delay
+        self.delay = _checked_delay(delay)
+
+
+def _checked_delay(duration: Duration) -> float:
+    delay = seconds("delay", duration)
+    if not 0 <= delay <= _RETRY_DELAY_MAX:
+        raise ValueError(f"delay must be from 0 to {_RETRY_DELAY_MAX} seconds, not {duration}")
+    return delay
 
 
 _RETRY_DELAY_MAX = 12 * 3600

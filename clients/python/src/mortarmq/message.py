@@ -2,13 +2,13 @@
 
 import json
 import logging
-import math
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
+from ._durations import Duration, milliseconds
 from .errors import LeaseLostError
 
 M = TypeVar("M", bound="Message")
@@ -24,8 +24,8 @@ class Outgoing:
     _: KW_ONLY
     key: str | None = None
     headers: Mapping[str, str] | None = None
-    delay: float | None = None
-    ttl: float | None = None
+    delay: Duration | None = None
+    ttl: Duration | None = None
     idempotency_key: str | None = None
 
 
@@ -135,9 +135,9 @@ def encode(message: object) -> dict[str, object]:
     if headers := _with_trace_context(message.headers):
         fields["headers"] = dict(headers)
     if message.delay is not None:
-        fields["delay_ms"] = milliseconds(message.delay)
+        fields["delay_ms"] = milliseconds("delay", message.delay)
     if message.ttl is not None:
-        fields["ttl_ms"] = milliseconds(message.ttl)
+        fields["ttl_ms"] = milliseconds("ttl", message.ttl)
     if message.idempotency_key is not None:
         check_str("idempotency_key", message.idempotency_key)
         fields["idempotency_key"] = message.idempotency_key
@@ -180,11 +180,6 @@ def decode_delivery(fields: dict[str, Any], group: str) -> Delivery:
 def check_str(name: str, value: object) -> None:
     if not isinstance(value, str):
         raise TypeError(f"{name} must be a str, not {type(value).__name__}")
-
-
-def milliseconds(seconds: float) -> int:
-    """Rounds up, because 0 often means "no limit"."""
-    return math.ceil(round(seconds * 1000, 6))
 
 
 def _warning_for(fields: dict[str, Any]) -> str | None:

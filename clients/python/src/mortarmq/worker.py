@@ -18,10 +18,11 @@ from ._consumer.handler import InheritedPoolError, check_callable, find_mistake,
 from ._consumer.leases import ACK, RELEASE, Lease, Settlement
 from ._consumer.runtime import Tasks, Threads
 from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
+from ._durations import Duration, milliseconds, seconds
 from ._fork import ExitInChild, ProcessId, process_id
 from .client import AsyncClient, Client
 from .errors import Reject, Retry
-from .message import Delivery, Publish, handled, log, milliseconds
+from .message import Delivery, Publish, handled, log
 
 C = TypeVar("C", Client, AsyncClient)
 R = TypeVar("R")
@@ -41,8 +42,8 @@ class _BaseWorker(Generic[C, R]):
         group: str = "default",
         concurrency: int = 1,
         prefetch: int = 0,
-        lease: float | None = None,
-        grace: float = 25,
+        lease: Duration | None = None,
+        grace: Duration = 25,
         duplicates: float = 0,
     ) -> None:
         """Configures the worker. `run` starts it.
@@ -56,6 +57,9 @@ class _BaseWorker(Generic[C, R]):
             grace: Seconds that running handlers get to finish when the worker stops.
             duplicates: For tests: the share of messages, from 0 to 1, that the handler is given twice.
         """
+        lease = None if lease is None else seconds("lease", lease)
+        grace = seconds("grace", grace)
+
         for is_valid, rule in (
             (concurrency >= 1, "concurrency must be at least 1"),
             (prefetch >= 0, "prefetch must be at least 0"),
@@ -134,7 +138,7 @@ class _BaseWorker(Generic[C, R]):
             return Settlement("dead", _reason(error))
         if isinstance(error, Retry):
             # A delay of 0 would select the group's backoff.
-            return Settlement("nack", _reason(error), max(milliseconds(error.delay), 1))
+            return Settlement("nack", _reason(error), max(milliseconds("delay", error.delay), 1))
         if not isinstance(error, Exception | asyncio.CancelledError):
             self._stop(error)
         location = (message.topic, message.partition, message.sequence, message.attempt)

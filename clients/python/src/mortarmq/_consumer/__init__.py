@@ -7,10 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from .._durations import milliseconds
 from .._operations import path, transaction
 from .._retry import Request
 from ..errors import MortarMQError, OutcomeUnknownError, StaleLeaseError, UnavailableError, UnreachableError
-from ..message import Publish, decode_delivery, encode_batch, log, milliseconds
+from ..message import Publish, decode_delivery, encode_batch, log
 from .leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Lease, Leases, Settlement
 from .runtime import Tasks, Threads
 
@@ -158,8 +159,8 @@ class Consumer:
         query = {
             "group": group,
             "max": max(self.leases.wanted(), 1),
-            "wait": f"{milliseconds(wait)}ms",
-            "lease_ms": lease and milliseconds(lease),
+            "wait": f"{milliseconds('wait', wait)}ms",
+            "lease_ms": lease and milliseconds("lease", lease),
             "payload_encoding": "base64",
         }
         if (body := await self._read("consume", query=query, wait=wait)) is None:
@@ -236,7 +237,7 @@ class Consumer:
             await self._threads.sleep(_TICK)
 
     async def _extend(self, batch: list[Lease], seconds: float) -> None:
-        sent_at, action = time.monotonic(), {"extend": "true", "lease_ms": milliseconds(seconds)}
+        sent_at, action = time.monotonic(), {"extend": "true", "lease_ms": milliseconds("lease", seconds)}
         ended = await self._ack(batch, action, timeout=min(seconds, self._options.timeout))
         for lease in set(batch).difference(ended):
             lease.deadline = sent_at + seconds

@@ -3,14 +3,16 @@
 import math
 import secrets
 from collections.abc import Generator, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote
 
 from .. import views
+from .._durations import Duration
 from .._retry import Request
 from ..errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError
 from ..message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
+from .settings import encode_settings
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]
@@ -35,7 +37,7 @@ class Selection(TypedDict, total=False):
     reason: Literal["nacked", "lease_expired", "consumer_lost", "rejected"]
     limit: int
     rate: int
-    wait_ms: int
+    wait_ms: int | timedelta
     dry_run: bool
 
 
@@ -45,8 +47,8 @@ def publish(
     *,
     key: str | None = None,
     headers: Mapping[str, str] | None = None,
-    delay: float | None = None,
-    ttl: float | None = None,
+    delay: Duration | None = None,
+    ttl: Duration | None = None,
     idempotency_key: str | None = None,
 ) -> Operation[Published]:
     """Stores a message once, however often it has to be sent, and returns when a majority of the nodes has fsynced it.
@@ -55,7 +57,7 @@ def publish(
         value: Bytes are stored as they are, a `str` as UTF-8, and anything else as JSON.
         key: Messages with the same key are handled in order.
         headers: Inside a handler, `traceparent` and `tracestate` default to those of its message.
-        delay: Seconds until the message is delivered.
+        delay: Seconds until the message is delivered. Like every duration, it can also be a `timedelta`.
         ttl: Seconds after which it is dropped if it has not been delivered. They include the delay.
         idempotency_key: A repeat of this key stores nothing, by default for 5 minutes. Defaults to a random one.
 
@@ -121,7 +123,7 @@ def create_topic(
             message after five attempts. `simple` has no order, backoff or attempt limit.
         default_group: Whether to create the group `default` now. If nobody reads it, its backlog only grows.
     """
-    body = {key: value for key, value in settings.items() if value is not None} | {"name": name}
+    body = {key: value for key, value in encode_settings(settings).items() if value is not None} | {"name": name}
     if default_group is not True:
         body["default_group"] = default_group
 
@@ -153,7 +155,7 @@ def update_topic(name: str, **settings: object) -> Operation[views.Topic]:
 
     `schema` adds a schema version. With `schema_force=True`, an admin can add one that is not backward compatible.
     """
-    return cast(views.Topic, (yield Request("PATCH", path(name), body=settings)))
+    return cast(views.Topic, (yield Request("PATCH", path(name), body=encode_settings(settings))))
 
 
 def delete_topic(name: str) -> Operation[None]:
@@ -177,7 +179,7 @@ def create_group(topic: str, group: str, **settings: object) -> Operation[views.
 
     An existing group keeps its position. If it differs in a given setting, this raises `ConflictError`.
     """
-    body = {key: value for key, value in settings.items() if value is not None}
+    body = {key: value for key, value in encode_settings(settings).items() if value is not None}
     return cast(views.Group, (yield Request("PUT", path(topic, "groups", group), body=body)))
 
 
@@ -193,7 +195,7 @@ def list_groups(topic: str) -> Operation[list[views.Group]]:
 
 def update_group(topic: str, group: str = "default", **settings: object) -> Operation[views.Group]:
     """Changes settings of a group, all or none. `None` unsets one, so that it follows the topic."""
-    return cast(views.Group, (yield Request("PATCH", path(topic, "groups", group), body=settings)))
+    return cast(views.Group, (yield Request("PATCH", path(topic, "groups", group), body=encode_settings(settings))))
 
 
 def delete_group(topic: str, group: str) -> Operation[views.Dropped]:
@@ -320,6 +322,6 @@ def _settle_dead_letters(topic: str, action: str, selection: Selection) -> Opera
     if selection.get("action", action) != action:
         raise TypeError("action is not an option: call `redrive` or `purge_dead_letters`")
 
-    body = {**selection, "action": action}
+    body = {**encode_settings(selection), "action": action}
     request = Request("POST", path(topic, "dlq"), body=body, is_repeatable=False, wait=math.inf)
     return cast(views.DeadLetterCounts, (yield request))
