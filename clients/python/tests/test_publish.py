@@ -181,3 +181,9 @@ def test_bad_duration_is_named(client, topic, name):
     for value in ["5m", datetime(2030, 1, 1), float("nan"), float("inf")]:
         with pytest.raises((TypeError, ValueError), match=f"^{name} must be"):
             client.publish(topic, 1, **{name: value})
+
+
+def test_proxy_limit_is_named(connect, stub):
+    stub.responses = [(413, {}, "<h1>413 Request Entity Too Large</h1>")]
+    with pytest.raises(InvalidRequestError, match="client_max_body_size"):
+        connect(stub.url).publish("t", 1)

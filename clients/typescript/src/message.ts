@@ -111,7 +111,7 @@ export class Message {
     return utf8.decode(this.value);
   }
 
-  /** The value, parsed as JSON. The type is not checked. */
+  /** The value, parsed as JSON. The type is not checked, and integers above 2^53 are rounded. */
   // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters -- It saves every handler a cast.
   json<T = unknown>(): T {
     return JSON.parse(this.text()) as T;

@@ -212,6 +212,8 @@ function errorOfResponse(url: string, status: number, body: Body | undefined, te
   const problem = `${url} responded with status ${status}, but not as a broker does: ${JSON.stringify(text.slice(0, 200))}`;
   // A proxy can fail after it has passed the request on.
   if (status < 300 || status >= 500) return new OutcomeUnknownError(problem, { status });
+  if ([413, 414, 431].includes(status)) return new Refusal(problem, { status, remedy: PROXY_LIMIT_REMEDY });
+
   const isMisdirected = Refusal === NotFoundError || Refusal === InvalidRequestError || Refusal === StaleLeaseError;
   return new Refusal(problem, { status, remedy: isMisdirected ? UnreachableError.remedy : undefined });
 }
@@ -256,6 +258,9 @@ const TRANSACTION_BYTES_MAX = 16 * 2 ** 20;
 const FIRST_PAUSE_MS = 20;
 const TLS_REMEDY =
   "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";
+const PROXY_LIMIT_REMEDY =
+  "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. " +
+  "Bytes and text grow by a third in Base64.";
 const BY_STATUS: Record<number, typeof RefusedError> = {
   401: AuthenticationError,
   403: ForbiddenError,

@@ -195,9 +195,10 @@ function isIntegerIn(value: number, least: number, most = Infinity): boolean {
 }
 
 function cut(reason: string): string {
-  return reason.slice(0, REASON_MAX);
+  return reason.slice(0, new TextEncoder().encodeInto(reason, new Uint8Array(REASON_MAX)).read);
 }
 
+/** In bytes. The broker keeps no more, and a proxy may refuse a longer URL. */
 const REASON_MAX = 1024;
 const BUSY_MAX_MS = 10;
 /** A released message returns at once, so the worker holds it this long while the database is unavailable. */

@@ -234,3 +234,8 @@ test("a long Retry-After fails over", async (t) => {
   await assert.rejects(new Client(url).publish(topic, 1), { name: "UnavailableError" });
   assert.equal(requests.length, 2);
 });
+
+test("a proxy's limit is named", async (t) => {
+  const { url } = await stub(t, [413, "<h1>413 Request Entity Too Large</h1>"]);
+  await assert.rejects(new Client(url).publish("t", 1), /InvalidRequestError.*client_max_body_size/);
+});

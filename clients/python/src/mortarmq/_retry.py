@@ -167,7 +167,7 @@ def _error_of_response(url: str, response: httpx.Response, body: dict[str, Any])
         # A proxy can fail after it has passed the request on.
         error = kind(text) if 300 <= status < 500 else errors.OutcomeUnknownError(text)
         if isinstance(error, errors.NotFoundError | errors.InvalidRequestError | errors.StaleLeaseError):
-            error.remedy = errors.UnreachableError.remedy
+            error.remedy = _PROXY_LIMIT_REMEDY if status in (413, 414, 431) else errors.UnreachableError.remedy
     error.status = status
     return error
 
@@ -197,6 +197,10 @@ def _finite(seconds: float) -> float | None:
 _parse_url = functools.lru_cache(256)(httpx.URL)
 _encode_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 _TLS_REMEDY = "Pass the broker's CA certificate as `tls_ca` or in MORTARMQ_TLS_CA, and use a host name that it covers."
+_PROXY_LIMIT_REMEDY = (
+    "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. "
+    "Bytes and text grow by a third in Base64."
+)
 _BY_STATUS: dict[int, type[errors.RefusedError]] = {
     401: errors.AuthenticationError,
     403: errors.ForbiddenError,

@@ -28,6 +28,7 @@ C = TypeVar("C", Client, AsyncClient)
 R = TypeVar("R")
 
 _REASON_MAX = 1024
+"""In bytes. The broker keeps no more, and a proxy may refuse a longer URL."""
 _OUTAGE_PAUSE = 1.0
 """A released message returns at once, so the worker holds it this long while the database is unavailable."""
 
@@ -284,4 +285,4 @@ def _reason(error: BaseException) -> str:
         text = str(error)
     except Exception:
         text = "(the exception cannot be printed)"
-    return text[:_REASON_MAX].encode(errors="replace").decode()
+    return text[:_REASON_MAX].encode(errors="replace")[:_REASON_MAX].decode(errors="ignore")
