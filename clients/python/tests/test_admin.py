@@ -162,3 +162,17 @@ def test_dead_letter_target_is_named(connect, stub, caplog):
     stub.responses = [(200, {}, '{"dead_letters":[],"dead_letter_queue":"failed"}')]
     assert connect(stub.url).list_dead_letters("t", partition=0) == []
     assert "to the topic failed" in caplog.text
+
+
+def test_exist_ok_reports_differences(client, topic, caplog):
+    name = f"{topic}-simple"
+    settings = {"lease_ms": "2m", "order": "key", "schema": {"type": "object"}}
+    client.create_topic(name, preset="simple", **settings)
+
+    client.create_topic(name, exist_ok=True)
+    client.create_topic(name, exist_ok=True, preset="simple", **settings)
+    with pytest.raises(ConflictError, match="preset='simple', not 'standard'"):
+        client.create_topic(name, exist_ok=True, preset="standard")
+
+    client.create_topic(name, exist_ok=True, lease_ms="3m")
+    assert caplog.messages == [f"the topic {name} exists with lease_ms=120000, not '3m', and stays as it is"]

@@ -8,6 +8,7 @@ import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS } from "./me
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
 import { Nodes, type ClientOptions } from "./nodes.js";
 import { path, send, transaction, type Request } from "./request.js";
+import { checkExisting } from "./settings.js";
 import type { Balance, DeadLetterCounts, Dropped, Group, Moved, Topic, TopicSummary, Trace } from "./views.js";
 
 /** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: "2m" }`. */
@@ -151,16 +152,23 @@ export class Client {
     }
   }
 
-  /** Like `createTopic`, but returns an existing topic as it is. */
+  /**
+   * Like `createTopic`, but returns an existing topic as it is, and warns of settings that differ.
+   *
+   * @throws {ConflictError} It differs in a given `preset` or `max_priority`.
+   */
   async ensureTopic(name: string, settings: Settings = {}): Promise<Topic> {
     warnOfOptions(arguments[2]);
     try {
       return await this.createTopic(name, settings);
     } catch (error) {
       const last = error instanceof OutcomeUnknownError ? error.cause : error;
-      if (last instanceof ConflictError && last.code === "TOPIC_EXISTS_MISMATCH") return this.getTopic(name);
-      throw error;
+      if (!(last instanceof ConflictError && last.code === "TOPIC_EXISTS_MISMATCH")) throw error;
     }
+
+    const topic = await this.getTopic(name);
+    checkExisting(topic, withoutUnset(settings));
+    return topic;
   }
 
   /** A topic with its settings and partitions. */

@@ -172,3 +172,17 @@ test("a dead-letter target is named", async (t) => {
   assert.deepEqual(await new Client(url).listDeadLetters("t", { partition: 0 }), []);
   assert.match(mock.calls[0].arguments[0], /to the topic failed/);
 });
+
+test("ensureTopic reports differences", async (t) => {
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  const settings = { preset: "simple", lease_ms: "2m", order: "key", schema: { type: "object" } };
+  const topic = await newTopic(settings);
+
+  await client.ensureTopic(topic);
+  await client.ensureTopic(topic, settings);
+  await assert.rejects(client.ensureTopic(topic, { preset: "standard" }), /ConflictError.*'simple', not 'standard'/);
+
+  await client.ensureTopic(topic, { lease_ms: "3m" });
+  const warnings = mock.calls.map((call) => call.arguments[0]);
+  assert.deepEqual(warnings, [`the topic ${topic} exists with lease_ms=120000, not '3m', and stays as it is`]);
+});

@@ -12,7 +12,7 @@ from .._durations import Duration
 from .._retry import Request
 from ..errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError
 from ..message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
-from .settings import encode_settings
+from .settings import check_existing, encode_settings
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]
@@ -111,16 +111,17 @@ def create_topic(
     name: str,
     *,
     exist_ok: bool = False,
-    preset: views.Preset = "standard",
+    preset: views.Preset | None = None,
     default_group: bool = True,
     **settings: object,
 ) -> Operation[views.Topic]:
     """Creates a topic, with settings such as `partitions=1` or `lease_ms="2m"`.
 
     Args:
-        exist_ok: Return an existing topic as it is.
-        preset: Supplies the settings that nobody sets. `standard` keeps key order, backs off, and dead-letters a
-            message after five attempts. `simple` has no order, backoff or attempt limit.
+        exist_ok: Return an existing topic as it is. If it differs in a given `preset` or `max_priority`, this raises
+            `ConflictError`. Other differences are logged.
+        preset: Supplies the settings that nobody sets. `standard`, the default, keeps key order, backs off, and
+            dead-letters a message after five attempts. `simple` has no order, backoff or attempt limit.
         default_group: Whether to create the group `default` now. If nobody reads it, its backlog only grows.
     """
     body = {key: value for key, value in encode_settings(settings).items() if value is not None} | {"name": name}
@@ -132,7 +133,10 @@ def create_topic(
     except (ConflictError, OutcomeUnknownError) as error:
         if not (exist_ok and _says_that_topic_exists(error)):
             raise
-    return (yield from get_topic(name))
+
+    topic = yield from get_topic(name)
+    check_existing(topic, {"preset": preset} | body)
+    return topic
 
 
 def get_topic(name: str) -> Operation[views.Topic]:

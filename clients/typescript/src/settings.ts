@@ -1,0 +1,47 @@
+/** Compares the settings that a caller asks for with those of an existing topic. */
+
+import { inspect, isDeepStrictEqual } from "node:util";
+
+import { warn } from "./checks.js";
+import { ConflictError } from "./errors.js";
+import type { Topic } from "./views.js";
+
+/** Throws if a topic has another preset or other priorities, and warns of other differences. */
+export function checkExisting(topic: Topic, wanted: Record<string, unknown>): void {
+  const actual: Record<string, unknown> = { max_priority: 0, preset: null, schema: null, ...topic, ...topic.settings };
+
+  for (const [name, value] of Object.entries(wanted)) {
+    if (!(name in actual) || !differs(value, actual[name])) continue;
+
+    const difference = name === "schema" ? "another schema" : `${name}=${inspect(actual[name])}, not ${inspect(value)}`;
+    const problem = `the topic ${topic.name} exists with ${difference}`;
+    // A broker from before `apply_version` 3 reports no preset.
+    if (["preset", "max_priority"].includes(name) && actual[name] !== null) {
+      const remedy = `It is fixed at creation: omit \`${name}\`, or use another topic.`;
+      throw new ConflictError(problem, { code: "TOPIC_EXISTS_MISMATCH", remedy });
+    }
+    warn(`${problem}, and stays as it is`);
+  }
+}
+
+/** Only the broker knows every unit, so text in a rare one counts as equal. */
+function differs(wanted: unknown, actual: unknown): boolean {
+  if (typeof wanted === "string" && typeof actual === "number") {
+    const [, count, unit] = /^(\d+) ?([a-z]*)$/.exec(wanted.toLowerCase()) ?? [];
+    const factor = unit === undefined ? undefined : UNITS[unit];
+    return factor !== undefined && Number(count) * factor !== actual;
+  }
+  return !isDeepStrictEqual(wanted, actual);
+}
+
+const UNITS: Record<string, number> = {
+  "": 1,
+  ms: 1,
+  s: 1000,
+  m: 60_000,
+  h: 3_600_000,
+  d: 86_400_000,
+  kib: 2 ** 10,
+  mib: 2 ** 20,
+  gib: 2 ** 30,
+};
