@@ -99,6 +99,11 @@ export class LeaseLostError extends Error {
   override name = "LeaseLostError";
 }
 
+/** The reason of the `signal` once the handler has exceeded the worker's `handlerTimeoutMs`. */
+export class HandlerTimeoutError extends LeaseLostError {
+  override name = "HandlerTimeoutError";
+}
+
 /** Throw this in a handler to dead-letter the message at once, with the error's message as the reason. */
 export class Reject extends Error {
   override name = "Reject";

@@ -26,6 +26,8 @@ export interface WorkerOptions {
   leaseMs?: number;
   /** The time that running handlers get to finish when the worker stops; 25 s by default. */
   graceMs?: number;
+  /** The time after which a handler's `signal` aborts, and its message is nacked; no limit by default. */
+  handlerTimeoutMs?: number;
   /** For tests: the share of messages, from 0 to 1, that the handler is given twice. */
   duplicates?: number;
   /** Receives the errors of handlers, and warnings about outages and lost leases. Defaults to `console`. */
@@ -53,15 +55,17 @@ export class Worker {
 
   /** Configures the worker. `run` starts it. */
   constructor(client: Client, topic: string, handler: Handler, options: WorkerOptions = {}) {
-    checkNames(options, ["group", "concurrency", "prefetch", "leaseMs", "graceMs", "duplicates", "logger"]);
+    checkNames(options, WORKER_OPTIONS);
     const { group = "default", concurrency = 1, prefetch = 0, leaseMs, graceMs = 25_000 } = options;
     const { duplicates = 0, logger = console } = options;
+    const handlerTimeoutMs = options.handlerTimeoutMs ?? undefined;
     if (typeof handler !== "function") throw new TypeError("the handler must be a function");
     for (const [isValid, rule] of [
       [isIntegerIn(concurrency, 1), "concurrency must be an integer of at least 1"],
       [isIntegerIn(prefetch, 0), "prefetch must be an integer of at least 0"],
       [isIntegerIn(leaseMs ?? LEASE_MIN_MS, LEASE_MIN_MS, 43_200_000), "leaseMs must be from 1000 to 43200000"],
       [graceMs >= 0, "graceMs must be at least 0"],
+      [isIntegerIn(handlerTimeoutMs ?? 1, 1, 2 ** 31 - 1), "handlerTimeoutMs must be an integer from 1 to 2147483647"],
       [duplicates >= 0 && duplicates <= 1, "duplicates must be from 0 to 1"],
     ] as const) {
       if (!isValid) throw new RangeError(rule);
@@ -80,7 +84,7 @@ export class Worker {
     this.#warnIfSuspicious = suspiciousResultCheck((text) => {
       logger.warn(`mortarmq ${topic}/${group}: ${text}`);
     });
-    this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, logger };
+    this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, handlerTimeoutMs, logger };
     this.#duplicates = duplicates;
   }
 
@@ -155,17 +159,7 @@ export class Worker {
     // Storage slows down every promise of the process, so it stays off until a message has a trace context.
     const context = message.traceparent === undefined ? undefined : message;
     try {
-      let result = await traced.run(context, this.#handler, message);
-      const mistake = findMistake(result);
-      if (mistake) {
-        consumer.stop({ error: mistake });
-        return RELEASE;
-      }
-      this.#warnIfSuspicious(result);
-
-      if (Math.random() < this.#duplicates && !lease.isLost) result = await traced.run(context, this.#handler, message);
-      const output = result;
-      return output instanceof Publish ? await traced.run(context, () => consumer.commit(lease, output)) : ACK;
+      return await traced.run(context, () => this.#process(consumer, lease));
     } catch (error) {
       if (isOutage(error)) {
         const text = `mortarmq ${message.topic}/${message.group}: cannot use the database, and will keep trying`;
@@ -173,8 +167,30 @@ export class Worker {
         await sleep(OUTAGE_PAUSE_MS);
         return RELEASE;
       }
-      return lease.isLost ? RELEASE : this.#settlementOf(message, error);
+      return lease.isLost && !lease.timeout ? RELEASE : this.#settlementOf(message, error);
     }
+  }
+
+  async #process(consumer: Consumer, lease: Lease): Promise<Settlement> {
+    let result = await this.#call(consumer, lease);
+    const mistake = findMistake(result);
+    if (mistake) {
+      consumer.stop({ error: mistake });
+      return RELEASE;
+    }
+    this.#warnIfSuspicious(result);
+
+    if (Math.random() < this.#duplicates && !lease.isLost) {
+      result = await this.#call(consumer, lease);
+    }
+    return result instanceof Publish ? consumer.commit(lease, result) : ACK;
+  }
+
+  #call(consumer: Consumer, lease: Lease): unknown {
+    const handler = this.#handler;
+    const { handlerTimeoutMs } = this.#options;
+    if (handlerTimeoutMs === undefined) return handler(lease.message);
+    return consumer.callWithTimeout(lease, handlerTimeoutMs, () => handler(lease.message));
   }
 
   #settlementOf({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
@@ -198,6 +214,16 @@ function cut(reason: string): string {
   return reason.slice(0, new TextEncoder().encodeInto(reason, new Uint8Array(REASON_MAX)).read);
 }
 
+const WORKER_OPTIONS = [
+  "group",
+  "concurrency",
+  "prefetch",
+  "leaseMs",
+  "graceMs",
+  "handlerTimeoutMs",
+  "duplicates",
+  "logger",
+] as const;
 /** In bytes. The broker keeps no more, and a proxy may refuse a longer URL. */
 const REASON_MAX = 1024;
 const BUSY_MAX_MS = 10;

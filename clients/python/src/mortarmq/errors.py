@@ -94,6 +94,10 @@ class LeaseLostError(Exception):
     """Raised by `Delivery.check_lease`. Let it propagate out of the handler."""
 
 
+class HandlerTimeoutError(LeaseLostError):
+    """Raised by `Delivery.check_lease` once the handler has exceeded the worker's `handler_timeout`."""
+
+
 class Reject(Exception):
     """Raise this in a handler to dead-letter the message at once, with the exception's text as the reason."""
 

@@ -9,7 +9,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
 from ._durations import Duration, milliseconds
-from .errors import LeaseLostError
+from .errors import HandlerTimeoutError, LeaseLostError
 
 M = TypeVar("M", bound="Message")
 
@@ -93,9 +93,12 @@ class Delivery(Message):
     """Names its lease, for `Client.ack_and_publish`."""
     delivery_id: int = 0
     """Identifies this delivery in a trace. A redelivery has another one."""
+    _exceeded_timeout: float | None = field(default=None, repr=False, compare=False, kw_only=True)
 
     def check_lease(self) -> None:
         """Raises `LeaseLostError` if the handler must stop. A thread cannot be interrupted, so call this regularly."""
+        if self._exceeded_timeout:
+            raise HandlerTimeoutError(f"the handler exceeded its timeout of {self._exceeded_timeout:g} s")
         if self.lease_lost:
             raise LeaseLostError(f"the lease of {self.topic} {self.partition}:{self.sequence} is lost")
 

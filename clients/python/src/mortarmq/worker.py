@@ -14,12 +14,19 @@ from contextvars import Context, copy_context
 from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options
-from ._consumer.handler import InheritedPoolError, check_callable, find_mistake, is_outage, warn_if_suspicious
+from ._consumer.handler import (
+    HandlerCall,
+    InheritedPoolError,
+    check_callable,
+    find_mistake,
+    is_outage,
+    warn_if_suspicious,
+)
 from ._consumer.leases import ACK, RELEASE, Lease, Settlement
 from ._consumer.runtime import Tasks, Threads
 from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from ._durations import Duration, milliseconds, seconds
-from ._fork import ExitInChild, ProcessId, process_id
+from ._fork import ProcessId, process_id
 from .client import AsyncClient, Client
 from .errors import Reject, Retry
 from .message import Delivery, Publish, handled, log
@@ -45,6 +52,7 @@ class _BaseWorker(Generic[C, R]):
         prefetch: int = 0,
         lease: Duration | None = None,
         grace: Duration = 25,
+        handler_timeout: Duration | None = None,
         duplicates: float = 0,
     ) -> None:
         """Configures the worker. `run` starts it.
@@ -56,16 +64,19 @@ class _BaseWorker(Generic[C, R]):
             prefetch: How many further messages to lease in advance. Use about 200 for very short handlers.
             lease: Seconds until a message returns if this worker dies. Defaults to the group's `lease_ms`.
             grace: Seconds that running handlers get to finish when the worker stops.
+            handler_timeout: Seconds after which a handler is told to stop, and its message is nacked.
             duplicates: For tests: the share of messages, from 0 to 1, that the handler is given twice.
         """
         lease = None if lease is None else seconds("lease", lease)
         grace = seconds("grace", grace)
+        handler_timeout = None if handler_timeout is None else seconds("handler_timeout", handler_timeout)
 
         for is_valid, rule in (
             (concurrency >= 1, "concurrency must be at least 1"),
             (prefetch >= 0, "prefetch must be at least 0"),
             (lease is None or 1 <= lease <= 43_200, "lease must be from 1 to 43200 seconds"),
             (grace >= 0, "grace must be at least 0"),
+            (handler_timeout is None or handler_timeout > 0, "handler_timeout must be above 0, or None"),
             (0 <= duplicates <= 1, "duplicates must be from 0 to 1"),
         ):
             if not is_valid:
@@ -78,7 +89,9 @@ class _BaseWorker(Generic[C, R]):
 
         self._client: C = client
         self._handler, self._duplicates = handler, duplicates
-        self._options = Options(topic, group, concurrency, prefetch, lease, grace, client._nodes.timeout)
+        self._options = Options(
+            topic, group, concurrency, prefetch, lease, grace, client._nodes.timeout, handler_timeout
+        )
         self._is_stopped = False
         # A forked child has none of the threads or tasks of its parent's run.
         self._stop_consumer: dict[ProcessId, Callable[[BaseException | None], object]] = {}
@@ -165,9 +178,7 @@ class Worker(_BaseWorker[Client, object]):
         with self._running(consumer, consumer.stop), stop_on_signals(self.stop):
             try:
                 for _ in range(self._options.concurrency):
-                    arguments = (consumer, ready, copy_context())
-                    # A handler that ignores the end of the grace period must not keep the process alive.
-                    threading.Thread(target=self._work, args=arguments, name="mortarmq", daemon=True).start()
+                    self._start_thread(consumer, ready, copy_context())
                 # This thread takes no lock meanwhile, so a signal handler can call `stop`.
                 runtime.spawn(consumer.run(until_empty=until_empty)).join()
             finally:
@@ -179,37 +190,49 @@ class Worker(_BaseWorker[Client, object]):
         if not isinstance(self._client, Client) or inspect.iscoroutinefunction(self._handler):
             raise TypeError("Worker needs a Client and a plain function; for asyncio, use AsyncWorker")
 
+    def _start_thread(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]", context: Context) -> None:
+        # A handler that ignores the end of the grace period must not keep the process alive.
+        threading.Thread(target=self._work, args=(consumer, ready, context), name="mortarmq", daemon=True).start()
+
     def _work(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]", context: Context) -> None:
+        replace = functools.partial(self._start_thread, consumer, ready, context)
         while lease := ready.get():
-            if consumer.leases.start(lease, time.monotonic()):
-                consumer.leases.finish(lease, context.copy().run(self._handle, consumer, lease))
+            if not consumer.leases.start(lease, time.monotonic()):
+                continue
+
+            lease.replace = replace
+            settlement = context.copy().run(self._handle, consumer, lease)
+            if not consumer.leases.finish(lease, settlement):
+                return
 
     def _handle(self, consumer: Consumer, lease: Lease) -> Settlement:
         handled.set(message := lease.message)
         try:
-            with ExitInChild():
-                result = self._handler(message)
-            if result is not None and inspect.isawaitable(result):
-                return self._stop_and_release(TypeError(f"the handler returned {result!r} instead of doing its work"))
-            if mistake := find_mistake(result):
-                return self._stop_and_release(mistake)
-            warn_if_suspicious(message, result)
-
-            if self._is_duplicated(message):
-                with ExitInChild():
-                    result = self._handler(message)
-
-            if isinstance(result, Publish):
-                return Threads.run(consumer.commit(lease, result))
+            return self._process(consumer, lease)
         except BaseException as error:
             if is_outage(error):
                 time.sleep(_OUTAGE_PAUSE)
             return self._settlement_of(message, error)
-        return ACK
+
+    def _process(self, consumer: Consumer, lease: Lease) -> Settlement:
+        message = lease.message
+        with HandlerCall(lease):
+            result = self._handler(message)
+        if result is not None and inspect.isawaitable(result):
+            return self._stop_and_release(TypeError(f"the handler returned {result!r} instead of doing its work"))
+        if mistake := find_mistake(result):
+            return self._stop_and_release(mistake)
+        warn_if_suspicious(message, result)
+
+        if self._is_duplicated(message):
+            with HandlerCall(lease):
+                result = self._handler(message)
+
+        return Threads.run(consumer.commit(lease, result)) if isinstance(result, Publish) else ACK
 
 
 class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
-    """Runs a coroutine function, in one task per message. The task is canceled if its lease is lost."""
+    """Runs a coroutine function, in one task per message. The task is canceled by a lost lease or a timeout."""
 
     async def run(self, *, until_empty: bool = False) -> None:
         """As `Worker.run`, but without signal handlers. Canceling it has the effect of `stop`."""
@@ -223,7 +246,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
                 runtime.call_soon(start_tasks)
 
         def start_tasks() -> None:
-            while ready and len(tasks) < self._options.concurrency:
+            while ready and len(tasks) - consumer.leases.abandoned < self._options.concurrency:
                 if consumer.leases.start(lease := ready.popleft(), time.monotonic()):
                     # An eager task factory would run the handler here, and through it this function.
                     tasks[lease] = asyncio.Task(work(lease), loop=loop, context=context.copy())
@@ -231,6 +254,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
         async def work(lease: Lease) -> None:
             # A task that is canceled before its first step never gets here, so only now may it be canceled.
             lease.cancel = functools.partial(runtime.call_soon, tasks[lease].cancel)
+            lease.replace = replace
             runtime.record_progress()
             consumer.leases.finish(lease, RELEASE if lease.message.lease_lost else await self._handle(consumer, lease))
 
@@ -239,6 +263,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             start_tasks()
 
         runtime = Tasks(self._client)
+        replace = functools.partial(runtime.call_soon, start_tasks)
         consumer = Consumer(runtime, self._options, enqueue)
         with closing(runtime), self._running(consumer, functools.partial(runtime.call_soon, consumer.stop)):
             try:
@@ -255,29 +280,31 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
     async def _handle(self, consumer: Consumer, lease: Lease) -> Settlement:
         handled.set(message := lease.message)
         try:
-            result = self._handler(message)
-            if not inspect.isawaitable(result):
-                self._stop(TypeError("AsyncWorker needs an `async def` handler; for a plain function, use Worker"))
-                return RELEASE
-
-            with ExitInChild():
-                returned = await result
-            if mistake := find_mistake(returned):
-                return self._stop_and_release(mistake)
-            warn_if_suspicious(message, returned)
-
-            if self._is_duplicated(message):
-                with ExitInChild():
-                    returned = await self._handler(message)
-
-            if isinstance(returned, Publish):
-                return await consumer.commit(lease, returned)
+            return await self._process(consumer, lease)
         except BaseException as error:
             if is_outage(error):
                 with suppress(asyncio.CancelledError):
                     await asyncio.sleep(_OUTAGE_PAUSE)
             return self._settlement_of(message, error)
-        return ACK
+
+    async def _process(self, consumer: Consumer, lease: Lease) -> Settlement:
+        message = lease.message
+        with HandlerCall(lease):
+            pending = self._handler(message)
+            if not inspect.isawaitable(pending):
+                self._stop(TypeError("AsyncWorker needs an `async def` handler; for a plain function, use Worker"))
+                return RELEASE
+            result = await pending
+
+        if mistake := find_mistake(result):
+            return self._stop_and_release(mistake)
+        warn_if_suspicious(message, result)
+
+        if self._is_duplicated(message):
+            with HandlerCall(lease):
+                result = await self._handler(message)
+
+        return await consumer.commit(lease, result) if isinstance(result, Publish) else ACK
 
 
 def _reason(error: BaseException) -> str:

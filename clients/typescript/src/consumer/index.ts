@@ -3,7 +3,7 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
+import { HandlerTimeoutError, StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
@@ -18,6 +18,7 @@ export interface Options {
   prefetch: number;
   leaseMs: number | undefined;
   graceMs: number;
+  handlerTimeoutMs: number | undefined;
   logger: { warn(message: string): void; error(message: string, error: unknown): void };
 }
 
@@ -33,6 +34,8 @@ export class Consumer {
   readonly #running = new AbortController();
   #leaseMs: number;
   #order: string | undefined;
+  /** The handlers that are still running although their messages were nacked. */
+  #abandoned = 0;
   #isStopping = false;
   #isSettling = true;
   #failure: { error: unknown } | undefined;
@@ -78,6 +81,27 @@ export class Consumer {
     this.changed();
     await Promise.all(others);
     if (this.#failure) throw this.#failure.error;
+  }
+
+  /** Calls a handler. After the timeout, this tells it to stop, and rejects whether or not it does. */
+  async callWithTimeout(lease: Lease, timeoutMs: number, handler: () => unknown): Promise<unknown> {
+    const deadline = performance.now() + timeoutMs;
+    const running = Promise.resolve(handler());
+    if (await endsWithin(running, deadline - performance.now())) return running;
+
+    const error = new HandlerTimeoutError(`the handler exceeded its timeout of ${timeoutMs} ms`);
+    lease.timeOut(error);
+    if (await endsWithin(running, CANCELLATION_MS)) throw error;
+
+    this.#warnOfHandler(lease, "has not stopped; its message is nacked while it keeps running");
+    this.#abandoned++;
+    void endsWithin(running, Infinity).then(() => this.#abandoned--);
+
+    if (this.#abandoned >= this.#options.concurrency + ABANDONED_MAX) {
+      const problem = `${this.#abandoned} handlers have not stopped after their timeout; restart the process`;
+      this.stop({ error: new Error(problem) });
+    }
+    throw error;
   }
 
   /** Acks a message with its handler's output. Throws a refusal, unless the lease has ended. */
@@ -259,7 +283,23 @@ export class Consumer {
       await sleep(TICK_MS, undefined, { signal: this.#running.signal });
       this.#recordTurn();
       this.#lose(this.leases.endingBefore(performance.now()).filter(isUnfinished), "they were not renewed in time");
+      if (this.#options.handlerTimeoutMs === undefined) this.#reportSlowHandlers();
     }
+  }
+
+  #reportSlowHandlers(): void {
+    const limitMs = SLOW_LEASES * this.#leaseMs;
+    const cutoff = performance.now() - limitMs;
+    for (const lease of this.leases.held) {
+      if (lease.isDecided || lease.isReportedSlow || (lease.startedAt ?? Infinity) > cutoff) continue;
+
+      lease.isReportedSlow = true;
+      this.#warnOfHandler(lease, `has run for ${Math.round(limitMs / 1000)} s; set handlerTimeoutMs to limit that`);
+    }
+  }
+
+  #warnOfHandler({ message }: Lease, text: string): void {
+    this.#warn(`the handler of ${message.partition}:${message.sequence} ${text}`);
   }
 
   #recordTurn(): void {
@@ -316,6 +356,18 @@ export class Consumer {
   }
 }
 
+/** Its timer does not keep the process alive after the worker has stopped. */
+function endsWithin(running: Promise<unknown>, limitMs: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const timer = limitMs < Infinity ? setTimeout(resolve, Math.max(limitMs, 0), false).unref() : undefined;
+    const end = (): void => {
+      clearTimeout(timer);
+      resolve(true);
+    };
+    running.then(end, end);
+  });
+}
+
 function isUnfinished(lease: Lease): boolean {
   return !lease.isDecided;
 }
@@ -326,5 +378,9 @@ const POLL_WAIT_MS = 1000;
 const TICK_MS = 50;
 /** How long a settlement waits for others to share its request. */
 const LINGER_MS = 2;
-/** How long handlers get to end after the grace period. */
+/** How long handlers get to end after the grace period or their timeout. */
 const CANCELLATION_MS = 1000;
+/** Beyond `concurrency`. Each may hold memory and sockets, which only the end of the process frees. */
+const ABANDONED_MAX = 100;
+/** Without a timeout, a handler is reported after this many lease lengths. */
+const SLOW_LEASES = 10;

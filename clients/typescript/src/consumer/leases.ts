@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 
-import { LeaseLostError } from "../errors.js";
+import { LeaseLostError, type HandlerTimeoutError } from "../errors.js";
 import { Delivery, type DeliveryFields } from "../message.js";
 import type { SharedLeases } from "../standby/index.js";
 
@@ -25,7 +25,10 @@ export class Lease {
   readonly message: Delivery;
   /** Its message's key, if the group keeps key order. */
   orderingKey: string | undefined;
-  isStarted = false;
+  startedAt: number | undefined;
+  isReportedSlow = false;
+  /** Set if its handler has timed out. The lease is still renewed, because it must last until the nack. */
+  timeout: HandlerTimeoutError | undefined;
   isLost = false;
   /** Whether its handler has returned a transaction. */
   isCommitting = false;
@@ -54,8 +57,13 @@ export class Lease {
 
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
+    if (this.timeout) this.#controller.abort(this.timeout);
     if (this.isLost) this.abort();
     return this.#controller.signal;
+  }
+
+  get isStarted(): boolean {
+    return this.startedAt !== undefined;
   }
 
   /** Whether it is too late to stop its handler. Only the broker's response then says how the lease has ended. */
@@ -70,6 +78,11 @@ export class Lease {
 
   stopRenewing(): void {
     this.#shared.ended[this.#index] = 1;
+  }
+
+  timeOut(error: HandlerTimeoutError): void {
+    this.timeout = error;
+    this.#controller?.abort(error);
   }
 
   abort(): void {
@@ -146,7 +159,7 @@ export class Leases {
     for (let lease; this.#running < this.#concurrency && (lease = this.#ready.shift());) {
       if (now >= lease.deadline) this.lose(lease);
       if (!lease.settlement) {
-        lease.isStarted = true;
+        lease.startedAt = now;
         this.#running++;
         return lease;
       }
@@ -172,7 +185,7 @@ export class Leases {
     this.#running--;
     if (lease.isCommitting) this.committing--;
     // A handler that was told to stop may have returned without doing its work.
-    this.#decide(lease, lease.isLost ? RELEASE : settlement);
+    this.#decide(lease, lease.isLost && !lease.timeout ? RELEASE : settlement);
     if (lease.settlement?.settle !== "ack") this.lose(lease.successor);
     this.#advance(lease);
   }

@@ -25,7 +25,11 @@ _LINGER = 0.002
 _BLOCKED_LEASES_MAX = 5
 """An event loop that is blocked for this many lease lengths counts as hung, and its leases are left to expire."""
 _CANCELLATION = 1.0
-"""How long handlers get to end after the grace period."""
+"""How long handlers get to end after the grace period or their timeout."""
+_ABANDONED_MAX = 100
+"""Beyond `concurrency`. Each holds a thread or a task, which only the end of the process frees."""
+_SLOW_LEASES = 10
+"""Without a timeout, a handler is reported after this many lease lengths."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +42,7 @@ class Options:
     grace: float
     timeout: float
     """The client's."""
+    handler_timeout: float | None
 
 
 class Consumer:
@@ -247,11 +252,40 @@ class Consumer:
         """Stops handlers whose leases may have ended. A worker cannot tell a network partition from an outage."""
         while not self._is_done:
             self._lose_unfinished(self.leases.ending_before(time.monotonic()), "they were not renewed in time")
+            if timeout := self._options.handler_timeout:
+                self._enforce_timeout(timeout)
+            else:
+                self._report_slow_handlers()
             await self._threads.sleep(_TICK)
+
+    def _enforce_timeout(self, timeout: float) -> None:
+        cutoff = time.monotonic() - timeout
+        for lease in self.leases.running_before(cutoff - _CANCELLATION):
+            if self.leases.abandon(lease):
+                self._warn_of_handler(lease, "has not stopped; its message is nacked while it keeps running")
+                assert lease.replace is not None
+                lease.replace()
+
+        for lease in self.leases.running_before(cutoff):
+            if self.leases.time_out(lease, timeout):
+                self._warn_of_handler(lease, f"exceeded its timeout of {timeout:g} s")
+
+        if (count := self.leases.abandoned) >= self._options.concurrency + _ABANDONED_MAX:
+            self.stop(RuntimeError(f"{count} handlers have not stopped after their timeout; restart the process"))
+
+    def _report_slow_handlers(self) -> None:
+        limit = _SLOW_LEASES * self._lease
+        for lease in self.leases.running_before(time.monotonic() - limit):
+            if not lease.is_reported_slow:
+                lease.is_reported_slow = True
+                self._warn_of_handler(lease, f"has run for {limit:.0f} s; set `handler_timeout` to limit that")
+
+    def _warn_of_handler(self, lease: Lease, text: str) -> None:
+        self._warn(f"the handler of {lease.message.partition}:{lease.message.sequence} {text}")
 
     def _lose_unfinished(self, leases: list[Lease], cause: str) -> None:
         # A message that has been acked has no lease either, but that does not affect its successor.
-        self._lose([lease for lease in leases if not lease.is_decided], cause)
+        self._lose([lease for lease in leases if not lease.is_decided and not lease.message.lease_lost], cause)
 
     def _lose(self, leases: list[Lease], cause: str) -> None:
         if leases:

@@ -4,11 +4,14 @@ import asyncio
 import concurrent.futures
 import functools
 import inspect
+import time
 from collections.abc import Sequence
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
+from .._fork import ExitInChild
 from ..errors import Reject, Retry
 from ..message import Delivery, Outgoing, Publish, log
+from .leases import Lease
 
 _FUNCTIONS = (FunctionType, MethodType, functools.partial)
 _UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, map)
@@ -18,6 +21,23 @@ _OUTAGE_NOTE = "The database was unavailable, so the idempotent function did not
 
 class InheritedPoolError(RuntimeError):
     """Stops the worker, because every message would fail alike."""
+
+
+class HandlerCall(ExitInChild):
+    """Surrounds one call of a handler. Only this time counts toward its timeout."""
+
+    def __init__(self, lease: Lease) -> None:
+        self._lease = lease
+
+    def __enter__(self) -> None:
+        super().__enter__()
+        self._lease.running_since = time.monotonic()
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        super().__exit__(kind, error, trace)
+        self._lease.running_since = None
+        if self._lease.timeout_nack:
+            self._lease.message.check_lease()
 
 
 def mark_outage(error: BaseException) -> None:

@@ -42,6 +42,18 @@ class Lease:
     """The next message of its key in the same response. The broker ends that lease if this one ends without an ack."""
     cancel: Callable[[], object] | None = None
     """Interrupts its handler."""
+    running_since: float | None = None
+    """When its handler was called, until that returns."""
+    is_reported_slow: bool = False
+    timeout_nack: Settlement | None = None
+    """Replaces the result of a handler that has timed out."""
+    replace: Callable[[], object] | None = None
+    """Gives the slot of its handler to another."""
+
+    @property
+    def needs_renewal(self) -> bool:
+        """After a timeout, the lease must last until the nack."""
+        return not self.message.lease_lost or self.timeout_nack is not None
 
     @property
     def is_decided(self) -> bool:
@@ -70,6 +82,8 @@ class Leases:
         self.unfinished = 0
         """The leases that are waiting, running or committing."""
         self.committing = 0
+        self.abandoned = 0
+        """The handlers that are still running although their messages were nacked."""
         self._concurrency, self._limit = concurrency, concurrency + prefetch
         self._refill = min(1 + prefetch // 2, BATCH_MAX)
         self._on_ready, self._on_change = on_ready, on_change
@@ -140,14 +154,44 @@ class Leases:
             previous = self._settlements[-1] if self._settlements else None
             return lambda: previous not in self._held
 
-    def finish(self, lease: Lease, settlement: Settlement) -> None:
+    def finish(self, lease: Lease, settlement: Settlement) -> bool:
+        """Returns false if the handler was abandoned, so that another has its slot."""
         with self._lock:
+            if lease.settlement is not None:
+                self.abandoned -= 1
+                return False
+
             # A handler that was told to stop may have returned without doing its work.
-            self._decide(lease, RELEASE if lease.message.lease_lost else settlement)
+            self._decide(lease, lease.timeout_nack or (RELEASE if lease.message.lease_lost else settlement))
             self.committing -= lease.is_committing
             if lease.settlement not in (ACK, COMMITTED):
                 self._lose(lease.successor)
             self._advance(lease)
+            return True
+
+    def time_out(self, lease: Lease, timeout: float) -> bool:
+        """Tells its handler to stop, and makes that a failure. Returns false if it is too late."""
+        with self._lock:
+            if lease.is_decided or lease.timeout_nack or lease.running_since is None:
+                return False
+
+            reason = f"HandlerTimeoutError: the handler exceeded its timeout of {timeout:g} s"
+            lease.timeout_nack = Settlement("nack", reason)
+            lease.message._exceeded_timeout = timeout
+            self._lose(lease)
+            self._on_change()
+            return True
+
+    def abandon(self, lease: Lease) -> bool:
+        """Nacks after a timeout without waiting for the handler. Returns false if that has ended."""
+        with self._lock:
+            if lease.is_decided or not lease.timeout_nack:
+                return False
+
+            self.abandoned += 1
+            self._decide(lease, lease.timeout_nack)
+            self._advance(lease)
+            return True
 
     def lose(self, leases: list[Lease]) -> None:
         """Stops the handlers of these leases and their successors, and releases those that have not started."""
@@ -167,7 +211,11 @@ class Leases:
 
     def ending_before(self, time: float) -> list[Lease]:
         with self._lock:
-            return [lease for lease in self._held if lease.deadline < time and not lease.message.lease_lost]
+            return [lease for lease in self._held if lease.deadline < time and lease.needs_renewal]
+
+    def running_before(self, time: float) -> list[Lease]:
+        with self._lock:
+            return [lease for lease in self._held if (lease.running_since or time) < time]
 
     def is_key_busy(self, key: str) -> bool:
         return key in self._by_key
