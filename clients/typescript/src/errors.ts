@@ -109,18 +109,39 @@ export class Reject extends Error {
   override name = "Reject";
 }
 
-/** Throw this in a handler to retry the message after `delayMs`, instead of after the group's backoff. */
+/**
+ * Throw this in a handler to retry the message after `delayMs`, instead of after the group's backoff.
+ *
+ * It counts toward `max_attempts`, like any failure. `Postpone` does not.
+ */
 export class Retry extends Error {
   override name = "Retry";
   readonly delayMs: number;
 
   constructor(reason: string, { delayMs }: { delayMs: number }) {
-    if (!(delayMs >= 0 && delayMs <= RETRY_DELAY_MAX_MS)) {
-      throw new RangeError(`delayMs must be from 0 to ${RETRY_DELAY_MAX_MS}, not ${delayMs}`);
-    }
     super(reason);
-    this.delayMs = delayMs;
+    this.delayMs = checkedDelay(delayMs, RETRY_DELAY_MAX_MS);
   }
 }
 
+/** Throw this in a handler to get the message again after `delayMs`, without using up an attempt. */
+export class Postpone extends Error {
+  override name = "Postpone";
+  readonly delayMs: number;
+
+  constructor({ delayMs }: { delayMs: number }) {
+    if (typeof delayMs !== "number") throw new TypeError("delayMs must be a number, as in `new Postpone({ delayMs })`");
+    super(`postponed for ${delayMs} ms`);
+    this.delayMs = checkedDelay(delayMs, POSTPONE_DELAY_MAX_MS);
+  }
+}
+
+function checkedDelay(delayMs: number, limitMs: number): number {
+  if (!(delayMs >= 0 && delayMs <= limitMs)) {
+    throw new RangeError(`delayMs must be from 0 to ${limitMs}, not ${delayMs}`);
+  }
+  return delayMs;
+}
+
 const RETRY_DELAY_MAX_MS = 12 * 3600_000;
+const POSTPONE_DELAY_MAX_MS = 100 * 365 * 86_400_000;

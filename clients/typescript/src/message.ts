@@ -3,6 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
 import { checkJson, checkNames, warn, warnOfOptions } from "./checks.js";
+import { Postpone } from "./errors.js";
 
 export interface PublishOptions {
   /** Messages with the same key are handled in order. */
@@ -153,6 +154,19 @@ export class Delivery extends Message {
   get signal(): AbortSignal {
     return this.#lease.signal;
   }
+
+  /** Ends the handler by throwing `Postpone`. The message is not acked even if the handler catches that. */
+  postpone(delayMs: number): never {
+    const postponement = new Postpone({ delayMs });
+    postponements.set(this, postponement);
+    throw postponement;
+  }
+}
+
+/** A broad `catch` in a handler must not turn `Delivery.postpone` into an ack. */
+export function checkNotPostponed(message: Delivery): void {
+  const postponement = postponements.get(message);
+  if (postponement) throw postponement;
 }
 
 /** A message that failed. */
@@ -248,4 +262,5 @@ function decodeText(text: string, encoding: string | undefined): string {
   return encoding ? Buffer.from(text, "base64").toString("latin1") : text;
 }
 
+const postponements = new WeakMap<Delivery, Postpone>();
 const utf8 = new TextDecoder("utf-8", { fatal: true });

@@ -12,7 +12,7 @@ import type { Pool, PoolClient } from "pg";
 
 import { checkNames, warn } from "./checks.js";
 import { findMistake, markOutage, suspiciousResultCheck } from "./consumer/handler.js";
-import { Publish, type Delivery } from "./message.js";
+import { checkNotPostponed, Publish, type Delivery } from "./message.js";
 import { findTransactionControl } from "./sql.js";
 
 export interface IdempotentOptions {
@@ -54,6 +54,7 @@ export function idempotent(
 
     try {
       const result = isNew && (await confineToTransaction(db, (confined) => apply(message, confined)));
+      checkNotPostponed(message);
       const mistake = findMistake(result);
       if (mistake) throw mistake;
       warnIfSuspicious(result);

@@ -33,6 +33,8 @@ export interface Request {
   signal?: AbortSignal;
   /** A body of more bytes is refused without being sent. */
   sizeMax?: number;
+  /** An error code that is usually retried, but not for this request. */
+  finalCode?: string;
 }
 
 type Attempt = { body: unknown } | Failure;
@@ -81,6 +83,7 @@ export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
       unknown ??= error;
       deadline = Math.min(deadline, sentAt + REPEAT_WINDOW_MS);
     }
+    if (error.code && error.code === request.finalCode) throw final(error, unknown);
     if (!(result.isStale || isTransient(error)) || (unknown && !isRepeatable)) throw final(error, unknown);
 
     const errors = [...failures.set(url, error).values()];
@@ -258,6 +261,7 @@ const TRANSACTION_BYTES_MAX = 16 * 2 ** 20;
 const FIRST_PAUSE_MS = 20;
 const TLS_REMEDY =
   "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";
+export const UPGRADE_REMEDY = "This needs MortarMQ 0.3.0 or later on every node.";
 const PROXY_LIMIT_REMEDY =
   "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. " +
   "Bytes and text grow by a third in Base64.";

@@ -7,12 +7,12 @@ import { inspect } from "node:util";
 import { checkNames } from "./checks.js";
 import { nodesOf, type Client } from "./client.js";
 import { Consumer, type Options } from "./consumer/index.js";
-import { Reject, Retry } from "./errors.js";
+import { Postpone, Reject, Retry } from "./errors.js";
 import { findMistake, isOutage, suspiciousResultCheck } from "./consumer/handler.js";
 import { ACK, LEASE_MIN_MS, RELEASE, type Lease, type Settlement } from "./consumer/leases.js";
-import { Publish, traced, type Delivery } from "./message.js";
+import { checkNotPostponed, Publish, traced, type Delivery } from "./message.js";
 
-/** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`. */
+/** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry` and `Postpone`. */
 export type Handler = (message: Delivery) => unknown;
 
 export interface WorkerOptions {
@@ -173,6 +173,7 @@ export class Worker {
 
   async #process(consumer: Consumer, lease: Lease): Promise<Settlement> {
     let result = await this.#call(consumer, lease);
+    checkNotPostponed(lease.message);
     const mistake = findMistake(result);
     if (mistake) {
       consumer.stop({ error: mistake });
@@ -182,6 +183,7 @@ export class Worker {
 
     if (Math.random() < this.#duplicates && !lease.isLost) {
       result = await this.#call(consumer, lease);
+      checkNotPostponed(lease.message);
     }
     return result instanceof Publish ? consumer.commit(lease, result) : ACK;
   }
@@ -194,6 +196,7 @@ export class Worker {
   }
 
   #settlementOf({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
+    if (error instanceof Postpone) return { settle: "postpone", delay_ms: Math.ceil(error.delayMs) };
     if (error instanceof Reject) return { settle: "dead", reason: cut(error.message) };
     if (error instanceof Retry) {
       // A delay of 0 would select the group's backoff.

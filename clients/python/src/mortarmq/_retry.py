@@ -39,6 +39,8 @@ class Request:
     """Ends the retries early."""
     size_max: float = math.inf
     """A body of more bytes is refused without being sent."""
+    final_code: str | None = None
+    """An error code that is usually retried, but not for this request."""
 
 
 class Attempts:
@@ -99,6 +101,8 @@ class Attempts:
         if isinstance(error, errors.OutcomeUnknownError):
             error = self._note_unknown(error)
         self._failures[self._url] = error
+        if error.code and error.code == self._request.final_code:
+            is_transient = False
         if not is_transient or (self._unknown and not self._request.is_repeatable):
             raise self._final(error)
 
@@ -197,6 +201,7 @@ def _finite(seconds: float) -> float | None:
 _parse_url = functools.lru_cache(256)(httpx.URL)
 _encode_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 _TLS_REMEDY = "Pass the broker's CA certificate as `tls_ca` or in MORTARMQ_TLS_CA, and use a host name that it covers."
+UPGRADE_REMEDY = "This needs MortarMQ 0.3.0 or later on every node."
 _PROXY_LIMIT_REMEDY = (
     "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. "
     "Bytes and text grow by a third in Base64."

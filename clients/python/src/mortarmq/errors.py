@@ -103,18 +103,30 @@ class Reject(Exception):
 
 
 class Retry(Exception):
-    """Raise this in a handler to retry the message after `delay` seconds, instead of after the group's backoff."""
+    """Raise this in a handler to retry the message after `delay` seconds, instead of after the group's backoff.
+
+    It counts toward `max_attempts`, like any failure. `Postpone` does not.
+    """
 
     def __init__(self, reason: str = "", *, delay: Duration) -> None:
         super().__init__(reason)
-        self.delay = _checked_delay(delay)
+        self.delay = _checked_delay(delay, _RETRY_DELAY_MAX)
 
 
-def _checked_delay(duration: Duration) -> float:
+class Postpone(Exception):
+    """Raise this in a handler to get the message again after `delay` seconds, without using up an attempt."""
+
+    def __init__(self, delay: Duration) -> None:
+        self.delay = _checked_delay(delay, _POSTPONE_DELAY_MAX)
+        super().__init__(self.delay)
+
+
+def _checked_delay(duration: Duration, limit: int) -> float:
     delay = seconds("delay", duration)
-    if not 0 <= delay <= _RETRY_DELAY_MAX:
-        raise ValueError(f"delay must be from 0 to {_RETRY_DELAY_MAX} seconds, not {duration}")
+    if not 0 <= delay <= limit:
+        raise ValueError(f"delay must be from 0 to {limit} seconds, not {duration}")
     return delay
 
 
 _RETRY_DELAY_MAX = 12 * 3600
+_POSTPONE_DELAY_MAX = 100 * 365 * 86_400

@@ -6,10 +6,10 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from ._durations import Duration, milliseconds
-from .errors import HandlerTimeoutError, LeaseLostError
+from .errors import HandlerTimeoutError, LeaseLostError, Postpone
 
 M = TypeVar("M", bound="Message")
 
@@ -94,6 +94,13 @@ class Delivery(Message):
     delivery_id: int = 0
     """Identifies this delivery in a trace. A redelivery has another one."""
     _exceeded_timeout: float | None = field(default=None, repr=False, compare=False, kw_only=True)
+    _postponed_for: float | None = field(default=None, repr=False, compare=False, kw_only=True)
+
+    def postpone(self, delay: Duration) -> NoReturn:
+        """Ends the handler by raising `Postpone`. The message is not acked even if the handler catches that."""
+        postponement = Postpone(delay)
+        self._postponed_for = postponement.delay
+        raise postponement
 
     def check_lease(self) -> None:
         """Raises `LeaseLostError` if the handler must stop. A thread cannot be interrupted, so call this regularly."""

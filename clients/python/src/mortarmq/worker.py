@@ -28,7 +28,7 @@ from ._consumer.signals import remove_event_loop_handlers, reset_in_children, st
 from ._durations import Duration, milliseconds, seconds
 from ._fork import ProcessId, process_id
 from .client import AsyncClient, Client
-from .errors import Reject, Retry
+from .errors import Postpone, Reject, Retry
 from .message import Delivery, Publish, handled, log
 
 C = TypeVar("C", Client, AsyncClient)
@@ -58,7 +58,8 @@ class _BaseWorker(Generic[C, R]):
         """Configures the worker. `run` starts it.
 
         Args:
-            handler: Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`.
+            handler: Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry`
+                and `Postpone`.
             group: The consumer group, which is created on first use. Its workers share the messages.
             concurrency: How many handlers run at once. With `order=key`, those of one key run one at a time.
             prefetch: How many further messages to lease in advance. Use about 200 for very short handlers.
@@ -148,6 +149,8 @@ class _BaseWorker(Generic[C, R]):
         if isinstance(error, InheritedPoolError):
             return self._stop_and_release(error)
 
+        if isinstance(error, Postpone):
+            return Settlement("postpone", delay_ms=milliseconds("delay", error.delay))
         if isinstance(error, Reject):
             return Settlement("dead", _reason(error))
         if isinstance(error, Retry):

@@ -2,15 +2,15 @@
 
 import { types } from "node:util";
 
-import { Reject, Retry } from "../errors.js";
+import { Postpone, Reject, Retry } from "../errors.js";
 import { Publish } from "../message.js";
 
 /** An error if a handler's result shows that it did not mean a plain ack. */
 export function findMistake(result: unknown): TypeError | undefined {
   if (result === undefined) return undefined;
-  if (result instanceof Reject || result instanceof Retry)
+  if (result instanceof Postpone || result instanceof Reject || result instanceof Retry)
     return new TypeError(`the handler returned ${result.name} instead of throwing it`);
-  if (result === Reject || result === Retry)
+  if (result === Postpone || result === Reject || result === Retry)
     return new TypeError("the handler returned an error class instead of throwing an instance");
   if (types.isGeneratorObject(result))
     return new TypeError("the handler returned a generator instead of doing its work");

@@ -3,11 +3,11 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { HandlerTimeoutError, StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
+import { HandlerTimeoutError, RefusedError, StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
-import { isTransient, path, send, transaction, type Request } from "../request.js";
+import { isTransient, path, send, transaction, UPGRADE_REMEDY, type Request } from "../request.js";
 import { Standby } from "../standby/index.js";
 import type { Group } from "../views.js";
 
@@ -239,7 +239,7 @@ export class Consumer {
         const batch = this.leases.nextBatch();
         const settlement = batch[0]?.settlement;
         try {
-          const ended = await this.#ack(batch, settlement);
+          const ended = await this.#sendSettlement(batch, settlement);
           if (settlement === ACK) this.#lose(ended, "they ended before their acks, so they may be handled again");
           this.leases.removeBatch(batch);
           this.changed();
@@ -251,6 +251,21 @@ export class Consumer {
     } finally {
       this.#isSettling = false;
     }
+  }
+
+  async #sendSettlement(batch: Lease[], settlement: Settlement | undefined): Promise<Lease[]> {
+    try {
+      return await this.#ack(batch, settlement);
+    } catch (error) {
+      if (settlement?.settle !== "postpone" || !(error instanceof RefusedError)) throw error;
+      const { problem, code, status } = error;
+      if (status !== 400 && code !== "UPGRADE_REQUIRED") throw error;
+
+      // A nack would cost the attempt, and a released message would return to this worker at once.
+      const details = { code, status, remedy: UPGRADE_REMEDY };
+      this.stop({ error: new RefusedError(`cannot postpone a message: ${problem}`, details) });
+    }
+    return this.#ack(batch, RELEASE);
   }
 
   async #renew(): Promise<void> {
@@ -320,6 +335,7 @@ export class Consumer {
       path: path(this.#options.topic, "ack"),
       query: { group: this.#options.group, ...action },
       body: { receipt_handles: batch.map(({ message }) => message.receiptHandle) },
+      finalCode: action?.settle === "postpone" ? "UPGRADE_REQUIRED" : undefined,
       timeoutMs,
       signal: this.#running.signal,
     });

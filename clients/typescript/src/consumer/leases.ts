@@ -11,7 +11,11 @@ export const BATCH_MAX = 100;
 export const LEASE_MIN_MS = 1000;
 
 /** The query parameters of an ack. */
-export type Settlement = { settle: "ack" | "nack" | "release" | "dead"; reason?: string; delay_ms?: number };
+export type Settlement = {
+  settle: "ack" | "nack" | "release" | "postpone" | "dead";
+  reason?: string;
+  delay_ms?: number;
+};
 export const ACK: Settlement = { settle: "ack" };
 export const RELEASE: Settlement = { settle: "release" };
 /** A transaction has acked the message, so there is nothing to send. */

@@ -9,8 +9,15 @@ from typing import Any
 
 from .._durations import milliseconds
 from .._operations import path, transaction
-from .._retry import Request
-from ..errors import MortarMQError, OutcomeUnknownError, StaleLeaseError, UnavailableError, UnreachableError
+from .._retry import UPGRADE_REMEDY, Request
+from ..errors import (
+    InvalidRequestError,
+    MortarMQError,
+    OutcomeUnknownError,
+    StaleLeaseError,
+    UnavailableError,
+    UnreachableError,
+)
 from ..message import Publish, decode_delivery, encode_batch, log
 from .leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Lease, Leases, Settlement
 from .runtime import Tasks, Threads
@@ -219,13 +226,26 @@ class Consumer:
                 continue
             assert batch[0].settlement is not None
             try:
-                ended = await self._ack(batch, batch[0].settlement._asdict())
+                ended = await self._send_settlement(batch, batch[0].settlement)
             except _TRANSIENT as error:
                 await self._back_off(self._threads, "settle messages", error)
                 continue
             if batch[0].settlement is ACK:
                 self._lose(ended, "they ended before their acks, so they may be handled again")
             self.leases.remove_batch(batch)
+
+    async def _send_settlement(self, batch: list[Lease], settlement: Settlement) -> list[Lease]:
+        try:
+            return await self._ack(batch, settlement._asdict())
+        except (InvalidRequestError, UnavailableError) as error:
+            if settlement.settle != "postpone" or not (error.status == 400 or error.code == "UPGRADE_REQUIRED"):
+                raise
+
+            # A nack would cost the attempt, and a released message would return to this worker at once.
+            error.args = (f"cannot postpone a message: {error.args[0]}",)
+            error.remedy = UPGRADE_REMEDY
+            self.stop(error)
+        return await self._ack(batch, RELEASE._asdict())
 
     async def _renew(self) -> None:
         while not self._is_done:
@@ -297,6 +317,9 @@ class Consumer:
         target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
         body = {"receipt_handles": [lease.message.receipt_handle for lease in batch]}
         request = Request("POST", target, query, body, timeout=timeout, is_abandoned=lambda: self._is_done)
+        if action.get("settle") == "postpone":
+            request.final_code = "UPGRADE_REQUIRED"
+
         results = zip(batch, (await self._threads.send(request))["results"], strict=True)
         return [lease for lease, result in results if result["status"] != 204 and not result.get("acked")]
 

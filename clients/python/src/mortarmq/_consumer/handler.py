@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
 from .._fork import ExitInChild
-from ..errors import Reject, Retry
+from ..errors import Postpone, Reject, Retry
 from ..message import Delivery, Outgoing, Publish, log
 from .leases import Lease
 
@@ -38,6 +38,14 @@ class HandlerCall(ExitInChild):
         self._lease.running_since = None
         if self._lease.timeout_nack:
             self._lease.message.check_lease()
+        if error is None:
+            check_not_postponed(self._lease.message)
+
+
+def check_not_postponed(message: Delivery) -> None:
+    """A broad `except` in a handler must not turn `Delivery.postpone` into an ack."""
+    if message._postponed_for is not None:
+        raise Postpone(message._postponed_for)
 
 
 def mark_outage(error: BaseException) -> None:
@@ -69,7 +77,7 @@ def find_mistake(result: object) -> TypeError | None:
     """An error if a handler's result shows that it did not mean a plain ack."""
     if result is None or isinstance(result, Publish):
         return None
-    if isinstance(result, Reject | Retry) or result is Reject or result is Retry:
+    if isinstance(result, Postpone | Reject | Retry) or result is Postpone or result is Reject or result is Retry:
         return TypeError(f"the handler returned {result!r} instead of raising it")
 
     if isinstance(result, _UNFINISHED):

@@ -17,7 +17,7 @@ BATCH_MAX = 100
 class Settlement(NamedTuple):
     """The query parameters of an ack."""
 
-    settle: Literal["ack", "nack", "release", "dead"]
+    settle: Literal["ack", "nack", "release", "postpone", "dead"]
     reason: str | None = None
     delay_ms: int | None = None
 

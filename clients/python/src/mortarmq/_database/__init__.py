@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Callable
 from uuid import UUID
 
-from .._consumer.handler import find_mistake, has_pending_future, warn_if_suspicious
+from .._consumer.handler import check_not_postponed, find_mistake, has_pending_future, warn_if_suspicious
 from ..message import Delivery, Publish
 
 BusinessKey = Callable[[Delivery], str | int | UUID]
@@ -22,6 +22,7 @@ def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[s
 def check_finished(message: Delivery, result: object) -> None:
     """Fails if the handler may have returned without doing all of its work, so that its key is not recorded."""
     message.check_lease()
+    check_not_postponed(message)
     # After a crash between the two commits, the function would be skipped and its output lost.
     if isinstance(result, Publish):
         raise TypeError("an idempotent function must not return Publish; return it from a handler that calls this one")

@@ -1,0 +1,79 @@
+"""Postponing costs no attempt, and never becomes an ack."""
+
+import json
+import time
+from contextlib import suppress
+
+import httpx
+import pytest
+
+from harness import until
+from mortarmq import Delivery, Postpone, RefusedError, _retry, sqlite
+
+
+def test_postpone_costs_no_attempt(client, topic, drain):
+    client.update_group(topic, max_attempts=1)
+    client.publish(topic, 1)
+    attempts = []
+
+    def handle(message):
+        attempts.append(message.attempt)
+        if len(attempts) == 1:
+            raise Postpone(delay=0.3)
+        if len(attempts) == 2:
+            with suppress(Exception):
+                message.postpone(0)
+
+    started = time.monotonic()
+    drain(topic, handle)
+    assert time.monotonic() - started >= 0.3
+    assert attempts == [1, 1, 1]
+    assert client.get_group(topic)["delivered"] == 1
+
+
+def test_longest_postponement(client, topic, start):
+    longest = 100 * 365 * 86_400
+    with pytest.raises(ValueError, match="delay must be"):
+        Postpone(longest + 1)
+
+    client.publish(topic, 1)
+    start(topic, lambda message: message.postpone(longest))
+    until(lambda: client.get_group(topic)["scheduled"] == 1)
+
+
+def test_returned_postpone_is_no_ack(client, topic, drain):
+    client.publish(topic, 1)
+    with pytest.raises(TypeError, match="instead of raising"):
+        drain(topic, lambda message: Postpone(1))
+    assert client.get_group(topic)["depth"] == 1
+
+
+def test_caught_postpone_records_no_key(tmp_path):
+    @sqlite.idempotent(tmp_path / "db", key=lambda message: 1)
+    def handle(message, db):
+        with suppress(Exception):
+            message.postpone(1)
+
+    for _ in range(2):
+        with pytest.raises(Postpone):
+            handle(Delivery(b"1"))
+
+
+@pytest.mark.parametrize(("status", "code"), [(400, "MALFORMED_PAYLOAD"), (503, "UPGRADE_REQUIRED")])
+def test_old_broker_stops_the_worker(client, topic, drain, stub, monkeypatch, status, code):
+    stub.responses = [(status, {}, json.dumps({"error": "invalid settle", "code": code, "outcome": "refused"}))]
+    next_request = _retry.Attempts.next
+
+    def divert(attempts):
+        request = next_request(attempts)
+        return httpx.Request("POST", stub.url) if b"postpone" in request.url.query else request
+
+    monkeypatch.setattr(_retry.Attempts, "next", divert)
+    client.publish(topic, 1)
+    with pytest.raises(RefusedError, match="cannot postpone.*0.3.0"):
+        drain(topic, lambda message: message.postpone(1))
+
+    seen = []
+    drain(topic, seen.append)
+    assert [(it.attempt, it.cause) for it in seen] == [(1, "released")]
+    assert len(stub.requests) == 1

@@ -1,0 +1,51 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Postpone } from "mortarmq";
+
+import { client, counters, drain, failure, newTopic } from "./support.js";
+
+test("postponing costs no attempt", async (t) => {
+  const topic = await newTopic({ max_attempts: 1 });
+  await client.publish(topic, 1);
+  const attempts = [];
+
+  const started = performance.now();
+  await drain(t, topic, (message) => {
+    attempts.push(message.attempt);
+    if (attempts.length === 1) throw new Postpone({ delayMs: 300 });
+    if (attempts.length === 2) assert.throws(() => message.postpone(0), Postpone);
+  });
+
+  assert(performance.now() - started >= 300);
+  assert.deepEqual(attempts, [1, 1, 1]);
+  assert.deepEqual(await counters(topic), { delivered: 1 });
+});
+
+test("a returned Postpone is no ack", async (t) => {
+  const topic = await newTopic();
+  await client.publish(topic, 1);
+
+  const handle = () => new Postpone({ delayMs: 1 });
+  await assert.rejects(drain(t, topic, handle), /instead of throwing/);
+  assert.deepEqual(await counters(topic), { depth: 1 });
+});
+
+for (const [code, status] of Object.entries({ MALFORMED_PAYLOAD: 400, UPGRADE_REQUIRED: 503 })) {
+  test(`an old broker's ${status} stops the worker`, async (t) => {
+    const [, body] = failure(status, code, "refused");
+    const send = fetch;
+    t.mock.method(globalThis, "fetch", (url, init) =>
+      url.includes("postpone") ? new Response(body, { status }) : send(url, init),
+    );
+
+    const topic = await newTopic();
+    await client.publish(topic, 1);
+    const handle = (message) => message.postpone(1);
+    await assert.rejects(drain(t, topic, handle), /cannot postpone.*0.3.0/);
+
+    const seen = [];
+    await drain(t, topic, ({ attempt, cause }) => seen.push([attempt, cause]));
+    assert.deepEqual(seen, [[1, "released"]]);
+  });
+}
