@@ -1,15 +1,27 @@
-/** The client: publishing, and the calls on topics, groups and dead letters. */
+/** The client: publishing, and the calls on topics, groups, jobs, schedules and dead letters. */
 
 import { randomUUID } from "node:crypto";
 
 import { checkJson, checkNames, checkNoOptions, warn, warnOfOptions } from "./checks.js";
-import { ConflictError, InvalidRequestError, OutcomeUnknownError } from "./errors.js";
-import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS } from "./message.js";
+import { ConflictError, InvalidRequestError, JobConflictError, OutcomeUnknownError } from "./errors.js";
+import { jobRequest, scheduleRequest, type JobOptions, type Position, type ScheduleOptions } from "./jobs.js";
+import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS, wholeMs } from "./message.js";
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
 import { Nodes, type ClientOptions } from "./nodes.js";
 import { path, send, transaction, type Request } from "./request.js";
 import { checkExisting } from "./settings.js";
-import type { Balance, DeadLetterCounts, Dropped, Group, Moved, Topic, TopicSummary, Trace } from "./views.js";
+import type {
+  Balance,
+  DeadLetterCounts,
+  Dropped,
+  Group,
+  Job,
+  Moved,
+  Schedule,
+  Topic,
+  TopicSummary,
+  Trace,
+} from "./views.js";
 
 /** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: "2m" }`. */
 export type Settings = Record<string, unknown>;
@@ -285,6 +297,83 @@ export class Client {
   /** The counters of every group and link, or those of one topic, from one snapshot. */
   async balance(topic?: string): Promise<Balance> {
     return this.#send({ method: "GET", path: "/balance", query: { topic } });
+  }
+
+  /** The state of a job, with its due time, attempts and last error. */
+  async job(topic: string, position: Position, options: JobOptions = {}): Promise<Job> {
+    return this.#send(jobRequest(topic, position, options));
+  }
+
+  /**
+   * Drops a waiting job, so that its group does not run it. It also succeeds if the job is already canceled.
+   *
+   * @throws {JobConflictError} The job is running or has ended.
+   */
+  async cancel(topic: string, position: Position, options: JobOptions = {}): Promise<Job> {
+    try {
+      return await this.#send(jobRequest(topic, position, options, "cancel"));
+    } catch (error) {
+      const last = error instanceof OutcomeUnknownError ? error.cause : error;
+      if (last instanceof JobConflictError && last.state === "canceled") return last.job;
+      throw error;
+    }
+  }
+
+  /**
+   * Makes a waiting job due `delayMs` from now.
+   *
+   * @throws {JobConflictError} The job is running or has ended.
+   */
+  async reschedule(topic: string, position: Position, delayMs: number, options: JobOptions = {}): Promise<Job> {
+    const request = jobRequest(topic, position, options, "reschedule");
+    return this.#send({ ...request, query: { ...request.query, delay_ms: wholeMs("delayMs", delayMs) } });
+  }
+
+  /** Ends the delay or backoff of a job. It still waits for its turn. Otherwise like `reschedule`. */
+  async runNow(topic: string, position: Position, options: JobOptions = {}): Promise<Job> {
+    return this.reschedule(topic, position, 0, options);
+  }
+
+  /** Stops deliveries to a group. Publishing continues, and workers finish the messages that they hold. */
+  async pause(topic: string, group = "default"): Promise<Group> {
+    checkNoOptions(arguments[2]);
+    return this.#send({ method: "POST", path: path(topic, "groups", group, "pause"), isNewRoute: true });
+  }
+
+  /** Ends a pause. */
+  async resume(topic: string, group = "default"): Promise<Group> {
+    checkNoOptions(arguments[2]);
+    return this.#send({ method: "POST", path: path(topic, "groups", group, "resume"), isNewRoute: true });
+  }
+
+  /** Creates or replaces a schedule, which publishes `value` once per occurrence. A repeat changes nothing. */
+  async setSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions): Promise<Schedule> {
+    checkNoOptions(arguments[4]);
+    return this.#send(scheduleRequest(topic, name, value, options));
+  }
+
+  /** A schedule with its next occurrence and counters. */
+  async getSchedule(topic: string, name: string): Promise<Schedule> {
+    return this.#send({ method: "GET", path: path(topic, "schedules", name), isNewRoute: true });
+  }
+
+  /** The schedules of a topic, or of all topics on which the credentials have a grant. */
+  async schedules(topic?: string): Promise<Schedule[]> {
+    const route = topic === undefined ? "/schedules" : path(topic, "schedules");
+    const found: Schedule[] = [];
+    for (let token: string | undefined; token !== "";) {
+      const request: Request = { method: "GET", path: route, query: { page_token: token }, isNewRoute: true };
+      const page = await this.#send<{ schedules: Schedule[]; next_page_token: string }>(request);
+      found.push(...page.schedules);
+      token = page.next_page_token;
+    }
+    return found;
+  }
+
+  /** Deletes a schedule. The messages that it has published stay. */
+  async deleteSchedule(topic: string, name: string): Promise<void> {
+    checkNoOptions(arguments[2]);
+    await this.#send({ method: "DELETE", path: path(topic, "schedules", name), isRepeatable: false, isNewRoute: true });
   }
 
   #send<T>(request: Request): Promise<T> {

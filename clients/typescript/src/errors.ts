@@ -1,5 +1,7 @@
 /** The errors that the client throws, and those with which a handler settles its message. */
 
+import type { Job, JobState } from "./views.js";
+
 export interface ErrorDetails {
   code?: string;
   status?: number;
@@ -68,7 +70,7 @@ export class ForbiddenError extends RefusedError {
     "Use credentials with that grant. A broker without credentials needs the host in `http_allowed_hosts`.";
 }
 
-/** The topic or group does not exist. */
+/** The topic, group, job or schedule does not exist. */
 export class NotFoundError extends RefusedError {
   protected static override remedy =
     "Check the name. `createTopic` creates a topic, and the first worker of a group creates the group.";
@@ -78,6 +80,19 @@ export class NotFoundError extends RefusedError {
 export class ConflictError extends RefusedError {
   protected static override remedy =
     "Use another name, or change what exists. `ensureTopic` accepts an existing topic.";
+}
+
+/** A job cannot be changed, because it is running or has ended. */
+export class JobConflictError extends ConflictError {
+  protected static override remedy = "Only a job that waits can be canceled or rescheduled.";
+  readonly job: Job;
+  readonly state: JobState;
+
+  constructor(problem: string, details: ErrorDetails & { job: Job }) {
+    super(problem, details);
+    this.job = details.job;
+    this.state = details.job.state;
+  }
 }
 
 /** A name, setting or message is invalid, too large, or violates the topic's schema. */

@@ -9,6 +9,7 @@
 
 export { Client, type BatchOptions, type PeekOptions, type Selection, type Settings } from "./client.js";
 export * from "./errors.js";
+export type { JobOptions, Position, ScheduleOptions } from "./jobs.js";
 export {
   Delivery,
   Message,

@@ -14,6 +14,8 @@ export interface PublishOptions {
   delayMs?: number;
   /** The time after which it is dropped if it has not been delivered. It includes the delay. */
   ttlMs?: number;
+  /** Higher ones are delivered first; 0 by default. The topic needs a `max_priority`, which caps it. */
+  priority?: number;
   /** A repeat of this key stores nothing, by default for 5 minutes. Defaults to a random one. */
   idempotencyKey?: string;
 }
@@ -55,6 +57,7 @@ export interface MessageFields {
   /** Ids are strings if a number might round them. */
   producer_id?: number | string;
   producer_seq?: number | string;
+  priority?: number;
   key?: string;
   key_encoding?: string;
   headers?: { name: string; name_encoding?: string; value: string; value_encoding?: string }[];
@@ -78,6 +81,7 @@ export class Message {
   readonly key: string | undefined;
   readonly headers: Readonly<Record<string, string>>;
   readonly value: Uint8Array;
+  readonly priority: number;
   // Ids have getters, because a bigint property would make `JSON.stringify(message)` throw.
   readonly #producerId: number | string;
   readonly #producerSeq: number | string;
@@ -94,6 +98,7 @@ export class Message {
         )
       : {};
     this.value = Buffer.from(fields.payload, "base64");
+    this.priority = fields.priority ?? 0;
     this.#producerId = fields.producer_id ?? 0;
     this.#producerSeq = fields.producer_seq ?? 0;
   }
@@ -187,7 +192,7 @@ export interface DeadLetter {
 /** The message whose handler is running, if it has a trace context. Publishes copy that context. */
 export const traced = new AsyncLocalStorage<Message | undefined>();
 
-export const PUBLISH_OPTIONS = ["key", "headers", "delayMs", "ttlMs", "idempotencyKey"] as const;
+export const PUBLISH_OPTIONS = ["key", "headers", "delayMs", "ttlMs", "priority", "idempotencyKey"] as const;
 const MESSAGE_FIELDS = ["value", ...PUBLISH_OPTIONS] as const;
 
 interface Encoded extends Record<string, unknown> {
@@ -198,7 +203,7 @@ interface Encoded extends Record<string, unknown> {
 
 /** The message as an element of a batch produce. */
 export function encode(message: Outgoing): Encoded {
-  const { value, key, delayMs, ttlMs, idempotencyKey } = message;
+  const { value, key, delayMs, ttlMs, priority, idempotencyKey } = message;
   if (value === undefined || typeof value === "function" || value instanceof Promise) {
     throw new TypeError("a message needs a value: bytes, a string, or anything that JSON can represent");
   }
@@ -215,6 +220,7 @@ export function encode(message: Outgoing): Encoded {
     headers: parent && !headers?.traceparent ? { ...traceContext(parent), ...headers } : headers,
     delay_ms: delayMs === undefined ? undefined : wholeMs("delayMs", delayMs),
     ttl_ms: ttlMs === undefined ? undefined : wholeMs("ttlMs", ttlMs),
+    priority,
     idempotency_key: idempotencyKey,
   };
 }

@@ -8,6 +8,7 @@ import {
   ConflictError,
   ForbiddenError,
   InvalidRequestError,
+  JobConflictError,
   NotFoundError,
   OutcomeUnknownError,
   StaleLeaseError,
@@ -17,6 +18,7 @@ import {
   type RefusedError,
 } from "./errors.js";
 import type { Nodes } from "./nodes.js";
+import type { Job } from "./views.js";
 
 export interface Request {
   method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
@@ -35,6 +37,8 @@ export interface Request {
   sizeMax?: number;
   /** An error code that is usually retried, but not for this request. */
   finalCode?: string;
+  /** Whether a 0.2.0 broker lacks the route. */
+  isNewRoute?: boolean;
 }
 
 type Attempt = { body: unknown } | Failure;
@@ -69,6 +73,10 @@ export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
     const result = await attempt(url, target, init, timeoutMs / 3 + (request.waitMs ?? 0), signal);
     if ("body" in result) return result.body as T;
     let { error } = result;
+    if (request.isNewRoute && error.status === 404 && !error.code) {
+      const remedy = `${UPGRADE_REMEDY} If the broker has that, check the URL.`;
+      error = new NotFoundError(error.problem, { status: 404, remedy });
+    }
     if (unknown && error instanceof StaleLeaseError && error.acked) {
       // A plain ack proves that no attempt has committed, so the outcome is known.
       if (error.committed === false) throw error;
@@ -112,7 +120,7 @@ export function path(...names: string[]): string {
   for (const name of names) {
     // URL parsers remove such a segment, so the request would go to another route.
     if (!name || name === "." || name === "..") {
-      throw new TypeError(`${JSON.stringify(name)} is not the name of a topic or group`);
+      throw new TypeError(`${JSON.stringify(name)} is not the name of a topic, group or schedule`);
     }
   }
   return `/topics/${names.map(encodeURIComponent).join("/")}`;
@@ -197,6 +205,7 @@ interface Body {
   stale?: boolean;
   acked?: boolean;
   committed?: boolean;
+  job?: Job;
 }
 
 function errorOfResponse(url: string, status: number, body: Body | undefined, text: string): MortarMQError {
@@ -210,7 +219,10 @@ function errorOfResponse(url: string, status: number, body: Body | undefined, te
     return Object.assign(new StaleLeaseError(body.error, { code, status, remedy }), { acked: true, committed });
   }
   if (body?.error && body.code && body.outcome) {
-    return new (body.outcome === "refused" ? Refusal : OutcomeUnknownError)(body.error, { code: body.code, status });
+    const { error, code, job } = body;
+    if (body.outcome !== "refused") return new OutcomeUnknownError(error, { code, status });
+    if (job) return new JobConflictError(error, { code, status, job });
+    return new Refusal(error, { code, status, remedy: REMEDY_BY_CODE[code] });
   }
   const problem = `${url} responded with status ${status}, but not as a broker does: ${JSON.stringify(text.slice(0, 200))}`;
   // A proxy can fail after it has passed the request on.
@@ -265,6 +277,11 @@ export const UPGRADE_REMEDY = "This needs MortarMQ 0.3.0 or later on every node.
 const PROXY_LIMIT_REMEDY =
   "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. " +
   "Bytes and text grow by a third in Base64.";
+const REMEDY_BY_CODE: Record<string, string> = {
+  UNKNOWN_JOB: "Check the topic and the position. A group has no jobs from before its start.",
+  UNKNOWN_SCHEDULE: "Check the name. `schedules` lists them.",
+  UPGRADE_REQUIRED: "Finish upgrading every node.",
+};
 const BY_STATUS: Record<number, typeof RefusedError> = {
   401: AuthenticationError,
   403: ForbiddenError,

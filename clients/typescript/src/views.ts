@@ -11,6 +11,7 @@ export interface TopicSummary {
   created_at: number;
   retention_ms: number;
   owner?: string;
+  max_priority?: number;
 }
 
 export interface Topic extends TopicSummary {
@@ -52,6 +53,44 @@ export interface Group extends Counters {
   settings: Record<string, string | number | boolean>;
   sources?: Record<string, Source>;
   waiting?: Wait[];
+  paused?: boolean;
+  consumers?: number;
+}
+
+export type JobState =
+  "pending" | "scheduled" | "leased" | "unreadable" | "acked" | "dead" | "canceled" | "dropped" | "settled";
+
+/** One message in one group. */
+export interface Job {
+  topic: string;
+  group: string;
+  partition: number;
+  sequence: number;
+  state: JobState;
+  due_at_ms: number | null;
+  due_in_ms: number | null;
+  attempts: number;
+  last_error: string | null;
+  /** Why it was dropped or dead-lettered. */
+  cause: string | null;
+  /** Why it waits. */
+  reason: string | null;
+  waiting?: Wait;
+}
+
+export interface Schedule {
+  topic: string;
+  name: string;
+  cron: string | null;
+  time_zone: string | null;
+  interval_ms: number | null;
+  next_at_ms: number;
+  last_at_ms: number | null;
+  published: number;
+  missed: number;
+  /** Why it cannot publish now. */
+  blocked: string | null;
+  message?: Record<string, unknown>;
 }
 
 export interface Balance {

@@ -39,6 +39,8 @@ class Request:
     """Ends the retries early."""
     size_max: float = math.inf
     """A body of more bytes is refused without being sent."""
+    is_new_route: bool = False
+    """Whether a 0.2.0 broker lacks the route."""
     final_code: str | None = None
     """An error code that is usually retried, but not for this request."""
 
@@ -87,6 +89,8 @@ class Attempts:
                     log.warning("%s", warning)
                 return True
             error = _error_of_response(self._url, result, self.body or {})
+            if self._request.is_new_route and error.status == 404 and error.code is None:
+                error.remedy = f"{UPGRADE_REMEDY} If the broker has that, check the URL."
             if self._unknown and isinstance(error, errors.StaleLeaseError) and error.acked:
                 # A plain ack proves that no attempt has committed, so the outcome is known.
                 if error.committed is False:
@@ -159,8 +163,15 @@ def _error_of_response(url: str, response: httpx.Response, body: dict[str, Any])
     kind = _BY_STATUS.get(status, errors.UnavailableError if status >= 500 else errors.InvalidRequestError)
     error: errors.MortarMQError
     if body.keys() >= {"error", "code", "outcome"}:
+        if "job" in body:
+            kind = errors.JobConflictError
         error = (kind if body["outcome"] == "refused" else errors.OutcomeUnknownError)(body["error"])
         error.code = body["code"]
+        if error.outcome == "refused":
+            error.remedy = _REMEDY_BY_CODE.get(body["code"], error.remedy)
+
+        if isinstance(error, errors.JobConflictError):
+            error.job = body["job"]
         if isinstance(error, errors.StaleLeaseError) and body.get("acked"):
             error.acked, error.remedy = True, "Do not repeat it: an earlier request has acked the messages."
             error.committed = body.get("committed")
@@ -206,6 +217,11 @@ _PROXY_LIMIT_REMEDY = (
     "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. "
     "Bytes and text grow by a third in Base64."
 )
+_REMEDY_BY_CODE = {
+    "UNKNOWN_JOB": "Check the topic and the position. A group has no jobs from before its start.",
+    "UNKNOWN_SCHEDULE": "Check the name. `schedules` lists them.",
+    "UPGRADE_REQUIRED": "Finish upgrading every node.",
+}
 _BY_STATUS: dict[int, type[errors.RefusedError]] = {
     401: errors.AuthenticationError,
     403: errors.ForbiddenError,

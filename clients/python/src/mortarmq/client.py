@@ -18,7 +18,7 @@ from . import _operations as operations
 from ._durations import Duration, seconds
 from ._fork import ProcessId, process_id
 from ._nodes import Nodes
-from ._operations import Operation
+from ._operations import Operation, jobs
 from ._retry import Attempts, Request
 from .errors import MortarMQError
 
@@ -139,6 +139,16 @@ class Client(_BaseClient[httpx.HTTPTransport]):
     purge_dead_letters = _blocking(operations.purge_dead_letters)
     trace = _blocking(operations.trace)
     balance = _blocking(operations.balance)
+    job = _blocking(jobs.job)
+    cancel = _blocking(jobs.cancel)
+    reschedule = _blocking(jobs.reschedule)
+    run_now = _blocking(jobs.run_now)
+    pause = _blocking(jobs.pause)
+    resume = _blocking(jobs.resume)
+    set_schedule = _blocking(jobs.set_schedule)
+    get_schedule = _blocking(jobs.get_schedule)
+    schedules = _blocking(jobs.schedules)
+    delete_schedule = _blocking(jobs.delete_schedule)
 
     def close(self) -> None:
         """Closes this process's connections."""
@@ -190,6 +200,16 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
     purge_dead_letters = _awaitable(operations.purge_dead_letters)
     trace = _awaitable(operations.trace)
     balance = _awaitable(operations.balance)
+    job = _awaitable(jobs.job)
+    cancel = _awaitable(jobs.cancel)
+    reschedule = _awaitable(jobs.reschedule)
+    run_now = _awaitable(jobs.run_now)
+    pause = _awaitable(jobs.pause)
+    resume = _awaitable(jobs.resume)
+    set_schedule = _awaitable(jobs.set_schedule)
+    get_schedule = _awaitable(jobs.get_schedule)
+    schedules = _awaitable(jobs.schedules)
+    delete_schedule = _awaitable(jobs.delete_schedule)
 
     async def aclose(self) -> None:
         """Closes this process's connections."""

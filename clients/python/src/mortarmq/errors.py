@@ -3,6 +3,7 @@
 from typing import ClassVar, Literal
 
 from ._durations import Duration, seconds
+from .views import Job, JobState
 
 
 class MortarMQError(Exception):
@@ -63,7 +64,7 @@ class ForbiddenError(RefusedError):
 
 
 class NotFoundError(RefusedError):
-    """The topic or group does not exist."""
+    """The topic, group, job or schedule does not exist."""
 
     remedy = "Check the name. `create_topic` creates a topic, and the first worker of a group creates the group."
 
@@ -72,6 +73,17 @@ class ConflictError(RefusedError):
     """The request conflicts with something that exists."""
 
     remedy = "Use another name, or change what exists. `create_topic` accepts an existing topic with `exist_ok=True`."
+
+
+class JobConflictError(ConflictError):
+    """A job cannot be changed, because it is running or has ended."""
+
+    remedy = "Only a job that waits can be canceled or rescheduled."
+    job: Job
+
+    @property
+    def state(self) -> JobState:
+        return self.job["state"]
 
 
 class InvalidRequestError(RefusedError):

@@ -26,6 +26,7 @@ class Outgoing:
     headers: Mapping[str, str] | None = None
     delay: Duration | None = None
     ttl: Duration | None = None
+    priority: int | None = None
     idempotency_key: str | None = None
 
 
@@ -63,6 +64,7 @@ class Message:
     producer_id: int = 0
     """With `producer_seq`, it identifies the publish. Both are 0 if that had no producer id, as from this client."""
     producer_seq: int = 0
+    priority: int = 0
 
     @property
     def text(self) -> str:
@@ -148,6 +150,8 @@ def encode(message: object) -> dict[str, object]:
         fields["delay_ms"] = milliseconds("delay", message.delay)
     if message.ttl is not None:
         fields["ttl_ms"] = milliseconds("ttl", message.ttl)
+    if message.priority is not None:
+        fields["priority"] = message.priority
     if message.idempotency_key is not None:
         check_str("idempotency_key", message.idempotency_key)
         fields["idempotency_key"] = message.idempotency_key
@@ -178,6 +182,7 @@ def decode(kind: type[M], fields: dict[str, Any], *more: Any) -> M:
         *more,
         producer_id=fields.get("producer_id", 0),
         producer_seq=fields.get("producer_seq", 0),
+        priority=fields.get("priority", 0),
     )
 
 

@@ -13,6 +13,7 @@ class TopicSummary(TypedDict):
     created_at: int
     retention_ms: int
     owner: NotRequired[str]
+    max_priority: NotRequired[int]
 
 
 class PartitionStats(TypedDict):
@@ -64,6 +65,45 @@ class Group(Counters):
     settings: dict[str, Any]
     sources: NotRequired[dict[str, Source]]
     waiting: NotRequired[list[Wait]]
+    paused: NotRequired[bool]
+    consumers: NotRequired[int]
+
+
+JobState = Literal["pending", "scheduled", "leased", "unreadable", "acked", "dead", "canceled", "dropped", "settled"]
+
+
+class Job(TypedDict):
+    """One message in one group."""
+
+    topic: str
+    group: str
+    partition: int
+    sequence: int
+    state: JobState
+    due_at_ms: int | None
+    due_in_ms: int | None
+    attempts: int
+    last_error: str | None
+    cause: str | None
+    """Why it was dropped or dead-lettered."""
+    reason: str | None
+    """Why it waits."""
+    waiting: NotRequired[Wait]
+
+
+class Schedule(TypedDict):
+    topic: str
+    name: str
+    cron: str | None
+    time_zone: str | None
+    interval_ms: int | None
+    next_at_ms: int
+    last_at_ms: int | None
+    published: int
+    missed: int
+    blocked: str | None
+    """Why it cannot publish now."""
+    message: NotRequired[dict[str, Any]]
 
 
 class GroupBalance(Counters):

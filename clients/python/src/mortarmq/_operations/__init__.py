@@ -49,6 +49,7 @@ def publish(
     headers: Mapping[str, str] | None = None,
     delay: Duration | None = None,
     ttl: Duration | None = None,
+    priority: int | None = None,
     idempotency_key: str | None = None,
 ) -> Operation[Published]:
     """Stores a message once, however often it has to be sent, and returns when a majority of the nodes has fsynced it.
@@ -59,6 +60,7 @@ def publish(
         headers: Inside a handler, `traceparent` and `tracestate` default to those of its message.
         delay: Seconds until the message is delivered. Like every duration, it can also be a `timedelta`.
         ttl: Seconds after which it is dropped if it has not been delivered. They include the delay.
+        priority: Higher ones are delivered first; 0 by default. The topic needs a `max_priority`, which caps it.
         idempotency_key: A repeat of this key stores nothing, by default for 5 minutes. Defaults to a random one.
 
     Raises:
@@ -66,7 +68,9 @@ def publish(
         OutcomeUnknownError: It may be stored. Publish it again with the error's `idempotency_key`.
     """
     identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
-    message = Outgoing(value, key=key, headers=headers, delay=delay, ttl=ttl, idempotency_key=identity)
+    message = Outgoing(
+        value, key=key, headers=headers, delay=delay, ttl=ttl, priority=priority, idempotency_key=identity
+    )
     try:
         (published,) = yield from _produce(topic, encode_batch([message]), identity, {})
     except RefusedError as error:
@@ -265,7 +269,7 @@ def path(*names: str) -> str:
     for name in names:
         # URL parsers remove such a segment, so the request would go to another route.
         if name in ("", ".", ".."):
-            raise ValueError(f"{name!r} is not the name of a topic or group")
+            raise ValueError(f"{name!r} is not the name of a topic, group or schedule")
     return "/topics/" + "/".join(quote(name, safe="") for name in names)
 
 
