@@ -20,7 +20,10 @@ export interface WorkerOptions {
   group?: string;
   /** How many handlers run at once; 1 by default. With `order=key`, those of one key run one at a time. */
   concurrency?: number;
-  /** How many further messages to lease in advance; none by default. Use about 200 for very short handlers. */
+  /**
+   * How many further messages to lease in advance; none by default. Use about 200 for very short handlers.
+   * It is off under `rate_limit`, `max_leases` or `max_priority`.
+   */
   prefetch?: number;
   /** The time until a message returns if this worker dies. Defaults to the group's `lease_ms`. */
   leaseMs?: number;

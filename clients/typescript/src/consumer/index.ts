@@ -3,13 +3,21 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { HandlerTimeoutError, RefusedError, StaleLeaseError, UnreachableError, type MortarMQError } from "../errors.js";
+import {
+  ForbiddenError,
+  HandlerTimeoutError,
+  NotFoundError,
+  RefusedError,
+  StaleLeaseError,
+  UnreachableError,
+  type MortarMQError,
+} from "../errors.js";
 import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { isTransient, path, send, transaction, UPGRADE_REMEDY, type Request } from "../request.js";
 import { Standby } from "../standby/index.js";
-import type { Group } from "../views.js";
+import type { Group, Topic } from "../views.js";
 
 export interface Options {
   topic: string;
@@ -34,6 +42,10 @@ export class Consumer {
   readonly #running = new AbortController();
   #leaseMs: number;
   #order: string | undefined;
+  #settings: Group["settings"] | undefined;
+  #limitsReadAt = -Infinity;
+  /** Whether any message has had a key. `undefined` until the first message. */
+  #hasKeys: boolean | undefined;
   /** The handlers that are still running although their messages were nacked. */
   #abandoned = 0;
   #isStopping = false;
@@ -162,6 +174,11 @@ export class Consumer {
       this.#recordTurn();
       if (this.#isStopping) return;
       try {
+        if (this.#mustReadLimits()) {
+          await this.#readLimits();
+          continue;
+        }
+
         const received = await this.#receive(hasConnected ? (untilEmpty ? TICK_MS : POLL_WAIT_MS) : 0);
         hasConnected = true;
         await this.#accept(received);
@@ -176,9 +193,43 @@ export class Consumer {
     }
   }
 
+  #mustReadLimits(): boolean {
+    const holdsSeveral = this.#options.concurrency + this.#options.prefetch > 1;
+    return holdsSeveral && performance.now() > this.#limitsReadAt + LIMITS_INTERVAL_MS;
+  }
+
+  /** Comes before the poll, because releasing a surplus would not return its share of a rate limit. */
+  async #readLimits(): Promise<void> {
+    const { topic, prefetch } = this.#options;
+    const request: Request = {
+      method: "GET",
+      path: path(topic),
+      query: { partition: 0 },
+      signal: this.#polling.signal,
+    };
+    try {
+      this.#settings ??= (await send<Topic>(this.#nodes, request)).settings;
+      Object.assign(this.#settings, (await this.#group()).settings);
+    } catch (error) {
+      // The poll reports these errors, or creates the group with the settings of its topic.
+      if (!(error instanceof ForbiddenError || error instanceof NotFoundError)) throw error;
+    }
+    this.#limitsReadAt = performance.now();
+
+    const limit = LIMITS.find((name) => this.#settings?.[name]);
+    if (limit && this.leases.mayWait && prefetch > 0) this.#warn(`prefetch is off, because it would defeat ${limit}`);
+    this.leases.mayWait = !limit;
+  }
+
+  #batchSize(): number {
+    // Under key order, a response can hold several messages of one key, and only the first could start.
+    if (!this.leases.mayWait && this.#settings?.order !== "none" && this.#hasKeys !== false) return 1;
+    return Math.max(this.leases.wanted(), 1);
+  }
+
   async #receive(waitMs: number): Promise<Lease[]> {
     const { topic, group, leaseMs } = this.#options;
-    const max = Math.max(this.leases.wanted(), 1);
+    const max = this.#batchSize();
     const { messages, shared } = await this.#standby.receive({
       method: "GET",
       path: path(topic, "consume"),
@@ -192,10 +243,13 @@ export class Consumer {
   }
 
   async #accept(received: Lease[]): Promise<void> {
+    const keys = received.map(({ key }) => key).filter((key) => key !== undefined);
+    if (received.length > 0) this.#hasKeys ||= keys.length > 0;
+
     // If the order cannot be read, keeping it is the safe choice.
     let isOrdered = true;
     try {
-      if (this.#mustReadOrder(received)) await this.#readOrder();
+      if (this.#mustReadOrder(keys)) await this.#readOrder();
       isOrdered = this.#order !== "none";
     } finally {
       this.leases.add(received, { isOrdered });
@@ -205,9 +259,7 @@ export class Consumer {
   }
 
   /** The group's order can change while the worker runs. */
-  #mustReadOrder(received: Lease[]): boolean {
-    const keys = received.map(({ message }) => message.key).filter((key) => key !== undefined);
-
+  #mustReadOrder(keys: string[]): boolean {
     // Under key order, the leased messages of a key all come in one response.
     if (this.#order === "key") return keys.some((key) => this.leases.isKeyBusy(key));
     if (this.#order === "none") return new Set(keys).size < keys.length;
@@ -400,3 +452,6 @@ const CANCELLATION_MS = 1000;
 const ABANDONED_MAX = 100;
 /** Without a timeout, a handler is reported after this many lease lengths. */
 const SLOW_LEASES = 10;
+/** Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones. */
+const LIMITS = ["rate_limit", "max_leases", "max_priority"];
+const LIMITS_INTERVAL_MS = 5000;

@@ -27,7 +27,7 @@ export interface LeaseFields extends DeliveryFields {
 
 export class Lease {
   readonly message: Delivery;
-  /** Its message's key, if the group keeps key order. */
+  /** Its `key`, if the group keeps key order. */
   orderingKey: string | undefined;
   startedAt: number | undefined;
   isReportedSlow = false;
@@ -64,6 +64,12 @@ export class Lease {
     if (this.timeout) this.#controller.abort(this.timeout);
     if (this.isLost) this.abort();
     return this.#controller.signal;
+  }
+
+  /** The broker orders a key only within one priority (P8). */
+  get key(): string | undefined {
+    const { priority, key } = this.message;
+    return key === undefined ? undefined : `${priority}:${key}`;
   }
 
   get isStarted(): boolean {
@@ -107,6 +113,8 @@ export class Leases {
   /** The leases that are waiting, running or committing. */
   unfinished = 0;
   committing = 0;
+  /** Whether to lease messages that cannot start at once. */
+  mayWait = true;
   readonly held = new Set<Lease>();
   readonly settlements: Lease[] = [];
   readonly #concurrency: number;
@@ -129,6 +137,7 @@ export class Leases {
   wanted(): number {
     const free = this.#limit - this.unfinished;
     if (this.#isolated || this.settlements.length > this.#limit + BATCH_MAX) return 0;
+    if (!this.mayWait) return Math.max(Math.min(this.#concurrency - this.unfinished, BATCH_MAX), 0);
     if (free >= this.#refill) return Math.min(free, BATCH_MAX);
     // Messages that wait for their key must not keep idle handlers from other keys.
     const idle = Math.min(this.#concurrency - this.#running - this.#ready.length, free + BATCH_MAX);
@@ -139,12 +148,12 @@ export class Leases {
   add(leases: Lease[], { isOrdered }: { isOrdered: boolean }): void {
     const latest = new Map<string, Lease>();
     for (const lease of leases) {
-      const key = isOrdered ? lease.message.key : undefined;
+      const key = isOrdered ? lease.key : undefined;
       lease.orderingKey = key;
       this.held.add(lease);
       this.unfinished++;
       if (lease.isIsolated) this.#isolated = lease;
-      if (this.#isClosed) {
+      if (this.#isClosed || (!this.mayWait && key !== undefined && latest.has(key))) {
         this.#decide(lease, RELEASE);
       } else if (key === undefined) {
         this.#ready.push(lease);

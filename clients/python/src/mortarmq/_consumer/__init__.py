@@ -11,15 +11,17 @@ from .._durations import milliseconds
 from .._operations import path, transaction
 from .._retry import UPGRADE_REMEDY, Request
 from ..errors import (
+    ForbiddenError,
     InvalidRequestError,
     MortarMQError,
+    NotFoundError,
     OutcomeUnknownError,
     StaleLeaseError,
     UnavailableError,
     UnreachableError,
 )
 from ..message import Publish, decode_delivery, encode_batch, log
-from .leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Lease, Leases, Settlement
+from .leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Key, Lease, Leases, Settlement
 from .runtime import Tasks, Threads
 
 _TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
@@ -35,6 +37,9 @@ _CANCELLATION = 1.0
 """How long handlers get to end after the grace period or their timeout."""
 _ABANDONED_MAX = 100
 """Beyond `concurrency`. Each holds a thread or a task, which only the end of the process frees."""
+_LIMITS = ("rate_limit", "max_leases", "max_priority")
+"""Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones."""
+_LIMITS_INTERVAL = 5.0
 _SLOW_LEASES = 10
 """Without a timeout, a handler is reported after this many lease lengths."""
 
@@ -68,6 +73,10 @@ class Consumer:
         self._lease = options.lease or 1.0
         self._loops: set[Callable[[], Awaitable[None]]] = set()
         self._order: str | None = None
+        self._settings: dict[str, Any] = {}
+        self._limits_read_at = -math.inf
+        self._has_keys: bool | None = None
+        """Whether any message has had a key. `None` until the first message."""
         self._until_empty = self._is_stopping = self._is_done = False
 
     def stop(self, failure: BaseException | None = None) -> None:
@@ -149,6 +158,10 @@ class Consumer:
             if self._is_stopping:
                 return
             try:
+                if self._must_read_limits():
+                    await self._read_limits()
+                    continue
+
                 received = await self._receive(wait)
                 wait = _TICK if self._until_empty else _POLL_WAIT
                 await self._accept(received)
@@ -166,11 +179,35 @@ class Consumer:
     def _has_capacity(self) -> bool:
         return self.leases.wanted() > 0 and self._runtime.blocked_for() < _POLL_WAIT
 
+    def _must_read_limits(self) -> bool:
+        holds_several = self._options.concurrency + self._options.prefetch > 1
+        return holds_several and time.monotonic() > self._limits_read_at + _LIMITS_INTERVAL
+
+    async def _read_limits(self) -> None:
+        """Comes before the poll, because releasing a surplus would not return its share of a rate limit."""
+        # The poll reports these errors, or creates the group with the settings of its topic.
+        with suppress(ForbiddenError, NotFoundError):
+            if not self._settings:
+                self._settings = (await self._read(query={"partition": 0}))["settings"]
+            self._settings |= (await self._read("groups", self._options.group or "default"))["settings"]
+        self._limits_read_at = time.monotonic()
+
+        limit = next(filter(self._settings.get, _LIMITS), None)
+        if limit and self.leases.may_wait and self._options.prefetch:
+            self._warn(f"prefetch is off, because it would defeat {limit}")
+        self.leases.may_wait = limit is None
+
+    def _batch_size(self) -> int:
+        # Under key order, a response can hold several messages of one key, and only the first could start.
+        if not self.leases.may_wait and self._settings["order"] != "none" and self._has_keys is not False:
+            return 1
+        return max(self.leases.wanted(), 1)
+
     async def _receive(self, wait: float) -> list[Lease]:
         group, lease = self._options.group, self._options.lease
         query = {
             "group": group,
-            "max": max(self.leases.wanted(), 1),
+            "max": self._batch_size(),
             "wait": f"{milliseconds('wait', wait)}ms",
             "lease_ms": lease and milliseconds("lease", lease),
             "payload_encoding": "base64",
@@ -182,19 +219,21 @@ class Consumer:
         return [Lease(decode_delivery(fields, group), now + fields["lease_ms"] / 1000) for fields in body["messages"]]
 
     async def _accept(self, received: list[Lease]) -> None:
+        keys = [key for lease in received if (key := lease.key)]
+        if received and not self._has_keys:
+            self._has_keys = bool(keys)
+
         # If the order cannot be read, keeping it is the safe choice.
         is_ordered = True
         try:
-            if self._must_read_order(received):
+            if self._must_read_order(keys):
                 await self._read_order()
             is_ordered = self._order != "none"
         finally:
             self.leases.add(received, is_ordered=is_ordered)
 
-    def _must_read_order(self, received: list[Lease]) -> bool:
+    def _must_read_order(self, keys: list[Key]) -> bool:
         """The group's order can change while the worker runs."""
-        keys = [lease.message.key for lease in received if lease.message.key is not None]
-
         # Under key order, the leased messages of a key all come in one response.
         if self._order == "key":
             return any(map(self.leases.is_key_busy, keys))

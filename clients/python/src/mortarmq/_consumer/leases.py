@@ -14,6 +14,9 @@ BATCH_MAX = 100
 """The broker's limit on the messages of one consume or ack."""
 
 
+Key = tuple[int, str]
+
+
 class Settlement(NamedTuple):
     """The query parameters of an ack."""
 
@@ -32,8 +35,8 @@ class Lease:
     message: Delivery
     deadline: float
     """When it may end, by `time.monotonic`."""
-    ordering_key: str | None = None
-    """Its message's key, if the group keeps key order."""
+    ordering_key: Key | None = None
+    """Its `key`, if the group keeps key order."""
     is_started: bool = False
     is_committing: bool = False
     """Whether its handler has returned a transaction."""
@@ -49,6 +52,11 @@ class Lease:
     """Replaces the result of a handler that has timed out."""
     replace: Callable[[], object] | None = None
     """Gives the slot of its handler to another."""
+
+    @property
+    def key(self) -> Key | None:
+        """The broker orders a key only within one priority (P8)."""
+        return None if self.message.key is None else (self.message.priority, self.message.key)
 
     @property
     def needs_renewal(self) -> bool:
@@ -82,6 +90,8 @@ class Leases:
         self.unfinished = 0
         """The leases that are waiting, running or committing."""
         self.committing = 0
+        self.may_wait = True
+        """Whether to lease messages that cannot start at once."""
         self.abandoned = 0
         """The handlers that are still running although their messages were nacked."""
         self._concurrency, self._limit = concurrency, concurrency + prefetch
@@ -89,7 +99,7 @@ class Leases:
         self._on_ready, self._on_change = on_ready, on_change
         self._lock = threading.Lock()
         self._held: dict[Lease, None] = {}
-        self._by_key: dict[str, deque[Lease]] = {}
+        self._by_key: dict[Key, deque[Lease]] = {}
         self._runnable = 0
         self._isolated: Lease | None = None
         self._settlements: deque[Lease] = deque()
@@ -100,6 +110,8 @@ class Leases:
         free = self._limit - self.unfinished
         if self._isolated or len(self._settlements) > self._limit + BATCH_MAX:
             return 0
+        if not self.may_wait:
+            return max(min(self._concurrency - self.unfinished, BATCH_MAX), 0)
         if free >= self._refill:
             return min(free, BATCH_MAX)
         # Messages that wait for their key must not keep idle handlers from other keys.
@@ -108,17 +120,17 @@ class Leases:
 
     def add(self, leases: list[Lease], *, is_ordered: bool) -> None:
         """Takes the leases of one response. Keys matter only if the group keeps key order."""
-        latest: dict[str, Lease] = {}
+        latest: dict[Key, Lease] = {}
         with self._lock:
             for lease in leases:
                 self._held[lease] = None
                 self.unfinished += 1
                 if lease.is_isolated:
                     self._isolated = lease
-                if self._is_closed:
+                if self._is_closed or (not self.may_wait and lease.key in latest):
                     self._decide(lease, RELEASE)
                     continue
-                if is_ordered and (key := lease.message.key) is not None:
+                if is_ordered and (key := lease.key) is not None:
                     lease.ordering_key = key
                     if key in latest:
                         latest[key].successor = lease
@@ -217,7 +229,7 @@ class Leases:
         with self._lock:
             return [lease for lease in self._held if (lease.running_since or time) < time]
 
-    def is_key_busy(self, key: str) -> bool:
+    def is_key_busy(self, key: Key) -> bool:
         return key in self._by_key
 
     def is_empty(self) -> bool:
