@@ -2,10 +2,13 @@
 
 import inspect
 import json
+import os
+import socket
 from datetime import UTC, datetime
 
 import pytest
 
+from harness import until
 from mortarmq import AsyncClient, Client, ConflictError, InvalidRequestError, NotFoundError, Reject, _operations
 
 
@@ -176,3 +179,9 @@ def test_exist_ok_reports_differences(client, topic, caplog):
 
     client.create_topic(name, exist_ok=True, lease_ms="3m")
     assert caplog.messages == [f"the topic {name} exists with lease_ms=120000, not '3m', and stays as it is"]
+
+
+def test_worker_is_named(client, topic, start):
+    start(topic, lambda message: None)
+    (worker,) = until(lambda: client.get_group(topic).get("workers"))
+    assert worker["client"] == f"mortarmq-python {socket.gethostname()}:{os.getpid()}"

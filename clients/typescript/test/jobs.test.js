@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
+import { hostname } from "node:os";
 import { test } from "node:test";
 
 import { Client, Publish } from "mortarmq";
 
-import { client, drain, failure, newTopic, stub, until } from "./support.js";
+import { client, drain, failure, newTopic, start, stub, until } from "./support.js";
 
 const FIRST = { partition: 0, sequence: 1 };
 
@@ -88,4 +89,12 @@ test("schedules", async () => {
   await client.deleteSchedule(topic, "tick");
   assert.deepEqual(await names(topic), ["leap"]);
   await assert.rejects(client.setSchedule(topic, "bad", 1, { cron: "@daily", tz: "UTC" }), /unknown name "tz"/);
+});
+
+test("a worker is named", async (t) => {
+  const topic = await newTopic();
+  start(t, topic, () => {});
+
+  await until(async () => (await client.getGroup(topic)).workers);
+  assert.equal((await client.getGroup(topic)).workers[0].client, `mortarmq-js ${hostname()}:${process.pid}`);
 });

@@ -1,6 +1,7 @@
 /** The requests of a worker. Loops poll for messages, renew their leases and settle them. */
 
 import { setMaxListeners } from "node:events";
+import { hostname } from "node:os";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 import {
@@ -40,6 +41,8 @@ export class Consumer {
   readonly #waiters = new Map<() => boolean, () => void>();
   readonly #polling = new AbortController();
   readonly #running = new AbortController();
+  /** The broker shows this name to the operator. */
+  readonly #headers = { "x-narad-client": `mortarmq-js ${encodeURIComponent(hostname()).slice(0, 96)}:${process.pid}` };
   #leaseMs: number;
   #order: string | undefined;
   #settings: Group["settings"] | undefined;
@@ -234,6 +237,7 @@ export class Consumer {
       method: "GET",
       path: path(topic, "consume"),
       query: { group, max, wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
+      headers: this.#headers,
       waitMs,
       signal: this.#polling.signal,
     });

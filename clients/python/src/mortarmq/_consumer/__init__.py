@@ -1,11 +1,14 @@
 """The requests of a worker. Loops poll for messages, renew their leases and settle them."""
 
 import math
+import os
+import socket
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import quote
 
 from .._durations import milliseconds
 from .._operations import path, transaction
@@ -72,6 +75,10 @@ class Consumer:
         self._runtime, self._options = runtime, options
         self._lease = options.lease or 1.0
         self._loops: set[Callable[[], Awaitable[None]]] = set()
+        # The broker shows this name to the operator.
+        self._headers = {
+            "X-Narad-Client": f"mortarmq-python {quote(os.fsencode(socket.gethostname()))[:96]}:{os.getpid()}"
+        }
         self._order: str | None = None
         self._settings: dict[str, Any] = {}
         self._limits_read_at = -math.inf
@@ -252,7 +259,9 @@ class Consumer:
 
     async def _read(self, *route: str, query: dict[str, Any] | None = None, wait: float = 0) -> Any:
         target = path(self._options.topic, *route)
-        request = Request("GET", target, query or {}, wait=wait, is_abandoned=lambda: self._is_stopping)
+        request = Request(
+            "GET", target, query or {}, headers=self._headers, wait=wait, is_abandoned=lambda: self._is_stopping
+        )
         return await self._threads.send(request)
 
     async def _settle(self) -> None:
