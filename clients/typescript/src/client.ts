@@ -393,6 +393,7 @@ export class Client {
         path: path(topic, "produce", "batch"),
         body,
         headers,
+        span: { topic },
       });
       return locations(stored);
     } catch (error) {

@@ -2,7 +2,7 @@
  * Client for the MortarMQ message broker.
  *
  * `Client` publishes and manages topics, and `Worker` runs a handler for each message. `mortarmq/postgres` makes a
- * handler idempotent, and `mortarmq/testing` starts a broker for tests.
+ * handler idempotent, `mortarmq/otel` records spans, and `mortarmq/testing` starts a broker for tests.
  *
  * @module
  */

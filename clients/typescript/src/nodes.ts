@@ -1,6 +1,14 @@
 /** The addresses of the nodes, and the credentials for them. */
 
 import { checkNames } from "./checks.js";
+import type { Delivery } from "./message.js";
+import type { Request } from "./request.js";
+
+/** Records spans. `mortarmq/otel` has the implementation, and only the client calls it. */
+export interface Tracing {
+  process<T>(message: Delivery, url: string, run: () => Promise<T>): Promise<T>;
+  request<T>(request: Request, url: string, send: (request: Request) => Promise<T>): Promise<T>;
+}
 
 export interface ClientOptions {
   /**
@@ -14,6 +22,8 @@ export interface ClientOptions {
   auth?: { username: string; password: string };
   /** The time for which a request is retried; 20 s by default. A node has a third of it to respond. */
   timeoutMs?: number;
+  /** `new OpenTelemetry()` from `mortarmq/otel` records spans for this client and its workers. */
+  tracing?: Tracing;
 }
 
 /** The configuration of a client, and the node that it currently uses. */
@@ -22,9 +32,16 @@ export class Nodes {
   readonly headers: Record<string, string>;
   readonly timeoutMs: number;
   current: string;
+  /** Private, so that it is not copied to the standby thread. */
+  readonly #tracing: Tracing | undefined;
 
   constructor(options: ClientOptions) {
-    checkNames(options, ["urls", "token", "auth", "timeoutMs"]);
+    checkNames(options, ["urls", "token", "auth", "timeoutMs", "tracing"]);
+    if (options.tracing && typeof options.tracing.process !== "function") {
+      throw new TypeError("tracing must be `new OpenTelemetry()` from mortarmq/otel");
+    }
+    this.#tracing = options.tracing;
+
     const { urls = process.env.MORTARMQ_URL || "http://127.0.0.1:7191", timeoutMs = 20_000 } = options;
     const listed = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim());
     this.urls = [...new Set(listed.filter(Boolean).map(baseUrl))];
@@ -34,6 +51,10 @@ export class Nodes {
     this.timeoutMs = timeoutMs;
     // The broker takes `x-narad-client` as proof that no web page sent the request.
     this.headers = { "x-narad-client": "mortarmq-js", "content-type": "application/json", ...authorization(options) };
+  }
+
+  get tracing(): Tracing | undefined {
+    return this.#tracing;
   }
 
   /** Moves to the next node, unless a concurrent request has done so. */

@@ -17,6 +17,7 @@ import {
   type MortarMQError,
   type RefusedError,
 } from "./errors.js";
+import type { Delivery } from "./message.js";
 import type { Nodes } from "./nodes.js";
 import type { Job } from "./views.js";
 
@@ -39,6 +40,8 @@ export interface Request {
   finalCode?: string;
   /** Whether a 0.2.0 broker lacks the route. */
   isNewRoute?: boolean;
+  /** Describes the request for tracing. With `topic`, it publishes the `messages` of its body. */
+  span?: { topic: string } | { action: string; messages: Delivery[] };
 }
 
 type Attempt = { body: unknown } | Failure;
@@ -50,7 +53,12 @@ interface Failure {
 }
 
 /** Returns the parsed body of the response, or `undefined` if it has none. */
-export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
+export function send<T>(nodes: Nodes, request: Request): Promise<T> {
+  if (!nodes.tracing) return sendWithRetries(nodes, request);
+  return nodes.tracing.request(request, nodes.current, (traced) => sendWithRetries<T>(nodes, traced));
+}
+
+async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
   const { method, signal, isRepeatable = true, timeoutMs = nodes.timeoutMs } = request;
   const target = `/v1${request.path}${queryString(request.query)}`;
   const body = request.body && JSON.stringify(request.body);
@@ -135,7 +143,14 @@ export function transaction(
   messages: object[],
 ): Request {
   const body = { receipt_handles: handles, topic: target, messages };
-  return { method: "POST", path: path(source, "transaction"), query: { group }, body, sizeMax: TRANSACTION_BYTES_MAX };
+  return {
+    method: "POST",
+    path: path(source, "transaction"),
+    query: { group },
+    body,
+    sizeMax: TRANSACTION_BYTES_MAX,
+    span: { topic: target },
+  };
 }
 
 async function attempt(

@@ -161,8 +161,11 @@ export class Worker {
     const { message } = lease;
     // Storage slows down every promise of the process, so it stays off until a message has a trace context.
     const context = message.traceparent === undefined ? undefined : message;
+    const run = (): Promise<Settlement> => traced.run(context, () => this.#process(consumer, lease));
+    const { tracing, current } = nodesOf(this.#client);
+
     try {
-      return await traced.run(context, () => this.#process(consumer, lease));
+      return await (tracing ? tracing.process(message, current, run) : run());
     } catch (error) {
       if (isOutage(error)) {
         const text = `mortarmq ${message.topic}/${message.group}: cannot use the database, and will keep trying`;

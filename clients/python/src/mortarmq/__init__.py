@@ -1,8 +1,8 @@
 """Client for the MortarMQ message broker.
 
 `Client` publishes and manages topics, and `Worker` runs a handler for each message. `AsyncClient` and `AsyncWorker`
-do the same with asyncio. `mortarmq.sqlite` and `mortarmq.postgres` make a handler idempotent, and `mortarmq.testing`
-starts a broker for tests.
+do the same with asyncio. `mortarmq.sqlite` and `mortarmq.postgres` make a handler idempotent, `mortarmq.otel` records
+spans, and `mortarmq.testing` starts a broker for tests.
 """
 
 from .client import AsyncClient, Client

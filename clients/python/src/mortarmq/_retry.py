@@ -6,20 +6,31 @@ import math
 import random
 import ssl
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import httpx
 
 from . import errors
 from ._nodes import Nodes
-from .message import log
+from .message import Delivery, log
 
 # The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again.
 _REPEAT_WINDOW = 50.0
 _FIRST_PAUSE = 0.02
+
+
+class Sending(NamedTuple):
+    """The request publishes the `messages` of its body."""
+
+    topic: str
+
+
+class Settling(NamedTuple):
+    action: str
+    messages: Sequence[Delivery]
 
 
 @dataclass(slots=True)
@@ -27,7 +38,7 @@ class Request:
     method: str
     path: str
     query: Mapping[str, object] = field(default_factory=dict)
-    body: object = None
+    body: Any = None
     headers: Mapping[str, str] = field(default_factory=dict)
     is_repeatable: bool = True
     """Whether it may be sent again after an attempt that may have taken effect."""
@@ -39,6 +50,8 @@ class Request:
     """Ends the retries early."""
     size_max: float = math.inf
     """A body of more bytes is refused without being sent."""
+    span: Sending | Settling | None = None
+    """Describes the request for tracing."""
     is_new_route: bool = False
     """Whether a 0.2.0 broker lacks the route."""
     final_code: str | None = None

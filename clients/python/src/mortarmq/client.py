@@ -10,7 +10,7 @@ import os
 import ssl
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
 
 import httpx
 
@@ -21,6 +21,9 @@ from ._nodes import Nodes
 from ._operations import Operation, jobs
 from ._retry import Attempts, Request
 from .errors import MortarMQError
+
+if TYPE_CHECKING:
+    from .otel import OpenTelemetry
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -39,6 +42,7 @@ class _BaseClient(Generic[H]):
         auth: tuple[str, str] | None = None,
         tls_ca: str | os.PathLike[str] | ssl.SSLContext | None = None,
         timeout: Duration = 20,
+        tracing: "OpenTelemetry | None" = None,
     ) -> None:
         """Configures the client. It connects with its first request.
 
@@ -50,7 +54,12 @@ class _BaseClient(Generic[H]):
             tls_ca: The file of the CA that issued the nodes' certificates, or an SSL context. Defaults to
                 `MORTARMQ_TLS_CA`, and then to the system's CAs.
             timeout: Seconds for which a request is retried. A node has a third of that time to respond.
+            tracing: `mortarmq.otel.OpenTelemetry()` records spans for this client and its workers.
         """
+        if tracing is not None and (isinstance(tracing, type) or not hasattr(tracing, "_process")):
+            raise TypeError("tracing must be `mortarmq.otel.OpenTelemetry()`, or None")
+
+        self._tracing = tracing
         self._nodes = Nodes(urls, token, auth, tls_ca, seconds("timeout", timeout))
         # A child keeps its parent's transport untouched. Closing it could wait for a lock that no thread will release,
         # end the parent's TLS sessions, or remove sockets from the parent's event loop.
@@ -161,6 +170,14 @@ class Client(_BaseClient[httpx.HTTPTransport]):
         self.close()
 
     def _send(self, request: Request) -> Any:
+        if not (self._tracing and request.span):
+            return self._send_with_retries(request)
+
+        with self._tracing._request(request, self._nodes.current) as traced:
+            traced.response = self._send_with_retries(traced.request)
+        return traced.response
+
+    def _send_with_retries(self, request: Request) -> Any:
         attempts = Attempts(self._nodes, request)
         while True:
             result: httpx.Response | httpx.RequestError
@@ -225,10 +242,19 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
         """A client with the same nodes and credentials, and its own connections."""
         client = Client.__new__(Client)
         client._nodes = self._nodes
+        client._tracing = self._tracing
         client._transports = {}
         return client
 
     async def _send(self, request: Request) -> Any:
+        if not (self._tracing and request.span):
+            return await self._send_with_retries(request)
+
+        with self._tracing._request(request, self._nodes.current) as traced:
+            traced.response = await self._send_with_retries(traced.request)
+        return traced.response
+
+    async def _send_with_retries(self, request: Request) -> Any:
         attempts = Attempts(self._nodes, request)
         while True:
             result: httpx.Response | httpx.RequestError

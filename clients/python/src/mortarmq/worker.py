@@ -212,6 +212,9 @@ class Worker(_BaseWorker[Client, object]):
     def _handle(self, consumer: Consumer, lease: Lease) -> Settlement:
         handled.set(message := lease.message)
         try:
+            if tracing := self._client._tracing:
+                with tracing._process(message, self._client._nodes.current):
+                    return self._process(consumer, lease)
             return self._process(consumer, lease)
         except BaseException as error:
             if is_outage(error):
@@ -284,6 +287,9 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
     async def _handle(self, consumer: Consumer, lease: Lease) -> Settlement:
         handled.set(message := lease.message)
         try:
+            if tracing := self._client._tracing:
+                with tracing._process(message, self._client._nodes.current):
+                    return await self._process(consumer, lease)
             return await self._process(consumer, lease)
         except BaseException as error:
             if is_outage(error):

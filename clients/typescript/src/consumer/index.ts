@@ -386,11 +386,13 @@ export class Consumer {
 
   /** Settles or extends leases, and returns those that had ended. */
   async #ack(batch: Lease[], action: Request["query"], timeoutMs?: number): Promise<Lease[]> {
+    const messages = batch.map(({ message }) => message);
     const { results } = await send<{ results: { status: number; acked?: true }[] }>(this.#nodes, {
       method: "POST",
       path: path(this.#options.topic, "ack"),
       query: { group: this.#options.group, ...action },
-      body: { receipt_handles: batch.map(({ message }) => message.receiptHandle) },
+      body: { receipt_handles: messages.map((message) => message.receiptHandle) },
+      span: action?.settle ? { action: String(action.settle), messages } : undefined,
       finalCode: action?.settle === "postpone" ? "UPGRADE_REQUIRED" : undefined,
       timeoutMs,
       signal: this.#running.signal,

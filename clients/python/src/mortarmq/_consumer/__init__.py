@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from .._durations import milliseconds
 from .._operations import path, transaction
-from .._retry import UPGRADE_REMEDY, Request
+from .._retry import UPGRADE_REMEDY, Request, Settling
 from ..errors import (
     ForbiddenError,
     InvalidRequestError,
@@ -365,6 +365,8 @@ class Consumer:
         target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
         body = {"receipt_handles": [lease.message.receipt_handle for lease in batch]}
         request = Request("POST", target, query, body, timeout=timeout, is_abandoned=lambda: self._is_done)
+        if "settle" in action:
+            request.span = Settling(action["settle"], [lease.message for lease in batch])
         if action.get("settle") == "postpone":
             request.final_code = "UPGRADE_REQUIRED"
 

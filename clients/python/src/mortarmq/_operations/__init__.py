@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from .. import views
 from .._durations import Duration
-from .._retry import Request
+from .._retry import Request, Sending
 from ..errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError
 from ..message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode_batch, log
 from .settings import check_existing, encode_settings
@@ -276,14 +276,16 @@ def path(*names: str) -> str:
 def transaction(source: str, group: str, handles: list[str], target: str, messages: list[dict[str, object]]) -> Request:
     """It needs no idempotency key: the commit ends the leases, so a repeat is refused."""
     body = {"receipt_handles": handles, "topic": target, "messages": messages}
-    return Request("POST", path(source, "transaction"), {"group": group}, body, size_max=_TRANSACTION_BYTES_MAX)
+    route = path(source, "transaction")
+    return Request("POST", route, {"group": group}, body, size_max=_TRANSACTION_BYTES_MAX, span=Sending(target))
 
 
 def _produce(
     topic: str, messages: list[dict[str, object]], identity: str, headers: Mapping[str, str]
 ) -> Operation[list[Published]]:
+    route = path(topic, "produce", "batch")
     try:
-        body = yield Request("POST", path(topic, "produce", "batch"), body={"messages": messages}, headers=headers)
+        body = yield Request("POST", route, body={"messages": messages}, headers=headers, span=Sending(topic))
     except OutcomeUnknownError as error:
         error.idempotency_key = identity
         error.remedy = f"It may be stored: publish it again with idempotency_key={identity!r} to store it only once."
