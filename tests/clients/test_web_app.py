@@ -1,0 +1,56 @@
+"""The example of docs/guides/web-app.md, with its worker as a process."""
+
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from harness import until
+from mortarmq.testing import Broker
+
+EXAMPLE = Path(__file__).parents[2] / "examples/web-app"
+
+
+@pytest.fixture
+def web(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(EXAMPLE)
+    monkeypatch.delenv("MORTARMQ_TOKEN", raising=False)
+
+    with Broker() as broker:
+        monkeypatch.setenv("MORTARMQ_URL", broker.url)
+        module = runpy.run_path(str(EXAMPLE / "app.py"))
+        with module["client"], subprocess.Popen([sys.executable, EXAMPLE / "worker.py"]) as worker:
+            yield module["app"].test_client()
+            worker.terminate()
+
+
+def submit(web, headers=None, **body):
+    response = web.post("/jobs", json=body, headers=headers)
+    assert response.status_code == 202, response.text
+    return response.json["url"]
+
+
+def test_submit_status_cancel(web):
+    done = submit(web, {"Idempotency-Key": "a"}, text="to be or not to be")
+    assert submit(web, {"Idempotency-Key": "a"}, text="to be or not to be") == done
+    until(lambda: web.get(done).json["state"] == "acked")
+    assert web.get(done).json == {"state": "acked", "attempts": 1, "error": None, "words": 6}
+    assert web.delete(done).status_code == 409
+
+    later = submit(web, text="later", delay=3600)
+    assert web.get(later).json["state"] == "scheduled"
+    assert web.delete(later).json == {"state": "canceled"}
+
+    failed = submit(web, text=" ")
+    until(lambda: web.get(failed).json["state"] == "dead")
+    assert web.get(failed).json["error"] == "the text is empty"
+
+
+def test_bad_requests(web):
+    for body in [[], {"text": 1}, {"text": "\ud800"}, {"text": "a", "delay": "1h"}, {"text": "a", "dealy": 1}]:
+        assert web.post("/jobs", json=body).status_code == 400, body
+    for url in ["/jobs/0/0", "/jobs/0/1", "/jobs/99/1"]:
+        assert web.get(url).status_code == 404, url
