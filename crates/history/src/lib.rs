@@ -4,7 +4,7 @@
 //! validates no guarantees; the `check` crate does that. The format is specified in `docs/reference/history-format.md`.
 //!
 //! - [`Record`] is one line and borrows its strings from it. [`record`] has the record types and [`words`] the enumerated values.
-//! - [`Mark`] is the one field that a record lacks. It marks the acks and extends of visibility timeouts.
+//! - [`Mark`] holds the fields that a record lacks: for visibility timeouts, cancels, pauses and priorities.
 //! - `source` decompresses a file and splits it into lines; `parse` turns a line into a record, and also reads Narad's format.
 //! - [`Reader`] reads one or more files (plain, zstd or gzip) in constant memory:
 //!

@@ -1,4 +1,4 @@
-//! Marks: the field `visibility`, which says that an ack or extend belongs to a visibility timeout and not to a fenced lease.
+//! Marks: the fields `visibility`, `action` and `priority`, which refine the meaning of a record.
 //!
 //! A mark is not part of a [`Record`], because programs build and match those exhaustively. It is read from a line and written
 //! with a record.
@@ -8,10 +8,11 @@ use std::sync::LazyLock;
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
-use crate::record::Record;
+use crate::record::{Operate, Record};
 use crate::recorder::write_line;
+use crate::words::OperateKind;
 
-/// The meaning of an ack or extend under a visibility timeout.
+/// A refinement of a record: the meaning of a settle under a visibility timeout, the action of an `operate`, or a priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -24,29 +25,51 @@ pub enum Mark {
     Hide,
     /// An extend by a repeated receive. It needs a live lease, and may shorten it.
     Repeat,
+    /// A purge of one message that is not leased. Once it is confirmed, the message is not delivered to the group again.
+    Cancel,
+    /// A revoke that ends no lease, but changes the due time of one message.
+    Reschedule,
+    /// A revoke that ends no lease, but pauses the group.
+    Pause,
+    /// A revoke that ends no lease, but resumes the group.
+    Resume,
+    /// The priority of a publish or delivery.
+    Priority(u8),
 }
 
 impl Mark {
     /// Reads the mark of the line that `record` was parsed from. A value that is unknown, or does not fit the record, is no mark.
     #[must_use]
     pub fn of(record: &Record<'_>, line: &[u8]) -> Option<Self> {
-        #[derive(Deserialize)]
-        struct Marked {
-            visibility: Option<Mark>,
-        }
-        // Few lines have the field, and a search is much cheaper than a second parse.
-        static FIELD: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(br#""visibility""#));
-        if !matches!(record, Record::Ack(_) | Record::Extend(_)) {
-            return None;
-        }
-        FIELD.find(line)?;
-        serde_json::from_slice::<Marked>(line).ok()?.visibility.filter(|mark| mark.fits(record))
+        // Few lines have a mark, and a search is much cheaper than a second parse.
+        static VISIBILITY: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(br#""visibility""#));
+        static PRIORITY: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(br#""priority""#));
+
+        let mark = match record {
+            Record::Ack(_) | Record::Extend(_) => {
+                VISIBILITY.find(line)?;
+                serde_json::from_slice::<VisibilityField>(line).ok()?.visibility
+            }
+            Record::Publish(_) | Record::Deliver(_) => {
+                PRIORITY.find(line)?;
+                Self::Priority(serde_json::from_slice::<PriorityField>(line).ok()?.priority)
+            }
+            Record::Operate(_) => serde_json::from_slice::<ActionField>(line).ok()?.action,
+            _ => return None,
+        };
+        mark.fits(record).then_some(mark)
     }
 
     const fn fits(self, record: &Record<'_>) -> bool {
+        use OperateKind::{Purge, Revoke};
+
         match self {
             Self::AckMessage | Self::AckHidden => matches!(record, Record::Ack(_)),
             Self::Hide | Self::Repeat => matches!(record, Record::Extend(_)),
+            Self::Cancel => matches!(record, Record::Operate(Operate { kind: Purge, msg: Some(_), .. })),
+            Self::Reschedule => matches!(record, Record::Operate(Operate { kind: Revoke, msg: Some(_), .. })),
+            Self::Pause | Self::Resume => matches!(record, Record::Operate(Operate { kind: Revoke, .. })),
+            Self::Priority(_) => matches!(record, Record::Publish(_) | Record::Deliver(_)),
         }
     }
 }
@@ -56,16 +79,41 @@ impl Mark {
 /// # Panics
 /// Never: every record can be serialized.
 pub fn write_marked_line(line: &mut Vec<u8>, record: &Record<'_>, mark: Option<Mark>) {
+    match mark.filter(|mark| mark.fits(record)) {
+        None => write_line(line, record),
+        Some(Mark::Priority(priority)) => write_with(line, record, PriorityField { priority }),
+        Some(action) if matches!(record, Record::Operate(_)) => write_with(line, record, ActionField { action }),
+        Some(visibility) => write_with(line, record, VisibilityField { visibility }),
+    }
+}
+
+fn write_with(line: &mut Vec<u8>, record: &Record<'_>, field: impl Serialize) {
     #[derive(Serialize)]
-    struct Marked<'r, 'a> {
+    struct Marked<'r, 'a, F> {
         #[serde(flatten)]
         record: &'r Record<'a>,
-        visibility: Mark,
+        #[serde(flatten)]
+        field: F,
     }
-    let Some(visibility) = mark.filter(|mark| mark.fits(record)) else { return write_line(line, record) };
-    serde_json::to_writer(&mut *line, &Marked { record, visibility })
-        .expect("serializing a record to memory cannot fail");
+
+    serde_json::to_writer(&mut *line, &Marked { record, field }).expect("serializing a record to memory cannot fail");
     line.push(b'\n');
+}
+
+// Each field is parsed alone, because a record ignores the others whatever their type.
+#[derive(Deserialize, Serialize)]
+struct VisibilityField {
+    visibility: Mark,
+}
+
+#[derive(Deserialize, Serialize)]
+struct ActionField {
+    action: Mark,
+}
+
+#[derive(Deserialize, Serialize)]
+struct PriorityField {
+    priority: u8,
 }
 
 #[cfg(test)]
@@ -96,6 +144,25 @@ mod tests {
             let mut written = Vec::new();
             write_marked_line(&mut written, &read(&plain).0, Some(mark));
             assert_eq!(String::from_utf8_lossy(&written), marked + "\n");
+        }
+    }
+
+    #[test]
+    fn actions_and_priorities_round_trip() {
+        for (op, more, mark) in [
+            ("operate", r#","kind":"purge","action":"cancel""#, Some(Mark::Cancel)),
+            ("operate", r#","kind":"revoke","action":"reschedule""#, Some(Mark::Reschedule)),
+            ("operate", r#","kind":"revoke","action":"pause""#, Some(Mark::Pause)),
+            ("operate", r#","kind":"replay","action":"cancel""#, None),
+            ("deliver", r#","priority":3,"visibility":30"#, Some(Mark::Priority(3))),
+            ("deliver", r#","priority":"high""#, None),
+        ] {
+            let given = line(op, more);
+            let mut written = Vec::new();
+            write_marked_line(&mut written, &read(&given).0, mark);
+
+            assert_eq!(read(&given).1, mark, "{given}");
+            assert_eq!(read(&String::from_utf8_lossy(&written)), read(&given));
         }
     }
 

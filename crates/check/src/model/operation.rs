@@ -132,6 +132,8 @@ pub(crate) struct Operate {
     pub span: Span,
     pub outcome: Outcome,
     pub kind: OperateKind,
+    /// If set, it replaces the meaning of `kind`.
+    pub mark: Option<Mark>,
     pub path: Option<Name>,
     pub msg: Option<MsgId>,
     pub client: Option<Name>,

@@ -65,6 +65,7 @@ pub(crate) fn take(
                 span,
                 outcome: operate.outcome,
                 kind: operate.kind,
+                mark,
                 path: Some(names.number(&operate.path)),
                 msg: operate.msg.as_deref().map(hash_of),
                 client: operate.client.as_deref().map(|client| names.number(client)),

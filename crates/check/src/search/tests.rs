@@ -89,6 +89,7 @@ fn redrive(random: &mut Rng) -> Option<Operate> {
         span: span(random, false),
         outcome: Outcome::Unknown,
         kind: OperateKind::Redrive,
+        mark: None,
         path: Some(PATH),
         msg: None,
         client: None,
