@@ -5,6 +5,7 @@ pub(crate) mod balance;
 pub(crate) mod commit_order;
 pub(crate) mod corrupt;
 pub(crate) mod dead_letter;
+pub(crate) mod delivered_while_paused;
 pub(crate) mod delivery_id;
 pub(crate) mod double_lease;
 pub(crate) mod false_cause;
@@ -67,6 +68,8 @@ pub enum Rule {
     DeadLetter,
     /// An ack of a superseded delivery succeeded.
     StaleAck,
+    /// A message was leased while its group was paused.
+    DeliveredWhilePaused,
     /// Only part of a transaction took effect.
     TornTransaction,
     /// No order of the operations satisfies the contract.
@@ -75,7 +78,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules, in report order.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Loss,
         Self::Phantom,
         Self::RefusedDelivered,
@@ -95,6 +98,7 @@ impl Rule {
         Self::CommitOrder,
         Self::DeadLetter,
         Self::StaleAck,
+        Self::DeliveredWhilePaused,
         Self::TornTransaction,
         Self::NoLinearization,
     ];
@@ -109,7 +113,7 @@ impl Rule {
 }
 
 /// The rules that need only the operations of one message.
-pub(crate) const OF_A_MESSAGE: [fn(&Case<'_>, &mut Sink); 13] = [
+pub(crate) const OF_A_MESSAGE: [fn(&Case<'_>, &mut Sink); 14] = [
     phantom::judge,
     refused_delivered::judge,
     misroute::judge,
@@ -122,5 +126,6 @@ pub(crate) const OF_A_MESSAGE: [fn(&Case<'_>, &mut Sink); 13] = [
     attempts::judge,
     delivery_id::judge,
     dead_letter::judge,
+    delivered_while_paused::judge,
     stale_ack::judge,
 ];

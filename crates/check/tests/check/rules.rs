@@ -87,6 +87,7 @@ rules! {
     commit_order_is_found_and_near_misses_are_not: CommitOrder,
     dead_letter_is_found_and_near_misses_are_not: DeadLetter,
     stale_ack_is_found_and_near_misses_are_not: StaleAck,
+    delivered_while_paused: DeliveredWhilePaused,
     torn_transaction_is_found_and_near_misses_are_not: TornTransaction,
     no_linearization_is_found_and_near_misses_are_not: NoLinearization,
 }
