@@ -122,11 +122,17 @@ pub struct Dropped {
 /// The shell command that applies `KEY=VALUE` arguments to a group.
 #[must_use]
 pub fn group_set_command(topic: &str, group: &str, arguments: &[String]) -> String {
+    format!("{} {}", group_command("set", topic, group), arguments.join(" "))
+}
+
+/// The shell command that runs a subcommand of `groups` on a group.
+#[must_use]
+pub fn group_command(subcommand: &str, topic: &str, group: &str) -> String {
     // No other character of a valid name is special to a shell or to the argument parser.
     let escape = match topic.chars().next() {
         Some('$') => "\\",
         Some('-') => "-- ",
         _ => "",
     };
-    format!("mortarmq groups set {escape}{topic}/{group} {}", arguments.join(" "))
+    format!("mortarmq groups {subcommand} {escape}{topic}/{group}")
 }

@@ -35,7 +35,7 @@ pub use cluster::{
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use groups::{
     AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,
-    group_set_command,
+    group_command, group_set_command,
 };
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;

@@ -108,6 +108,9 @@ pub struct GroupStats {
     pub depth: u64,
     /// Dropped messages by reason; zeros are omitted.
     pub dropped_by: BTreeMap<String, u64>,
+    /// Whether the group is paused; omitted if it is not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// Messages under an active lease.
     pub in_flight: u64,
     /// Retries that are backing off, and delayed messages that are not due.

@@ -23,7 +23,7 @@ pub struct WaitView {
     /// The consumer that delivery waits for, as 16 hex digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
-    /// Milliseconds until the message is due, its lease ends, or the partition moves to its next owner.
+    /// Milliseconds until the message is due, its lease ends, the rate allows a delivery, or the partition moves to its next owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due_in_ms: Option<u64>,
     /// The same moment in milliseconds since 1970, for display only.

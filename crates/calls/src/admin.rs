@@ -164,6 +164,15 @@ pub enum AdminOperation {
         /// Settings and their values, as in the options of a SUB.
         settings: Settings,
     },
+    /// Pauses or resumes a group. Needs apply version 3.
+    SetPaused {
+        /// The topic's name.
+        topic: String,
+        /// The group's name.
+        group: String,
+        /// Whether the group is paused afterward.
+        is_paused: bool,
+    },
     /// Deletes a topic, with its groups and dead letters.
     DeleteTopic {
         /// The topic's name.
@@ -206,6 +215,7 @@ impl AdminOperation {
             | Self::DeleteGroup { topic, .. }
             | Self::ChangeTopic { topic, .. }
             | Self::ChangeGroup { topic, .. }
+            | Self::SetPaused { topic, .. }
             | Self::DeleteTopic { name: topic }
             | Self::DeadLetters(DeadLetterOperation { topic, .. }) => Some(topic),
             Self::Catalog(_)

@@ -49,6 +49,8 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::children::answer, to::attach::answer))
         .routes(routes!(to::detach::answer))
         .routes(routes!(to::groups::answer))
+        .routes(routes!(to::pause::pause))
+        .routes(routes!(to::pause::resume))
         .routes(routes!(
             to::group::answer,
             to::create_group::answer,

@@ -63,7 +63,9 @@ impl Node {
     pub fn initial_differences(&self) -> Vec<(DefaultKey, u64, u64)> {
         let used = self.shard.state().defaults();
         let values = self.config.initial_set.iter().map(|key| (*key, self.config.initial.get(*key), used.get(*key)));
-        values.filter(|(_, configured, used)| configured != used).collect()
+        // A newer setting gets its value when the apply version rises.
+        let is_pending = |key| matches!(key, DefaultKey::Setting(setting) if !used.supports(setting));
+        values.filter(|(key, configured, used)| configured != used && !is_pending(*key)).collect()
     }
 
     /// The state machine.

@@ -110,7 +110,7 @@ impl Node {
         let moves = movers.next_wake(self.clock.last_turn());
         let batch = [due, dispatch.next_session_deadline(), redrives.next_wake(), moves].into_iter().flatten().min();
         let batch = self.throttled_until().or(batch).filter(|_| self.can_propose());
-        [remains, batch, dispatch.next_pull_deadline()].into_iter().flatten().min()
+        [remains, batch, dispatch.next_pull_deadline(), self.next_rate_timer()].into_iter().flatten().min()
     }
 
     /// Returns the next output, or `None` if there is nothing to do until the next input.

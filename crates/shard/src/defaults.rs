@@ -65,7 +65,7 @@ impl Defaults {
 
     /// Sets the value of a key. The value must be within the key's range, [`UNSET`] or [`PIN`].
     pub fn set(&mut self, key: DefaultKey, value: u64) {
-        let source = if self.has_presets() && value != UNSET { Source::Cluster } else { Source::Stored };
+        let is_explicit = self.has_presets() && value != UNSET;
         let value = match value {
             UNSET => Self::BUILD.get(key),
             PIN => self.get(key),
@@ -73,7 +73,8 @@ impl Defaults {
         };
 
         match key {
-            DefaultKey::Setting(setting) => self.settings.0.set(setting, value, source),
+            DefaultKey::Setting(setting) if is_explicit => self.settings.0.set(setting, value, Source::Cluster),
+            DefaultKey::Setting(setting) => self.settings.0.set(setting, value, setting.unrecorded_source()),
             DefaultKey::ProducerWindow => self.producer_window = u32::try_from(value).unwrap_or(u32::MAX),
             DefaultKey::ProducerIdleMs => self.producer_idle_ms = value,
             DefaultKey::IdempotencyWindowMs => self.idempotency_window_ms = value,
@@ -195,6 +196,12 @@ pub struct DefaultsPatch {
 }
 
 impl DefaultsPatch {
+    /// Whether it unsets or pins a default, or names one that older apply versions lack.
+    pub(crate) fn is_of_version_3(&self) -> bool {
+        let is_new = |key| matches!(key, DefaultKey::Setting(setting) if setting.is_of_version_3());
+        self.values.iter().any(|(key, value)| is_new(*key) || matches!(*value, UNSET | PIN))
+    }
+
     /// Reads a JSON object of cluster defaults, in which `null` unsets one.
     ///
     /// # Errors

@@ -115,6 +115,13 @@ settings! {
          0 = never. As a cluster default, it spares a group with [unfinished work](../guides/message-loss.md#retention).";
     Type = 44, "type", Group, Range::Words("shared", "exclusive"), 0,
         "With `exclusive`, each partition belongs to one consumer. Fixed at creation, and never inherited.";
+    RateLimit = 45, "rate_limit", Group, Range::Between(0, 1_000_000_000), 0,
+        "[Limit](../guides/limits.md) on the group's deliveries, redeliveries included, in any `rate_interval_ms`; \
+         0 = no limit.";
+    RateIntervalMs = 46, "rate_interval_ms", Group, Range::Between(1, 2_678_400_000), 1000,
+        "Length of the sliding window in which `rate_limit` applies.";
+    MaxLeases = 47, "max_leases", Group, Range::Between(0, 1_000_000_000), 0,
+        "Limit on the group's leased messages, across all consumers and partitions; 0 = no limit.";
     Preset = 64, "preset", Topic, Range::Words("standard", "simple"), 0,
         "The values of the settings that nobody sets. Fixed at creation.";
 }
@@ -269,9 +276,9 @@ impl SettingsPatch {
         self.values.iter().find(|(named, _)| *named == setting).map(|(_, value)| *value)
     }
 
-    /// Whether it names a preset or unsets a setting.
+    /// Whether it unsets a setting, or names one that older apply versions lack.
     pub(crate) fn is_of_version_3(&self) -> bool {
-        self.values.iter().any(|(setting, value)| *setting == Setting::Preset || *value == UNSET)
+        self.values.iter().any(|(setting, value)| setting.is_of_version_3() || *value == UNSET)
     }
 
     /// Whether it asks for an exclusive group.
@@ -311,6 +318,17 @@ impl Setting {
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::KEYS.iter().copied().find(|setting| setting.key() == canonical_key(name))
+    }
+
+    /// Whether it needs apply version 3. Older builds cannot decode its number.
+    #[must_use]
+    pub const fn is_of_version_3(self) -> bool {
+        self as u8 >= Self::RateLimit as u8
+    }
+
+    /// Its source if none is recorded. Nobody can have set a setting before it existed.
+    pub(crate) const fn unrecorded_source(self) -> Source {
+        if self.is_of_version_3() && !self.is_fixed() { Source::Preset } else { Source::Stored }
     }
 
     /// Whether a topic or group can return to the value that it would inherit.

@@ -34,6 +34,7 @@
 pub mod assignment;
 pub mod catalog;
 pub mod head;
+pub mod limits;
 pub mod lineage;
 pub mod links;
 pub mod path;
@@ -148,6 +149,7 @@ impl StateSnapshot {
         }
         if version >= 3 {
             section::put(out, Section::Sources, |out| sources::put(out, self));
+            limits::put(out, self);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
         }
     }
@@ -212,6 +214,7 @@ impl Shard {
             let mut body = reader.section(Section::Sources)?;
             sources::take(&mut body, &mut state)?;
             body.finish()?;
+            limits::take(&mut reader, &mut state)?;
             let mut body = reader.section(Section::Lineage)?;
             Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
             body.finish()?;

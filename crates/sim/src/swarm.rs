@@ -2,6 +2,7 @@
 
 mod calls;
 mod cluster;
+mod limits;
 mod links;
 mod losses;
 mod operations;
@@ -22,6 +23,7 @@ pub fn draw(seed: u64) -> Plan {
     losses::add(&mut plan);
     visibility::add(&mut plan);
     operations::add(&mut plan);
+    limits::add(&mut plan);
     transactions::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan

@@ -195,6 +195,12 @@ mutants! {
     RetryBlocksPartition = "retry-blocks-partition";
     /// A group whose messages are all in backoff states no reason.
     BackoffUnexplained = "backoff-unexplained";
+    /// A paused group goes on leasing messages.
+    PauseIgnored = "pause-ignored";
+    /// A group's rate window starts empty at each multiple of its interval, which allows a double burst.
+    RateForgotten = "rate-forgotten";
+    /// `max_leases` counts only the leases of the first partition.
+    LeaseLimitExceeded = "lease-limit-exceeded";
     /// A learner's acknowledgment counts toward the quorum (P1).
     LearnerCounts = "learner-counts";
     /// The leader makes two changes of the voters at once, so that two majorities may not overlap (P1, P10).

@@ -25,6 +25,7 @@ pub(crate) mod healthz;
 pub(crate) mod leader;
 pub(crate) mod members;
 pub(crate) mod metrics;
+pub(crate) mod pause;
 pub(crate) mod peek;
 pub(crate) mod purge;
 pub(crate) mod queue;

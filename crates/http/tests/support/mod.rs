@@ -78,7 +78,9 @@ impl FakeNode {
         }
         let result = act.topic().map_or(Ok(()), |topic| self.check(topic)).map(|()| match &act {
             AdminOperation::ChangeTopic { topic: name, .. } => QueryResponse::Topic(topic(name)),
-            AdminOperation::ChangeGroup { .. } => QueryResponse::Group(groups().groups.remove(0)),
+            AdminOperation::ChangeGroup { .. } | AdminOperation::SetPaused { .. } => {
+                QueryResponse::Group(groups().groups.remove(0))
+            }
             AdminOperation::DeleteTopic { .. } | AdminOperation::Catalog(_) => QueryResponse::Done,
             AdminOperation::ChangeDefaults { .. } => QueryResponse::Defaults(defaults()),
             AdminOperation::Transfer { to } => {
@@ -303,6 +305,7 @@ fn group_stats() -> GroupStats {
         unreadable: 0,
         oldest_ready_s: 0,
         oldest_leased_s: 0,
+        paused: false,
         waiting_by: BTreeMap::new(),
         retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),
         state: "active".to_owned(),

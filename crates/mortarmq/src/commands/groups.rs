@@ -1,9 +1,10 @@
-//! `groups`: create, list, describe, seek, set and delete.
+//! `groups`: create, list, describe, seek, set, pause, resume and delete.
 
 mod create;
 mod delete;
 mod describe;
 mod list;
+mod pause;
 mod seek;
 mod set;
 
@@ -22,6 +23,16 @@ pub(crate) enum Command {
     Describe(describe::Args),
     Seek(seek::Args),
     Set(set::Args),
+    /// Stop a consumer group's deliveries until it is resumed
+    ///
+    /// Publishes continue, and consumers can still settle and renew what they hold. Columns: group, topic, paused, in_flight, lag.
+    #[command(after_help = "Examples:\n  mortarmq groups pause orders/billing")]
+    Pause(pause::Args),
+    /// Let a paused consumer group deliver again
+    ///
+    /// Columns: group, topic, paused, in_flight, lag.
+    #[command(after_help = "Examples:\n  mortarmq groups resume orders/billing")]
+    Resume(pause::Args),
     Delete(delete::Args),
 }
 
@@ -33,6 +44,8 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Describe(args) => describe::run(args),
         Command::Seek(args) => seek::run(args),
         Command::Set(args) => set::run(args),
+        Command::Pause(args) => pause::run(args, "pause"),
+        Command::Resume(args) => pause::run(args, "resume"),
         Command::Delete(args) => delete::run(args),
     }
 }

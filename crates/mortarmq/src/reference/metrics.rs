@@ -83,6 +83,7 @@ fn stats() -> StatsView {
         oldest_ready_s: 0,
         oldest_leased_s: 0,
         scheduled: 0,
+        paused: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
         retries_by: BTreeMap::new(),
         state: "active".to_owned(),

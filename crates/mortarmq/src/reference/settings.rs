@@ -59,7 +59,7 @@ A change applies all of its keys or none, as soon as it commits. Existing leases
   retries are still deduplicated. Keys may map to other partitions, so key order is not guaranteed across the change.
 - Retention limits and `keep_settled` also apply to stored messages; `ttl_ms` and `max_message_bytes` only to new ones.
 - `lease_ms` applies to new leases and renewals, `max_attempts` and the backoff at a message's next failure, and the
-  per-partition limits at the next delivery.
+  limits at the next delivery.
 - `order`: delivery in a partition pauses until its unsettled messages are reordered.
 - `credit_count` and `credit_bytes` apply at once to consumers that have not set their own credit.
 - `session_ms` applies at once, and any change to a group restarts its session timeouts. Do not set it below a value

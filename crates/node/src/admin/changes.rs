@@ -23,6 +23,8 @@ pub(crate) enum Change {
     Topic { topic: TopicIncarnation },
     /// Changes a group's settings.
     Group { path: PathId },
+    /// Pauses or resumes a group.
+    Pause,
     /// Creates a group, or compares its settings with these.
     CreateGroup { settings: SettingsPatch },
     /// Deletes a topic.
@@ -43,6 +45,7 @@ impl Node {
         let prepared = match operation {
             AdminOperation::ChangeTopic { topic, settings } => self.topic_change(topic, settings),
             AdminOperation::ChangeGroup { topic, group, settings } => self.group_change(topic, group, settings),
+            AdminOperation::SetPaused { topic, group, is_paused } => self.pause_change(topic, group, *is_paused),
             AdminOperation::DeleteTopic { name } => {
                 let command = Command::DeleteTopic { name: name.clone() };
                 Ok((command, Change::Delete { name: name.clone() }))
@@ -94,6 +97,7 @@ impl Node {
                 .describe_topic(topic)
                 .map_err(|gone| unknown(gone.code, "the topic was created, and another request deleted it at once")),
             (outcome, Change::CreateGroup { settings }) => self.group_created(&outcome, settings),
+            (outcome, Change::Pause) => self.pause_applied(&outcome),
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),

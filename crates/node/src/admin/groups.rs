@@ -1,13 +1,16 @@
-//! Creates a consumer group for a caller without a connection.
+//! Creates, pauses and resumes a consumer group for a caller without a connection.
 
 use mortarmq_calls::{Failure, QueryResponse, Settings};
+use mortarmq_shard::command::SetPaused;
+use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy};
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::changes::Change;
-use crate::admin::operations::check_positions;
+use crate::admin::operations::{check_positions, unknown_group};
+use crate::admin::queries::unknown_topic;
 use crate::api::options;
 use crate::api::refusal::{failure, unknown};
 use crate::node::Node;
@@ -48,5 +51,23 @@ impl Node {
             Ok(QueryResponse::Group(view)) => Ok(QueryResponse::NewGroup(view)),
             _ => Err(unknown(ErrorCode::UnknownGroup, "the group was created, and another request deleted it at once")),
         }
+    }
+
+    pub(super) fn pause_change(&self, name: &str, group: &str, is_paused: bool) -> Result<(Command, Change), Failure> {
+        let (topic, found) = self.shard.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
+        let creates_queue = is_paused && group == QUEUE_GROUP;
+        if !creates_queue && !found.paths.contains_key(group) {
+            return Err(unknown_group(name, group));
+        }
+
+        Ok((Command::SetPaused(SetPaused { topic, group: group.to_owned(), is_paused }), Change::Pause))
+    }
+
+    /// The response to a pause or resume that apply has accepted.
+    pub(super) fn pause_applied(&self, outcome: &Outcome) -> Result<QueryResponse, Failure> {
+        let Outcome::GroupDeclared { path, .. } = *outcome else {
+            unreachable!("SetPaused ends in GroupDeclared or Refused, not {outcome:?}")
+        };
+        self.describe_group(path)
     }
 }

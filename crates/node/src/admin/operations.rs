@@ -94,6 +94,7 @@ impl Node {
             AdminOperation::DeadLetters(_) => unreachable!("the caller reads the dead letters first"),
             AdminOperation::ChangeTopic { .. }
             | AdminOperation::ChangeGroup { .. }
+            | AdminOperation::SetPaused { .. }
             | AdminOperation::DeleteTopic { .. }
             | AdminOperation::Catalog(_)
             | AdminOperation::ChangeDefaults { .. } => unreachable!("the caller proposes this operation as a change"),

@@ -110,11 +110,14 @@ impl Node {
         // An older leader could not decode it.
         if matches!(
             call,
-            Call::Admin(AdminOperation::Catalog(
-                CatalogChange::SetOwner { .. }
-                    | CatalogChange::CreateGroup { .. }
-                    | CatalogChange::CreateTopic { omits_queue: true, .. }
-            ))
+            Call::Admin(
+                AdminOperation::SetPaused { .. }
+                    | AdminOperation::Catalog(
+                        CatalogChange::SetOwner { .. }
+                            | CatalogChange::CreateGroup { .. }
+                            | CatalogChange::CreateTopic { omits_queue: true, .. }
+                    )
+            )
         ) && let Some(failure) = self.refusal_for_owners()
         {
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });

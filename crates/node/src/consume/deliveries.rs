@@ -30,6 +30,7 @@ impl Node {
             // arrived. Those leases run until they expire, and their handles can be settled on any node.
             return;
         }
+        self.note_served(&deliver);
         self.reads.note_leased((deliver.path, deliver.partition), deliver.leases.len());
 
         let pull = match deliver.grant {
@@ -350,6 +351,7 @@ impl Node {
         if !self.is_leader() {
             return;
         }
+        self.dispatch_mut().rate_timers.set(path, None);
         self.leader_state_mut().feeds.forget(path);
         self.end_takes_of(path);
         self.dispatch_mut().woken.remove(&path);

@@ -16,7 +16,7 @@ pub(super) struct InFlight {
     /// The fewest partitions that needed index entries in a command when one was proposed. If more do afterward, the state
     /// has evicted or declined entries that the commands relied on.
     lagging: usize,
-    /// Whether the path was woken while a pull or receive could not get another command.
+    /// Whether the path was woken while it, or one of its pulls or receives, could not get another command.
     is_woken: bool,
     /// The number of receivers to try next if the commands make no progress.
     widen_to: Option<usize>,
@@ -44,6 +44,13 @@ impl Node {
             dispatch.takes.has_reserved(path) || (dispatch.pulls.has_proposed(path) && !Mutant::PullWakeupLost.is_on());
     }
 
+    /// Postpones a path's round until its commands in flight are applied. Returns whether it has any.
+    pub(super) fn defer_round(&mut self, path: PathId) -> bool {
+        let Some(found) = self.dispatch_mut().in_flight.get_mut(&path) else { return false };
+        found.is_woken = true;
+        true
+    }
+
     /// The log is applied up to `log_index`. Wakes the paths whose commands were based on outdated information.
     pub(crate) fn delivers_applied(&mut self, log_index: u64) {
         let Some(leader) = &mut self.leading else { return };
@@ -57,6 +64,9 @@ impl Node {
         }
 
         for (path, found) in applied {
+            // Downtime that the batch declared may have kept the rate window full for longer than was expected.
+            self.set_rate_timer(path, self.shard.state().now());
+
             if self.dispatch().woken.contains(&path) {
                 continue;
             }

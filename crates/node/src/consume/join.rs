@@ -56,7 +56,10 @@ impl Node {
             let JoinGroup { topic, group, settings, start, .. } = join;
             Command::CreateGroup(CreateGroup { topic, group, settings, start })
         };
-        self.add_command(&command, WaiterKind::Join { connection, slot, session });
+        match self.check_apply_version(&command) {
+            Ok(()) => self.add_command(&command, WaiterKind::Join { connection, slot, session }),
+            Err(failure) => self.respond(connection, slot, Err(failure)),
+        }
     }
 
     pub(crate) fn open_session(

@@ -17,6 +17,7 @@ pub(crate) mod takes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::Failure;
+use mortarmq_shard::state::timers::Timers;
 use mortarmq_types::{ConnectionId, MonotonicTime, PathId, TopicIncarnation, mutant};
 
 use crate::api::config::Now;
@@ -50,6 +51,8 @@ pub(crate) struct Dispatch {
     in_flight: BTreeMap<PathId, InFlight>,
     /// Paths whose last commands left the state at `state_entries_max`. They are checked again once it has capacity.
     awaiting_capacity: BTreeSet<PathId>,
+    /// When each path that has reached its `rate_limit` may deliver again.
+    rate_timers: Timers<PathId>,
     /// The path that the next batch serves first, because the last one had no capacity for it.
     first_path: PathId,
 }

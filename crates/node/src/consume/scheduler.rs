@@ -3,8 +3,11 @@
 //!
 //! A woken path gets one round of commands per batch. Their number follows its messages, not its consumers.
 
+mod limits;
 mod receivers;
 pub(super) mod supply;
+
+use std::collections::BTreeMap;
 
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::{Command, Grant, IndexRange};
@@ -29,6 +32,10 @@ pub(super) struct Rotation {
     turn: u64,
     /// The next round starts at this member.
     first_member: MemberId,
+    /// Whether the next round of a limited group serves its members before its receives.
+    members_first: bool,
+    /// Whether the last round of a limited group has leased nothing so far.
+    is_unserved: bool,
 }
 
 /// The scheduling of one path in one batch.
@@ -38,6 +45,8 @@ pub(super) struct Round {
     pub(super) supplies: Vec<PartitionSupply>,
     /// The open batch's publishes to the path's topic.
     pub(super) published: u64,
+    /// The most messages that the limits of the whole group allow it to lease.
+    pub(super) allowance: u64,
 }
 
 impl Node {
@@ -54,6 +63,7 @@ impl Node {
 
     /// Adds a round of `Deliver` commands for every path that may have something to deliver.
     pub(crate) fn add_delivers(&mut self) {
+        self.expire_rate_timers();
         self.wake_batch_paths();
         if self.fence().is_some() {
             return;
@@ -82,6 +92,7 @@ impl Node {
         let Some(path) = self.shard.state().paths.get(&id) else { return 0 };
         let is_exclusive = path.assignment.is_some();
         let has_members = !path.members.is_empty();
+        let is_limited = path.is_limited();
         let published = self.batch().published_to(path.topic);
 
         if published == 0 && !self.has_supply(id) {
@@ -92,8 +103,12 @@ impl Node {
         if !has_members && !self.dispatch().takes.has_queued(id) {
             return 0;
         }
+        if is_limited {
+            return self.add_limited_round(id, min_receivers);
+        }
 
-        let round = Round { path: id, turn: self.rotation(id).turn, supplies: self.supplies(id).collect(), published };
+        let turn = self.rotation(id).turn;
+        let round = Round { path: id, turn, supplies: self.supplies(id).collect(), published, allowance: u64::MAX };
         let mut added = self.add_takes(&round);
         let mut widen_to = None;
         if is_exclusive {
@@ -184,10 +199,21 @@ impl Node {
             receivers.rotate_left(usize::try_from(first).expect("less than the number of receivers"));
         }
         self.dispatch_mut().pulls.mark_checked(id);
-        self.await_checks(&receivers);
+        self.serve_owners(round, &receivers, &owners)
+    }
+
+    /// Adds the commands of these owners, given the lagging partitions of each. Returns the number of commands.
+    fn serve_owners(
+        &mut self,
+        round: &Round,
+        receivers: &[Receiver],
+        owners: &BTreeMap<MemberId, Vec<Partition>>,
+    ) -> usize {
+        let id = round.path;
+        self.await_checks(receivers);
 
         let mut added = 0;
-        for receiver in &receivers {
+        for receiver in receivers {
             if self.batch().is_full() {
                 self.wake_path(id);
                 break;
@@ -218,6 +244,7 @@ impl Node {
         planned: u64,
         commands_max: usize,
     ) -> Vec<IndexRange> {
+        let commands_max = commands_max.min(usize::try_from(round.allowance).unwrap_or(usize::MAX));
         // A pull is a single grant, so it gets one command. A push window is re-evaluated by each command.
         let ranges_max = if matches!(receiver.grant, Grant::Pull { .. }) { 1 } else { commands_max };
         let messages = usize::try_from(planned).expect("at most STEPS_MAX for each receiver") + RANGE_MARGIN;
@@ -271,7 +298,7 @@ impl Node {
         if self.dispatch().pulls.has_idle(id) {
             return true;
         }
-        if path.members.is_empty() || !self.has_supply(id) {
+        if path.members.is_empty() || !self.has_supply(id) || (path.is_limited() && self.allowance(id) == 0) {
             return false;
         }
 

@@ -186,7 +186,7 @@ impl Node {
         let may_expire = path.map(|path| &state.paths[&path]).is_some_and(|path| {
             let after_ms = path.settings.get(Setting::ExpireIdleMs);
             let idle_ms = path.idle_since.map_or(0, |since| self.clock.time(now.monotonic).since_ms(since));
-            after_ms != 0 && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
+            after_ms != 0 && !path.is_paused && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
         });
         // The log must show that the group has had a consumer, because retention depends on it.
         let is_first = path.is_some_and(|path| state.paths[&path].is_unread);
@@ -272,6 +272,21 @@ impl Node {
         added + self.serve_queue(round, Partition::ANY, &round.supplies, DELIVERS_MAX - added)
     }
 
+    /// As [`Self::add_takes`], but the queue with the oldest receive goes first, because they compete for one allowance.
+    pub(super) fn add_limited_takes(&mut self, round: &Round) -> usize {
+        let pinned = round.supplies.iter().map(|supply| (supply.partition, std::slice::from_ref(supply)));
+        let queues: BTreeMap<_, _> = pinned
+            .chain([(Partition::ANY, round.supplies.as_slice())])
+            .filter_map(|queue| Some((self.takes().first_in((round.path, queue.0))?, queue)))
+            .collect();
+
+        let mut added = 0;
+        for (partition, supplies) in queues.into_values() {
+            added += self.serve_queue(round, partition, supplies, DELIVERS_MAX - added);
+        }
+        added
+    }
+
     /// Adds at most `most` commands for the oldest receives of one queue, and returns how many.
     fn serve_queue(&mut self, round: &Round, partition: Partition, supplies: &[PartitionSupply], most: usize) -> usize {
         let queue = (round.path, partition);
@@ -279,7 +294,7 @@ impl Node {
         let reserved = self.takes().reserved.get(&queue).copied().unwrap_or(0);
         // The partitions of the open batch's publishes are not known yet. Pinned receives wait until it is applied.
         let published = if partition == Partition::ANY { round.published } else { 0 };
-        let messages = supply.messages.saturating_sub(reserved) + published;
+        let messages = (supply.messages.saturating_sub(reserved) + published).min(round.allowance);
         let receives = supply.consumers + supply.isolated + published;
         let lagging = lagging(supplies);
 
@@ -457,7 +472,9 @@ impl Node {
     fn has_nothing_for(&self, queue: QueueKey) -> bool {
         let is_busy = self.takes().reserved.contains_key(&queue) || self.will_check_again(queue.0);
         let (path, only) = queue;
-        !is_busy || !self.supplies(path).any(|supply| only == Partition::ANY || only == supply.partition)
+        !is_busy
+            || self.allowance(path) == 0
+            || !self.supplies(path).any(|supply| only == Partition::ANY || only == supply.partition)
     }
 
     /// The read index that an overdue receive asked for is confirmed.

@@ -14,12 +14,15 @@ impl Node {
     }
 
     /// Marks the configured defaults that equal the built-in ones as explicit, as soon as the apply `version` can record that.
+    /// Also sets those that `SetDefaults` cannot hold.
     pub(super) fn pin_initial_defaults(&mut self, version: u32) {
         let mut values = Vec::new();
         for &setting in Setting::ALL {
             let key = DefaultKey::Setting(setting);
             if self.config.initial_set.contains(&key) && self.config.initial.get(key) == setting.default_value() {
                 values.push((key, PIN));
+            } else if self.config.initial_set.contains(&key) && setting.is_of_version_3() {
+                values.push((key, self.config.initial.get(key)));
             }
         }
 

@@ -64,6 +64,7 @@ impl Node {
 
     /// Runs the periodic tasks that do not need a batch.
     pub(crate) fn run_timed_tasks(&mut self, now: Now) {
+        self.expire_rate_timers();
         self.expire_pulls(now);
         self.expire_takes(now);
         self.time_out_requests(now);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_shard::Path;
+use mortarmq_shard::{Path, Setting};
 use mortarmq_types::{MemberId, Partition, PathId, Seq};
 
 use super::{Diagnosis, Wait, WaitReason};
@@ -15,6 +15,8 @@ pub(super) struct Demand<'a> {
     members: BTreeMap<MemberId, Readiness>,
     most_ready: Option<MemberId>,
     has_leases: bool,
+    /// The limit of the whole group that is reached, with its value.
+    limit: Option<(WaitReason, Option<u64>)>,
 }
 
 /// What a message needs of its consumer.
@@ -62,7 +64,12 @@ impl<'a> Demand<'a> {
         }
 
         let most_ready = members.iter().max_by_key(|(_, readiness)| **readiness).map(|(member, _)| *member);
-        Self { diagnosis, id, path, members, most_ready, has_leases }
+        Self { diagnosis, id, path, members, most_ready, has_leases, limit: reached_limit(diagnosis, path) }
+    }
+
+    /// The reason why the group as a whole may lease nothing.
+    pub(super) fn group_limit(&self, partition: Partition) -> Option<Wait> {
+        self.limit.map(|(reason, limit)| Wait { limit, ..Wait::new(reason, partition) })
     }
 
     /// The reason why no consumer takes a message of a partition; `None` if one does.
@@ -98,6 +105,18 @@ impl<'a> Demand<'a> {
             (Readiness::Disconnected, _) => WaitReason::Disconnected,
         };
         Some(Wait { member: Some(member), ..Wait::new(reason, partition) })
+    }
+}
+
+fn reached_limit(diagnosis: &Diagnosis<'_>, path: &Path) -> Option<(WaitReason, Option<u64>)> {
+    if path.is_paused {
+        Some((WaitReason::Paused, None))
+    } else if path.rate_limited_until(diagnosis.node.state_time()).is_some() {
+        Some((WaitReason::RateLimit, Some(path.settings.get(Setting::RateLimit))))
+    } else if path.lease_allowance(0) == 0 {
+        Some((WaitReason::MaxLeases, Some(path.settings.get(Setting::MaxLeases))))
+    } else {
+        None
     }
 }
 

@@ -93,6 +93,10 @@ impl<'a> PartitionDiagnosis<'a> {
             return Some(wait);
         }
 
+        if self.state.paths[&self.id].is_paused {
+            return Some(self.wait(WaitReason::Paused, None));
+        }
+
         let entry = self.deliveries.lease_of(seq);
         if let Some(blocker) = self.deliveries.key_blocker(entry.map_or(key, |entry| entry.key_hash), seq) {
             return Some(self.wait(WaitReason::KeyOrder, Some(blocker)));
@@ -156,6 +160,9 @@ impl<'a> PartitionDiagnosis<'a> {
     /// The first thing that keeps a candidate from being leased. Limits come before consumers, because a consumer that polls
     /// without waiting is never seen.
     fn obstacle(&self, candidate: Candidate) -> Option<Wait> {
+        if let Some(wait) = self.demand.group_limit(self.partition) {
+            return Some(wait);
+        }
         if let Some(reached) = self.deliveries.lease_limit(&self.rules) {
             return Some(Wait::at_limit(reached, self.partition));
         }

@@ -11,6 +11,8 @@ pub enum WaitReason {
     Unavailable,
     /// The segment writer is too far behind (failure rule 8).
     Disk,
+    /// An operator has paused the group.
+    Paused,
     /// Neither the index nor the record gives the next message's key, so nothing may overtake it (P8, P11).
     UnreadableIndex,
     /// A message is held because its record is corrupt (failure rule 3).
@@ -25,6 +27,10 @@ pub enum WaitReason {
     HotKeyLimit,
     /// The fixed limit on the holders of leases is reached.
     HolderLimit,
+    /// The setting of this name is reached.
+    RateLimit,
+    /// The setting of this name is reached.
+    MaxLeases,
     /// The setting of this name is reached.
     MaxInFlight,
     /// A seek, purge, trim or change of order is in progress.

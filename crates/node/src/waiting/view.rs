@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{WaitView, group_set_command};
+use mortarmq_admin_api::{WaitView, group_command, group_set_command};
 use mortarmq_delivery::State as MessageState;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{ClusterTime, KeyHash, LeaseTime, MemberId, Partition, PathId, Seq};
@@ -91,6 +91,12 @@ impl Awaited {
         let timed = |status, due| Self { status, due: Some(due), member: wait.member };
         let cluster_time = |time: LeaseTime| ClusterTime::new(time.get()).after_ms(state.gaps_ms);
 
+        if wait.reason == WaitReason::RateLimit
+            && let Some(until) = path.rate_limited_until(state.now())
+        {
+            return timed("; the next one is allowed in ", until);
+        }
+
         let Some(seq) = wait.seq else {
             return match path.assignment.as_ref().and_then(|assignment| assignment.owners[number]?.ends_at) {
                 Some(end) if wait.reason == WaitReason::Handover => timed(" for at most ", cluster_time(end)),
@@ -130,6 +136,9 @@ fn summary(wait: &Wait) -> String {
         WaitReason::MaxPassedOver => limit("messages that are leased or wait for a retry or their key"),
         WaitReason::HotKeyLimit => limit("waiting messages of hot keys"),
         WaitReason::HolderLimit => limit("receives that hold leases"),
+        WaitReason::Paused => "the group is paused".into(),
+        WaitReason::RateLimit => limit("the group's deliveries per rate_interval_ms"),
+        WaitReason::MaxLeases => limit("the leased messages of the whole group"),
         WaitReason::MaxInFlight => limit("leased messages"),
         WaitReason::Moving => "a seek, a purge, retention or a change of order is being applied".into(),
         WaitReason::Handover => format!("partition {} is moving to another consumer", wait.partition),
@@ -166,6 +175,9 @@ fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
         WaitReason::MaxPassedOver => "settle messages, or add partitions for new ones".into(),
         WaitReason::HotKeyLimit | WaitReason::KeyOrder => "settle the key's first message".into(),
         WaitReason::HolderLimit => "settle messages, or receive more of them with each request".into(),
+        WaitReason::Paused => format!("resume it: {}", group_command("resume", topic, group)),
+        WaitReason::RateLimit => set("wait, or remove the limit", "rate_limit=0"),
+        WaitReason::MaxLeases => set("settle messages, or remove the limit", "max_leases=0"),
         WaitReason::MaxInFlight => set("settle messages, or remove the limit", "max_in_flight=0"),
         WaitReason::NoConsumer => "start a consumer".into(),
         WaitReason::Disconnected | WaitReason::SlowConsumer => "check that consumer and its network".into(),

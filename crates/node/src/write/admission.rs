@@ -123,7 +123,10 @@ impl Node {
                 }
                 Ok(settings) => {
                     let command = Command::CreateTopic(CreateTopic { name, settings });
-                    self.add_command(&command, WaiterKind::Connection { connection, slot });
+                    match self.check_apply_version(&command) {
+                        Ok(()) => self.add_command(&command, WaiterKind::Connection { connection, slot }),
+                        Err(failure) => self.respond(connection, slot, Err(failure)),
+                    }
                 }
                 Err(failure) => self.respond(connection, slot, Err(failure)),
             },

@@ -118,6 +118,7 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
     all.push(dropped_series(topics));
     all.push(retries_series(topics));
     all.push(waiting_series(topics));
+    all.push(paused_series(topics));
     all
 }
 
@@ -151,6 +152,14 @@ fn retries_series(topics: &[TopicStats]) -> Series {
         }
     }
     retries
+}
+
+fn paused_series(topics: &[TopicStats]) -> Series {
+    let mut paused = Series::gauge("mortarmq_group_paused", "1 if the group is paused, otherwise 0");
+    for (topic, group) in paths(topics) {
+        paused.add(&[("topic", &topic.topic), ("group", &group.group)], u64::from(group.paused));
+    }
+    paused
 }
 
 fn waiting_series(topics: &[TopicStats]) -> Series {

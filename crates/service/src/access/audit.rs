@@ -44,6 +44,8 @@ impl Audit {
             AdminOperation::ChangeGroup { group, settings, .. } => {
                 ("change group", json!({"group": group, "settings": settings}))
             }
+            AdminOperation::SetPaused { group, is_paused: true, .. } => ("pause group", json!({"group": group})),
+            AdminOperation::SetPaused { group, is_paused: false, .. } => ("resume group", json!({"group": group})),
             AdminOperation::DeadLetters(selection) if selection.dry_run => return None,
             AdminOperation::DeadLetters(selection) => match selection.action {
                 DeadLetterAction::Redrive => ("redrive", json!(selection)),

@@ -6,6 +6,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::settings::{GroupSettings, Setting};
 use crate::state::assignment::Assignment;
+use crate::state::path::limits::RateWindow;
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, Path, State, Topic, topic_of};
 use mortarmq_delivery::PathPartition;
@@ -99,6 +100,8 @@ pub(super) fn insert(
         idle_since,
         is_unread,
         is_spared: false,
+        is_paused: false,
+        rate: RateWindow::default(),
         cursor: 0,
         reserved,
         assignment,

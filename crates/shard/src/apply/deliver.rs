@@ -43,6 +43,10 @@ pub(super) fn lease_next(
     mut budget: Budget,
     effects: &mut Vec<Effect>,
 ) -> Outcome {
+    let now = state.now();
+    let allowance = state.paths[&deliver.path].allowance(now, 0);
+    budget.messages = budget.messages.min(u32::try_from(allowance).unwrap_or(u32::MAX));
+
     let path = &state.paths[&deliver.path];
     let partitions = state.topics[&path.topic].partitions.len();
     let pinned = deliver.grant.as_take().and_then(|take| take.partition);
@@ -62,6 +66,7 @@ pub(super) fn lease_next(
         }
         count += u32::try_from(leased.len()).expect("at most STEPS_MAX messages");
         let path = state.path_mut(deliver.path).expect("looked up above; leasing removes no group");
+        path.count_deliveries(now, leased.len() as u64);
         // Pinned takes leave the cursor alone, or they could starve the partitions that it keeps skipping.
         if pinned.is_none() {
             path.set_cursor(deliver.member, (number + 1) % partitions);

@@ -6,10 +6,11 @@ use super::batch::{
     KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_END_REVOCATION,
     KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
     KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID,
-    KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command,
-    open_command,
+    KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM,
+    close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
+use super::pause::SetPaused;
 use super::settle::{get_settle, put_settle};
 use super::transaction::get_transaction;
 use super::{
@@ -95,6 +96,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             out.put_u64(change.path.get());
             put_settings(out, &change.settings);
         }),
+        Command::SetPaused(command) => framed(out, KIND_SET_PAUSED, |out| command.encode(out)),
         Command::ChangeDefaults(patch) => framed(out, KIND_CHANGE_DEFAULTS, |out| put_defaults_patch(out, patch)),
         Command::RaiseApplyVersion { version } => framed(out, KIND_RAISE_APPLY_VERSION, |out| out.put_u32(*version)),
         Command::CreateGroup(create) => framed(out, KIND_CREATE_GROUP, |out| {
@@ -173,6 +175,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_CHANGE_GROUP => {
             Command::ChangeGroup(ChangeGroup { path: PathId::new(fields.u64()?), settings: get_settings(&mut fields)? })
         }
+        KIND_SET_PAUSED => Command::SetPaused(SetPaused::decode(&mut fields)?),
         KIND_CHANGE_DEFAULTS => Command::ChangeDefaults(get_defaults_patch(&mut fields)?),
         KIND_RAISE_APPLY_VERSION => Command::RaiseApplyVersion { version: fields.u32()? },
         KIND_CREATE_GROUP => Command::CreateGroup(get_group(&mut fields)?),
@@ -328,7 +331,10 @@ fn put_defaults(out: &mut BytesMut, defaults: &Defaults) {
     out.put_u64(defaults.segment_max_bytes);
     out.put_u64(defaults.max_delayed_per_partition);
     out.put_u64(defaults.idempotency_window_ms);
-    let of_all = Setting::ALL.iter().map(|setting| (*setting, defaults.settings.get(*setting)));
+
+    // Every build must be able to decode this command. `ChangeDefaults` sets the newer settings.
+    let settings = Setting::ALL.iter().filter(|setting| !setting.is_of_version_3());
+    let of_all = settings.map(|setting| (*setting, defaults.settings.get(*setting)));
     put_settings(out, &SettingsPatch { values: of_all.collect() });
 }
 
@@ -341,8 +347,16 @@ fn get_defaults(fields: &mut Fields) -> Result<Defaults, CommandError> {
         segment_max_bytes: fields.u64()?,
         max_delayed_per_partition: fields.u64()?,
         idempotency_window_ms: fields.u64()?,
-        settings: TopicSettings::new(&TopicSettings::BUILD, &get_settings(fields)?),
+        settings: TopicSettings::new(&TopicSettings::BUILD, &get_initial_settings(fields)?),
     })
+}
+
+fn get_initial_settings(fields: &mut Fields) -> Result<SettingsPatch, CommandError> {
+    let patch = get_settings(fields)?;
+    match patch.values.iter().find(|(setting, _)| setting.is_of_version_3()) {
+        Some((setting, _)) => Err(CommandError::Field { field: "setting", found: *setting as u64 }),
+        None => Ok(patch),
+    }
 }
 
 fn put_defaults_patch(out: &mut BytesMut, patch: &DefaultsPatch) {

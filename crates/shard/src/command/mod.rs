@@ -12,14 +12,15 @@ mod deliver;
 mod links;
 mod move_tasks;
 mod owner;
+mod pause;
 pub mod publish;
 mod settle;
 mod transaction;
 
-use crate::defaults::{Defaults, DefaultsPatch, PIN};
+use crate::defaults::{Defaults, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
 use crate::nodes::NodeTable;
-use crate::settings::{SettingsPatch, UNSET};
+use crate::settings::SettingsPatch;
 use bytes::Bytes;
 use mortarmq_types::{KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 
@@ -31,6 +32,7 @@ pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
+pub use pause::SetPaused;
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use settle::{Settle, SettleItem, SettleKind};
 pub use transaction::Transaction;
@@ -96,6 +98,8 @@ pub enum Command {
     ChangeTopic(ChangeTopic),
     /// Changes a group's settings.
     ChangeGroup(ChangeGroup),
+    /// Pauses or resumes a group. Needs apply version 3.
+    SetPaused(SetPaused),
     /// Changes the cluster defaults.
     ChangeDefaults(DefaultsPatch),
     /// Activates a newer version of the `apply` rules.
@@ -173,7 +177,7 @@ impl Command {
             {
                 3
             }
-            Self::ChangeDefaults(patch) if patch.values.iter().any(|(_, value)| matches!(*value, UNSET | PIN)) => 3,
+            Self::ChangeDefaults(patch) if patch.is_of_version_3() => 3,
             Self::CreateQueue(create) if create.omits_queue => 3,
             Self::CreateGroup(_)
             | Self::CreateQueue(_)
@@ -192,7 +196,7 @@ impl Command {
             | Self::EndRevocation(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
             Self::Owner(_) => OwnerCommand::APPLY_VERSION,
-            Self::SetClusterId(_) => 3,
+            Self::SetClusterId(_) | Self::SetPaused(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
             Self::PublishBatch(batch) if batch.records.iter().any(|record| record.alternate_key.is_some()) => 3,
             Self::JoinGroup(join) if join.settings.is_exclusive() => 2,
@@ -228,7 +232,11 @@ impl Command {
         let all = STEPS_MAX as usize;
         match self {
             // The group's partitions, its name, the member and the idle timer.
-            Self::JoinGroup(_) | Self::CreateGroup(_) | Self::Attach { .. } | Self::StartMove(_) => all + 5,
+            Self::JoinGroup(_)
+            | Self::CreateGroup(_)
+            | Self::SetPaused(_)
+            | Self::Attach { .. }
+            | Self::StartMove(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
             Self::CreateQueue(_) | Self::ChangeQueue(_) => 3 * all + 5,

@@ -14,6 +14,12 @@ impl Defaults {
         self.apply_version >= 3
     }
 
+    /// Whether the apply version in force has a setting.
+    #[must_use]
+    pub const fn supports(&self, setting: Setting) -> bool {
+        self.apply_version >= 3 || !setting.is_of_version_3()
+    }
+
     /// The cluster default of a setting, if the operator has set one.
     #[must_use]
     pub fn explicit(&self, setting: Setting) -> Option<u64> {

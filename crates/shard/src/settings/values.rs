@@ -50,12 +50,14 @@ impl TopicSettings {
     /// The built-in defaults.
     pub const BUILD: Self = {
         let mut numbers = [0; COUNT];
+        let mut sources = [Source::Stored; COUNT];
         let mut place = 0;
         while place < COUNT {
             numbers[place] = Setting::KEYS[place].default_value();
+            sources[place] = Setting::KEYS[place].unrecorded_source();
             place += 1;
         }
-        Self(Values { numbers, sources: [Source::Stored; COUNT] })
+        Self(Values { numbers, sources })
     };
 
     /// Stored settings: the patch over a copy of `base`.
@@ -155,7 +157,7 @@ impl Values {
     pub(super) fn stored(&self, patch: &SettingsPatch) -> Self {
         let mut values = TopicSettings::BUILD.0;
         for &setting in Setting::ALL {
-            values.set(setting, patch.get(setting).unwrap_or_else(|| self.get(setting)), Source::Stored);
+            values.set(setting, patch.get(setting).unwrap_or_else(|| self.get(setting)), setting.unrecorded_source());
         }
         values
     }

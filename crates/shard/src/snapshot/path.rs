@@ -29,6 +29,7 @@ use super::section::{Body, put_settings, put_text};
 use super::{SnapshotError, assignment};
 use crate::names::check_name;
 use crate::settings::{GroupSettings, Setting};
+use crate::state::path::limits::RateWindow;
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{MEMBERS_MAX, Member, PartitionState, Path, Pulled, Reserved, Topic};
 use bytes::{BufMut, BytesMut};
@@ -110,6 +111,8 @@ pub(super) fn take(
         idle_since,
         is_unread: false,
         is_spared: false,
+        is_paused: false,
+        rate: RateWindow::default(),
         cursor,
         reserved,
         assignment,

@@ -28,6 +28,8 @@ pub enum Section {
     Queues,
     /// The presets, and the sources of settings.
     Sources,
+    /// Pauses and rate windows.
+    Limits,
     /// The clusters that have held the data.
     Lineage,
 }
@@ -45,6 +47,7 @@ impl std::fmt::Display for Section {
             Self::Links => write!(formatter, "the links"),
             Self::Queues => write!(formatter, "the profiles and move tasks"),
             Self::Sources => write!(formatter, "the sources of settings"),
+            Self::Limits => write!(formatter, "the limits of groups"),
             Self::Lineage => write!(formatter, "the lineage"),
         }
     }
@@ -160,6 +163,7 @@ impl Section {
             Self::Links => (8, 0, 0),
             Self::Queues => (9, 0, 0),
             Self::Sources => (12, 0, 0),
+            Self::Limits => (14, 0, 0),
             Self::Lineage => (10, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
@@ -312,6 +316,10 @@ impl Body {
             }
             patch.values.push((setting, value));
         }
+
+        for &setting in Setting::ALL.iter().filter(|setting| setting.is_of_version_3()) {
+            patch.add(setting, setting.default_value());
+        }
         Ok(patch)
     }
 
@@ -352,10 +360,14 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     out.put_slice(text.as_bytes());
 }
 
-/// Writes all settings in ascending order: the count (1 byte), then each one's number (1) and value (8).
+/// Writes all settings in ascending order: the count (1 byte), then each one's number (1) and value (8). Those of apply
+/// version 3 are omitted at their built-in value, so an older state keeps its encoding.
 pub(super) fn put_settings(out: &mut BytesMut, value: impl Fn(Setting) -> u64) {
-    out.put_u8(SETTINGS);
-    for setting in Setting::ALL {
+    let is_written = |setting: &&Setting| !setting.is_of_version_3() || value(**setting) != setting.default_value();
+    let settings = Setting::ALL.iter().filter(is_written);
+
+    out.put_u8(u8::try_from(settings.clone().count()).expect("a setting's number has 8 bits"));
+    for setting in settings {
         out.put_u8(*setting as u8);
         out.put_u64(value(*setting));
     }
@@ -367,7 +379,3 @@ pub(super) const NUMBER_MAX: u64 = 1 << 62;
 const TAG_BYTES: usize = 1 + 8 + 2;
 const HEADER_BYTES: usize = TAG_BYTES + 8;
 const CHECKSUM_BYTES: usize = 4;
-
-#[expect(clippy::cast_possible_truncation, reason = "asserted below")]
-const SETTINGS: u8 = Setting::ALL.len() as u8;
-const _: () = assert!(Setting::ALL.len() <= 255);

@@ -4,9 +4,9 @@
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | defaults | 19 | the list of the cluster defaults | an explicit value taken for an unset one |
-//! | topics | n × (1 + 19) | preset and list, by ascending incarnation | as above |
-//! | paths | n × 19 | lists, by ascending id | a group that disagrees with its topic |
+//! | defaults | 22 | the list of the cluster defaults | an explicit value taken for an unset one |
+//! | topics | n × (1 + 22) | preset and list, by ascending incarnation | as above |
+//! | paths | n × 22 | lists, by ascending id | a group that disagrees with its topic |
 
 use std::sync::Arc;
 
@@ -65,7 +65,9 @@ fn put_list(out: &mut BytesMut, values: &Values) {
 fn take_list(body: &mut Body, values: &mut Values, allowed: &[Source]) -> Result<(), SnapshotError> {
     for &setting in Setting::ALL {
         let number = body.u8()?;
-        let Some(&source) = allowed.iter().find(|source| **source as u8 == number) else {
+        let mut sources =
+            allowed.iter().map(|source| if *source == Source::Stored { setting.unrecorded_source() } else { *source });
+        let Some(source) = sources.find(|source| *source as u8 == number) else {
             return Err(body.wrong("source", u64::from(number)));
         };
         values.set(setting, values.get(setting), source);

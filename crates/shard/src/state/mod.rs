@@ -30,7 +30,7 @@ pub mod index_window;
 pub mod links;
 pub mod marks;
 mod member;
-mod path;
+pub(crate) mod path;
 pub mod path_partitions;
 pub mod paths;
 pub(crate) mod pins;

@@ -1,5 +1,8 @@
 //! A path: the durable state of one consumer group.
 
+pub(crate) mod limits;
+
+use self::limits::RateWindow;
 use super::assignment::Assignment;
 use super::path_partitions::PathPartitions;
 use super::{Member, PartitionState, Topic};
@@ -28,6 +31,10 @@ pub struct Path {
     pub is_unread: bool,
     /// Whether only its unfinished work has kept it from expiring since its last consumer.
     pub(crate) is_spared: bool,
+    /// Whether an operator has paused it. It then grants no lease, and does not expire.
+    pub is_paused: bool,
+    /// The deliveries that count toward its `rate_limit`.
+    pub(crate) rate: RateWindow,
     /// The partition that the next `Deliver` visits first, for round-robin fairness.
     pub(crate) cursor: usize,
     /// The member that is draining so that it can receive an isolated message.
@@ -77,7 +84,7 @@ impl Path {
     /// The time at which the group expires, if it is idle and `expire_idle_ms` is set.
     pub(crate) fn expires_at(&self) -> Option<ClusterTime> {
         let after_ms = self.settings.get(Setting::ExpireIdleMs);
-        if after_ms == 0 {
+        if after_ms == 0 || self.is_paused {
             return None;
         }
 
@@ -93,6 +100,7 @@ impl Path {
             partitions: PathPartitions::default(),
             members: self.members.clone(),
             assignment: self.assignment.clone(),
+            rate: self.rate.clone(),
             ..*self
         }
     }

@@ -3,6 +3,7 @@
 //! its operation.
 
 pub(super) mod changes;
+pub(crate) mod limits;
 mod links;
 
 use std::borrow::Cow;

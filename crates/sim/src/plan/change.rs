@@ -16,10 +16,19 @@ pub enum Change {
     DeleteGroup,
     /// Creates or deletes a user.
     ChangeUser,
+    /// Pauses a group.
+    PauseGroup,
+    /// Resumes the group that a pause with the same seed chooses.
+    ResumeGroup,
+    /// Sets a group's rate and lease limit.
+    LimitGroup,
 }
 
 impl Change {
-    /// Every change.
+    /// The changes that only plans with limits have.
+    pub const OF_LIMITS: [Self; 3] = [Self::PauseGroup, Self::ResumeGroup, Self::LimitGroup];
+
+    /// Every other change.
     pub const ALL: [Self; 6] = [
         Self::ChangeTopic,
         Self::AddPartitions,

@@ -81,6 +81,7 @@ pub(crate) struct World {
     keeps_former: bool,
     /// When clients first learned of each incarnation.
     pub(crate) topic_since: BTreeMap<TopicIncarnation, u64>,
+    limit_watch: expected::limits::LimitWatch,
     /// Whether the plan sets a TTL or a retention limit.
     has_limits: bool,
     /// The most outage time that a process had added to delay time when it ended. Its deliveries can still arrive.

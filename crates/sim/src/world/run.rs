@@ -74,6 +74,7 @@ impl World {
             delivered_from: BTreeMap::new(),
             keeps_former: plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { way: Way::Old, .. })),
             topic_since: BTreeMap::new(),
+            limit_watch: super::expected::limits::LimitWatch::default(),
             has_limits: super::expected::retention::has_limits(plan),
             missed_ms_of_ended: 0,
             not_before: BTreeMap::new(),
@@ -286,6 +287,7 @@ impl World {
     /// Checks whether every request has a response and every message is settled. The run ends when this holds twice.
     fn look_drained(&mut self) {
         self.delete_scratch_groups();
+        self.lift_limits();
         let mut open = self.what_is_open();
         // Consumers never stop polling by themselves.
         self.calls.are_paused = open.is_empty() && self.tally.operations >= self.settings.operations;

@@ -73,6 +73,7 @@ impl World {
             self.samples.note(self.now_us, process.node.position().commit_index);
         }
         self.look_closely(node);
+        self.expect_limits_kept(node);
         self.expect_replies_in_time(node, now);
         self.expect_no_starved_consumer(node);
         let Some(process) = &mut self.nodes[node].process else { return };

@@ -1,6 +1,6 @@
-//! Names the groups in which a limit or a fault has stopped a partition.
+//! Names the groups that are paused, or in which a limit or a fault has stopped a partition.
 
-use mortarmq_admin_api::GroupsView;
+use mortarmq_admin_api::{GroupsView, group_command};
 use mortarmq_wire::ErrorCode;
 
 use super::Row;
@@ -17,6 +17,11 @@ fn findings(admin: &Admin) -> Result<Vec<Row>, Failure> {
 
     let mut rows = Vec::new();
     for topic in admin.stats(None)?.topics {
+        for group in topic.groups.iter().filter(|group| group.paused) {
+            let detail = format!("{}/{}: paused; unsettled messages: {}", topic.topic, group.group, group.depth);
+            rows.push(Row::finding(CHECK, detail, group_command("resume", &topic.topic, &group.group)));
+        }
+
         if !topic.groups.iter().any(|group| group.waiting_by.keys().any(is_finding)) {
             continue;
         }
@@ -36,6 +41,6 @@ fn findings(admin: &Admin) -> Result<Vec<Row>, Failure> {
 }
 
 const CHECK: &str = "delivery";
-/// A healthy group can run at `max_in_flight`, and other checks report the remaining faults.
+/// A healthy group can run at `max_in_flight`, `max_leases` or `rate_limit`, and other checks report the remaining faults.
 const REASONS: &[&str] =
     &["max_acked_ahead", "max_passed_over", "hot_key_limit", "holder_limit", "state_entries_max", "unreadable_index"];

@@ -140,6 +140,8 @@ const PERMISSIONS: &[Permission] = &[
     ("POST T/ack?extend=0", r#"{"receipt_handles":["0:0:1"]}"#, 200, &["consumer"], "consume not allowed"),
     ("POST T/purge", "{}", 200, &["owner"], ADMIN_ONLY),
     ("PATCH T/groups/g", r#"{"order":"key"}"#, 200, &["owner"], ADMIN_ONLY),
+    ("POST T/groups/g/pause", "", 200, &["owner"], ADMIN_ONLY),
+    ("POST T/groups/g/resume", "", 200, &["owner"], ADMIN_ONLY),
     ("POST T/groups/g/seek", r#"{"to":"latest"}"#, 200, &["owner"], ADMIN_ONLY),
     ("POST T/groups/g/seek", r#"{"time_ms":1}"#, 200, &["owner"], ADMIN_ONLY),
     ("DELETE T/groups/missing", "", 404, &["owner"], ADMIN_ONLY),

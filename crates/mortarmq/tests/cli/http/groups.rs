@@ -1,5 +1,7 @@
 //! The implicit group `default`, named groups, and order by key.
 
+mod limits;
+
 use serde_json::{Value, json};
 
 use super::client::{Topic, assert_fields, sorted_payloads};

@@ -9,7 +9,9 @@ use mortarmq_shard::{DefaultKey, Setting, State};
 
 pub(crate) fn view(state: &State) -> DefaultsView {
     let defaults = state.defaults();
-    let shown = DefaultKey::all().map(|key| (key.key().to_owned(), key.show(defaults.get(key)))).collect();
+    let is_supported = |key: &DefaultKey| !matches!(key, DefaultKey::Setting(setting) if !defaults.supports(*setting));
+    let shown =
+        DefaultKey::all().filter(is_supported).map(|key| (key.key().to_owned(), key.show(defaults.get(key)))).collect();
     let source = |setting| if defaults.explicit(setting).is_some() { Source::Cluster } else { Source::Preset };
     DefaultsView { sources: sources(state, &shown, source), defaults: shown }
 }

@@ -22,7 +22,7 @@ pub(crate) fn group(state: &State, id: PathId, ages: &Ages, diagnosis: &Diagnosi
     ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let settings = Setting::ALL
         .iter()
-        .filter(|setting| setting.scope() == Scope::Group)
+        .filter(|setting| setting.scope() == Scope::Group && state.defaults().supports(**setting))
         .map(|setting| (setting.key().to_owned(), setting.show(path.settings.get(*setting))))
         .collect();
     let sources = super::defaults::sources(state, &settings, |setting| path.settings.source(setting));

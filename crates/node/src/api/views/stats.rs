@@ -67,6 +67,7 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
             .filter(|reason| dropped(**reason) > 0)
             .map(|reason| (reason.word().to_owned(), dropped(*reason)))
             .collect(),
+        paused: path.is_paused,
         in_flight: path.partitions.made().map(|(_, partition)| partition.in_flight()).sum(),
         scheduled: path
             .partitions_of(topic)

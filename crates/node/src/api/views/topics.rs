@@ -29,6 +29,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
     let settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Topic || **setting != Setting::Type)
+        .filter(|setting| state.defaults().supports(**setting))
         .map(|setting| (setting.key().to_owned(), setting.show(state.topic_setting(topic, *setting))))
         .collect();
     let preset = Setting::Preset.show(topic.settings.get(Setting::Preset));

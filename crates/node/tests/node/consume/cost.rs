@@ -1,6 +1,8 @@
 //! Goal: the work for a message depends neither on idle consumers and partitions, nor much on blocked messages before it.
 //! Method: count commands, journal bytes and visited partitions, for every way to wait for messages.
 
+mod limits;
+
 use mortarmq_node::{Call, CallResponse, Delivery, GroupName, Receive, Request};
 use mortarmq_shard::{LeaseStyle, NoticeKind, Path, SettleKind, Times};
 use mortarmq_storage::MemoryDisk;

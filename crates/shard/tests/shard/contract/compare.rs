@@ -88,6 +88,7 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
         allowed!(*found == topic.settings, "{} has {found:?}, expected {:?}", topic.name, topic.settings);
     }
     for (id, path) in &model.paths {
+        allowed!(state.paths[id].is_paused == path.is_paused, "path {id}: expected paused = {}", path.is_paused);
         for setting in Setting::ALL.iter().filter(|setting| **setting >= Setting::LeaseMs) {
             let (found, expected) = (state.paths[id].settings.get(*setting), path.get(*setting));
             allowed!(found == expected, "path {id} has {setting:?} {found}, expected {expected}");

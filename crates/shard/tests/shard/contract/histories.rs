@@ -471,6 +471,43 @@ fn p3_to_p10_the_shard_and_the_model_agree_on_every_answer_delivery_and_counter(
     assert!(missed.is_empty(), "reached less than {least} times, a test of nothing: {missed:?}");
 }
 
+/// Runs a history that alternates between work on a limited group and arbitrary steps.
+fn live_with_limits(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+    let random = &mut Rng::new(seed);
+    let mut history = Vec::new();
+    for _ in 0..3 {
+        for (ms, op) in Op::limits_lifecycle(random.next_u64()) {
+            let gap_ms = *random.pick(&[0, 0, 0, 200]);
+            history.push(vec![Step { advance: Advance::Ms(ms), gap_ms, snapshot: random.one_in(8), ops: vec![op] }]);
+        }
+        history.extend((0..10).map(|_| steps(random.next_u64(), &[random.next_u64()])));
+    }
+    live(seed, &history)
+}
+
+#[test]
+fn limits_match_the_model() {
+    let cases = if is_full_search() { FULL_CASES } else { 100 };
+    let run = |seed| live_with_limits(seed).unwrap_or_else(|text| panic!("seed {seed}: {text}"));
+    let runs: Vec<_> = (0..cases).map(run).collect();
+
+    for case in ["deliver to a paused group", "rate_limit reached", "max_leases reached"] {
+        assert!(runs.iter().filter_map(|reached| reached.get(case)).sum::<u64>() >= LEAST, "{case}");
+    }
+}
+
+#[test]
+fn model_detects_broken_limits() {
+    use mortarmq_types::{Mutant, mutants};
+
+    for mutant in [Mutant::PauseIgnored, Mutant::RateForgotten, Mutant::LeaseLimitExceeded] {
+        if mutants::choose(Some(mutant)) {
+            assert!((0..100).any(|seed| live_with_limits(seed).is_err()), "{}", mutant.name());
+        }
+    }
+    mutants::choose(None);
+}
+
 #[test]
 fn p8_one_key_with_ten_thousand_waiting_behind_a_lease_goes_on_as_the_model_says_in_bounded_steps() {
     // Goal: a hot key is counted and ordered like any other, and no command examines more than 1,024 of its messages. Method:

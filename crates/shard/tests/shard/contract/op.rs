@@ -3,6 +3,7 @@
 
 mod catalog;
 mod exclusive;
+mod limits;
 mod links;
 mod queues;
 mod retention;
@@ -64,6 +65,7 @@ pub(crate) enum Op {
     Trim { topic: u64, partition: Partition, below: u64 },
     ChangeTopic { topic: u64, settings: SettingsPatch, more: bool },
     ChangeGroup { path: u64, settings: SettingsPatch },
+    SetPaused { path: u64, names_queue: bool, is_paused: bool },
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
     Catalog(CatalogOp),
     Link(LinkOp),
@@ -381,6 +383,9 @@ impl Op {
     /// Adds the operation's command for the current state, if there is one.
     pub(crate) fn add(&self, model: &Model, builder: &mut BatchBuilder) {
         let command = match self {
+            Self::SetPaused { path, names_queue, is_paused } => {
+                limits::set_paused(model, *path, *names_queue, *is_paused)
+            }
             Self::CreateTopic { name, settings } => {
                 Command::CreateTopic(CreateTopic { name: topic_name(*name), settings: settings.clone() })
             }

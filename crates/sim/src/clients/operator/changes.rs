@@ -8,6 +8,7 @@ use mortarmq_shard::{ChangeUser, LeaseStyle, Setting, UserChange};
 use mortarmq_types::{Partition, TopicIncarnation};
 use mortarmq_util::Rng;
 
+use super::limits::random_limits;
 use crate::plan::Change;
 use crate::topics::GroupPlan;
 use crate::world::{Caller, World};
@@ -47,6 +48,14 @@ impl World {
                 group.may_have_changed = true;
                 let (settings, group) = (group_settings(group, &mut rng), group.name.clone());
                 (AdminOperation::ChangeGroup { topic: name, group, settings }, "group settings changed")
+            }
+            Change::PauseGroup | Change::ResumeGroup => {
+                let group = rng.pick(&plan.groups).name.clone();
+                return self.set_paused(id, group, change == Change::PauseGroup);
+            }
+            Change::LimitGroup => {
+                let group = rng.pick(&plan.groups).name.clone();
+                (AdminOperation::ChangeGroup { topic: name, group, settings: random_limits(&mut rng) }, "group limited")
             }
             Change::CreateGroup => return self.receive_scratch(id, &mut rng),
             Change::DeleteGroup => (delete_scratch(name), "group deleted"),

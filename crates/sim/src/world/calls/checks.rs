@@ -125,6 +125,13 @@ impl World {
         if is_slow || !is_in_plan || self.operator.may_move(topic, open.began_us) {
             return None;
         }
+
+        let state = self.newest_state()?;
+        let id = *state.topics.get(&receive.group.topic)?.paths.get(&receive.group.name)?;
+        if state.paths[&id].is_limited() || self.limit_watch.was_limited(id, open.began_us) {
+            return None;
+        }
+
         let still = self.available_to(receive);
         open.available.iter().copied().find(|message| still.contains(message))
     }

@@ -12,6 +12,7 @@ use mortarmq_util::Rng;
 use super::World;
 use super::event::{Client, Event, Input};
 use crate::clients::mover::MoverCall;
+use crate::clients::operator::limits::PauseCall;
 use checks::Available;
 
 /// The calls in flight.
@@ -39,6 +40,7 @@ pub(crate) enum Caller {
         change: usize,
     },
     Mover(MoverCall),
+    Pause(PauseCall),
     /// Only the checks of every call look at the reply.
     Nobody,
 }
@@ -235,6 +237,7 @@ impl World {
             }
             Caller::Change { reached } => self.tally.reach_times(reached, u64::from(replied.reply.result.is_ok())),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
+            Caller::Pause(call) => self.pause_replied(call, &replied.reply),
             Caller::Mover(call) => self.mover_replied(call, replied.reply.result),
             Caller::Nobody => {}
         }

@@ -41,6 +41,15 @@ impl Waiter<'_> {
             WaitReason::MaxPassedOver => reaches(self.entries().count() as u64, setting(Setting::MaxPassedOver)),
             WaitReason::HotKeyLimit => reaches(self.deliveries.packed(), 1 << 20),
             WaitReason::HolderLimit => reaches(leases(), 1 << 16),
+            WaitReason::Paused => self.path.is_paused,
+            WaitReason::RateLimit => {
+                // The shard's model checks the window itself.
+                wait.limit == Some(setting(Setting::RateLimit)) && self.path.rate_limited_until(state.now()).is_some()
+            }
+            WaitReason::MaxLeases => {
+                let limit = setting(Setting::MaxLeases);
+                wait.limit == Some(limit) && (1..=super::limits::leases(self.path).count() as u64).contains(&limit)
+            }
             WaitReason::MaxInFlight => reaches(leases(), setting(Setting::MaxInFlight)),
             WaitReason::Moving => self.deliveries.is_moving(),
             WaitReason::Handover => self.path.assignment.as_ref().is_some_and(|assignment| {

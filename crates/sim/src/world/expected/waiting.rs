@@ -37,7 +37,7 @@ impl World {
             !is_corrupt || path.partitions[number].position() >= stored(state, path, number).facts.base()
         };
         let starved = consumers.iter().find_map(|&(id, member, only)| {
-            let path = state.paths.get(&id)?;
+            let path = state.paths.get(&id).filter(|path| path.allowance(process.node.state_time(), 0) > 0)?;
             let topic = &state.topics[&path.topic];
             let number = (0..topic.partitions.len())
                 .filter(|number| (only == Partition::ANY || only.index() == *number) && is_readable(path, *number))

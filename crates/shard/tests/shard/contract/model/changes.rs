@@ -140,7 +140,8 @@ impl Model {
         let after_ms = path.get(Setting::ExpireIdleMs);
         let is_book = path.group == "default" && self.topics[&path.topic].holds_dead_letters();
         let least_ms = if path.is_spared { 60_000 } else { 0 };
-        (path.members.is_empty() && after_ms != 0 && !is_book).then(|| path.idle_since + after_ms.max(least_ms))
+        (path.members.is_empty() && after_ms != 0 && !is_book && !path.is_paused)
+            .then(|| path.idle_since + after_ms.max(least_ms))
     }
 
     /// Deletes the group that is most overdue for expiry, unless it has a live lease.

@@ -174,6 +174,7 @@ impl Model {
         if counted > 0 {
             self.note_pull(deliver);
         }
+        self.count_deliveries(&mut path, counted);
         self.last_delivery = call.last_delivery;
         self.told.append(&mut call.told);
         for (times, what) in [
@@ -211,7 +212,7 @@ impl Model {
 
     fn call(&self, deliver: &Deliver, path: &Path) -> Call {
         let (held, held_bytes) = path.pushed_to(deliver.member, &self.topics[&path.topic]);
-        let asked = u64::from(deliver.max_messages).min(STEPS_MAX);
+        let asked = u64::from(deliver.max_messages).min(STEPS_MAX).min(self.allowance(path));
         let (messages, bytes, alone) = match deliver.grant {
             Grant::Push { window_messages, window_bytes } => (
                 asked.min(u64::from(window_messages).saturating_sub(held)),

@@ -220,6 +220,8 @@ impl Model {
             turn: 0,
             is_unread: self.defaults().apply_version >= 3,
             is_spared: false,
+            is_paused: false,
+            rated: Vec::new(),
             members: BTreeMap::new(),
             reserved: None,
             idle_since,

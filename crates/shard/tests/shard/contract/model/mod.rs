@@ -18,6 +18,7 @@ mod ends;
 mod exclusive;
 mod feed;
 mod groups;
+mod limits;
 mod links;
 mod move_tasks;
 mod moves;
@@ -210,6 +211,9 @@ pub(crate) struct Path {
     is_unread: bool,
     /// Whether it would have expired but for its unsettled messages.
     is_spared: bool,
+    pub(crate) is_paused: bool,
+    /// The cluster time of each delivery that may count toward its rate, and the downtime until then.
+    rated: Vec<(u64, u64)>,
     pub(crate) owners: exclusive::Owners,
 }
 
@@ -388,6 +392,7 @@ impl Model {
             Command::Trim(trim) => self.trim(trim, seen),
             Command::ChangeTopic(change) => self.change_topic(change, seen),
             Command::ChangeGroup(change) => self.change_group(change, seen),
+            Command::SetPaused(command) => self.set_paused(command, seen),
             Command::ChangeDefaults(patch) => self.change_defaults(patch, seen),
             Command::RaiseApplyVersion { version } => {
                 if let Some(defaults) = &mut self.defaults {

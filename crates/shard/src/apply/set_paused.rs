@@ -1,0 +1,31 @@
+//! `SetPaused`: stops or restarts the leasing of a group's messages. Existing leases are unaffected.
+
+use super::create_group;
+use crate::command::{CreateGroup, SetPaused, StartPolicy};
+use crate::effect::Effect;
+use crate::outcome::{Outcome, Refusal};
+use crate::queue::QUEUE_GROUP;
+use crate::settings::SettingsPatch;
+use crate::state::State;
+
+pub(super) fn apply(state: &mut State, command: SetPaused, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
+    let SetPaused { topic, group, is_paused } = command;
+    let existing = create_group::find(state, topic, &group)?;
+    let id = match existing {
+        Some(id) => id,
+        // Otherwise its first consumer would create it, and receive messages before anyone could pause it.
+        None if is_paused && group == QUEUE_GROUP => {
+            let settings = SettingsPatch::default();
+            create_group::add(state, CreateGroup { topic, group, settings, start: StartPolicy::Earliest })?
+        }
+        None => return Err(Refusal::UnknownGroup),
+    };
+
+    let path = state.path_mut(id).expect("found or created above");
+    if path.is_paused != is_paused {
+        path.is_paused = is_paused;
+        state.restart_idle(id);
+        effects.push(Effect::PathMoved(id));
+    }
+    Ok(Outcome::GroupDeclared { path: id, existed: existing.is_some() })
+}

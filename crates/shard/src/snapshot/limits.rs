@@ -1,0 +1,78 @@
+//! The section of a snapshot (kind 14) that holds pauses and rate windows. It is absent if no group has either.
+//!
+//! It has a count (8 bytes), and then for each such group, by ascending id:
+//!
+//! | field | bytes | meaning | guards against |
+//! |---|---|---|---|
+//! | path | 8 | the group | |
+//! | is_paused | 1 | 1 if it is paused | a restart that resumes it |
+//! | buckets | 8 + n × 24 | cluster time, lease time and deliveries, oldest first | a second burst after a restart |
+
+use bytes::{BufMut, BytesMut};
+use mortarmq_delivery::Now;
+use mortarmq_types::{ClusterTime, LeaseTime, PathId};
+
+use super::section::{self, Body, Reader, Section};
+use super::{SnapshotError, StateSnapshot};
+use crate::state::path::limits::{BUCKETS_MAX, Bucket, RateWindow};
+use crate::state::{Path, State};
+
+pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
+    let groups: Vec<_> = snapshot.paths.iter().filter(|(_, group)| is_listed(&group.path)).collect();
+    if groups.is_empty() {
+        return;
+    }
+
+    section::put(out, Section::Limits, |out| {
+        out.put_u64(groups.len() as u64);
+        for (id, group) in groups {
+            out.put_u64(id.get());
+            out.put_u8(group.path.is_paused.into());
+            out.put_u64(group.path.rate.buckets.len() as u64);
+            for bucket in &group.path.rate.buckets {
+                out.put_u64(bucket.time.get());
+                out.put_u64(bucket.lease_time.get());
+                out.put_u64(bucket.deliveries);
+            }
+        }
+    });
+}
+
+pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
+    let Some(mut body) = reader.optional_section(Section::Limits)? else { return Ok(()) };
+    let now = state.now();
+
+    let mut id = PathId::ZERO;
+    for _ in 0..body.count("groups", 17)? {
+        id = PathId::new(body.u64_in("path", id.get() + 1, state.last_path.get())?);
+        let Some(path) = state.path_mut(id) else { return Err(body.wrong("path", id.get())) };
+
+        path.is_paused = match body.u8()? {
+            flag @ (0 | 1) => flag == 1,
+            found => return Err(body.wrong("is_paused", found.into())),
+        };
+        path.rate = take_window(&mut body, now)?;
+        if !is_listed(path) {
+            return Err(body.wrong("path", id.get()));
+        }
+        state.retime_idle(id);
+    }
+    body.finish()
+}
+
+fn take_window(body: &mut Body, now: Now) -> Result<RateWindow, SnapshotError> {
+    let mut window = RateWindow::default();
+    for _ in 0..body.u64_in("buckets", 0, BUCKETS_MAX as u64)? {
+        let previous = window.buckets.last().copied().unwrap_or_default();
+        window.buckets.push(Bucket {
+            time: ClusterTime::new(body.u64_in("time", previous.time.get(), now.cluster.get())?),
+            lease_time: LeaseTime::new(body.u64_in("lease_time", previous.lease_time.get(), now.lease.get())?),
+            deliveries: body.u64_in("deliveries", 1, u32::MAX.into())?,
+        });
+    }
+    Ok(window)
+}
+
+fn is_listed(path: &Path) -> bool {
+    path.is_paused || !path.rate.buckets.is_empty()
+}

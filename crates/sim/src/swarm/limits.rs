@@ -1,0 +1,30 @@
+//! Plan generation for pauses and limits of groups. It uses a separate RNG stream, so other plans are unaffected.
+
+use mortarmq_util::Rng;
+
+use crate::plan::{Change, Deed, Plan, Step};
+
+/// Adds them to every third plan, if its apply version has them.
+pub(super) fn add(plan: &mut Plan) {
+    let Plan { settings, steps, .. } = plan;
+    if !matches!(settings.seed % 12, 5 | 6 | 9 | 11) || settings.apply_version < 3 {
+        return;
+    }
+
+    // A pause names its topic, so the history could not tell which incarnation it has reached.
+    let keeps_topics = !steps.iter().any(|step| matches!(step.what, Deed::Delete { .. }));
+    let mut rng = Rng::stream(settings.seed, 114);
+    for _ in 0..16 {
+        let topic = rng.below(settings.topics);
+        let seed = rng.below(1 << 32);
+        let at_us = rng.between(100_000, settings.work_ms * 1000);
+        let mut add = |at_us, change| steps.push(Step { at_us, what: Deed::Change { change, topic, seed } });
+
+        if keeps_topics && rng.coin() {
+            add(at_us, Change::PauseGroup);
+            add(at_us + *rng.pick(&[100, 300_000, 2_000_000]), Change::ResumeGroup);
+        } else {
+            add(at_us, Change::LimitGroup);
+        }
+    }
+}
