@@ -80,6 +80,8 @@ pub(crate) enum Failure {
     Nacked { delay_ms: u32 },
     /// It was released, by its consumer or because the partition was revoked.
     GivenBack,
+    /// The consumer postponed it.
+    Postponed,
     /// An earlier message of its key, leased together with it, failed (P8).
     Follower {
         /// Whether the message stays hidden until its own deadline, if its lease is a visibility timeout.
@@ -98,7 +100,7 @@ impl Failure {
             Self::Lost => Cause::ConsumerLost,
             // A rejected message is not redelivered, so its cause is never reported.
             Self::Nacked { .. } | Self::Rejected => Cause::Nacked,
-            Self::GivenBack | Self::Follower { .. } | Self::Held => Cause::Released,
+            Self::Postponed | Self::GivenBack | Self::Follower { .. } | Self::Held => Cause::Released,
         }
     }
 
@@ -110,15 +112,19 @@ impl Failure {
             _ if cause.counts() && rules.max_attempts != 0 && attempt.get() >= rules.max_attempts => {
                 Some(Death::Exhausted(cause))
             }
-            Self::Expired | Self::Lost | Self::Nacked { .. } | Self::GivenBack | Self::Follower { .. } | Self::Held => {
-                None
-            }
+            Self::Expired
+            | Self::Lost
+            | Self::Nacked { .. }
+            | Self::GivenBack
+            | Self::Postponed
+            | Self::Follower { .. }
+            | Self::Held => None,
         }
     }
 }
 
 impl PathPartition {
-    /// Ends expired leases, makes due retries ready, and forgets old settles. Deadlines use lease time, which excludes
+    /// Ends expired leases, makes due retries and deferred messages ready, and forgets old settles. Deadlines use lease time, which excludes
     /// downtime, so no outage ends a lease.
     ///
     /// Each ended delivery and each retry costs one step; the rest stays due for the next call. A lease and those that
@@ -138,6 +144,7 @@ impl PathPartition {
             self.retry_is_due(seq, rules);
             *budget -= 1;
         }
+        self.end_deferrals(now, budget, rules);
         self.runs.forget(now.cluster, FORGET_PER_CALL);
     }
 
@@ -279,7 +286,7 @@ impl PathPartition {
             Failure::GivenBack if entry.given_back >= 2 => {
                 backoff_ms(rules, u32::from(entry.given_back), seq, lease.delivery_id)
             }
-            Failure::GivenBack | Failure::Follower { .. } | Failure::Held | Failure::Rejected => 0,
+            Failure::GivenBack | Failure::Postponed | Failure::Follower { .. } | Failure::Held | Failure::Rejected => 0,
         };
         if delay_ms == 0 {
             self.wait_for_retry(seq, rules);

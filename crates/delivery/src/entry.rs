@@ -6,6 +6,7 @@ use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime
 
 use crate::ending::Failure;
 use crate::message_index::MessageMeta;
+use crate::ordering::ready::TRIES_IN_PLACE_WITH_LIMIT;
 
 /// A group's state for an unsettled message that its position has passed.
 ///
@@ -49,6 +50,11 @@ pub enum State {
     Scheduled {
         /// The earliest time of its redelivery.
         due: ClusterTime,
+    },
+    /// It was rescheduled or postponed. [`PathPartition::deferred_until`](crate::PathPartition::deferred_until) returns its due time.
+    Deferred {
+        /// Its key, if it joins that key's order only when it is due. Until then, the entry has no key.
+        later_key: KeyHash,
     },
     /// A member holds it.
     Leased(Lease),
@@ -115,7 +121,7 @@ impl Entry {
     pub fn lease(&self) -> Option<&Lease> {
         match &self.state {
             State::Leased(lease) => Some(lease),
-            State::Waiting { .. } | State::Scheduled { .. } | State::Held => None,
+            State::Waiting { .. } | State::Scheduled { .. } | State::Deferred { .. } | State::Held => None,
         }
     }
 
@@ -124,7 +130,7 @@ impl Entry {
     pub const fn fell_due(&self) -> ClusterTime {
         match self.state {
             State::Waiting { fell_due, .. } => fell_due,
-            State::Scheduled { .. } | State::Leased(_) | State::Held => ClusterTime::ZERO,
+            State::Scheduled { .. } | State::Deferred { .. } | State::Leased(_) | State::Held => ClusterTime::ZERO,
         }
     }
 
@@ -133,7 +139,7 @@ impl Entry {
     pub const fn requeued(&self) -> Option<Requeued> {
         match self.state {
             State::Waiting { requeued, .. } => requeued,
-            State::Scheduled { .. } | State::Leased(_) | State::Held => None,
+            State::Scheduled { .. } | State::Deferred { .. } | State::Leased(_) | State::Held => None,
         }
     }
 
@@ -142,10 +148,17 @@ impl Entry {
         matches!(self.state, State::Waiting { .. })
     }
 
+    pub(crate) const fn is_deferred(&self) -> bool {
+        matches!(self.state, State::Deferred { .. })
+    }
+
     /// Whether the message joined its key's queue late (delayed, replayed or redriven) and has not been delivered since. Later
     /// messages of its key may already be leased.
     pub(crate) fn is_late(&self) -> bool {
         let came_back = matches!(self.cause, Cause::Replayed | Cause::Redriven);
+        if self.is_deferred() {
+            return came_back || self.cause == Cause::First;
+        }
         self.is_waiting() && (came_back || self.fell_due() != ClusterTime::ZERO)
     }
 
@@ -178,7 +191,9 @@ impl Entry {
         if counts {
             self.attempt = Attempt::new(self.attempt.get().saturating_add(1));
             self.given_back = 0;
-        } else if failure == Failure::GivenBack {
+        } else if failure == Failure::GivenBack
+            || (failure == Failure::Postponed && self.given_back < POSTPONEMENTS_COUNTED)
+        {
             self.given_back = self.given_back.saturating_add(1);
         }
         self.alone = self.is_alone_after(failure);
@@ -189,6 +204,10 @@ impl Entry {
 pub(crate) const fn has_expired(expires_at_ms: u64, now: ClusterTime) -> bool {
     expires_at_ms != 0 && expires_at_ms <= now.get()
 }
+
+/// Postponements count as releases until the message is requeued, so that it starves no other. Counting more would only lengthen
+/// the backoff of a later release.
+const POSTPONEMENTS_COUNTED: u16 = TRIES_IN_PLACE_WITH_LIMIT as u16;
 
 // Many entries are in memory at once, so they must not grow unnoticed (failure rule 9).
 const _: () = assert!(size_of::<Lease>() == 24 && size_of::<State>() == 24 && size_of::<Entry>() == 64);

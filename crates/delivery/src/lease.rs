@@ -314,7 +314,7 @@ impl PathPartition {
     }
 
     /// The entry for the message at the position. Returns `None` after skipping a message that is already passed over, was settled
-    /// since a seek backwards, is delayed or has expired.
+    /// since a seek backwards, is delayed or deferred, or has expired.
     pub(crate) fn entry_at_position(
         &mut self,
         call: &Call<'_>,
@@ -345,7 +345,9 @@ impl PathPartition {
             self.expire(seq, DeliveryId::ZERO, handed);
             return Ok(None);
         }
-        Ok(Some(if seq < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, ClusterTime::ZERO) }))
+
+        let entry = if seq < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, ClusterTime::ZERO) };
+        Ok(if self.jobs.is_some() { self.pass_deferred(entry, facts, call.request.now) } else { Some(entry) })
     }
 
     /// Leases the message at the position, or passes it over if its key is blocked.
@@ -399,6 +401,8 @@ impl PathPartition {
 
     /// Counts and reports a message dropped because its TTL ended.
     pub(crate) fn expire(&mut self, seq: Seq, previous: DeliveryId, handed: &mut LeaseOutcome) {
+        self.forget_deferral(seq);
+
         let reason = DropReason::Ttl;
         self.dropped_by[usize::from(reason.number())] += 1;
         mutant!(DropNotCounted, self.dropped_by[usize::from(reason.number())] -= 1);

@@ -6,13 +6,13 @@
 //!
 //! 1. [`PathPartition::end_due`], to end the leases that have expired at the batch's timestamp;
 //! 2. [`PathPartition::lease`], [`PathPartition::settle`] and [`PathPartition::end_member`], in command order;
-//! 3. [`PathPartition::next_due`], to learn when the next batch is needed even if no command arrives.
+//! 3. [`PathPartition::next_due`] and [`PathPartition::next_deferred`], to learn when a batch is needed even if no command arrives.
 //!
 //! Checkpoints take [`PathPartition::snapshot`] between batches and encode it elsewhere; [`PathPartition::decode`] restores it.
 //!
 //! Start at [`path_partition`] (state and invariants), then [`lease`], [`settle`], [`ending`] and [`visibility`]. Directories:
 //! `admin` (purge, seek, redrive, retention), `ordering` (retries, key order, hot keys, poison messages), `collections` (compact maps and
-//! sets) and `snapshot` (the checkpoint encoding).
+//! sets), `jobs` (cancel, reschedule, postpone) and `snapshot` (the checkpoint encoding).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -27,6 +27,7 @@ pub mod collections;
 pub mod counters;
 pub mod ending;
 pub mod entry;
+pub mod jobs;
 pub mod lease;
 pub mod message_index;
 pub mod path_partition;
@@ -41,6 +42,7 @@ pub use collections::chunked::ChunkedMap;
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, Requeued, State};
+pub use jobs::{Delay, JobState, JobStatus, Phase};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta};
 pub use ordering::blockers::{Limit, ReachedLimit};

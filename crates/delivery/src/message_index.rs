@@ -58,6 +58,12 @@ pub trait MessageIndex {
         None
     }
 
+    /// The metadata of a message, or `None` if it is not in the schedule.
+    fn scheduled_fact(&self, seq: Seq) -> Option<MessageMeta> {
+        let before = DuePosition { due: self.due_of(seq)?, seq: Seq::new(seq.get() - 1) };
+        self.next_delayed(before).map(|delayed| delayed.fact)
+    }
+
     /// The first message of the schedule after a position.
     fn next_delayed(&self, after: DuePosition) -> Option<Delayed> {
         let _ = after;

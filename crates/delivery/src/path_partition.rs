@@ -22,7 +22,7 @@
 //! 12. `leased_keys` holds exactly the keyed messages leased in key order, and no message is in both parts of a queue.
 //! 13. `delayed` counts the skipped delayed messages: those in the partition's schedule after the due position, with a sequence
 //!     in `due_start..position`. They have no entry (P4, P9). [`PathPartition::check_delayed`] asserts this, because the schedule
-//!     is not part of this state. `due_start` lies between `start` and the position.
+//!     is not part of this state. `due_start` lies between `start` and the position. [Withdrawn](crate::jobs) messages do not count.
 //! 14. Every message in `sources` has an entry: it was redriven and is not yet settled.
 //! 15. The retention bound is not above `due_start`, and only leased and redriven messages are unsettled below it.
 //! 16. An isolated message is on its third or a later attempt; `lone_leases` holds exactly the leases of isolated messages.
@@ -32,6 +32,7 @@
 mod check;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{Cause, ClusterTime, CommitIndex, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Seq};
@@ -40,6 +41,7 @@ use crate::admin::moves::Moving;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
+use crate::jobs::Jobs;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
 use crate::ordering::ready::Turn;
@@ -112,6 +114,8 @@ pub struct PathPartition {
     pub(crate) sources: OrdMap<Seq, Seq>,
     /// Dead letters that are no longer sources, kept until the caller takes them.
     pub(crate) freed: Vec<Seq>,
+    /// Cancels, reschedules and postponements.
+    pub(crate) jobs: Option<Arc<Jobs>>,
     /// Recent settles, which a client may repeat.
     pub(crate) runs: Runs,
     /// Messages that were acked.
@@ -166,6 +170,7 @@ impl PathPartition {
             held: BTreeSet::new(),
             sources: OrdMap::new(),
             freed: Vec::new(),
+            jobs: None,
             runs: Runs::default(),
             delivered: 0,
             dropped_by: [0; DropReason::ALL.len()],
@@ -208,7 +213,8 @@ impl PathPartition {
     /// Whether a message in the partition's schedule is unsettled and not yet due for this group.
     #[must_use]
     pub fn is_delayed(&self, due: ClusterTime, seq: Seq) -> bool {
-        seq >= self.due_start && DuePosition { due, seq } > self.due_position
+        let at = DuePosition { due, seq };
+        seq >= self.due_start && at > self.due_position && !self.has_withdrawn(at)
     }
 
     /// Whether the group still has to settle this message, offered or not. `due` is its due time, if it is in the partition's
@@ -249,7 +255,7 @@ impl PathPartition {
         self.held.contains(&seq).then(|| self.entry(seq).previous)
     }
 
-    /// The number of offered, unsettled messages that are not packed. `max_passed_over` limits it.
+    /// The number of offered, unsettled messages that are not packed. See also [`Self::limited_entries`].
     #[must_use]
     pub fn passed_over(&self) -> u64 {
         self.entries.len() as u64
@@ -259,7 +265,7 @@ impl PathPartition {
     /// that 16 packed messages count as one because they use no more memory.
     #[must_use]
     pub fn kept_entries(&self) -> u64 {
-        self.passed_over() + self.packed().div_ceil(16) + self.settled_runs()
+        self.passed_over() + self.packed().div_ceil(16) + self.settled_runs() + self.job_entries()
     }
 
     /// Whether the group's limits allow a new message to be offered.
@@ -270,12 +276,15 @@ impl PathPartition {
 
     /// Whether as many messages are settled past the oldest unsettled one as the group allows.
     ///
-    /// Delayed messages that are not due block nothing and are not inspected individually. All are assumed to be unsettled and
+    /// Delayed and deferred messages block nothing and are not inspected individually. All are assumed to be unsettled and
     /// after the oldest one, so the limit can be exceeded slightly.
     pub(crate) fn is_far_ahead(&self, rules: &PathRules) -> bool {
         let limit = u64::from(rules.max_acked_ahead);
-        let oldest = (limit != 0).then(|| self.first_passed(Seq::ZERO..self.position)).flatten();
-        let Some(oldest) = oldest else { return false };
+        if limit == 0 {
+            return false;
+        }
+
+        let Some(oldest) = self.oldest_active().filter(|seq| *seq < self.position) else { return false };
         let unsettled = self.all_passed() - (self.ahead - self.settled_ahead.len() as u64);
         self.position.above(oldest).saturating_sub(unsettled + self.delayed) >= limit
     }
@@ -378,17 +387,21 @@ impl PathPartition {
     /// Counts the messages of a schedule that the group has skipped and is waiting for.
     ///
     /// # Errors
-    /// The sequence of a message that was offered although it is not yet due for the group.
+    /// The sequence of a message that was offered although it is not yet due for the group, or is withdrawn but not scheduled.
     pub fn skipped(&self, schedule: impl Iterator<Item = DuePosition>) -> Result<u64, Seq> {
         let mut count = 0;
+        let mut withdrawn = self.jobs.as_ref().map(|jobs| jobs.withdrawn.clone()).unwrap_or_default();
         for at in schedule.filter(|at| *at > self.due_position) {
-            if self.is_passed(at.seq) || self.settled_ahead.contains(&at.seq) {
+            if withdrawn.remove(&at).is_some() {
+                continue;
+            }
+            if self.is_passed(at.seq) || self.settled_ahead.contains(&at.seq) || self.deferral(at.seq).is_some() {
                 return Err(at.seq);
             }
             // Messages below `due_start` do not concern this group until a seek backwards lowers it.
             count += u64::from((self.due_start..self.position).contains(&at.seq));
         }
-        Ok(count)
+        withdrawn.first().map_or(Ok(count), |(at, ())| Err(at.seq))
     }
 
     /// The holder and grant of one of this group's live leases.
@@ -407,6 +420,7 @@ impl PathPartition {
     pub(crate) fn remove(&mut self, seq: Seq) -> Entry {
         let entry = self.entries.remove(&seq).unwrap_or_else(|| panic!("P6: settled message {seq} has no entry"));
         self.freed.extend(self.sources.remove(&seq));
+        self.forget_deferral(seq);
         if seq >= self.position {
             self.settled_ahead.insert(seq);
         }

@@ -6,6 +6,7 @@ use mortarmq_types::{DeliveryId, LeaseTime, Mutant, Seq, mutant};
 use crate::{
     ending::{End, Ended, Failure},
     entry::{Entry, Lease, State},
+    jobs::Delay,
     path_partition::PathPartition,
     rules::{Now, PathRules},
     runs::Kind,
@@ -27,6 +28,8 @@ pub enum Settle {
     DeadLetter,
     /// Releases the message. Does not count as an attempt.
     Release,
+    /// Releases the message, and delivers it again after a delay. Does not count as an attempt.
+    Postpone(Delay),
     /// Extends the lease to `lease_ms` from now, because the consumer is still working.
     Extend,
     /// Acks the message, also if this delivery has ended or another has followed it. A live lease ends with it.
@@ -96,6 +99,7 @@ impl PathPartition {
             | Settle::Nack { .. }
             | Settle::DeadLetter
             | Settle::Release
+            | Settle::Postpone(_)
             | Settle::Extend
             | Settle::Hold => {}
         }
@@ -139,6 +143,11 @@ impl PathPartition {
                 let mut failure = Failure::GivenBack;
                 mutant!(ReleaseRecordedAsNack, failure = Failure::Nacked { delay_ms: 0 });
                 self.fail(seq, failure, rules, now, ended);
+                self.runs.remember(seq, delivery_id, Kind::Release, now.cluster);
+            }
+            Settle::Postpone(delay) => {
+                self.fail(seq, Failure::Postponed, rules, now, ended);
+                self.postpone(seq, delay, now);
                 self.runs.remember(seq, delivery_id, Kind::Release, now.cluster);
             }
             Settle::Extend if Mutant::ExtendIgnored.is_on() => {}
@@ -228,7 +237,7 @@ impl Settle {
             Self::Ack | Self::Commit | Self::AckMessage | Self::AckHidden => Some(Kind::Ack),
             Self::Nack { .. } => Some(Kind::Nack),
             Self::DeadLetter => Some(Kind::DeadLetter),
-            Self::Release => Some(Kind::Release),
+            Self::Release | Self::Postpone(_) => Some(Kind::Release),
             Self::Extend | Self::Hide { .. } | Self::Hold | Self::Resume => None,
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | version | 1 | [`SNAPSHOT_VERSION`] | a layout that this build would misread (P11) |
+//! | version | 1 | 1, or 2 once a single message was changed (apply version 3) | a layout that this build would misread (P11) |
 //! | order | 1 | 0 none, 1 by key; 2 and 3 likewise, while changing to that order | spurious or missing key queues (P8) |
 //! | start | 8 | first sequence that the path must deliver, at least 1 | counters that start elsewhere (P9) |
 //! | position | 8 | all sequences below were offered, dropped or skipped | messages skipped or offered again as new (P4, P10) |
@@ -16,7 +16,7 @@
 //! | due_start | 8 | the schedule below is settled or never enqueued; in start..=position | delivering a dropped message (P6) |
 //! | delayed | 8 | messages of due_start..position in the partition's schedule after the due position | as above (P9) |
 //! | delivered | 8 | messages acked | a lost entry: see the balance below (P9) |
-//! | dropped | 7 × 8 | messages dropped by a documented rule, by reason number | decreasing counters (P10) |
+//! | dropped | 7 × 8 | messages dropped by a documented rule, by reason number; 8 × 8 in version 2 | decreasing counters (P10) |
 //! | dlq | 8 | messages moved to the dead-letter topic | as above |
 //! | again | 8 | messages that were enqueued again | as above |
 //! | retries | 7 × 8 | redeliveries, by cause number; 0 for `first` | decreasing counters (P10) |
@@ -35,6 +35,7 @@
 //! | source count | 8 | number of sources | truncated sources |
 //! | sources | n × 16 | redriven entries and their dead letters, by ascending sequence | a payload deleted while unsettled (P4) |
 //! | kept_from | 8 | retention dropped all below, except leases; ≤ `due_start` | a dropped message enqueued again (P6, P10) |
+//! | jobs | n | version 2 only: see `snapshot/jobs.rs` | a lost cancel or due time (P4, P6) |
 //!
 //! Balance: delivered + dropped + dlq + entries + packed + delayed = replay_end − start + again − messages still to be replayed.
 //!
@@ -45,14 +46,15 @@
 //! | key_hash | 8 | hash of its key; 0 if none | a later message of the key overtaking it (P8) |
 //! | size_bytes | 4 | size of key, headers and value in bytes | a miscounted byte window |
 //! | expires_at | 8 | cluster time; 0 = never | delivery after the TTL |
-//! | fell_due | 8 | cluster time, ≤ `due`; 0 unless waiting, delayed and never delivered | being overtaken within its key (P8) |
+//! | fell_due | 8 | cluster time, ≤ `due` in version 1; 0 unless waiting, delayed and never delivered | being overtaken within its key (P8) |
 //! | attempt | 4 | the current or next attempt, at least 1 | a reset attempt count |
 //! | cause | 1 | cause number of the current or next delivery | an unexplained delivery (P7) |
 //! | previous | 8 | the previous delivery; 0 exactly for the causes `first` and `replayed` | as above (P7) |
 //! | given_back | 2 | consecutive releases | a tight redelivery loop |
 //! | alone | 1 | 1 if isolated, from attempt 3 on; plus 128 if the next field follows | a poison message crashing other work |
 //! | first_received | 4 | after a visibility timeout only: lower half of the wall time, not 0 | a time that differs between receives |
-//! | state | 1 | 0 waiting, 1 scheduled, 2 leased, 3 held, 4 requeued (apply version 3) | |
+//! | state | 1 | 0 waiting, 1 scheduled, 2 leased, 3 held, 4 requeued and 5 deferred (apply version 3) | |
+//! | later_key | 8 | deferred only: the key that it joins when it is due; 0 for none | reordering in a key (P8) |
 //! | distance | 4 | requeued only: the partition's next sequence at that time minus `seq`, not 0 | a retry that starves others |
 //! | acks | 4 | requeued only: lower half of `delivered` at that time | a retry that waits for a whole backlog |
 //! | due | 8 | scheduled only: cluster time | a retry that never happens (P4) |
@@ -82,10 +84,13 @@
 //! | opened | 8 | cluster time of the oldest settle | a window shorter than a minute |
 
 mod entries;
+mod jobs;
 mod moves;
 mod packed;
 mod restore;
 mod sources;
+
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use imbl::{OrdMap, OrdSet};
@@ -93,14 +98,15 @@ use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, Seq};
 
 use crate::admin::moves::Moving;
 use crate::entries::Entries;
+use crate::jobs::Jobs;
 use crate::message_index::DuePosition;
 use crate::ordering::hot_keys::Packed;
 use crate::path_partition::PathPartition;
 use crate::rules::Order;
 use crate::runs::{Kind, Run, Runs};
 
-/// The version of the layout.
-pub const SNAPSHOT_VERSION: u8 = 1;
+/// The newest version of the layout.
+pub const SNAPSHOT_VERSION: u8 = 2;
 
 /// An error from decoding a `PathPartition`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -153,12 +159,14 @@ pub struct PathPartitionSnapshot {
     packed: Packed,
     sources: OrdMap<Seq, Seq>,
     runs: OrdMap<DeliveryId, Run>,
+    jobs: Option<Arc<Jobs>>,
 }
 
 impl PathPartitionSnapshot {
     /// Appends the state's bytes.
     pub fn encode(&self, out: &mut BytesMut) {
-        out.put_u8(SNAPSHOT_VERSION);
+        let version = if self.jobs.is_some() { 2 } else { 1 };
+        out.put_u8(version);
         out.put_u8(match (self.order, self.reordering) {
             (Order::None, None) => 0,
             (Order::Key, None) => 1,
@@ -173,7 +181,7 @@ impl PathPartitionSnapshot {
         out.put_u64(self.due_start.get());
         out.put_u64(self.delayed);
         out.put_u64(self.delivered);
-        for dropped in self.dropped_by {
+        for dropped in self.dropped_by.into_iter().take(drop_reasons(version)) {
             out.put_u64(dropped);
         }
         out.put_u64(self.dlq);
@@ -196,6 +204,9 @@ impl PathPartitionSnapshot {
         }
         sources::put(out, &self.sources);
         out.put_u64(self.kept_from.get());
+        if let Some(jobs) = &self.jobs {
+            jobs::put(out, jobs);
+        }
     }
 }
 
@@ -224,6 +235,7 @@ impl PathPartition {
             packed: self.packed.clone(),
             sources: self.sources.clone(),
             runs: self.runs.shared(),
+            jobs: self.jobs.clone(),
         }
     }
 
@@ -234,7 +246,7 @@ impl PathPartition {
     /// If [`PathPartitionSnapshot::encode`] could not have written the bytes. The remainder of `fields` is then unspecified.
     pub fn decode(fields: &mut Bytes) -> Result<Self, SnapshotError> {
         let version = fields.try_get_u8()?;
-        if version != SNAPSHOT_VERSION {
+        if !(1..=SNAPSHOT_VERSION).contains(&version) {
             return Err(SnapshotError::UnknownVersion { found: version });
         }
         let (order, is_reordering) = match fields.try_get_u8()? {
@@ -252,8 +264,8 @@ impl PathPartition {
         let delayed = fields.u64_in("delayed", 0, position.above(due_start))?;
         let delivered = fields.u64_in("delivered", 0, NUMBER_MAX)?;
         let mut dropped_by = [0; DropReason::ALL.len()];
-        for dropped in &mut dropped_by {
-            *dropped = fields.u64_in("dropped", 0, NUMBER_MAX / DropReason::ALL.len() as u64)?;
+        for dropped in &mut dropped_by[..drop_reasons(version)] {
+            *dropped = fields.u64_in("dropped", 0, NUMBER_MAX / drop_reasons(version) as u64)?;
         }
         let dlq = fields.u64_in("dlq", 0, NUMBER_MAX)?;
         let again = fields.u64_in("again", 0, NUMBER_MAX)?;
@@ -263,7 +275,9 @@ impl PathPartition {
             let most = if *cause == Cause::First { 0 } else { NUMBER_MAX };
             *retries = fields.u64_in("retries", 0, most)?;
         }
-        let (entries, tenures) = self::entries::take(fields, start..replay_end, due_position.due)?;
+        // A deferred message falls due without moving the due position.
+        let last_due = if version == 1 { due_position.due } else { ClusterTime::MAX };
+        let (entries, tenures) = self::entries::take(fields, start..replay_end, last_due)?;
         let packed = packed::take(fields, start..replay_end, due_position.due)?;
         let runs = Runs::restore(take_runs(fields, start, replay_end)?);
         let settled_ahead = moves::take_marks(fields, position)?;
@@ -277,8 +291,20 @@ impl PathPartition {
         path.restore(entries, tenures, settled_ahead)?;
         path.sources = sources::take(fields, &path.entries)?;
         path.kept_from = take_kept_from(fields, &path)?;
+
+        if version >= 2 {
+            path.jobs = Some(Arc::new(jobs::take(fields, due_position)?));
+        }
+        if let Some(seq) = path.deferral_fault() {
+            return Err(SnapshotError::Field { field: "deferral", found: seq.get() });
+        }
         Ok(path)
     }
+}
+
+/// The number of drop counters in a version of the layout.
+const fn drop_reasons(version: u8) -> usize {
+    if version == 1 { 7 } else { 8 }
 }
 
 fn put_run(out: &mut BytesMut, first: DeliveryId, run: &Run) {
@@ -363,8 +389,8 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 const RUN_BYTES: usize = 8 + 8 + 8 + 1 + 8;
 
-// The layout has seven causes and seven drop reasons. Adding one changes the layout and needs a new version.
-const _: () = assert!(Cause::ALL.len() == 7 && DropReason::ALL.len() == 7);
+// The layout has seven causes and eight drop reasons. Adding one changes the layout and needs a new version.
+const _: () = assert!(Cause::ALL.len() == 7 && DropReason::ALL.len() == 8);
 
 #[cfg(test)]
 mod tests;

@@ -58,6 +58,10 @@ impl PathPartition {
     /// Whether a message is unsettled, and neither leased, hidden, delayed nor unreadable. It may still wait for its key.
     #[must_use]
     pub fn is_visible(&self, seq: Seq, facts: &dyn MessageIndex) -> bool {
+        if self.deferred_until(seq).is_some() {
+            return false;
+        }
+
         let due = facts.due_of(seq);
         let is_unoffered = || self.owes(seq, due) && !due.is_some_and(|due| self.is_delayed(due, seq));
         self.entries.get(&seq).map_or_else(is_unoffered, Entry::is_waiting)

@@ -5,7 +5,7 @@
 //! | field | bytes | meaning |
 //! |---|---|---|
 //! | version | 1 | [`LEDGER_VERSION`]; an unknown version is rejected (P11) |
-//! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed |
+//! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed, 12 rescheduled, 13 postponed |
 //! | cause | 1 | leased, lease ended: its cause; dead: the last attempt's, 0 if rejected; dropped: reason number; else 0 |
 //! | path | 8 | the path's id |
 //! | first_seq, count | 8, 4 | the range of messages; up to 2³² − 1 in one dropped or replayed event |
@@ -17,6 +17,7 @@
 //! | commit_index, epoch | 8, 8 | log position of the command |
 //! | detail | n | UTF-8. Nack: the error text. Dead message: the location of its dead letter, and the error text. |
 //! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
+//! | | | Rescheduled or postponed message: its delay. |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_delivery::Death;
@@ -48,6 +49,10 @@ pub enum LedgerKind {
     Redriven,
     /// The messages were enqueued again by an operator's backward seek.
     Replayed,
+    /// The message was given a new due time.
+    Rescheduled,
+    /// The consumer that has just released the message gave it a new due time.
+    Postponed,
 }
 
 /// One event.
@@ -113,6 +118,9 @@ impl LedgerEvent {
             LedgerKind::Dropped(reason) => (6, reason.number()),
             LedgerKind::Redriven => (7, 0),
             LedgerKind::Replayed => (8, 0),
+            // Link events use the kinds 9 to 11.
+            LedgerKind::Rescheduled => (12, 0),
+            LedgerKind::Postponed => (13, 0),
         };
         out.put_slice(&[LEDGER_VERSION, kind, cause]);
         out.put_u64(self.path.get());
@@ -158,6 +166,8 @@ impl LedgerEvent {
             6 => LedgerKind::Dropped(DropReason::from_number(number).ok_or(unknown)?),
             7 => LedgerKind::Redriven,
             8 => LedgerKind::Replayed,
+            12 => LedgerKind::Rescheduled,
+            13 => LedgerKind::Postponed,
             found => return Err(LedgerError::Field { field: "kind", found }),
         };
         Ok(Self {
@@ -319,7 +329,7 @@ mod tests {
         let redriven = LedgerEvent { kind: LedgerKind::Redriven, previous: DeliveryId::new(9), ..event(3, 0) };
         assert_eq!((redriven.encode()[1], LedgerEvent::decode(redriven.encode())), (7, Ok(redriven)));
         let mut bytes = event(3, 0).encode().to_vec();
-        for (kind, reason) in [(6, 7), (9, 0)] {
+        for (kind, reason) in [(6, 8), (9, 0), (14, 0)] {
             bytes[1..3].copy_from_slice(&[kind, reason]);
             assert!(LedgerEvent::decode(bytes.clone().into()).is_err(), "kind {kind}, reason {reason}");
         }

@@ -37,10 +37,10 @@ pub mod state;
 pub use apply::{Applied, Shard};
 pub use catalog::{Catalog, Listing, StoredUser};
 pub use command::{
-    BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError, CreateGroup,
-    CreateQueue, DeadLetter, DropDead, EndMove, Feed, Grant, IndexRange, JoinGroup, LeaseStyle, MoveMessages,
-    MovedMessage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder, Redrive, SeekTarget, SettleItem,
-    SettleKind, StartMove, StartPolicy, Take, Times, Trim, UserChange,
+    BatchBuilder, BatchTime, ChangeGroup, ChangeJob, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
+    CreateGroup, CreateQueue, DeadLetter, DropDead, EndMove, Feed, Grant, IndexRange, JobAction, JoinGroup, LeaseStyle,
+    MoveMessages, MovedMessage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder, Redrive, SeekTarget,
+    SettleItem, SettleKind, StartMove, StartPolicy, Take, Times, Trim, UserChange,
 };
 pub use dead_letter::{Envelope, Forwarded};
 pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};
@@ -50,7 +50,7 @@ pub use effect::{
 pub use idempotency::IdempotencyKey;
 pub use move_task::{MOVED_AT_HEADER, MoveFault, MoveStatus, MoveTask};
 pub use nodes::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
-pub use outcome::{DeadLetterCode, LinkError, Outcome, Published, Refusal, SettleCode};
+pub use outcome::{DeadLetterCode, JobCode, LinkError, Outcome, Published, Refusal, SettleCode};
 pub use profile::Profile;
 pub use retention::Retention;
 pub use schedule::Schedule;

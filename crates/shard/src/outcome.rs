@@ -2,6 +2,7 @@
 
 use crate::names::NameError;
 use crate::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, RETENTION_MARGIN_MS};
+use mortarmq_delivery::JobStatus;
 use mortarmq_types::{MemberId, Partition, PathId, ProducerSeq, Seq, TopicIncarnation};
 
 /// The result of one command.
@@ -59,6 +60,13 @@ pub enum Outcome {
     Settled(Vec<SettleCode>),
     /// An operator redrove or dropped dead letters: one code for each.
     Letters(Vec<DeadLetterCode>),
+    /// A job was canceled or rescheduled, or could not be.
+    Job {
+        /// Whether it was.
+        code: JobCode,
+        /// Its status after the command.
+        status: JobStatus,
+    },
     /// An operator purged, repositioned or deleted a group, detached a child, or ended a move task.
     Moved {
         /// The number of messages enqueued again.
@@ -96,6 +104,17 @@ pub enum SettleCode {
     Stale,
     /// The delivery is not live, and it ended in another way or too long ago to tell.
     Unknown,
+}
+
+/// The result of a change to one job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobCode {
+    /// This command applied the change.
+    Done,
+    /// A command with the same request id had applied it; nothing changed.
+    Again,
+    /// The job is leased or settled; nothing changed.
+    Conflict,
 }
 
 /// The result for one dead letter of a redrive or purge.
@@ -147,6 +166,9 @@ pub enum Refusal {
     /// The group does not exist.
     #[error("the group does not exist")]
     UnknownGroup,
+    /// The message was never enqueued for the group.
+    #[error("the group has no job at this position")]
+    UnknownJob,
     /// The topics are not linked.
     #[error("the topic is not a child of this parent")]
     UnknownLink,

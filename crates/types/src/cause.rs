@@ -93,6 +93,8 @@ words! {
         TopicDeleted = 5, "topic_deleted";
         /// The dead letter was redriven, which removes it from the dead-letter topic's group.
         Redriven = 6, "redriven";
+        /// The message was canceled by its position.
+        Canceled = 7, "canceled";
     }
 }
 

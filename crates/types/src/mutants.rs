@@ -183,6 +183,8 @@ mutants! {
     RetryDropped = "retry-dropped";
     /// A group forgets that it has had a consumer, so the default retention drops its messages (P4).
     ConsumerForgotten = "consumer-forgotten";
+    /// A cancel is confirmed, but the job stays and is delivered (P6).
+    CanceledDelivered = "canceled-delivered";
     /// A consumer that leaves is treated as lost, so its messages are charged an attempt (P7).
     LeaveCountsAttempt = "leave-counts-attempt";
     /// A message that its consumer dead-letters is retried instead.

@@ -26,7 +26,7 @@ use mortarmq_types::{Cause, DropReason, Seq, mutant};
 
 use crate::counters::end_of;
 use crate::ending::{End, Ended};
-use crate::entry::{Entry, State};
+use crate::entry::Entry;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::path_partition::PathPartition;
 
@@ -179,12 +179,13 @@ impl PathPartition {
         self.moving.is_some() || self.reordering.is_some()
     }
 
-    /// The lowest sequence not yet reached by the position, a move or an individually settled message.
+    /// The lowest sequence not yet reached by the position, a move or an individually settled or rescheduled message.
     #[must_use]
     pub fn reached(&self) -> Seq {
         let behind_marks = self.settled_ahead.get_max().map_or(Seq::ZERO, |mark| mark.next());
         let moving_to = self.moving.map_or(Seq::ZERO, |moving| moving.to);
-        self.replay_end.max(moving_to).max(behind_marks)
+        let after_deferrals = self.deferrals(Seq::ZERO..Seq::MAX).next_back().map_or(Seq::ZERO, |(seq, _)| seq.next());
+        self.replay_end.max(moving_to).max(behind_marks).max(after_deferrals)
     }
 
     /// Continues any change of order, then any move. Each offered message and each skipped delayed message costs one step of the
@@ -259,11 +260,21 @@ impl PathPartition {
 
     /// Counts the settled messages from the target up to the highest one ever offered. `None` if that requires visiting each one.
     fn settled_from(&self, to: Seq) -> Option<u64> {
+        if self.settled_ahead.get_max().is_some_and(|mark| !self.is_replayable(*mark)) {
+            return None;
+        }
+
         let marks = self.settled_ahead.len() as u64;
         let below_position = || self.all_passed() - (self.ahead - marks);
         let is_below_all = self.first_passed(Seq::ZERO..Seq::MAX).is_none_or(|seq| to <= seq);
         let is_below_delayed = self.delayed == 0 || to <= self.due_start;
         (is_below_all && is_below_delayed).then(|| self.position.above(to) - below_position() - self.delayed + marks)
+    }
+
+    /// Whether a seek backwards removes a mark. A canceled message that the position has never passed would return as a first
+    /// delivery (P6). Marks do not record their reason, so a group that has canceled any message keeps all such marks.
+    fn is_replayable(&self, mark: Seq) -> bool {
+        mark < self.replay_end || self.dropped_by(DropReason::Canceled) == 0
     }
 
     /// Drops the messages below the target: first delayed and never offered ones, then offered ones.
@@ -280,6 +291,7 @@ impl PathPartition {
             moving.from = seq.next();
             let is_leased = self.entries.get(&seq).is_some_and(|entry| entry.lease().is_some());
             if self.packed.take(seq).is_some() {
+                self.forget_deferral(seq);
                 self.drop_run(seq, seq.next(), reason, steps);
             } else if moving.kind == MoveKind::Purge || !is_leased {
                 self.drop_offered(seq, reason, steps);
@@ -290,7 +302,9 @@ impl PathPartition {
 
     /// Enqueues again the settled messages from the target up to the highest one ever offered.
     fn go_backwards(&mut self, to: Seq, steps: &mut Steps<'_>) -> bool {
-        while let Some(seq) = self.settled_ahead.get_min().copied() {
+        while let Some(seq) = self.settled_ahead.get_min().copied()
+            && self.is_replayable(seq)
+        {
             if *steps.left == 0 {
                 return false;
             }
@@ -330,19 +344,25 @@ impl PathPartition {
         true
     }
 
-    /// Drops the unoffered messages below a target by moving the position there. Each skipped message costs a step.
+    /// Drops the unoffered messages below a target by moving the position there. Each skipped or rescheduled message costs a step.
     pub(crate) fn drop_new(&mut self, to: Seq, reason: DropReason, steps: &mut Steps<'_>) -> bool {
         while self.position < to {
             let skipped = self.first_ahead().filter(|seq| *seq < to);
-            let end = skipped.unwrap_or(to);
+            let deferred = self.deferrals(self.position..skipped.unwrap_or(to)).next().map(|(seq, _)| seq);
+            let end = deferred.or(skipped).unwrap_or(to);
             self.drop_run(self.position, end, reason, steps);
             self.advance_to(end);
             self.due_start = self.position;
-            if skipped.is_some() {
+            if end < to {
                 if *steps.left == 0 {
                     return false;
                 }
                 *steps.left -= 1;
+                if deferred.is_some() {
+                    // The next run drops the message.
+                    self.forget_deferral(end);
+                    continue;
+                }
                 let has_skipped = self.skip_at_position();
                 assert!(has_skipped, "invariant 11: there is nothing to skip at {end}");
                 self.due_start = self.position;
@@ -395,11 +415,9 @@ impl PathPartition {
     }
 
     pub(crate) fn drop_offered(&mut self, seq: Seq, reason: DropReason, steps: &mut Steps<'_>) {
-        match self.entry(seq).state.clone() {
-            State::Waiting { .. } => self.make_unready(seq),
-            State::Scheduled { due } => _ = self.schedule.remove(&(due, seq)),
-            State::Held => _ = self.held.remove(&seq),
-            State::Leased(lease) => {
+        match self.entry(seq).lease().copied() {
+            None => self.unindex(seq),
+            Some(lease) => {
                 steps.ended.push(self.ended_by(seq, &lease, End::Ended(Cause::Released)));
                 self.forget_lease(seq, &lease);
             }

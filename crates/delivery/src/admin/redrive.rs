@@ -31,7 +31,7 @@ pub struct Redriven {
     pub source: Seq,
 }
 
-/// The reason why a message cannot be dropped or redriven.
+/// The reason why a message cannot be dropped, redriven or rescheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// A purge or seek of the group is in progress.
@@ -98,12 +98,18 @@ impl PathPartition {
     ) -> Result<DeliveryId, Refused> {
         self.check_drop(seq, last_seq, facts)?;
         self.dropped_by[usize::from(reason.number())] += 1;
+        Ok(self.remove_single(seq))
+    }
+
+    /// Removes an unsettled message that is neither leased nor delayed. Returns its last delivery, or 0. The caller counts it.
+    pub(crate) fn remove_single(&mut self, seq: Seq) -> DeliveryId {
+        self.forget_deferral(seq);
         if self.packed.take(seq).is_some() {
             if seq >= self.position {
                 // The position skips the mark as it would have skipped the message.
                 self.settled_ahead.insert(seq);
             }
-            return Ok(DeliveryId::ZERO);
+            return DeliveryId::ZERO;
         }
         if !self.entries.contains_key(&seq) {
             self.settled_ahead.insert(seq);
@@ -113,9 +119,9 @@ impl PathPartition {
                     break;
                 }
             }
-            return Ok(DeliveryId::ZERO);
+            return DeliveryId::ZERO;
         }
-        Ok(self.remove_unleased(seq).previous)
+        self.remove_unleased(seq).previous
     }
 
     /// Removes an offered message that is not leased, and unblocks its key. The caller counts it.
@@ -132,6 +138,8 @@ impl PathPartition {
             State::Waiting { .. } => self.make_unready(seq),
             State::Scheduled { due } => _ = self.schedule.remove(&(due, seq)),
             State::Held => _ = self.held.remove(&seq),
+            // Its timer goes with its deferral.
+            State::Deferred { .. } => {}
             State::Leased(lease) => unreachable!("P5: {seq} is leased as {lease:?}"),
         }
     }
@@ -155,7 +163,8 @@ impl PathPartition {
             return Err(Refused::Unknown);
         }
         let due = facts.due_of(seq);
-        if self.owes(seq, due) || due.is_some_and(|due| DuePosition { due, seq } > self.due_position) {
+        let is_ahead = |at| at > self.due_position && !self.has_withdrawn(at);
+        if self.owes(seq, due) || due.is_some_and(|due| is_ahead(DuePosition { due, seq })) {
             return Err(Refused::Unsettled);
         }
         if self.has_room(rules) { Ok(()) } else { Err(Refused::Full) }

@@ -8,7 +8,7 @@
 //! A call drops from the lowest sequence upwards until its step budget is spent, and the retention bound is the sequence it
 //! reached. A trim is therefore never half done: between calls, the path's unsettled messages are those from the bound on, plus
 //! the leased and redriven ones below it. Messages that were never offered are dropped by arithmetic; each offered unsettled
-//! message, replay mark and skipped delayed message costs one step.
+//! message, replay mark, rescheduled message and skipped delayed message costs one step.
 
 use mortarmq_types::{DropReason, Mutant, Seq};
 
@@ -69,6 +69,7 @@ impl PathPartition {
             *steps.left -= 1;
             from = seq.next();
             if self.packed.take(seq).is_some() {
+                self.forget_deferral(seq);
                 self.drop_run(seq, from, reason, &mut steps);
             } else if !self.outlasts_retention(seq) {
                 self.drop_offered(seq, reason, &mut steps);
@@ -123,6 +124,8 @@ impl PathPartition {
             Some((at.seq, 1))
         });
         let mut places: Vec<(Seq, u32)> = passed.take(most).chain(marks.take(most)).chain(delayed.take(most)).collect();
+        let deferred = self.deferrals(self.position..below).take(most).filter(|(seq, _)| !self.is_passed(*seq));
+        places.extend(deferred.map(|(seq, _)| (seq, 1)));
         places.sort_unstable();
         let mut spent = 0;
         let too_far = places.into_iter().find(|(_, cost)| {

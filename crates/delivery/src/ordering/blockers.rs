@@ -58,8 +58,8 @@ impl PathPartition {
             return Some(ReachedLimit { limit: Limit::Packed, value: PACKED_MAX, blocker: self.first_key_blocker(0) });
         }
 
-        let oldest = self.entries.first();
-        let blocker = oldest.map(|(seq, entry)| self.key_blocker(entry.key_hash, *seq).unwrap_or(*seq));
+        let oldest = self.oldest_active().or_else(|| self.next_retry()).or_else(|| self.next_expiring());
+        let blocker = oldest.map(|seq| self.key_blocker(self.entry(seq).key_hash, seq).unwrap_or(seq));
         if self.has_room(rules) {
             return Some(ReachedLimit { limit: Limit::AckedAhead, value: rules.max_acked_ahead.into(), blocker });
         }
@@ -69,7 +69,8 @@ impl PathPartition {
     /// The number of offered messages that wait for another message of their key.
     #[must_use]
     pub fn blocked_by_key(&self) -> u64 {
-        let others = self.in_flight() + self.scheduled() + self.unreadable() + self.ready_messages();
+        let others =
+            self.in_flight() + self.scheduled() + self.deferred_entries() + self.unreadable() + self.ready_messages();
         self.all_passed().saturating_sub(others)
     }
 

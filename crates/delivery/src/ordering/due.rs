@@ -43,7 +43,7 @@ impl PathPartition {
 
     /// Whether the limit on passed-over messages lets the due position pass this one.
     pub(crate) fn has_room_for_due(&self, Delayed { at, fact }: Delayed, rules: &PathRules, now: Now) -> bool {
-        !self.has_skipped(at.seq) || fact.has_expired(now.cluster) || self.has_room(rules)
+        !self.has_skipped(at.seq) || fact.has_expired(now.cluster) || self.has_room(rules) || self.has_withdrawn(at)
     }
 
     /// Moves the due position over the next due message. If the position skipped it, it becomes a passed-over entry.
@@ -56,7 +56,7 @@ impl PathPartition {
     ) {
         assert!(self.due_position < at, "P10: the due position {:?} does not advance to {at:?}", self.due_position);
         self.due_position = at;
-        if !self.has_skipped(at.seq) {
+        if self.forget_withdrawn(at) || !self.has_skipped(at.seq) {
             return;
         }
 

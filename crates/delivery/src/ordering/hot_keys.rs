@@ -49,7 +49,7 @@ impl PathPartition {
         let mut limit = u64::from(rules.max_passed_over);
         mutant!(RetryBlocksPartition, limit *= u64::from(self.scheduled() == 0));
 
-        self.passed_over() < limit && self.packed.len() < PACKED_MAX
+        self.limited_entries() < limit && self.packed.len() < PACKED_MAX
     }
 
     /// Stores a message that is offered but not leased, and makes it ready unless it waits for its key.
@@ -92,6 +92,14 @@ impl PathPartition {
         }
     }
 
+    /// Turns a message into an entry, if it is packed. It still waits for the packed messages before it.
+    pub(crate) fn unpack(&mut self, seq: Seq) {
+        if let Some(waiting) = self.packed.take(seq) {
+            self.entries.insert(seq, waiting.entry());
+            self.keyed.insert((waiting.fact.key_hash, seq));
+        }
+    }
+
     /// Whether the message was offered and is not settled, as an entry or packed.
     pub(crate) fn is_passed(&self, seq: Seq) -> bool {
         self.entries.contains_key(&seq) || self.packed.contains(seq)
@@ -120,9 +128,13 @@ impl PathPartition {
         self.entries.len() as u64 + self.packed.len()
     }
 
-    /// Packs the last entry of a key that has one too many, unless that entry has delivery history or is ready.
+    /// Packs the last entry of a key that has one too many, unless that entry has delivery history, was deferred or is ready.
     fn pack_last(&mut self, key: KeyHash) {
         let Some(last) = self.last_of_key(key) else { return };
+        if self.deferral(last).is_some_and(|deferral| deferral.is_exempt) {
+            return;
+        }
+
         let entry = self.entry(last);
         if self.packed.len() >= PACKED_MAX || !entry.is_untouched() || self.ready.contains(&(entry.fell_due(), last)) {
             return;

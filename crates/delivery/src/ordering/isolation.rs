@@ -104,7 +104,7 @@ impl Entry {
         match failure {
             Failure::Expired | Failure::Lost => self.attempt >= ALONE_FROM && self.first_received == 0,
             Failure::Nacked { .. } | Failure::Rejected => false,
-            Failure::GivenBack | Failure::Follower { .. } | Failure::Held => self.alone,
+            Failure::GivenBack | Failure::Postponed | Failure::Follower { .. } | Failure::Held => self.alone,
         }
     }
 

@@ -144,6 +144,6 @@ fn loses_place(entry: &Entry, rules: &PathRules) -> bool {
 /// A message is requeued after this many failed attempts, or consecutive releases.
 const TRIES_IN_PLACE: u32 = 2;
 /// The same for a group with `max_attempts`. Under the default limit, a message is dead-lettered without losing its place.
-const TRIES_IN_PLACE_WITH_LIMIT: u32 = 5;
+pub(crate) const TRIES_IN_PLACE_WITH_LIMIT: u32 = 5;
 /// After this many acks in its partition, a requeued message stops waiting, so that a deep backlog does not postpone it for hours.
 const OVERTAKEN_MAX: u32 = 1000;

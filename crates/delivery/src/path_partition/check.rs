@@ -22,6 +22,7 @@ impl PathPartition {
         self.check_key_order();
         self.check_alone();
         self.check_packed();
+        assert_eq!(self.deferral_fault(), None, "jobs invariants 1 to 3");
         self.check_bounds(last_seq);
         let counters = self.counters(last_seq);
         assert_eq!(counters.difference(), 0, "invariant 7, P9: {counters:?}");
@@ -76,7 +77,7 @@ impl PathPartition {
         let (mut leased, mut scheduled, mut held) = (0, 0, 0);
         for (seq, entry) in self.entries.iter() {
             match &entry.state {
-                State::Waiting { .. } => {}
+                State::Waiting { .. } | State::Deferred { .. } => {}
                 State::Held => {
                     held += 1;
                     let was_delivered = entry.previous != DeliveryId::ZERO;

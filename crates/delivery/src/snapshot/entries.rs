@@ -37,6 +37,10 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
             out.put_u32(requeued.acks);
         }
         State::Held => out.put_u8(3),
+        State::Deferred { later_key } => {
+            out.put_u8(5);
+            out.put_u64(later_key.get());
+        }
         State::Scheduled { due } => {
             out.put_u8(1);
             out.put_u64(due.get());
@@ -107,6 +111,11 @@ fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) 
         // Only a delivery can find a message unreadable.
         3 if previous != DeliveryId::ZERO => State::Held,
         4 if previous != DeliveryId::ZERO => State::Waiting { fell_due: due, requeued: Some(take_requeued(fields)?) },
+        5 => {
+            let may_join_late = previous == DeliveryId::ZERO && !key_hash.is_some();
+            let most = if may_join_late { u64::MAX } else { 0 };
+            State::Deferred { later_key: KeyHash::new(fields.u64_in("later_key", 0, most)?) }
+        }
         found => return Err(SnapshotError::Field { field: "state", found: u64::from(found) }),
     };
     if due != ClusterTime::ZERO && !matches!(state, State::Waiting { .. }) {

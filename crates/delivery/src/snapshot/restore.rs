@@ -85,7 +85,7 @@ impl PathPartition {
                 State::Waiting { .. } if is_first => {
                     heads.push((has_queue.then_some(key), ReadySlot::new(*seq, entry)));
                 }
-                State::Waiting { .. } => {}
+                State::Waiting { .. } | State::Deferred { .. } => {}
                 State::Held => held.push(*seq),
                 State::Scheduled { due } => schedule.push((*due, *seq)),
                 State::Leased(lease) => {

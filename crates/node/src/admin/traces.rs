@@ -134,6 +134,8 @@ fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
         LedgerKind::Dropped(reason) => ("dropped", Some(reason.word())),
         LedgerKind::Redriven => ("redriven", None),
         LedgerKind::Replayed => ("replayed", None),
+        LedgerKind::Rescheduled => ("rescheduled", None),
+        LedgerKind::Postponed => ("postponed", None),
     };
     let detail = match (event.previous.get(), event.detail.as_str()) {
         (0, detail) => detail.to_owned(),

@@ -10,7 +10,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     let code = match refusal {
         Refusal::UnknownTopic => ErrorCode::UnknownTopic,
         Refusal::UnknownPartition { .. } => ErrorCode::UnknownPartition,
-        Refusal::UnknownGroup | Refusal::UnknownMoveTask => ErrorCode::UnknownGroup,
+        Refusal::UnknownGroup | Refusal::UnknownJob | Refusal::UnknownMoveTask => ErrorCode::UnknownGroup,
         Refusal::MoveTaskRunning => ErrorCode::MalformedPayload,
         Refusal::UnknownMember | Refusal::HolderInUse => ErrorCode::UnknownMember,
         Refusal::ApplyVersion { .. } => ErrorCode::UpgradeRequired,

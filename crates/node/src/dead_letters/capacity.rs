@@ -56,7 +56,7 @@ impl Run {
 
     fn free_entries(&self, state: &State) -> Option<u64> {
         let path = self.next_group(state)?;
-        let used = path.partitions[self.found.front()?.partition.index()].passed_over();
+        let used = path.partitions[self.found.front()?.partition.index()].limited_entries();
         Some(u64::from(path.settings.rules().max_passed_over).saturating_sub(used))
     }
 }

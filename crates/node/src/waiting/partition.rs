@@ -70,6 +70,11 @@ impl<'a> PartitionDiagnosis<'a> {
         if deliveries.scheduled() > 0 {
             waits.push(self.wait(WaitReason::Backoff, deliveries.next_retry()));
         }
+        if let Some(at) = deliveries.next_deferred()
+            && next_delayed.is_none_or(|other| at < other || self.is_due(other))
+        {
+            waits.push(self.wait(WaitReason::Delayed, Some(at.seq)));
+        }
         // If the scan has found no delayed message, one may still be the only kind left.
         if next_delayed.map_or(waits.is_empty(), |at| !self.is_due(at)) {
             waits.push(self.wait(WaitReason::Delayed, next_delayed.map(|at| at.seq)));
@@ -124,9 +129,9 @@ impl<'a> PartitionDiagnosis<'a> {
             Some(MessageState::Scheduled { .. }) => Some(WaitReason::Backoff),
             Some(MessageState::Held) => Some(WaitReason::Unreadable),
             Some(MessageState::Waiting { .. }) => None,
-            None => {
-                let due = self.stored.schedule.due_of(seq)?;
-                (!self.is_due(DuePosition { due, seq })).then_some(WaitReason::Delayed)
+            Some(MessageState::Deferred { .. }) | None => {
+                let due = self.deliveries.delayed_until(seq, self.stored.schedule.due_of(seq), self.state.now());
+                due.map(|_| WaitReason::Delayed)
             }
         }
     }

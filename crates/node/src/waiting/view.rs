@@ -105,6 +105,10 @@ impl Awaited {
         };
 
         let deliveries = &path.partitions[number];
+        if let Some(due) = deliveries.deferred_until(seq) {
+            return timed(" is due in ", state.time.after_ms(due.since_ms(state.now().delay)));
+        }
+
         match deliveries.lease_of(seq).map(|entry| &entry.state) {
             Some(MessageState::Leased(lease)) => {
                 let member = Some(deliveries.granted(lease).member);
@@ -112,7 +116,9 @@ impl Awaited {
             }
             Some(MessageState::Scheduled { due }) => timed(" is retried in ", *due),
             Some(MessageState::Held) => untimed(" is unreadable"),
-            Some(MessageState::Waiting { .. }) => untimed(" is waiting to be delivered"),
+            Some(MessageState::Waiting { .. } | MessageState::Deferred { .. }) => {
+                untimed(" is waiting to be delivered")
+            }
             None => match state.topics[&path.topic].partitions[number].schedule.due_of(seq) {
                 Some(due) if wait.reason == WaitReason::Delayed => {
                     timed(" is due in ", state.time.after_ms(due.since_ms(state.now().delay)))

@@ -190,6 +190,7 @@ fn to_response(outcome: Outcome, state: &State, connection: ConnectionId) -> Res
         | Outcome::Fed { .. }
         | Outcome::Moved { .. }
         | Outcome::Letters(_)
+        | Outcome::Job { .. }
         | Outcome::Changed => Ok(Response::Heartbeat),
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
     if state.missed_ms > missed_before_ms {
         state.keep_due_after_outage();
     }
-    if gap_ms > 0 {
+    if gap_ms > 0 || state.missed_ms > missed_before_ms {
         state.retime_all();
     }
     BatchTime { time, gap_ms, wall: stamp.wall }

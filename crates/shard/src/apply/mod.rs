@@ -8,6 +8,7 @@ mod attach;
 mod capacity;
 mod change_defaults;
 mod change_group;
+mod change_job;
 mod change_topic;
 mod change_user;
 mod create_group;
@@ -205,6 +206,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Trim(trim) => trim::apply(state, trim, effects),
         Command::Redrive(redrive) => redrive::apply(state, &redrive, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
+        Command::ChangeJob(change) => change_job::apply(state, &change, effects).unwrap_or_else(Outcome::Refused),
         Command::ChangeTopic(change) => change_topic::apply(state, &change, effects),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::SetPaused(command) => set_paused::apply(state, command, effects).unwrap_or_else(Outcome::Refused),

@@ -1,13 +1,13 @@
-//! `Settle`: acks, nacks, dead-letters, releases or extends deliveries, each identified by its delivery id (P6, wire rule 3).
+//! `Settle`: acks, nacks, dead-letters, releases, postpones or extends deliveries, each identified by its delivery id (P6, wire rule 3).
 
-use super::ends;
 use super::record::{Happened, record};
+use super::{change_job, ends};
 use crate::command::{Settle, SettleItem, SettleKind};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::state::State;
-use mortarmq_delivery::{PathRules, Settle as Action, SettleError, Settled};
+use mortarmq_delivery::{Delay, PathRules, Settle as Action, SettleError, Settled};
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, Seq};
 
 pub(super) fn apply(state: &mut State, settle: Settle, effects: &mut Vec<Effect>) -> Outcome {
@@ -34,6 +34,9 @@ fn apply_item(
     codes: &mut Vec<SettleCode>,
     effects: &mut Vec<Effect>,
 ) {
+    let is_postponed = matches!(item.kind, SettleKind::Postpone { delay_ms: 1.. });
+    let deferrals_max = if is_postponed { change_job::deferrals_max(state) } else { 0 };
+
     let now = state.now();
     let path = &state.paths[&id];
     let is_dead_letter = state.topics[&path.topic].holds_dead_letters();
@@ -49,15 +52,19 @@ fn apply_item(
         codes.extend((0..item.count).map(|_| SettleCode::Unknown));
         return;
     };
-    let how = action(&item.kind, ack, is_dead_letter);
+    let how = action(&item.kind, ack, is_dead_letter, deferrals_max);
     let mut ended = Vec::new();
     let mut extended = Vec::new();
+    let mut postponed = Vec::new();
     for place in 0..u64::from(item.count) {
         let seq = Seq::new(item.first_seq.get().wrapping_add(place));
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
         let result = partition.settle(seq, delivery, how, &rules, now, &mut ended);
         if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && result == Ok(Settled::Done) {
             extended.push((seq, delivery));
+        }
+        if is_postponed && result == Ok(Settled::Done) && partition.lease_of(seq).is_some() {
+            postponed.push(seq);
         }
         codes.push(match result {
             Ok(Settled::Done) => SettleCode::Done,
@@ -76,6 +83,11 @@ fn apply_item(
     ends::book(state, id, item.partition, &ended, detail, effects);
     if !extended.is_empty() {
         record_extended(state, id, item.partition, extended, effects);
+    }
+    if let SettleKind::Postpone { delay_ms } = item.kind {
+        let detail = change_job::due_in(delay_ms);
+        let happened = postponed.into_iter().map(|seq| change_job::deferred(LedgerKind::Postponed, seq, &detail));
+        record(state, id, item.partition, happened, effects);
     }
     if matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
         effects.push(Effect::PathMoved(id));
@@ -102,7 +114,7 @@ pub(super) fn record_extended(
     record(state, id, partition, happened, effects);
 }
 
-fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool) -> Action {
+fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, deferrals_max: u64) -> Action {
     match kind {
         SettleKind::Ack => ack,
         SettleKind::Nack { delay_ms, .. } => Action::Nack { delay_ms: *delay_ms },
@@ -110,7 +122,8 @@ fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool) -> Action {
         // A message of a dead-letter topic is not dead-lettered again: it is nacked and redelivered.
         SettleKind::DeadLetter { .. } if is_dead_letter => Action::Nack { delay_ms: 0 },
         SettleKind::DeadLetter { .. } => Action::DeadLetter,
-        SettleKind::Release => Action::Release,
+        SettleKind::Release | SettleKind::Postpone { delay_ms: 0 } => Action::Release,
+        SettleKind::Postpone { delay_ms } => Action::Postpone(Delay { ms: *delay_ms, deferrals_max }),
         SettleKind::Extend | SettleKind::ExtendFor { .. } => Action::Extend,
         SettleKind::Hold { .. } => Action::Hold,
         SettleKind::Resume => Action::Resume,

@@ -14,7 +14,7 @@ use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::retention::TrimPace;
 use crate::state::{State, topic_of};
-use mortarmq_delivery::Ended;
+use mortarmq_delivery::{DuePosition, Ended};
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) -> Outcome {
@@ -94,7 +94,8 @@ fn raise(
 ) {
     let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
     let found = topic.partition_mut(partition.index()).expect("looked up by the caller");
-    let (mut first_seq, mut gone) = (below, 0);
+    let mut first_seq = below;
+    let mut gone = Vec::new();
     while let Some(at) = found.schedule.first_among(Seq::ZERO..below) {
         if *steps == 0 {
             first_seq = at.seq;
@@ -103,15 +104,34 @@ fn raise(
         *steps -= 1;
         found.schedule.forget(at);
         state.delayed -= 1;
-        gone += 1;
+        gone.push(at);
     }
     let is_raised = first_seq > found.kept.first_seq;
     if is_raised {
         found.kept.raise_to(first_seq, found.last_seq, found.bytes);
     }
-    topic.delayed -= gone;
+    topic.delayed -= gone.len() as u64;
+    if !gone.is_empty() {
+        forget_withdrawn(state, id, partition, &gone);
+    }
     state.retime_delays(id, partition);
     if is_raised {
         let_go(state, id, partition, effects);
+    }
+}
+
+/// Lets the groups forget the canceled and rescheduled messages that have left the schedule.
+fn forget_withdrawn(state: &mut State, topic: TopicIncarnation, partition: Partition, gone: &[DuePosition]) {
+    let paths: Vec<PathId> = state.topics[&topic].paths.values().copied().collect();
+    for id in paths {
+        if state.paths[&id].partitions[partition.index()].withdrawn_after(DuePosition::default()) == 0 {
+            continue;
+        }
+
+        let own = state.path_mut(id).expect("invariant 1: a topic's groups exist").partitions.make(partition.index());
+        for at in gone {
+            own.forget_withdrawn(*at);
+        }
+        state.retime(id, partition);
     }
 }

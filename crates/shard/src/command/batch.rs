@@ -58,6 +58,7 @@ pub(super) const KIND_TRANSACTION: u8 = 34;
 pub(super) const KIND_END_REVOCATION: u8 = 35;
 pub(super) const KIND_SET_CLUSTER_ID: u8 = 36;
 pub(super) const KIND_OWNER: u8 = 40;
+pub(super) const KIND_CHANGE_JOB: u8 = 41;
 pub(super) const KIND_SET_PAUSED: u8 = 44;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;

@@ -1,15 +1,16 @@
 //! Encoding and decoding of commands. Decoding checks every length and range and never panics.
 
 use super::batch::{
-    KIND_ATTACH, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC, KIND_CHANGE_USER,
-    KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION,
-    KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_END_REVOCATION,
-    KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
-    KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID,
-    KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM,
-    close_command, open_command,
+    KIND_ATTACH, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_JOB, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC,
+    KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
+    KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER,
+    KIND_END_MOVE, KIND_END_REVOCATION, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH,
+    KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER,
+    KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE,
+    KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
+use super::job::ChangeJob;
 use super::pause::SetPaused;
 use super::settle::{get_settle, put_settle};
 use super::transaction::get_transaction;
@@ -87,6 +88,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             out.put_u64(trim.below.get());
         }),
         Command::Redrive(redrive) => framed(out, KIND_REDRIVE, |out| dead_letters::put_redrive(out, redrive)),
+        Command::ChangeJob(change) => framed(out, KIND_CHANGE_JOB, |out| change.encode(out)),
         Command::DropDead(drop) => framed(out, KIND_DROP_DEAD, |out| dead_letters::put_drop_dead(out, drop)),
         Command::ChangeTopic(change) => framed(out, KIND_CHANGE_TOPIC, |out| {
             out.put_u64(change.topic.get());
@@ -168,6 +170,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
             below: Seq::new(fields.u64()?),
         }),
         KIND_REDRIVE => Command::Redrive(dead_letters::get_redrive(&mut fields)?),
+        KIND_CHANGE_JOB => Command::ChangeJob(ChangeJob::decode(&mut fields)?),
         KIND_DROP_DEAD => Command::DropDead(dead_letters::get_drop_dead(&mut fields)?),
         KIND_CHANGE_TOPIC => {
             Command::ChangeTopic(ChangeTopic { topic: fields.topic()?, settings: get_settings(&mut fields)? })

@@ -9,6 +9,7 @@ mod catalog;
 pub mod codec;
 pub mod dead_letters;
 mod deliver;
+mod job;
 mod links;
 mod move_tasks;
 mod owner;
@@ -29,6 +30,7 @@ pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
+pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
@@ -94,6 +96,8 @@ pub enum Command {
     Redrive(Redrive),
     /// Drops individual dead letters.
     DropDead(DropDead),
+    /// Cancels or reschedules one message.
+    ChangeJob(ChangeJob),
     /// Changes a topic's settings or adds partitions.
     ChangeTopic(ChangeTopic),
     /// Changes a group's settings.
@@ -199,6 +203,12 @@ impl Command {
             Self::SetClusterId(_) | Self::SetPaused(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
             Self::PublishBatch(batch) if batch.records.iter().any(|record| record.alternate_key.is_some()) => 3,
+            Self::ChangeJob(_) => 3,
+            Self::Settle(settle)
+                if settle.items.iter().any(|item| matches!(item.kind, SettleKind::Postpone { .. })) =>
+            {
+                3
+            }
             Self::JoinGroup(join) if join.settings.is_exclusive() => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
@@ -236,6 +246,7 @@ impl Command {
             | Self::CreateGroup(_)
             | Self::SetPaused(_)
             | Self::Attach { .. }
+            | Self::ChangeJob(_)
             | Self::StartMove(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,

@@ -71,6 +71,11 @@ pub enum SettleKind {
         /// At most [`LEASE_MAX_MS`](crate::settings::LEASE_MAX_MS). For a live delivery, 0 is a nack without backoff.
         for_ms: u32,
     },
+    /// Releases the message, and delivers it again after a delay. Needs apply version 3.
+    Postpone {
+        /// The delay; 0 is a plain release.
+        delay_ms: u64,
+    },
 }
 
 impl SettleKind {
@@ -115,6 +120,10 @@ pub(super) fn put_settle(out: &mut BytesMut, settle: &Settle) {
                 out.put_u8(10);
                 out.put_u32(*for_ms);
             }
+            SettleKind::Postpone { delay_ms } => {
+                out.put_u8(11);
+                out.put_u64(*delay_ms);
+            }
         }
     }
 }
@@ -142,6 +151,7 @@ pub(super) fn get_settle(fields: &mut Fields) -> Result<Settle, CommandError> {
                 8 => SettleKind::AckMessage,
                 9 => SettleKind::AckHidden,
                 10 => SettleKind::Hide { for_ms: fields.lease_ms()? },
+                11 => SettleKind::Postpone { delay_ms: fields.u64()? },
                 found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
             },
         };

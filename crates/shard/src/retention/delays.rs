@@ -2,12 +2,12 @@
 //!
 //! A delayed message ages from its due time, unless nobody will receive it: every group has dropped it, or its TTL ends first.
 //! That can change while it waits, so the marks record only when it was stored. The schedule supplies its due time, and
-//! [`DueTimes`] does after it has left the schedule.
+//! [`DueTimes`] does after it has left the schedule. A rescheduled or postponed message ages from its new due time, until it is settled.
 //!
 //! # Invariants
 //! 1. [`DueTimes`] ascend in sequence and in time, and there are at most [`DUE_TIMES_MAX`].
 
-use mortarmq_delivery::{Delayed, DuePosition};
+use mortarmq_delivery::{Delayed, DuePosition, PathPartition, Phase};
 use mortarmq_types::{ClusterTime, Seq, TopicIncarnation};
 
 use super::Stop;
@@ -49,7 +49,7 @@ impl State {
         unscheduled.into_iter().chain(scheduled).fold(below, Seq::min)
     }
 
-    /// The lowest scheduled message that is due after `cutoff` and can still be received.
+    /// The lowest scheduled or deferred message that is due after `cutoff` and can still be received.
     pub(super) fn first_due_after(
         &self,
         topic: &Topic,
@@ -58,9 +58,32 @@ impl State {
         now: ClusterTime,
     ) -> Option<Stop> {
         let scheduled = topic.partitions[number].schedule.messages_from(self.awaited_from(topic, number));
-        let holds = |message: &Delayed| self.due_time(message) > cutoff && !self.expires_first(message, now);
+        let groups = || topic.paths.values().map(|id| &self.paths[id].partitions[number]);
+        let is_awaited = |at| topic.paths.is_empty() || groups().any(|own| own.follows_schedule(at));
+        let holds = |message: &Delayed| {
+            self.due_time(message) > cutoff && !self.expires_first(message, now) && is_awaited(message.at)
+        };
 
-        Stop::find(scheduled.map(|message| (message.at.seq, holds(&message))))
+        let first = Stop::find(scheduled.map(|message| (message.at.seq, holds(&message))));
+        groups()
+            .filter_map(|own| self.first_deferred_after(own, cutoff, now))
+            .chain(first)
+            .min_by_key(|stop| stop.seq())
+    }
+
+    /// The same among one group's deferrals. A redriven message holds nothing, because it is read from its dead letter.
+    fn first_deferred_after(&self, own: &PathPartition, cutoff: ClusterTime, now: ClusterTime) -> Option<Stop> {
+        let holds = |seq: Seq, phase: Phase| {
+            let due_ms = match phase {
+                Phase::Pending { due, .. } => due.get().saturating_sub(self.missed_ms).max(now.get()),
+                Phase::Ended { at } => at.get(),
+            };
+            let expires_at_ms = own.lease_of(seq).map_or(0, |entry| entry.expires_at_ms);
+            let expires_first = (1..=due_ms.max(now.get())).contains(&expires_at_ms);
+            due_ms > cutoff.get() && !expires_first && own.source_of(seq).is_none()
+        };
+
+        Stop::find(own.deferrals(own.kept_from()..Seq::MAX).map(|(seq, phase)| (seq, holds(seq, phase))))
     }
 
     /// Whether a message's TTL ends before it can be delivered.

@@ -102,7 +102,11 @@ impl State {
         for (number, partition) in path.partitions.made() {
             let place = (id, Partition::from_index(number));
             let due = self.timers.time(path.topic, place);
-            assert_eq!(due, partition.next_due(self.gaps_ms), "invariant 5: {place:?}");
+            assert_eq!(
+                due,
+                super::derive::next_timer(partition, self.gaps_ms, self.missed_ms),
+                "invariant 5: {place:?}"
+            );
         }
     }
 

@@ -2,7 +2,8 @@
 
 use super::{State, topic_of};
 use crate::catalog::Listing;
-use mortarmq_types::{Partition, PathId, TopicIncarnation};
+use mortarmq_delivery::PathPartition;
+use mortarmq_types::{ClusterTime, Partition, PathId, TopicIncarnation};
 use std::sync::Arc;
 
 impl State {
@@ -14,7 +15,7 @@ impl State {
         let Some(path) = self.paths.get_mut(&path) else { return };
         let Some(partition) = path.partitions.get(number) else { return };
         let (topic, now) = (path.topic, partition.kept_entries());
-        self.timers.set(topic, place, partition.next_due(self.gaps_ms));
+        self.timers.set(topic, place, next_timer(partition, self.gaps_ms, self.missed_ms));
         self.entries.run_ages.set(topic, place, partition.oldest_run());
         let before = path.partitions.count(number, now);
         self.entries.count_paths(topic, before, now);
@@ -113,4 +114,13 @@ impl State {
             }
         }
     }
+}
+
+/// The cluster time at which a group next has work in a partition.
+pub(super) fn next_timer(partition: &PathPartition, gaps_ms: u64, missed_ms: u64) -> Option<ClusterTime> {
+    let other = partition.next_due(gaps_ms);
+    let Some(deferred) = partition.next_deferred() else { return other };
+
+    let due = ClusterTime::new(deferred.due.get().saturating_sub(missed_ms));
+    Some(other.map_or(due, |other| other.min(due)))
 }

@@ -139,6 +139,10 @@ impl MessageIndex for IndexView<'_> {
         self.schedule.due_of(seq)
     }
 
+    fn scheduled_fact(&self, seq: Seq) -> Option<MessageMeta> {
+        self.schedule.get(seq).map(|delayed| delayed.fact)
+    }
+
     fn next_delayed(&self, after: DuePosition) -> Option<Delayed> {
         self.schedule.next_after(after)
     }

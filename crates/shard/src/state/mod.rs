@@ -338,7 +338,7 @@ impl PartitionState {
         lowest.fold(path.position(), Seq::min)
     }
 
-    /// The number of scheduled messages still ahead of a group: unsettled, and not yet due for it.
+    /// The number of scheduled and deferred messages still ahead of a group: unsettled, and not yet due for it.
     #[must_use]
     pub fn delayed(&self, path: &PathPartition) -> u64 {
         self.delayed_after(path, path.due_position())
@@ -346,9 +346,9 @@ impl PartitionState {
 
     fn delayed_after(&self, path: &PathPartition, after: DuePosition) -> u64 {
         if self.schedule.lowest().is_none_or(|lowest| path.due_start() <= lowest) {
-            return self.schedule.count_after(after) as u64;
+            return self.schedule.count_after(after) as u64 - path.withdrawn_after(after) + path.deferred();
         }
-        self.schedule.places_after(after).filter(|at| at.seq >= path.due_start()).count() as u64
+        self.schedule.places_after(after).filter(|at| path.is_delayed(at.due, at.seq)).count() as u64 + path.deferred()
     }
 }
 

@@ -50,10 +50,10 @@ pub(crate) fn statuses(
 pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<ClusterTime>) -> &'static str {
     match path.lease_of(seq).map(|entry| &entry.state) {
         Some(Standing::Waiting { .. }) => "pending",
-        Some(Standing::Scheduled { .. }) => "scheduled",
+        Some(Standing::Scheduled { .. } | Standing::Deferred { .. }) => "scheduled",
         Some(Standing::Leased(_)) => "leased",
         Some(Standing::Held) => "unreadable",
-        None if due.is_some_and(|due| path.is_delayed(due, seq)) => "scheduled",
+        None if due.is_some_and(|due| path.is_delayed(due, seq)) || path.deferred_until(seq).is_some() => "scheduled",
         None if path.owes(seq, due) => "pending",
         None if seq < path.start() => "not_owed",
         None => "acked",

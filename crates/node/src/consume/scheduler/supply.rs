@@ -105,7 +105,9 @@ impl Node {
 
         if settled > 0 {
             // A settle may free capacity under a limit, or unblock the later messages of its key for one consumer.
-            let waiting = own.passed_over().saturating_sub(own.in_flight() + own.scheduled() + own.unreadable());
+            let waiting = own
+                .passed_over()
+                .saturating_sub(own.in_flight() + own.scheduled() + own.deferred_entries() + own.unreadable());
             let unblocked = waiting + u64::from(!may_offer);
             messages += unblocked;
             consumers += unblocked.min(settled);

@@ -148,6 +148,7 @@ fn handle(rig: &mut Rig, record: &mut Record, salt: u64) -> Result<(), Crashed> 
             | SettleKind::ExtendFor { .. }
             | SettleKind::AckMessage
             | SettleKind::AckHidden
+            | SettleKind::Postpone { .. }
             | SettleKind::Hide { .. } => {
                 unreachable!("a wire client never sends this")
             }

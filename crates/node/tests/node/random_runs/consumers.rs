@@ -219,6 +219,7 @@ impl RandomRun {
                 | SettleKind::ExtendFor { .. }
                 | SettleKind::AckMessage
                 | SettleKind::AckHidden
+                | SettleKind::Postpone { .. }
                 | SettleKind::Hide { .. } => {
                     unreachable!("a wire client never sends this")
                 }
@@ -474,6 +475,7 @@ impl RandomRun {
                 | SettleKind::ExtendFor { .. }
                 | SettleKind::AckMessage
                 | SettleKind::AckHidden
+                | SettleKind::Postpone { .. }
                 | SettleKind::Hide { .. } => {
                     unreachable!("a wire client never sends this")
                 }

@@ -61,7 +61,10 @@ impl Waiter<'_> {
                 let has_timer = |due| state.next_due().is_some_and(|timer| timer <= due);
                 matches!(named, Some(MessageState::Scheduled { due }) if has_timer(*due))
             }
-            WaitReason::Delayed => wait.seq.and_then(|seq| self.stored.schedule.due_of(seq)) > Some(state.now().delay),
+            WaitReason::Delayed => {
+                let due = |seq| self.deliveries.deferred_until(seq).or_else(|| self.stored.schedule.due_of(seq));
+                wait.seq.and_then(due) > Some(state.now().delay)
+            }
             WaitReason::Leased => matches!(named, Some(MessageState::Leased(_))),
             // The leader is idle, and this consumer is connected and asks for messages.
             WaitReason::Disk
@@ -97,7 +100,9 @@ impl Waiter<'_> {
         let now = self.node.shard().state().now().delay;
         let is_new = |seq: &Seq| {
             let is_offered = self.deliveries.lease_of(*seq).is_some() || self.deliveries.is_packed(*seq);
-            !is_offered && self.deliveries.owes(*seq, None) && self.stored.schedule.due_of(*seq) <= Some(now)
+            let is_due =
+                self.stored.schedule.due_of(*seq) <= Some(now) && self.deliveries.deferred_until(*seq).is_none();
+            !is_offered && self.deliveries.owes(*seq, None) && is_due
         };
         let mut backlog = (self.deliveries.position().get()..=self.stored.last_seq.get()).map(Seq::new);
         heads.into_values().flatten().next().or_else(|| backlog.find(is_new))

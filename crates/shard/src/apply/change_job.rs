@@ -1,0 +1,131 @@
+//! `ChangeJob`: cancels or reschedules one message in one group. Other groups and links are unaffected.
+
+use mortarmq_delivery::admin::redrive::MARKS_MAX;
+use mortarmq_delivery::{Delay, JobStatus, Now, PathPartition, Refused};
+use mortarmq_types::{
+    Attempt, ClusterTime, DeliveryId, DropReason, MemberId, Partition, PathId, Seq, TopicIncarnation,
+};
+
+use super::record::{Happened, record};
+use super::{capacity, drop_dead, queue};
+use crate::command::{ChangeJob, JobAction};
+use crate::effect::Effect;
+use crate::ledger::LedgerKind;
+use crate::outcome::{JobCode, Outcome, Refusal};
+use crate::queue::QUEUE_GROUP;
+use crate::settings::SettingsPatch;
+use crate::state::State;
+
+impl State {
+    /// The status of one message in one group. A missing group `default` counts as if it had just been created.
+    ///
+    /// # Errors
+    /// If the topic, the partition or the group does not exist, or the message was never enqueued for the group.
+    pub fn job(
+        &self,
+        topic: TopicIncarnation,
+        group: &str,
+        partition: Partition,
+        seq: Seq,
+        now: ClusterTime,
+    ) -> Result<JobStatus, Refusal> {
+        let topic = self.topics.get(&topic).ok_or(Refusal::UnknownTopic)?;
+        let Some(stored) = topic.partitions.get(partition.index()) else {
+            let partitions = u16::try_from(topic.partitions.len()).unwrap_or(u16::MAX);
+            return Err(Refusal::UnknownPartition { requested: partition, partitions });
+        };
+
+        let own = match topic.paths.get(group) {
+            Some(id) => &self.paths[id].partitions[partition.index()],
+            None if group == QUEUE_GROUP => &PathPartition::new(stored.kept.first_seq),
+            None => return Err(Refusal::UnknownGroup),
+        };
+        if seq < own.start() || seq > stored.last_seq {
+            return Err(Refusal::UnknownJob);
+        }
+
+        let cluster = now.max(self.time);
+        Ok(own.job(seq, &stored.facts(), Now { cluster, delay: self.delay_time(cluster), ..self.now() }))
+    }
+}
+
+pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
+    let status = |state: &State| state.job(change.topic, &change.group, change.partition, change.seq, state.time);
+    let before = status(state)?;
+    if !state.topics[&change.topic].paths.contains_key(&change.group) {
+        queue::add_queue(state, change.topic, SettingsPatch::default())?;
+    }
+
+    let id = state.topics[&change.topic].paths[&change.group];
+    if state.paths[&id].partitions[change.partition.index()].remembers_request(change.request_id) {
+        return Ok(Outcome::Job { code: JobCode::Again, status: before });
+    }
+
+    match change_message(state, id, change, effects) {
+        Ok(()) => Ok(Outcome::Job { code: JobCode::Done, status: status(state)? }),
+        Err(Refused::Leased | Refused::Settled | Refused::Unsettled) => {
+            Ok(Outcome::Job { code: JobCode::Conflict, status: before })
+        }
+        Err(Refused::Unknown) => Err(Refusal::UnknownJob),
+        Err(Refused::Moving) => Err(Refusal::MoveUnderWay),
+        Err(Refused::Full) => Err(reached_limit(state, change)),
+    }
+}
+
+/// The number of deferrals that a group may have in a partition, after evicting what can make space for one.
+pub(super) fn deferrals_max(state: &mut State) -> u64 {
+    capacity::make(state, 1);
+    if state.has_room() { state.defaults().max_delayed_per_partition } else { 0 }
+}
+
+/// The ledger's text for a new due time.
+pub(super) fn due_in(delay_ms: u64) -> String {
+    format!("due in {delay_ms} ms")
+}
+
+/// The ledger entry for a new due time.
+pub(super) const fn deferred(kind: LedgerKind, seq: Seq, detail: &str) -> Happened<'_> {
+    let none = DeliveryId::ZERO;
+    Happened { kind, seq, delivery_id: none, attempt: Attempt::ZERO, member: MemberId::ZERO, previous: none, detail }
+}
+
+fn change_message(state: &mut State, id: PathId, change: &ChangeJob, effects: &mut Vec<Effect>) -> Result<(), Refused> {
+    let delay = match change.action {
+        JobAction::Cancel => None,
+        JobAction::Reschedule { delay_ms } => Some(Delay { ms: delay_ms, deferrals_max: deferrals_max(state) }),
+    };
+    let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
+
+    let now = state.now();
+    let number = change.partition.index();
+    let rules = state.rules(&state.paths[&id], number);
+    let index = state.topics[&change.topic].partitions[number].facts();
+    let own = state.paths.get_mut(&id).expect("looked up by the caller").partitions.make(number);
+
+    let happened = if let Some(delay) = delay {
+        own.reschedule(change.seq, delay, &rules, &index, now)?;
+        deferred(LedgerKind::Rescheduled, change.seq, &detail)
+    } else {
+        let previous = own.cancel(change.seq, &index, now)?;
+        drop_dead::happened(change.seq, previous, DropReason::Canceled, "")
+    };
+    own.remember_request(change.request_id);
+
+    state.retime(id, change.partition);
+    record(state, id, change.partition, std::iter::once(happened), effects);
+    effects.push(Effect::PathMoved(id));
+    Ok(())
+}
+
+fn reached_limit(state: &State, change: &ChangeJob) -> Refusal {
+    let defaults = state.defaults();
+    match change.action {
+        JobAction::Cancel => {
+            Refusal::CatalogQuota { what: "canceled jobs in a group's backlog, per partition", limit: MARKS_MAX }
+        }
+        JobAction::Reschedule { .. } if state.has_room() => {
+            Refusal::DelayedFull { partition: change.partition, limit: defaults.max_delayed_per_partition }
+        }
+        JobAction::Reschedule { .. } => Refusal::DelayQuota { limit: defaults.state_entries_max },
+    }
+}
