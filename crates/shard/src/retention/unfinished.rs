@@ -93,7 +93,8 @@ impl State {
             skipped.map(|it| (it.at.seq, path.is_delayed(it.at.due, it.at.seq) && !self.expires_first(&it, now)));
         let delayed = if path.delayed() == 0 { None } else { Stop::find(skipped) };
 
-        let expires = |seq: Seq| schedule.get(seq).is_some_and(|it| self.expires_first(&it, now));
+        let expires =
+            |seq: Seq| schedule.get(seq).is_some_and(|it| self.expires_first(&it, now) && !path.has_withdrawn(it.at));
         let ahead = (path.position().get()..=partition.last_seq.get()).map(Seq::new);
         let new = Stop::find(ahead.map(|seq| (seq, path.owes(seq, None) && !expires(seq))));
 

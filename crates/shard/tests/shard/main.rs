@@ -2,6 +2,7 @@
 
 mod any_command;
 mod contract;
+mod jobs;
 mod memory;
 mod passing;
 mod random;

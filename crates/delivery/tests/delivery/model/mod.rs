@@ -3,6 +3,7 @@
 //!
 //! A failure prints the shortest failing history found. `PROPTEST_RNG_SEED=N` tries other histories.
 
+mod jobs;
 mod moves;
 mod naive;
 mod turns;
@@ -11,7 +12,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex,
+    Delay, Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex,
     MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle, SettleError, Settled,
     State, Visibility,
 };
@@ -78,6 +79,10 @@ enum Command {
     Trim {
         below: u64,
         budget: u32,
+    },
+    ChangeJob {
+        which: u64,
+        delay: Option<Delay>,
     },
     Restore,
     /// Turns on requeueing, and makes the pulls of member 0 visibility timeouts in batches by key.
@@ -231,6 +236,7 @@ impl Pair<'_> {
                 self.compare_moved(*budget, real, &moved, &ended);
             }
             Command::Trim { below, budget } => self.trim(*below, *budget),
+            Command::ChangeJob { which, delay } => self.change_job(*which, *delay),
             Command::Restore => self.restore(),
             Command::Upgrade => self.rules.queue_end = Some(Seq::new(self.model.last_seq() + 1)),
         }
@@ -424,6 +430,7 @@ impl Pair<'_> {
             Settle::Nack { .. } => "nack",
             Settle::DeadLetter => "dead letter",
             Settle::Release => "release",
+            Settle::Postpone(_) => "postpone",
             Settle::Extend => "extend",
             Settle::Hold => "hold",
             Settle::Resume => "resume",
@@ -445,6 +452,7 @@ impl Pair<'_> {
         let (real, model) = (&self.real, &self.model);
         let last_seq = Seq::new(model.last_seq());
         real.check(last_seq);
+        self.compare_jobs();
         let passed = model.passed();
         assert_eq!((real.position().get(), real.replay_end().get()), (model.position, model.replay_end));
         assert_eq!((real.kept_from().get(), real.due_start().get()), (model.kept_from, model.due_start));
@@ -516,7 +524,9 @@ impl Pair<'_> {
         let behind = entry.requeued().map_or(0, |requeued| seq + u64::from(requeued.distance.get()));
         assert_eq!(behind, message.behind, "message {seq}");
         match (&entry.state, message.status) {
-            (State::Waiting { .. }, Status::Waiting) | (State::Held, Status::Held) => {}
+            (State::Waiting { .. }, Status::Waiting)
+            | (State::Held, Status::Held)
+            | (State::Deferred { .. }, Status::Deferred) => {}
             (State::Scheduled { due }, Status::Scheduled(model_due)) => assert_eq!(due.get(), model_due),
             (State::Leased(lease), Status::Leased) => {
                 let delivery = message.deliveries.last().unwrap();
@@ -539,6 +549,7 @@ impl Pair<'_> {
             Command::Restore => "packed: restored".to_owned(),
             Command::Settle { .. } => "packed: settle".to_owned(),
             Command::EndMember { .. } => "packed: member ends".to_owned(),
+            Command::ChangeJob { .. } => "packed: job".to_owned(),
             Command::Trim { .. } => "packed: trim".to_owned(),
             Command::Publish { .. } | Command::Lease { .. } | Command::Pass { .. } | Command::PassToNextDue => return,
             Command::EndDue { .. } | Command::SetMaxAttempts { .. } | Command::GoOn { .. } | Command::Upgrade => return,
@@ -650,12 +661,21 @@ fn rules() -> impl Strategy<Value = PathRules> {
 #[test]
 fn delivery_does_what_the_naive_model_does() {
     // Goal: P4 to P9 in one partition, whatever the order of commands. Method: 32,000 random histories of 30 to 90 commands.
-    let mut config = Config { cases: 32_000, failure_persistence: None, ..Config::default() };
+    let config = Config { cases: 32_000, ..Config::default() };
+    let seen = run_histories(config, command()).unwrap_or_else(|failure| panic!("{failure}"));
+    for what in REACHED {
+        assert!(seen.get(*what).is_some_and(|times| *times >= 50), "the histories hardly reach {what:?}: {seen:#?}");
+    }
+}
+
+/// Returns how often each case occurred, or the shortest failing history.
+fn run_histories(mut config: Config, command: impl Strategy<Value = Command>) -> Result<BTreeMap<String, u64>, String> {
+    config.failure_persistence = None;
     if config.rng_seed == RngSeed::Random {
         config.rng_seed = RngSeed::Fixed(7188);
     }
     let seen = std::cell::RefCell::new(BTreeMap::new());
-    let history = (1_u64..4, rules(), vec(command(), 30..90));
+    let history = (1_u64..4, rules(), vec(command, 30..90));
     let verdict = TestRunner::new(config).run(&history, |(start, rules, commands)| {
         let mut pair = Pair {
             real: PathPartition::new(Seq::new(start)),
@@ -674,13 +694,8 @@ fn delivery_does_what_the_naive_model_does() {
         }
         Ok(())
     });
-    if let Err(failure) = verdict {
-        panic!("{failure}");
-    }
-    let seen = seen.into_inner();
-    for what in REACHED {
-        assert!(seen.get(*what).is_some_and(|times| *times >= 50), "the histories hardly reach {what:?}: {seen:#?}");
-    }
+    verdict.map_err(|failure| failure.to_string())?;
+    Ok(seen.into_inner())
 }
 
 /// Cases that the histories must reach often for the comparison to be meaningful.

@@ -3,6 +3,7 @@
 use mortarmq_delivery::{End, Ended, Fate};
 use mortarmq_types::{Cause, DropReason};
 
+use crate::model::jobs::Job;
 use crate::model::naive::{Model, Moving, Status};
 
 impl Model {
@@ -60,7 +61,8 @@ impl Model {
             let is_skipped = (self.due_start..position).contains(&seq) && self.stands(seq);
             let status = self.message(seq).status;
             let is_above = (position..self.replay_end).contains(&seq);
-            let is_mark = is_above && status.is_settled();
+            let is_deferred = self.message(seq).job.was_deferred && !self.is_offered(seq);
+            let is_mark = seq >= position && (status.is_settled() || is_deferred);
             let is_offered = seq >= self.start && self.is_offered(seq);
             let cost = u32::from(is_skipped) + u32::from(is_mark) + u32::from(is_offered) * (1 + u32::from(is_above));
             *budget = match budget.checked_sub(cost) {
@@ -81,8 +83,8 @@ impl Model {
         moved
     }
 
-    fn is_offered(&self, seq: u64) -> bool {
-        self.passed().contains(&seq)
+    pub(crate) fn is_offered(&self, seq: u64) -> bool {
+        (self.start..self.replay_end).contains(&seq) && seq <= self.last_seq() && self.message(seq).status.is_passed()
     }
 
     fn go_forwards(
@@ -115,6 +117,8 @@ impl Model {
                 }
                 *budget -= 1;
             } else {
+                let Some(left) = budget.checked_sub(self.message(seq).job.was_deferred.into()) else { return false };
+                *budget = left;
                 self.drop_message(seq, reason, moved);
             }
             self.position += 1;
@@ -186,7 +190,9 @@ impl Model {
     }
 
     fn replay(&mut self, seq: u64, moved: &mut Vec<(u64, Fate)>) {
-        let is_due = self.message(seq).due.is_none_or(|due| (due, seq) <= self.fallen);
+        self.message_mut(seq).job = Job::default();
+        let is_due =
+            self.message(seq).is_withdrawn || self.message(seq).due.is_none_or(|due| (due, seq) <= self.fallen);
         // No message is delivered early, and one that was not due has no deliveries.
         self.message_mut(seq).status = if is_due { Status::ToReplay } else { Status::Delayed };
         self.replayed += 1;

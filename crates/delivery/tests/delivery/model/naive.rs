@@ -7,6 +7,8 @@ use mortarmq_delivery::{
 };
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, DropReason, LeaseTime, MemberId, Seq};
 
+use super::jobs::Job;
+
 pub(crate) struct Model {
     pub(crate) start: u64,
     pub(crate) position: u64,
@@ -48,6 +50,9 @@ pub(crate) struct Message {
     pub(crate) alone: bool,
     /// Whether it is packed, waiting after the entries of a hot key.
     pub(crate) packed: bool,
+    pub(crate) job: Job,
+    /// Whether it was ever canceled or rescheduled.
+    pub(crate) is_withdrawn: bool,
     pub(crate) deliveries: Vec<Delivery>,
     /// The deliveries before it was replayed.
     pub(crate) former: Vec<Delivery>,
@@ -68,6 +73,8 @@ pub(crate) enum Status {
     Delayed,
     Waiting,
     Scheduled(u64),
+    /// It was offered, and is rescheduled or postponed.
+    Deferred,
     Leased,
     /// It cannot be read.
     Held,
@@ -84,7 +91,7 @@ impl Status {
     }
 
     /// Whether it is unsettled and has been offered, or has fallen due behind the position.
-    fn is_passed(self) -> bool {
+    pub(crate) fn is_passed(self) -> bool {
         !self.is_settled() && !matches!(self, Self::Delayed | Self::ToReplay)
     }
 }
@@ -106,6 +113,7 @@ pub(crate) enum Why {
     Lost,
     Nacked(u32),
     GivenBack,
+    Postponed,
     Follower,
     Unreadable,
     Rejected,
@@ -151,6 +159,8 @@ impl Model {
             given_back,
             behind: 0,
             is_received: false,
+            job: Job::default(),
+            is_withdrawn: false,
             alone,
             packed,
             deliveries,
@@ -181,7 +191,7 @@ impl Model {
     fn of_key(&self, key: u64, packed: bool) -> Vec<u64> {
         let is_one = |seq: &u64| {
             let message = self.message(*seq);
-            message.fact.key_hash.get() == key && message.packed == packed
+            message.key().get() == key && message.packed == packed
         };
         self.passed().into_iter().filter(is_one).collect()
     }
@@ -189,7 +199,7 @@ impl Model {
     /// If the key is at its entry limit, packs the message that was just passed over, or another message of the same
     /// key instead.
     pub(crate) fn pass_over(&mut self, seq: u64, rules: &PathRules, call_from: u64) {
-        let key = self.message(seq).fact.key_hash.get();
+        let key = self.message(seq).key().get();
         if self.order == Order::None || key == 0 {
             return;
         }
@@ -203,14 +213,14 @@ impl Model {
         let Some(candidate) = candidate else { return };
         let message = self.message(candidate);
         let is_untouched = message.status == Status::Waiting && message.deliveries.is_empty();
-        if is_untouched && !self.may_leave(candidate, &self.passed(), call_from) {
+        if is_untouched && !message.job.is_exempt && !self.may_leave(candidate, &self.passed(), call_from) {
             self.message_mut(candidate).packed = true;
         }
     }
 
     /// The next packed message of a key takes the place of an entry that was settled.
     pub(crate) fn unpack_next(&mut self, settled: u64) {
-        let key = self.message(settled).fact.key_hash.get();
+        let key = self.message(settled).key().get();
         if self.order == Order::Key
             && key != 0
             && let Some(next) = self.of_key(key, true).first().copied()
@@ -273,7 +283,7 @@ impl Model {
     }
 
     fn may_leave(&self, seq: u64, passed: &[u64], call_from: u64) -> bool {
-        let key = self.message(seq).fact.key_hash;
+        let key = self.message(seq).key();
         if self.message(seq).packed {
             return false;
         }
@@ -288,9 +298,7 @@ impl Model {
         self.order == Order::None
             || key.get() == 0
             || passed.iter().map(|other| (*other, self.message(*other))).all(|(other, message)| {
-                message.fact.key_hash != key
-                    || other == seq
-                    || if other < seq { leased_now(message) } else { !is_out(message) }
+                message.key() != key || other == seq || if other < seq { leased_now(message) } else { !is_out(message) }
             })
     }
 
@@ -298,7 +306,7 @@ impl Model {
     pub(crate) fn waits_for_what_is_out(&self) -> bool {
         let out = |late: u64, other: u64| {
             let (late, other) = (self.message(late), self.message(other));
-            late.late > 0 && late.fact.key_hash == other.fact.key_hash && late.status == Status::Waiting
+            late.late > 0 && late.key() == other.key() && late.status == Status::Waiting
         };
         let (passed, leased) = (self.passed(), self.leased());
         passed.iter().any(|late| leased.iter().any(|other| other > late && out(*late, *other)))
@@ -420,7 +428,7 @@ impl Model {
         handed: &mut LeaseOutcome,
     ) -> bool {
         if self.is_skipped(self.position) {
-            self.position += 1;
+            self.offer(self.position);
             return true;
         }
 
@@ -445,7 +453,7 @@ impl Model {
     ) -> Result<Option<(u64, bool)>, LeaseStop> {
         let again = self.offered(call_from, false);
         if again.is_none() && self.is_skipped(self.position) {
-            self.position += 1;
+            self.offer(self.position);
             return Ok(None);
         }
         let full = self.full(left_behind, rules);
@@ -468,20 +476,21 @@ impl Model {
 
     /// The reason why no new message may be offered, if any.
     pub(crate) fn full(&self, left_behind: bool, rules: &PathRules) -> Option<LeaseStop> {
-        if left_behind || self.entries().len() as u32 >= rules.max_passed_over {
+        if left_behind || self.limited_entries() >= rules.max_passed_over {
             return Some(LeaseStop::PassedOverFull);
         }
         self.is_far_ahead(rules.max_acked_ahead).then_some(LeaseStop::AckedAheadFull)
     }
 
-    /// Whether `limit` messages are settled past the oldest unsettled offered one. Delayed messages below it are
+    /// Whether `limit` messages are settled past the oldest unsettled offered one. Unsettled messages below it are
     /// subtracted from the count.
     fn is_far_ahead(&self, limit: u32) -> bool {
-        let Some(oldest) = self.passed().first().copied().filter(|seq| limit != 0 && *seq < self.position) else {
+        let oldest = self.entries().into_iter().find(|seq| self.message(*seq).status != Status::Deferred);
+        let Some(oldest) = oldest.filter(|seq| limit != 0 && *seq < self.position) else {
             return false;
         };
         let settled = (oldest..self.position).filter(|seq| self.message(*seq).status.is_settled()).count();
-        let delayed = (self.start..oldest).filter(|seq| self.message(*seq).status == Status::Delayed).count();
+        let delayed = (self.start..oldest).filter(|seq| self.message(*seq).is_owed()).count();
         settled.saturating_sub(delayed) >= limit as usize
     }
 
@@ -509,7 +518,7 @@ impl Model {
             let is_delayed = self.message(seq).status == Status::Delayed;
             let was_skipped = is_delayed && (self.start..self.position).contains(&seq);
             let has_expired = self.message(seq).has_expired(now);
-            if was_skipped && !has_expired && self.entries().len() as u32 >= rules.max_passed_over {
+            if was_skipped && !has_expired && self.limited_entries() >= rules.max_passed_over {
                 return Ok(true);
             }
             *steps = left;
@@ -538,12 +547,15 @@ impl Model {
 
     /// Whether the position skips this message: it has been unsettled since before the position moved back, or was
     /// settled after that.
-    fn is_skipped(&self, seq: u64) -> bool {
-        seq < self.replay_end && !matches!(self.message(seq).status, Status::ToReplay | Status::Delayed)
+    pub(crate) fn is_skipped(&self, seq: u64) -> bool {
+        if seq >= self.replay_end {
+            return seq <= self.last_seq() && !self.message(seq).is_owed();
+        }
+        !matches!(self.message(seq).status, Status::ToReplay | Status::Delayed)
     }
 
     /// Offers the message at the position, for the first time or as a replay.
-    fn offer(&mut self, seq: u64) {
+    pub(crate) fn offer(&mut self, seq: u64) {
         self.position = seq + 1;
         self.replay_end = self.replay_end.max(self.position);
         let message = self.message_mut(seq);
@@ -579,6 +591,9 @@ impl Model {
             if self.message(seq).has_expired(now) {
                 self.offer(seq);
                 self.drop_expired(seq, handed);
+                return Ok(None);
+            } else if let Some(due) = self.delayed_until(seq, now) {
+                self.pass_deferred(seq, due);
                 return Ok(None);
             } else if self.may_leave(seq, &self.passed(), call_from) {
                 return Ok(Some(seq));
@@ -675,6 +690,10 @@ impl Model {
             Settle::Nack { delay_ms } => self.fail(seq, Why::Nacked(delay_ms), rules, now, real, ended),
             Settle::DeadLetter => self.fail(seq, Why::Rejected, rules, now, real, ended),
             Settle::Release => self.fail(seq, Why::GivenBack, rules, now, real, ended),
+            Settle::Postpone(delay) => {
+                self.fail(seq, Why::Postponed, rules, now, real, ended);
+                self.postpone(seq, delay, now.cluster.get());
+            }
             Settle::Hold => self.fail(seq, Why::Unreadable, rules, now, real, ended),
             Settle::Extend | Settle::Resume => unreachable!(),
             Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. } => {
@@ -709,6 +728,7 @@ impl Model {
             self.retry(seq, rules);
             *budget -= 1;
         }
+        self.end_deferrals(now.cluster.get(), budget, rules);
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -752,13 +772,13 @@ impl Model {
 
     fn fail(&mut self, seq: u64, why: Why, rules: &PathRules, now: Now, real: &PathPartition, ended: &mut Vec<Ended>) {
         let message = self.message(seq);
-        let key = message.fact.key_hash;
+        let key = message.key();
         let together = message.deliveries.last().unwrap().together;
         let is_follower = |later: &u64| {
             let later_message = self.message(*later);
             *later > seq
                 && key.get() != 0
-                && later_message.fact.key_hash == key
+                && later_message.key() == key
                 && together.is_some()
                 && later_message.deliveries.last().unwrap().together == together
         };
@@ -816,12 +836,13 @@ impl Model {
                 message.alone = message.attempt >= 3 && !message.is_received && matches!(why, Why::Expired | Why::Lost);
             }
             Why::GivenBack => message.given_back += 1,
+            Why::Postponed => message.given_back += u32::from(message.given_back < 5),
             Why::Follower | Why::Unreadable | Why::Rejected => {}
         }
         let times = match why {
             Why::Expired | Why::Lost | Why::Nacked(_) => message.attempt,
             Why::GivenBack => message.given_back,
-            Why::Follower | Why::Unreadable | Why::Rejected => 0,
+            Why::Follower | Why::Unreadable | Why::Postponed | Why::Rejected => 0,
         };
         let now = now.cluster.get();
         message.status = match why {
@@ -844,7 +865,7 @@ impl Model {
             attempt: Attempt::new(message.attempt),
             member: delivery.member,
             grant: delivery.grant,
-            key_hash: message.fact.key_hash,
+            key_hash: message.key(),
             size_bytes: message.fact.size_bytes,
             end,
             source: None,
@@ -898,7 +919,7 @@ impl Why {
             Self::Expired => Cause::LeaseExpired,
             Self::Lost => Cause::ConsumerLost,
             Self::Nacked(_) | Self::Rejected => Cause::Nacked,
-            Self::GivenBack | Self::Follower | Self::Unreadable => Cause::Released,
+            Self::Postponed | Self::GivenBack | Self::Follower | Self::Unreadable => Cause::Released,
         }
     }
 }
@@ -907,7 +928,7 @@ fn kind(how: Settle) -> u8 {
     match how {
         Settle::Ack | Settle::Commit => 0,
         Settle::Nack { .. } => 1,
-        Settle::Release => 2,
+        Settle::Release | Settle::Postpone(_) => 2,
         Settle::Extend => 3,
         Settle::Hold => 4,
         Settle::Resume => 5,
@@ -927,7 +948,7 @@ fn backed_off(now: u64, wait: u64, rules: &PathRules, seq: u64, real: &PathParti
             assert!(range.contains(due), "message {seq} is due at {due}, not in {range:?}");
             Status::Scheduled(due.get())
         }
-        State::Waiting { .. } | State::Leased(_) | State::Held => {
+        State::Deferred { .. } | State::Waiting { .. } | State::Leased(_) | State::Held => {
             assert!(full < 2, "message {seq} does not wait {full} ms");
             Status::Waiting
         }

@@ -156,6 +156,8 @@ fn compare_pairs(
         let at = Seq::new(*seq);
         let owes = partition.owes(at, due_of(at));
         allowed!(owes == pair.open.is_some(), "P4, P6: message {seq} is owed: {owes}; {pair:?}");
+        let due = partition.deferred_until(at).map(ClusterTime::get);
+        allowed!(due == pair.open.as_ref().and_then(|open| open.job.due), "P4: {seq} is due at {due:?}; {pair:?}");
         let is_packed = pair.open.as_ref().is_some_and(|open| open.packed);
         allowed!(partition.is_packed(at) == is_packed, "message {seq} is packed: {}; {pair:?}", !is_packed);
         let Some(open) = pair.open.as_mut().filter(|open| open.offered && !open.packed) else { continue };
@@ -181,7 +183,9 @@ fn compare_entry(open: &mut Open, seq: Seq, entry: &Entry, partition: &PathParti
         return false;
     }
     match (&entry.state, open.stands) {
-        (State::Waiting { .. }, Stands::Waiting) | (State::Held, Stands::Held) => true,
+        (State::Waiting { .. }, Stands::Waiting)
+        | (State::Held, Stands::Held)
+        | (State::Deferred { .. }, Stands::Deferred) => true,
         (State::Scheduled { due }, Stands::Scheduled { earliest, latest }) => {
             let due = due.get();
             open.stands = Stands::Scheduled { earliest: due, latest: due };
@@ -194,7 +198,10 @@ fn compare_entry(open: &mut Open, seq: Seq, entry: &Entry, partition: &PathParti
                 && (granted.grant == Grant::Pull) == lease.pull
                 && granted.granted_at.commit_index.get() == lease.granted_at
         }
-        (State::Waiting { .. } | State::Scheduled { .. } | State::Leased(_) | State::Held, _) => false,
+        (
+            State::Waiting { .. } | State::Scheduled { .. } | State::Leased(_) | State::Deferred { .. } | State::Held,
+            _,
+        ) => false,
     }
 }
 
@@ -231,6 +238,8 @@ fn compare_counters(
     let ready = ready(obligation, path.keeps_order(), key);
     for (what, found, counted) in [
         ("offered and not settled", partition.passed_over(), obligation.passed_over()),
+        ("under max_passed_over", partition.limited_entries(), obligation.limited_entries()),
+        ("deferred", partition.deferred_entries(), count(&|open| open.stands == Stands::Deferred)),
         ("packed", partition.packed(), count(&|open| open.packed)),
         ("leased", partition.in_flight(), count(&|open| matches!(open.stands, Stands::Leased(_)))),
         ("scheduled", partition.scheduled(), count(&|open| matches!(open.stands, Stands::Scheduled { .. }))),
@@ -246,7 +255,7 @@ fn compare_counters(
 /// Counts offered messages that wait for no timer and are first for a key with no lease.
 fn ready(obligation: &Obligation, in_order: bool, key: impl Fn(u64) -> KeyHash) -> u64 {
     let mut keys: BTreeMap<KeyHash, (u64, bool)> = BTreeMap::new();
-    for (seq, open) in obligation.unsettled().filter(|(_, open)| open.offered) {
+    for (seq, open) in obligation.unsettled().filter(|(_, open)| open.is_queued()) {
         let is_leased = matches!(open.stands, Stands::Leased(lease) if lease.ordered);
         keys.entry(key(seq)).or_insert((seq, false)).1 |= is_leased;
     }
@@ -321,7 +330,7 @@ fn compare_next_due(model: &Model, state: &State) -> Verdict {
         dues.extend(obligation.unsettled().filter_map(|(_, open)| match open.stands {
             Stands::Leased(lease) => Some(lease.deadline + model.gaps),
             Stands::Scheduled { latest, .. } => Some(latest),
-            Stands::Waiting | Stands::Held => None,
+            Stands::Waiting | Stands::Deferred | Stands::Held => open.job.due,
         }));
     }
     for messages in model.topics.values().flat_map(|topic| &topic.partitions) {

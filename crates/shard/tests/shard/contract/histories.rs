@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{Entry, PathPartition};
 use mortarmq_shard::command::{STEPS_MAX, batch::Batch};
 use mortarmq_shard::{Applied, BatchBuilder, BatchTime, Command, Defaults, Shard, State};
-use mortarmq_types::{ClusterTime, Epoch, Seq, WallTime};
+use mortarmq_types::{ClusterTime, Epoch, Mutant, Seq, WallTime, mutants};
 use mortarmq_util::Rng;
 use mortarmq_util::testing::is_full_search;
 use proptest::collection::vec;
@@ -498,14 +498,65 @@ fn limits_match_the_model() {
 
 #[test]
 fn model_detects_broken_limits() {
-    use mortarmq_types::{Mutant, mutants};
-
     for mutant in [Mutant::PauseIgnored, Mutant::RateForgotten, Mutant::LeaseLimitExceeded] {
         if mutants::choose(Some(mutant)) {
             assert!((0..100).any(|seed| live_with_limits(seed).is_err()), "{}", mutant.name());
         }
     }
     mutants::choose(None);
+}
+
+/// Runs a history in which changes to single jobs come between the other steps.
+fn live_with_jobs(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+    let random = &mut Rng::new(seed);
+    let at_once = |ops| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops };
+    let mut history = vec![at_once(vec![Op::job(random), Op::RaiseApplyVersion]); 2];
+
+    for _ in 0..60 {
+        for step in steps(random.next_u64(), &[random.next_u64()]) {
+            history.push(step);
+            if random.coin() {
+                history.push(at_once(vec![Op::job(random)]));
+            }
+        }
+    }
+
+    // An even seed leaves the shard far below `state_entries_max`.
+    live(seed * 2, &[history])
+}
+
+#[test]
+fn p4_jobs_match_the_model() {
+    let first = from_environment("MORTARMQ_SEED", 1);
+    let cases = from_environment("MORTARMQ_CASES", if is_full_search() { FULL_CASES } else { FULL_CASES / 5 });
+    let mut missed = vec![
+        "job changed",
+        "delayed job changed",
+        "hidden job changed",
+        "redriven job changed",
+        "job changed before its queue exists",
+        "job change repeated",
+        "job that is leased or settled",
+        "job postponed",
+        "deferral ended",
+    ];
+
+    for seed in first..first + cases {
+        let reached = live_with_jobs(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
+        missed.retain(|case| !reached.contains_key(case));
+    }
+    assert!(missed.is_empty(), "never reached: {missed:?}");
+}
+
+#[test]
+fn p6_model_catches_ignored_cancel() {
+    if !mutants::choose(Some(Mutant::CanceledDelivered)) {
+        return;
+    }
+    let failure = (1..10).find_map(|seed| live_with_jobs(seed).err());
+    mutants::choose(None);
+
+    assert!(failure.as_ref().is_some_and(|text| text.contains("expected (Settled")), "{failure:?}");
 }
 
 #[test]

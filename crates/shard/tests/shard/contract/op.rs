@@ -3,6 +3,7 @@
 
 mod catalog;
 mod exclusive;
+mod jobs;
 mod limits;
 mod links;
 mod queues;
@@ -69,6 +70,7 @@ pub(crate) enum Op {
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
     Catalog(CatalogOp),
     Link(LinkOp),
+    Job(jobs::JobOp),
     Queue(QueueOp),
     Transact(TransactionOp),
     EndRevocation { pick: u64 },
@@ -500,6 +502,7 @@ impl Op {
             Self::EndRevocation { pick } => exclusive::end_revocation(model, *pick),
             Self::Catalog(op) => op.command(model),
             Self::Link(op) => op.command(model),
+            Self::Job(op) => op.command(model),
             Self::Queue(op) => op.command(model),
             _ => unreachable!("the caller looked which it is"),
         }

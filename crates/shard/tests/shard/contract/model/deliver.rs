@@ -494,7 +494,7 @@ impl InPartition<'_> {
             if is_to_offer && (left_behind || is_full(self.obligation, self.limits)) {
                 return Err(Stop::Full);
             }
-            if !is_to_offer || message.due > call.now {
+            if !is_to_offer || (message.due > call.now && !self.obligation.pairs[&seq].is_withdrawn) {
                 self.obligation.advance(seq + 1);
                 call.room.steps -= 1;
                 if self.obligation.open(seq).is_some_and(|open| open.offered) {
@@ -510,6 +510,16 @@ impl InPartition<'_> {
             if message.has_expired(call.now) {
                 self.obligation.advance(seq + 1);
                 return Ok(seq);
+            }
+            let open = self.open_mut(seq);
+            if let Some(due) = open.delayed_until(message, call.now) {
+                open.offered = true;
+                open.cause = if is_replay { Cause::Replayed } else { Cause::First };
+                open.job.is_outside |= open.job.ages_from.is_none();
+                open.defer(due);
+                self.obligation.advance(seq + 1);
+                call.room.steps -= 1;
+                return Err(Stop::Again);
             }
             let is_blocked = self.is_blocked(seq, call);
             if !is_blocked && !call.room.fits(message.size) {
@@ -546,7 +556,7 @@ impl InPartition<'_> {
             return;
         }
         let most = (self.limits.passed / 64).clamp(1, 1024);
-        let offered = self.obligation.unsettled().filter(|(_, open)| open.offered);
+        let offered = self.obligation.unsettled().filter(|(_, open)| open.is_queued());
         let of_key = offered.filter(|(other, _)| self.messages.get(*other).key == key);
         let (packed, entries): (Vec<_>, Vec<_>) = of_key.partition(|(_, open)| open.packed);
         let is_crowded = entries.len() as u64 > most;
@@ -558,7 +568,7 @@ impl InPartition<'_> {
             false => return,
         };
         let open = self.obligation.open(one).expect("it is unsettled");
-        let is_untouched = open.stands == Stands::Waiting && open.previous == 0;
+        let is_untouched = open.stands == Stands::Waiting && open.previous == 0 && !open.job.is_exempt;
         if is_untouched && self.is_blocked(one, call) {
             self.open_mut(one).packed = true;
             call.packed += 1;
@@ -575,7 +585,7 @@ impl InPartition<'_> {
     }
 
     fn passed_over(&self) -> u64 {
-        self.obligation.passed_over()
+        self.obligation.limited_entries()
     }
 
     fn open_mut(&mut self, seq: u64) -> &mut Open {
@@ -639,10 +649,12 @@ fn is_blocked(obligation: &Obligation, messages: &Messages, in_order: bool, seq:
         return false;
     }
     let is_mine = |open: &Open| matches!(open.stands, Stands::Leased(lease) if lease.delivery > before);
-    obligation.unsettled().filter(|(other, open)| open.offered && messages.get(*other).key == key).any(
+    obligation.unsettled().filter(|(other, open)| open.is_queued() && messages.get(*other).key == key).any(
         |(other, open)| match open.stands {
             Stands::Leased(lease) if lease.ordered => !is_mine(open) || other > seq,
-            Stands::Leased(_) | Stands::Waiting | Stands::Scheduled { .. } | Stands::Held => other < seq,
+            Stands::Leased(_) | Stands::Waiting | Stands::Scheduled { .. } | Stands::Deferred | Stands::Held => {
+                other < seq
+            }
         },
     )
 }
@@ -650,11 +662,12 @@ fn is_blocked(obligation: &Obligation, messages: &Messages, in_order: bool, seq:
 /// Whether no new message can be offered: too many are unsettled, or too many are settled past the oldest unsettled one. Delayed
 /// messages that are not due block nothing: all count as unsettled and as coming after that one.
 fn is_full(obligation: &Obligation, limits: Limits) -> bool {
-    if obligation.passed_over() >= limits.passed {
+    if obligation.limited_entries() >= limits.passed {
         return true;
     }
     let passed = || obligation.unsettled().filter(|(seq, _)| *seq < obligation.position);
-    let Some((oldest, _)) = passed().find(|(_, open)| open.offered).filter(|_| limits.acked_ahead != 0) else {
+    let is_active = |open: &Open| open.offered && !open.packed && open.stands != Stands::Deferred;
+    let Some((oldest, _)) = passed().find(|(_, open)| is_active(open)).filter(|_| limits.acked_ahead != 0) else {
         return false;
     };
     let settled = (obligation.position - oldest).saturating_sub(passed().count() as u64);

@@ -16,6 +16,7 @@ pub(super) enum Failure {
     },
     Rejected,
     GivenBack,
+    Postponed,
     /// An earlier message with its key was returned.
     Follower,
     /// Its bytes cannot be read.
@@ -42,7 +43,7 @@ impl Failure {
             Self::Expired => Cause::LeaseExpired,
             Self::Lost => Cause::ConsumerLost,
             Self::Nacked { .. } | Self::Rejected => Cause::Nacked,
-            Self::GivenBack | Self::Follower | Self::Held => Cause::Released,
+            Self::GivenBack | Self::Postponed | Self::Follower | Self::Held => Cause::Released,
         }
     }
 
@@ -169,14 +170,14 @@ impl Model {
             open.alone = open.attempt >= ALONE_FROM
                 && open.first_received == 0
                 && matches!(failure, Failure::Expired | Failure::Lost);
-        } else if failure == Failure::GivenBack {
+        } else if failure == Failure::GivenBack || (failure == Failure::Postponed && open.given_back < 5) {
             open.given_back += 1;
         }
         let wait = match failure {
             Failure::Nacked { delay_ms } if delay_ms != 0 => Some((delay_ms, delay_ms)),
             Failure::Expired | Failure::Lost | Failure::Nacked { .. } => waits[0],
             Failure::GivenBack if open.given_back >= 2 => waits[1],
-            Failure::GivenBack | Failure::Follower | Failure::Held | Failure::Rejected => None,
+            Failure::Postponed | Failure::GivenBack | Failure::Follower | Failure::Held | Failure::Rejected => None,
         };
         open.stands = match wait {
             _ if failure == Failure::Held => Stands::Held,

@@ -18,6 +18,7 @@ mod ends;
 mod exclusive;
 mod feed;
 mod groups;
+mod jobs;
 mod limits;
 mod links;
 mod move_tasks;
@@ -78,6 +79,8 @@ pub(crate) struct Model {
     pub(crate) ended_links: BTreeMap<TopicIncarnation, EndedLink>,
     pub(crate) users: BTreeMap<String, StoredUser>,
     pub(crate) nodes: NodeTable,
+    /// The request ids of changes to jobs, by group and partition.
+    job_requests: BTreeSet<(PathId, usize, u64)>,
     /// The names of deleted topics.
     deleted: BTreeMap<TopicIncarnation, String>,
     /// Each member's last nonempty pull.
@@ -237,6 +240,8 @@ pub(crate) struct Pair {
     /// Every delivery of it, with its cause.
     pub(crate) deliveries: Vec<(u64, Cause)>,
     settles: Vec<Settled>,
+    /// Whether it was canceled or rescheduled while it was delayed.
+    is_withdrawn: bool,
 }
 
 /// The outcome of one enqueue of a pair.
@@ -269,6 +274,7 @@ pub(crate) struct Open {
     /// The dead letter that holds its bytes, if it was redriven.
     pub(crate) source: Option<u64>,
     pub(crate) stands: Stands,
+    pub(crate) job: jobs::Job,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -280,6 +286,8 @@ pub(crate) enum Stands {
         latest: u64,
     },
     Leased(Lease),
+    /// Rescheduled or postponed.
+    Deferred,
     Held,
 }
 
@@ -364,6 +372,9 @@ impl Model {
         if matches!(command, Command::CreateQueue(create) if create.omits_queue) && active < 3 {
             return seen.expect(&Outcome::Refused(Refusal::ApplyVersion { needed: 3, active }));
         }
+        if jobs::is_job_command(command) && active < 3 {
+            return seen.expect(&Outcome::Refused(Refusal::ApplyVersion { needed: 3, active }));
+        }
         let is_link = matches!(command, Command::Attach { .. } | Command::Detach { .. } | Command::Feed(_));
         if (is_link || take::is_of_version_2(command)) && active < 2 {
             self.reach("command of a later apply version");
@@ -389,6 +400,7 @@ impl Model {
             Command::ResumeMember(resume) => self.resume(resume, seen),
             Command::Redrive(redrive) => self.redrive(redrive, seen),
             Command::DropDead(drop) => self.drop_dead(drop, seen),
+            Command::ChangeJob(change) => self.change_job(change, seen),
             Command::Trim(trim) => self.trim(trim, seen),
             Command::ChangeTopic(change) => self.change_topic(change, seen),
             Command::ChangeGroup(change) => self.change_group(change, seen),
@@ -582,7 +594,7 @@ impl Obligation {
     /// Removes a message from its key's queue and unpacks the next packed message.
     fn leave_queue(&mut self, seq: u64, was: &Open, in_order: bool, messages: &Messages) {
         let key = messages.get(seq).key;
-        if !in_order || !key.is_some() || !was.offered || was.packed {
+        if !in_order || !key.is_some() || !was.is_queued() || was.packed {
             return;
         }
         let is_next = |seq: u64, open: &Open| open.packed && messages.get(seq).key == key;
@@ -615,7 +627,7 @@ impl Pair {
     pub(crate) fn lease(&self) -> Option<Lease> {
         match self.open.as_ref()?.stands {
             Stands::Leased(lease) => Some(lease),
-            Stands::Waiting | Stands::Scheduled { .. } | Stands::Held => None,
+            Stands::Waiting | Stands::Scheduled { .. } | Stands::Deferred | Stands::Held => None,
         }
     }
 
@@ -641,6 +653,7 @@ impl Open {
             packed: false,
             source: None,
             stands: Stands::Waiting,
+            job: jobs::Job::default(),
         }
     }
 }

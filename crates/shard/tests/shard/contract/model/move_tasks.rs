@@ -87,7 +87,9 @@ impl Model {
             range.start = message.seq.next();
             let open = self.paths[&queue].partitions[number].open(message.seq.get());
             let due = self.topic_of(queue).partitions[number].get(message.seq.get()).due;
-            if !open.is_some_and(|open| open.stands == Stands::Waiting && (open.offered || due == 0)) {
+            if !open.is_some_and(|open| {
+                open.stands == Stands::Waiting && open.job.due.is_none() && (open.offered || due == 0)
+            }) {
                 self.reach("move of a message that is not visible");
                 continue;
             }
@@ -96,7 +98,7 @@ impl Model {
             let is_ahead = |seq: u64| is_ordered && seq < message.seq.get() && stored.get(seq).key == message.key_hash;
             let head = path.partitions[number]
                 .unsettled()
-                .find(|(seq, open)| open.offered && is_ahead(*seq))
+                .find(|(seq, open)| open.is_queued() && is_ahead(*seq))
                 .map(|(seq, _)| seq.into());
             if let Some(head) = head {
                 (range.start, end) = (head, head);
@@ -179,7 +181,8 @@ impl Model {
         for (obligation, messages) in self.paths[&id].partitions.iter().zip(&self.topic_of(id).partitions) {
             for (seq, open) in obligation.unsettled() {
                 let is_hidden = matches!(open.stands, Stands::Leased(_) | Stands::Scheduled { .. });
-                counts[if messages.get(seq).due > self.time { 2 } else { usize::from(is_hidden) }] += 1;
+                let is_delayed = messages.get(seq).due > self.time && !obligation.pairs[&seq].is_withdrawn;
+                counts[if is_delayed || open.job.due.is_some() { 2 } else { usize::from(is_hidden) }] += 1;
             }
         }
         counts

@@ -96,8 +96,10 @@ impl Model {
         let mut replayed = 0;
         let above = obligation.position;
         let mut settled_above = false;
-        // This includes messages that an operator removed before they were offered.
-        for (seq, pair) in obligation.pairs.range_mut(to..) {
+        // This includes messages that an operator removed before they were offered, unless the group has canceled any.
+        let has_canceled = obligation.count(Fate::Dropped(DropReason::Canceled)) > 0;
+        let end = if has_canceled { obligation.offered_to } else { u64::MAX };
+        for (seq, pair) in obligation.pairs.range_mut(to..end) {
             if pair.open.is_none() {
                 pair.open = Some(Open::new());
                 settled_above |= *seq >= above;

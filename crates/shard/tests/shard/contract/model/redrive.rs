@@ -85,7 +85,7 @@ impl Model {
         if obligation.open(letter.origin.get()).is_some() {
             return DeadLetterCode::Unsettled;
         }
-        if obligation.passed_over() >= path.get(Setting::MaxPassedOver) {
+        if obligation.limited_entries() >= path.get(Setting::MaxPassedOver) {
             DeadLetterCode::Full
         } else {
             DeadLetterCode::Done
@@ -98,10 +98,11 @@ impl Model {
         let (offered, previous) = (open.offered, open.previous);
         self.end_life(book, number, seq, Fate::Dropped(reason));
         let obligation = &mut self.paths.get_mut(&book).expect("the caller found it").partitions[number];
+        let is_passed = offered || seq < obligation.position;
         for _ in 0..SKIPPED_MAX {
             let position = obligation.position;
             let is_there = obligation.pairs.contains_key(&position);
-            if offered || !is_there || obligation.open(position).is_some_and(|open| !open.offered) {
+            if is_passed || !is_there || obligation.open(position).is_some_and(|open| !open.offered) {
                 break;
             }
             obligation.advance(position + 1);

@@ -73,8 +73,9 @@ impl Model {
             (get(Setting::RetentionMs), get(Setting::RetentionBytes), get(Setting::KeepSettled) != 0);
         let (mut may, mut must) = if ms > 0 { self.age_limits(id, number, ms) } else { (1, 1) };
         let (unexpired, unsettled) = self.unfinished(id, number);
-        may = may.min(unexpired);
-        must = must.min(unsettled);
+        let (receivable, deferred) = self.kept_by_deferrals(id, number, ms);
+        may = may.min(unexpired).min(receivable);
+        must = must.min(unsettled).min(deferred);
         if bytes > 0 {
             let from = |first: u64| (first..end).map(|seq| messages.get(seq).bytes).sum::<u64>();
             let largest = messages.list.iter().map(|message| message.bytes).max().unwrap_or(0);
@@ -95,7 +96,9 @@ impl Model {
                 self.defaults().apply_version >= 3 && messages.get(seq).due > 0 && self.expires_first(messages.get(seq))
             };
             let open = paths.flat_map(|path| path.partitions[number].unsettled());
-            let needed = open.filter(|(seq, open)| open.source.is_none() && (open.offered || !expires(*seq)));
+            let needed = open.filter(|(seq, open)| {
+                open.source.is_none() && (open.offered || open.job.ages_from.is_some() || !expires(*seq))
+            });
             may = may.max(needed.map(|(seq, _)| seq).min().unwrap_or(end));
             let stored_at = messages.list.last().map_or(0, |message| message.stored_at);
             // After an operator removes single messages, the shard may not yet know that all earlier ones are settled.
@@ -195,8 +198,8 @@ impl Model {
         }
 
         let paths = self.paths.values().filter(|path| path.topic == id);
-        let wanted_from = paths.map(|path| path.partitions[number].skipped_below).min();
-        seq < wanted_from.unwrap_or(messages.abandoned_below) || self.expires_first(message)
+        let is_ignored = paths.map(|path| path.partitions[number].ignores_delay(seq)).min();
+        is_ignored.unwrap_or(seq < messages.abandoned_below) || self.expires_first(message)
     }
 
     /// A message that is due while nobody wants it is an ordinary one for a later seek or group.

@@ -86,7 +86,10 @@ impl Model {
                 self.fail(id, number, seq, Failure::Nacked { delay_ms: 0 }, error);
             }
             SettleKind::DeadLetter { error } => self.fail(id, number, seq, Failure::Rejected, error),
-            SettleKind::Release => self.fail(id, number, seq, Failure::GivenBack, ""),
+            SettleKind::Release | SettleKind::Postpone { delay_ms: 0 } => {
+                self.fail(id, number, seq, Failure::GivenBack, "")
+            }
+            SettleKind::Postpone { delay_ms } => self.postpone((id, number, seq), *delay_ms),
             SettleKind::Hold { error } => self.fail(id, number, seq, Failure::Held, error),
             SettleKind::Extend => self.extend(id, number, seq, lease, self.paths[&id].get(Setting::LeaseMs)),
             SettleKind::ExtendFor { lease_ms: 0 } => {
@@ -121,7 +124,7 @@ fn verb(kind: &SettleKind, nothing_dies: bool) -> Option<SettleVerb> {
         SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } | SettleKind::ExtendFor { lease_ms: 0 } => {
             Some(SettleVerb::Nack)
         }
-        SettleKind::Release => Some(SettleVerb::Release),
+        SettleKind::Release | SettleKind::Postpone { .. } => Some(SettleVerb::Release),
         SettleKind::Extend
         | SettleKind::ExtendFor { .. }
         | SettleKind::Hold { .. }

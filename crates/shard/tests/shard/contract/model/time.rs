@@ -16,23 +16,34 @@ impl Model {
         self.group_went = false;
         let (now, lease_now) = (self.time, self.lease_time());
         let mut retries = Vec::new();
+        let mut deferrals = Vec::new();
         let mut over = Vec::new();
         for (id, path) in &self.paths {
             for (number, obligation) in path.partitions.iter().enumerate() {
                 for (seq, pair) in &obligation.pairs {
                     let Some(open) = &pair.open else { continue };
+                    if open.job.due.is_some_and(|due| due <= now) {
+                        deferrals.push((*id, number, *seq));
+                    }
                     match open.stands {
                         Stands::Scheduled { latest, .. } if latest <= now => retries.push((*id, number, *seq)),
                         Stands::Leased(lease) if lease.deadline <= lease_now => {
                             over.push((lease.deadline, *id, number, *seq, lease.delivery));
                         }
-                        Stands::Waiting | Stands::Scheduled { .. } | Stands::Leased(_) | Stands::Held => {}
+                        Stands::Waiting
+                        | Stands::Scheduled { .. }
+                        | Stands::Leased(_)
+                        | Stands::Deferred
+                        | Stands::Held => {}
                     }
                 }
             }
         }
         for (id, number, seq) in retries {
             self.retry(id, number, seq);
+        }
+        for place in deferrals {
+            self.end_deferral(place);
         }
         over.sort_unstable();
         for (_, id, number, seq, delivery) in over {

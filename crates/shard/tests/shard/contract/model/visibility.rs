@@ -40,7 +40,9 @@ impl Model {
                 self.fail_without_backoff(id, number, seq, Failure::Nacked { delay_ms: 0 })
             }
             (SettleKind::Hide { for_ms }, Some(lease)) => self.extend(id, number, seq, lease, u64::from(*for_ms)),
-            (SettleKind::Hide { .. }, None) if open.stands == Stands::Held => return Some(vec![SettleCode::Unknown]),
+            (SettleKind::Hide { .. }, None) if matches!(open.stands, Stands::Held | Stands::Deferred) => {
+                return Some(vec![SettleCode::Unknown]);
+            }
             (SettleKind::Hide { for_ms }, None) => {
                 let due = now + u64::from(*for_ms);
                 let open = self.pair_mut(id, number, seq).open.as_mut().expect("it is unsettled");
