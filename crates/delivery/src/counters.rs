@@ -1,7 +1,8 @@
 //! Message counters of a path in a partition, which balance at all times (P9).
 
-use mortarmq_types::{Cause, DropReason, Seq};
+use mortarmq_types::{Cause, Seq};
 
+use crate::admin::drop_reason::DropReason;
 use crate::path_partition::PathPartition;
 
 /// A group's message counts: `produced = delivered + dropped + dlq + depth` (P9). All except `depth` only grow.

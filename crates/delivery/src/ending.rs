@@ -1,9 +1,10 @@
 //! Deliveries that end without an ack: lease expiry, nack, release or loss of the member. A message that has used up its attempts
 //! is dead-lettered.
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, MemberId, Mutant, Seq, mutant};
+use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, MemberId, Mutant, Seq, mutant};
 
 use crate::{
+    admin::drop_reason::DropReason,
     backoff::backoff_ms,
     entry::{Entry, Lease, State},
     path_partition::PathPartition,

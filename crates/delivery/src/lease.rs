@@ -1,9 +1,8 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
-use mortarmq_types::{
-    Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq, mutant,
-};
+use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, mutant};
 
+use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease, State};
 use crate::message_index::MessageIndex;
 use crate::ordering::ready::ReadySlot;

@@ -36,6 +36,7 @@ pub mod settle;
 pub mod snapshot;
 pub mod visibility;
 
+pub use admin::drop_reason::DropReason;
 pub use admin::moves::{Fate, MoveCount, MoveInProgress, Moved};
 pub use admin::redrive::{Redriven, Refused};
 pub use collections::chunked::ChunkedMap;

@@ -35,8 +35,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use mortarmq_types::{Cause, ClusterTime, CommitIndex, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Seq};
+use mortarmq_types::{Cause, ClusterTime, CommitIndex, DeliveryId, KeyHash, LeaseTime, MemberId, Seq};
 
+use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;

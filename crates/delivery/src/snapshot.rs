@@ -94,8 +94,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use imbl::{OrdMap, OrdSet};
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, Seq};
+use mortarmq_types::{Cause, ClusterTime, DeliveryId, Seq};
 
+use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
 use crate::entries::Entries;
 use crate::jobs::Jobs;

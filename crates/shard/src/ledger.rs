@@ -20,10 +20,8 @@
 //! | | | Rescheduled or postponed message: its delay. |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_delivery::Death;
-use mortarmq_types::{
-    Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, DropReason, Epoch, MemberId, PathId, Seq, WallTime,
-};
+use mortarmq_delivery::{Death, DropReason};
+use mortarmq_types::{Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, WallTime};
 
 /// The version of the event layout.
 pub const LEDGER_VERSION: u8 = 1;
@@ -243,9 +241,9 @@ const FIXED_BYTES: usize = 3 + 8 + 8 + 4 + 8 + 4 + 8 + 8 + 8 + 8 + 8 + 8;
 #[cfg(test)]
 mod tests {
     use super::{LedgerEvent, LedgerKind};
-    use mortarmq_delivery::Death;
+    use mortarmq_delivery::{Death, DropReason};
     use mortarmq_types::{
-        Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, DropReason, Epoch, MemberId, PathId, Seq, WallTime,
+        Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, WallTime,
     };
 
     fn event(seq: u64, delivery: u64) -> LedgerEvent {

@@ -48,6 +48,7 @@ pub use effect::{
     AppendEffect, CopyEffect, DeliverEffect, Effect, FeedEffect, LedgerEffect, LinkEffect, MessageLocation, PlacedCopy,
 };
 pub use idempotency::IdempotencyKey;
+pub use mortarmq_delivery::DropReason;
 pub use move_task::{MOVED_AT_HEADER, MoveFault, MoveStatus, MoveTask};
 pub use nodes::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
 pub use outcome::{DeadLetterCode, JobCode, LinkError, Outcome, Published, Refusal, SettleCode};

@@ -78,6 +78,8 @@ impl Cause {
 
 words! {
     /// Why a message was removed from a consumer group without being acked or dead-lettered (guarantee P4).
+    ///
+    /// This list is fixed, because applications may match it exhaustively. A broker can also report later reasons by name.
     DropReason {
         /// The topic's retention limit removed the message.
         Retention = 0, "retention";
@@ -93,8 +95,6 @@ words! {
         TopicDeleted = 5, "topic_deleted";
         /// The dead letter was redriven, which removes it from the dead-letter topic's group.
         Redriven = 6, "redriven";
-        /// The message was canceled by its position.
-        Canceled = 7, "canceled";
     }
 }
 

@@ -1,5 +1,6 @@
 //! Operations that change a path from outside: purge, seek, redrive and retention.
 
+pub mod drop_reason;
 pub mod moves;
 pub mod redrive;
 pub mod trim;

@@ -22,8 +22,9 @@
 
 use std::ops::Range;
 
-use mortarmq_types::{Cause, DropReason, Seq, mutant};
+use mortarmq_types::{Cause, Seq, mutant};
 
+use crate::admin::drop_reason::DropReason;
 use crate::counters::end_of;
 use crate::ending::{End, Ended};
 use crate::entry::Entry;

@@ -8,8 +8,9 @@
 //! has no TTL, because a redrive is an explicit request to deliver it. Its payload is read from its dead letter, which
 //! [`PathPartition::sources`] lists until the message is settled in any way; [`PathPartition::take_freed`] then returns it.
 
-use mortarmq_types::{ClusterTime, DeliveryId, DropReason, KeyHash, Seq};
+use mortarmq_types::{ClusterTime, DeliveryId, KeyHash, Seq};
 
+use crate::admin::drop_reason::DropReason;
 use crate::counters::end_of;
 use crate::entry::{Entry, State};
 use crate::message_index::{DuePosition, MessageIndex, MessageMeta};

@@ -10,8 +10,9 @@
 //! the leased and redriven ones below it. Messages that were never offered are dropped by arithmetic; each offered unsettled
 //! message, replay mark, rescheduled message and skipped delayed message costs one step.
 
-use mortarmq_types::{DropReason, Mutant, Seq};
+use mortarmq_types::{Mutant, Seq};
 
+use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::{Moved, Steps};
 use crate::counters::end_of;
 use crate::message_index::MessageIndex;

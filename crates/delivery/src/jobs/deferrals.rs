@@ -7,6 +7,7 @@
 //! A deferral stays until its message is settled, because retention counts from its end.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use mortarmq_types::{Cause, ClusterTime, KeyHash, Seq};
 
@@ -59,6 +60,12 @@ impl Jobs {
             self.timers.insert(DuePosition { due, seq }, ());
             self.deferred_entries += u64::from(deferral.is_exempt);
         }
+    }
+
+    /// Removes a deferral, if there is one. It is out of line, because every settle passes the call.
+    #[cold]
+    fn forget(jobs: &mut Arc<Self>, seq: Seq) {
+        Arc::make_mut(jobs).remove(seq);
     }
 
     fn remove(&mut self, seq: Seq) {
@@ -136,6 +143,7 @@ impl PathPartition {
 
     /// Passes over the message at the position if it is deferred, and otherwise returns its entry. A withdrawn message that is
     /// replayed is deferred to its original due time, so that it is not delivered early.
+    #[cold]
     pub(crate) fn pass_deferred(&mut self, entry: Entry, index: &dyn MessageIndex, now: Now) -> Option<Entry> {
         let seq = self.position;
         let Some(due) = self.delayed_until(seq, index.due_of(seq), now) else { return Some(entry) };
@@ -165,9 +173,10 @@ impl PathPartition {
     }
 
     /// Removes the deferral of a message that is settled.
+    #[inline]
     pub(crate) fn forget_deferral(&mut self, seq: Seq) {
-        if self.deferral(seq).is_some() {
-            self.jobs_mut().remove(seq);
+        if let Some(jobs) = &mut self.jobs {
+            Jobs::forget(jobs, seq);
         }
     }
 

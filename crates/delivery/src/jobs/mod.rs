@@ -14,8 +14,9 @@ mod deferrals;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use mortarmq_types::{ClusterTime, DeliveryId, DropReason, Seq, mutant};
+use mortarmq_types::{ClusterTime, DeliveryId, Seq, mutant};
 
+use crate::admin::drop_reason::DropReason;
 use crate::admin::redrive::{MARKS_MAX, Refused};
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, State};

@@ -2,11 +2,11 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_types::{
-    Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, DropReason, Epoch, KeyHash, LeaseTime, MemberId, Position,
-    Seq,
+    Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Position, Seq,
 };
 
 use super::{NUMBER_MAX, PathPartition, SNAPSHOT_VERSION, SnapshotError};
+use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::{MoveKind, Moving};
 use crate::admin::redrive::Redriven;
 use crate::entry::{Lease, State};

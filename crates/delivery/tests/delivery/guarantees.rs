@@ -7,11 +7,11 @@ use std::{
 };
 
 use mortarmq_delivery::{
-    Counters, Death, Delayed, DuePosition, End, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop,
-    Leased, MessageIndex, MessageMeta, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle,
-    SettleError, Settled, State,
+    Counters, Death, Delayed, DropReason, DuePosition, End, Ended, Fate, Grant, LeaseLimits, LeaseOutcome,
+    LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta, MoveInProgress, Moved, Now, Order, PathPartition,
+    PathRules, Settle, SettleError, Settled, State,
 };
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
 
 /// A group with the messages of its partition. Sequences start at 1.
 struct Bench {

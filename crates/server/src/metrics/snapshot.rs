@@ -7,7 +7,8 @@
 //! 3. Within one scrape, for every link: enqueued = copied + dropped + lag (P9).
 
 use mortarmq_admin_api::{GroupStats, LinkBalance, StatsView, TopicStats};
-use mortarmq_types::{Cause, DropReason};
+use mortarmq_shard::DropReason;
+use mortarmq_types::Cause;
 
 use super::series::Series;
 

@@ -1,10 +1,8 @@
 //! `ChangeJob`: cancels or reschedules one message in one group. Other groups and links are unaffected.
 
 use mortarmq_delivery::admin::redrive::MARKS_MAX;
-use mortarmq_delivery::{Delay, JobStatus, Now, PathPartition, Refused};
-use mortarmq_types::{
-    Attempt, ClusterTime, DeliveryId, DropReason, MemberId, Partition, PathId, Seq, TopicIncarnation,
-};
+use mortarmq_delivery::{Delay, DropReason, JobStatus, Now, PathPartition, Refused};
+use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Partition, PathId, Seq, TopicIncarnation};
 
 use super::record::{Happened, record};
 use super::{capacity, drop_dead, queue};

@@ -7,8 +7,8 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{DeadLetterCode, Outcome};
 use crate::state::State;
-use mortarmq_delivery::Refused;
-use mortarmq_types::{Attempt, DeliveryId, DropReason, MemberId, Seq};
+use mortarmq_delivery::{DropReason, Refused};
+use mortarmq_types::{Attempt, DeliveryId, MemberId, Seq};
 
 pub(super) fn apply(state: &mut State, drop: &DropDead, effects: &mut Vec<Effect>) -> Outcome {
     let book = match book_of(state, drop.topic, drop.partition) {

@@ -5,8 +5,8 @@ use super::{dead_letter, trim};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::state::State;
-use mortarmq_delivery::{Death, End, Ended, Grant};
-use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, MemberId, Mutant, Partition, PathId, mutant};
+use mortarmq_delivery::{Death, DropReason, End, Ended, Grant};
+use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, Mutant, Partition, PathId, mutant};
 use std::borrow::Cow;
 
 /// Records the deliveries of one group and partition that ended in one step. `detail` is the error text, if any.

@@ -10,8 +10,8 @@ use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::settings::SettingsPatch;
 use crate::state::State;
-use mortarmq_delivery::{LeaseOutcome, Refused};
-use mortarmq_types::{DropReason, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
+use mortarmq_delivery::{DropReason, LeaseOutcome, Refused};
+use mortarmq_types::{Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 
 pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
     let StartMove { topic: id, destination, rate } = start;

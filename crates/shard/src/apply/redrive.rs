@@ -13,8 +13,8 @@ use crate::ledger::LedgerKind;
 use crate::names::source_name;
 use crate::outcome::{DeadLetterCode, Outcome, Refusal};
 use crate::state::{State, topic_of};
-use mortarmq_delivery::{Redriven, Refused};
-use mortarmq_types::{Attempt, DeliveryId, DropReason, MemberId, Partition, PathId, TopicIncarnation};
+use mortarmq_delivery::{DropReason, Redriven, Refused};
+use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::BTreeSet;
 
 /// A partition of a dead-letter topic, with the topic's `default` group.

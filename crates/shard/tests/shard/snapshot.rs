@@ -4,9 +4,9 @@
 //! `MORTARMQ_SEED=N` sets the first seed.
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_delivery::{DuePosition, PathPartition};
+use mortarmq_delivery::{DropReason, DuePosition, PathPartition};
 use mortarmq_shard::{Shard, StateSnapshot};
-use mortarmq_types::{DropReason, Epoch};
+use mortarmq_types::Epoch;
 use mortarmq_util::Rng;
 use std::collections::BTreeMap;
 

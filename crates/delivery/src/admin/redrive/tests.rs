@@ -1,11 +1,10 @@
 //! Tests of dropping and redriving single messages: counters, ordering, and how long marks and sources are kept.
 
 use bytes::BytesMut;
-use mortarmq_types::{
-    Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq,
-};
+use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
 
 use super::{Redriven, Refused};
+use crate::admin::drop_reason::DropReason;
 use crate::ending::{End, Ended};
 use crate::lease::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 use crate::message_index::{MessageIndex, MessageMeta};

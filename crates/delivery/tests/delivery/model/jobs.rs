@@ -1,7 +1,7 @@
 //! Cancel, reschedule and postpone in the naive model, and the histories that use them.
 
-use mortarmq_delivery::{Delay, JobState, PathRules, Refused, Settle};
-use mortarmq_types::{Cause, ClusterTime, DropReason, KeyHash, Mutant, Seq, mutants};
+use mortarmq_delivery::{Delay, DropReason, JobState, PathRules, Refused, Settle};
+use mortarmq_types::{Cause, ClusterTime, KeyHash, Mutant, Seq, mutants};
 use proptest::prelude::{Just, Strategy, any};
 use proptest::prop_oneof;
 use proptest::test_runner::Config;

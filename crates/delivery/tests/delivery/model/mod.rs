@@ -12,13 +12,11 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    Delay, Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex,
-    MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle, SettleError, Settled,
-    State, Visibility,
+    Delay, Delayed, DropReason, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop,
+    MessageIndex, MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle,
+    SettleError, Settled, State, Visibility,
 };
-use mortarmq_types::{
-    Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq, WallTime,
-};
+use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, WallTime};
 use naive::{Model, Status, Why};
 use proptest::{
     collection::vec,

@@ -1,7 +1,7 @@
 //! Purge and seek in the naive model, one message at a time.
 
-use mortarmq_delivery::{End, Ended, Fate};
-use mortarmq_types::{Cause, DropReason};
+use mortarmq_delivery::{DropReason, End, Ended, Fate};
+use mortarmq_types::Cause;
 
 use crate::model::jobs::Job;
 use crate::model::naive::{Model, Moving, Status};

@@ -2,10 +2,10 @@
 //! Every query is a full scan.
 
 use mortarmq_delivery::{
-    Death, Dropped, End, Ended, Grant, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageMeta, Now, Order,
-    PathPartition, PathRules, Settle, SettleError, Settled, State,
+    Death, DropReason, Dropped, End, Ended, Grant, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageMeta, Now,
+    Order, PathPartition, PathRules, Settle, SettleError, Settled, State,
 };
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, DropReason, LeaseTime, MemberId, Seq};
+use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, LeaseTime, MemberId, Seq};
 
 use super::jobs::Job;
 

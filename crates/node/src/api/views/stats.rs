@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, TopicStats};
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::retention::holds::HoldReason;
 use mortarmq_shard::{Path, State, Topic};
-use mortarmq_types::{Cause, ClusterTime, DropReason, Partition, TopicIncarnation};
+use mortarmq_types::{Cause, ClusterTime, Partition, TopicIncarnation};
 
 pub(crate) fn topic_stats(
     state: &State,

@@ -1,9 +1,10 @@
 //! Delayed messages and TTL expiry, as seen by a driver (P4, P8, P9).
 
+use mortarmq_delivery::DropReason;
 use mortarmq_node::{Now, Query, QueryResponse, Request, Response, Subscribe};
 use mortarmq_shard::{SettleKind, StartPolicy, Times};
 use mortarmq_storage::MemoryDisk;
-use mortarmq_types::{DropReason, MemberId, Partition, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{MemberId, Partition, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::ErrorCode;
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, publish_timed, settle, trace_of};

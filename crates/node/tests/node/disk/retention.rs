@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use mortarmq_delivery::DropReason;
 use mortarmq_node::{
     AdminOperation, Delivery, DiskState, Query, QueryResponse, Request, Response, SeekTarget, Subscribe,
 };
 use mortarmq_shard::{SettleCode, SettleKind, StartPolicy, Times};
 use mortarmq_storage::{Disk, MemoryDisk};
-use mortarmq_types::{Cause, DropReason, MemberId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Cause, MemberId, Partition, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 use mortarmq_util::testing::Sample;
 

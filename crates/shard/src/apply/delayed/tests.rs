@@ -8,10 +8,9 @@ use crate::ledger::{LedgerEvent, LedgerKind};
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
-use mortarmq_delivery::{Counters, Leased, MessageMeta};
+use mortarmq_delivery::{Counters, DropReason, Leased, MessageMeta};
 use mortarmq_types::{
-    ClusterTime, DropReason, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq,
-    TopicIncarnation, WallTime,
+    ClusterTime, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime,
 };
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);

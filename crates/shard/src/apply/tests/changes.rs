@@ -136,7 +136,7 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
     assert_eq!(ended.outcomes, [Outcome::Moved { replayed: 0, dropped: 199, is_partial: false }]);
     let told = ended.effects.iter().filter(|effect| {
         matches!(effect, Effect::Ledger(ledger)
-        if ledger.event.kind == crate::ledger::LedgerKind::Dropped(mortarmq_types::DropReason::GroupDeleted))
+        if ledger.event.kind == crate::ledger::LedgerKind::Dropped(crate::DropReason::GroupDeleted))
     });
     assert!(told.count() >= 50, "the ledger of each partition is told");
     let mut snapshot = bytes::BytesMut::new();

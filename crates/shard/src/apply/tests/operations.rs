@@ -7,8 +7,8 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use bytes::BytesMut;
-use mortarmq_delivery::{Counters, Leased, MessageMeta, PathPartition};
-use mortarmq_types::{Cause, DeliveryId, DropReason, KeyHash, MemberId, Partition, PathId, Seq};
+use mortarmq_delivery::{Counters, DropReason, Leased, MessageMeta, PathPartition};
+use mortarmq_types::{Cause, DeliveryId, KeyHash, MemberId, Partition, PathId, Seq};
 
 const PURGE: Command = Command::PurgePath { path: PATH };
 const DELETE: Command = Command::DeleteGroup { path: PATH };

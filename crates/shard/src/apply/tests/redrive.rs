@@ -9,8 +9,8 @@ use crate::ledger::LedgerKind;
 use crate::outcome::{DeadLetterCode, Outcome, Refusal, SettleCode};
 use crate::snapshot::SnapshotError;
 use bytes::BytesMut;
-use mortarmq_delivery::Counters;
-use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, KeyHash, MemberId, Partition, PathId, Seq};
+use mortarmq_delivery::{Counters, DropReason};
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, MemberId, Partition, PathId, Seq};
 
 /// The envelope of dead letter `seq`, for message `origin` that failed on `delivery`.
 fn letter(seq: u64, origin: u64, delivery: DeliveryId) -> DeadLetter {

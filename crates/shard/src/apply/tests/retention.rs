@@ -14,9 +14,9 @@ use crate::record::NewRecord;
 use crate::retention::{Kept, TrimPace};
 use crate::settings::{Defaults, Setting, SettingsPatch};
 use bytes::BytesMut;
-use mortarmq_delivery::{Counters, Leased, PathPartition};
+use mortarmq_delivery::{Counters, DropReason, Leased, PathPartition};
 use mortarmq_types::{
-    Cause, DeliveryId, DropReason, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    Cause, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
 };
 
 const WEEK_MS: u64 = 604_800_000;

@@ -1,9 +1,9 @@
 //! Compares the shard with the model: every (message, path) pair, every counter (P9), the catalog and the next wake-up time.
 
 use crate::contract::model::{Fate, Model, Obligation, Open, Path, Stands, Verdict, allowed};
-use mortarmq_delivery::{Counters, DuePosition, Entry, Grant, PathPartition};
+use mortarmq_delivery::{Counters, DropReason, DuePosition, Entry, Grant, PathPartition};
 use mortarmq_shard::{Effect, Listing, Setting, State};
-use mortarmq_types::{Cause, ClusterTime, DropReason, KeyHash, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Cause, ClusterTime, KeyHash, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::BTreeMap;
 
 /// The most messages that one command adds, including dead letters.

@@ -16,6 +16,7 @@ use crate::contract::compare::compare;
 use crate::contract::histories::{commands, from_environment};
 use crate::contract::model::Model;
 use bytes::BytesMut;
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::command::{CreateTopic, Deliver, DropDead, EndMember, Redrive, Settle, Trim};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::NewRecord;
@@ -24,8 +25,8 @@ use mortarmq_shard::{
     SeekTarget, Setting, SettingsPatch, SettleCode, SettleItem, SettleKind, Shard, StartPolicy, State, Times,
 };
 use mortarmq_types::{
-    Cause, ClusterTime, DeliveryId, DropReason, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq,
-    Seq, TopicIncarnation, WallTime,
+    Cause, ClusterTime, DeliveryId, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq,
+    TopicIncarnation, WallTime,
 };
 use mortarmq_util::testing::is_full_search;
 use stateright::{Checker as _, Property};

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_delivery::DropReason;
 use mortarmq_node::Delivery;
 use mortarmq_shard::{Path, State};
-use mortarmq_types::{Cause, ClusterTime, CommitIndex, DropReason, LeaseTime, Position, TopicIncarnation};
+use mortarmq_types::{Cause, ClusterTime, CommitIndex, LeaseTime, Position, TopicIncarnation};
 
 use super::{PendingSettle, What};
 use crate::topics::GroupPlan;

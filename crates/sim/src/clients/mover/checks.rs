@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::move_task::HISTORY_MAX;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::open_record;
 use mortarmq_shard::{Forwarded, MOVED_AT_HEADER, MessageLocation, MoveFault, MoveStatus, MoveTask, State};
 use mortarmq_storage::SegmentReader;
-use mortarmq_types::{DropReason, Partition, Seq};
+use mortarmq_types::{Partition, Seq};
 use mortarmq_wire::RecordBody;
 
 use super::{DEAD, DESTINATION, Mover, QUEUES, SOURCE, job_of};

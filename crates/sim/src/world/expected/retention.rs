@@ -2,9 +2,10 @@
 //!
 //! A run is far shorter than that retention, so the check lets a month pass on a copy of a node's state, and trims the copy.
 
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::names::source_name;
 use mortarmq_shard::{BatchBuilder, BatchTime, Command, Path, State, Topic, Trim};
-use mortarmq_types::{DropReason, Partition, Seq};
+use mortarmq_types::{Partition, Seq};
 
 use crate::plan::{Change, Deed, Plan};
 use crate::world::World;

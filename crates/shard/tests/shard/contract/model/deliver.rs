@@ -8,11 +8,11 @@ use self::turns::Queue;
 use super::capacity::entries_of;
 use super::pulls::check_granted_at;
 use super::{Fate, Lease, LedgerRow, Message, Messages, Model, Obligation, Open, Path, Seen, Stands, Verdict, allowed};
-use mortarmq_delivery::Leased;
+use mortarmq_delivery::{DropReason, Leased};
 use mortarmq_shard::command::Deliver;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{DeliverEffect, Effect, Grant, IndexRange, LeaseStyle, Outcome, Setting, Take};
-use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, LeaseTime, MemberId, Partition, PathId, Seq};
+use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Partition, PathId, Seq};
 
 /// The most messages that one command examines.
 const STEPS_MAX: u64 = 1024;

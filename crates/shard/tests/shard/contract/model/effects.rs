@@ -4,10 +4,11 @@ use super::links::LinkRow;
 use super::profiles::Route;
 use super::redrive::Origin;
 use super::{Message, Messages, Model, Obligation, Pair, Path, Topic, Verdict, allowed};
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::RECORD_OVERHEAD_BYTES;
 use mortarmq_shard::{CopyEffect, Effect, GroupSettings, Preset, Profile, Setting, SettingsPatch, TopicSettings};
-use mortarmq_types::{DropReason, MemberId, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::BTreeMap;
 
 /// One message in one event of the ledger.

@@ -2,9 +2,9 @@
 
 use super::profiles::Route;
 use super::{Fate, Lease, LedgerRow, Model, Stands};
-use mortarmq_delivery::Death;
+use mortarmq_delivery::{Death, DropReason};
 use mortarmq_shard::{Setting, ledger::LedgerKind};
-use mortarmq_types::{Cause, DropReason, PathId};
+use mortarmq_types::{Cause, PathId};
 
 /// Why a delivery ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

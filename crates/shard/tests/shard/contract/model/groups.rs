@@ -3,9 +3,10 @@
 use super::ends::Failure;
 use super::take::granted_to;
 use super::{Fate, Model, Obligation, Path, Seen, Topic, Verdict, allowed};
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::command::{CreateGroup, EndMember, JoinGroup, ResumeMember};
 use mortarmq_shard::{Outcome, Refusal, Setting, StartPolicy};
-use mortarmq_types::{DropReason, MemberId, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::btree_map::Entry;
 
 impl Model {

@@ -1,9 +1,9 @@
 //! Model of canceling, rescheduling and postponing one message.
 
-use mortarmq_delivery::JobState;
+use mortarmq_delivery::{DropReason, JobState};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, SettleKind};
-use mortarmq_types::{Cause, ClusterTime, DropReason, PathId, TopicIncarnation};
+use mortarmq_types::{Cause, ClusterTime, PathId, TopicIncarnation};
 
 use super::ends::Failure;
 use super::{LedgerRow, Message, Model, Obligation, Open, Seen, Stands, Verdict, allowed};

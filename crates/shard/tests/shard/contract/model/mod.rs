@@ -35,13 +35,14 @@ mod topics;
 mod transaction;
 mod visibility;
 
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::state::links::EndedLink;
 use mortarmq_shard::{
     Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, MoveTask, NodeTable, Outcome, Profile, Refusal,
     Setting, State, StoredUser, TopicSettings,
 };
 use mortarmq_types::{
-    Cause, ClusterTime, DropReason, KeyHash, MemberId, Partition, PathId, ProducerId, TopicIncarnation, WallTime,
+    Cause, ClusterTime, KeyHash, MemberId, Partition, PathId, ProducerId, TopicIncarnation, WallTime,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

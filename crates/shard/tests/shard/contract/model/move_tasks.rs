@@ -1,12 +1,13 @@
 //! Model of move tasks. Each visible message that a command lists leaves its queue and is published once to its destination.
 
 use super::{Model, Seen, Stands, Verdict, allowed};
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::command::{PublishBatch, PublishRecord};
 use mortarmq_shard::{
     Effect, EndMove, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, Outcome, Published, Refusal,
     StartMove, Times,
 };
-use mortarmq_types::{DropReason, Partition, PathId, ProducerId, ProducerSeq, TopicIncarnation};
+use mortarmq_types::{Partition, PathId, ProducerId, ProducerSeq, TopicIncarnation};
 
 impl Model {
     pub(super) fn start_move(&mut self, start: &StartMove, seen: &Seen<'_>) -> Verdict {

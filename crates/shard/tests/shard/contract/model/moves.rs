@@ -1,9 +1,10 @@
 //! Model of purge and seek.
 
 use super::{Fate, LedgerRow, Model, Open, Seen, Stands, Verdict, allowed};
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, SeekTarget};
-use mortarmq_types::{Cause, DropReason, Partition, PathId};
+use mortarmq_types::{Cause, Partition, PathId};
 use std::collections::BTreeMap;
 
 /// The most messages that a move examines in one batch.

@@ -1,10 +1,11 @@
 //! Model of admin operations on single dead letters: redrive to the original path, or drop.
 
 use super::{Fate, LedgerRow, Model, Open, Seen, Verdict, allowed};
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{DeadLetterCode, Outcome, Refusal, Setting};
-use mortarmq_types::{Cause, DropReason, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{Cause, Partition, PathId, TopicIncarnation};
 
 /// The origin of a dead letter's message.
 #[derive(Clone, Copy, Debug)]

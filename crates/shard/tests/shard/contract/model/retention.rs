@@ -2,11 +2,12 @@
 //! those bounds, the shard chooses how far to go.
 
 use super::{Fate, LedgerRow, Message, Model, Seen, Stands, Topic, Verdict, allowed};
+use mortarmq_delivery::DropReason;
 use mortarmq_shard::command::Trim;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::settings::Source;
 use mortarmq_shard::{Outcome, Refusal, Setting};
-use mortarmq_types::{DropReason, PathId, TopicIncarnation};
+use mortarmq_types::{PathId, TopicIncarnation};
 use std::collections::BTreeMap;
 
 /// Retention may keep extra: about 1/64 of the limit, and at least `COARSE_LEAST_BYTES`.

@@ -1,0 +1,85 @@
+//! The reasons for which a group drops a message. They extend [`mortarmq_types::DropReason`], which is released and cannot grow.
+
+use std::fmt;
+
+/// Why a message was removed from a group without being acked or dead-lettered (P4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[repr(u8)]
+pub enum DropReason {
+    /// The topic's retention limit removed the message.
+    Retention = 0,
+    /// The message's TTL expired.
+    Ttl = 1,
+    /// An operator purged the group.
+    Purge = 2,
+    /// An operator moved the group past the message.
+    Seek = 3,
+    /// The group was deleted.
+    GroupDeleted = 4,
+    /// The topic was deleted.
+    TopicDeleted = 5,
+    /// The message was a dead letter that was redriven, or a move task moved it.
+    Redriven = 6,
+    /// The message was canceled by its position.
+    Canceled = 7,
+}
+
+impl DropReason {
+    /// All values, in numeric order.
+    pub const ALL: &'static [Self] = &[
+        Self::Retention,
+        Self::Ttl,
+        Self::Purge,
+        Self::Seek,
+        Self::GroupDeleted,
+        Self::TopicDeleted,
+        Self::Redriven,
+        Self::Canceled,
+    ];
+
+    /// The number used in files.
+    #[must_use]
+    pub const fn number(self) -> u8 {
+        self as u8
+    }
+
+    /// Returns the value with this number, if any.
+    #[must_use]
+    pub fn from_number(number: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(number)).copied()
+    }
+
+    /// The name used in text, JSON and metric labels.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Retention => "retention",
+            Self::Ttl => "ttl",
+            Self::Purge => "purge",
+            Self::Seek => "seek",
+            Self::GroupDeleted => "group_deleted",
+            Self::TopicDeleted => "topic_deleted",
+            Self::Redriven => "redriven",
+            Self::Canceled => "canceled",
+        }
+    }
+}
+
+impl fmt::Display for DropReason {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(self.word())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DropReason;
+
+    #[test]
+    fn released_reasons_are_unchanged() {
+        for released in mortarmq_types::DropReason::ALL {
+            let reason = DropReason::from_number(released.number()).unwrap();
+            assert_eq!((reason.number(), reason.word()), (released.number(), released.word()));
+        }
+    }
+}
