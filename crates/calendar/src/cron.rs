@@ -1,0 +1,135 @@
+//! A cron expression in a time zone.
+
+use croner::parser::{CronParser, FixedTimeRule};
+use croner::{Cron, CronError};
+use jiff::Timestamp;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+
+use crate::CalendarError;
+use crate::horizon::WithHorizon;
+
+#[derive(Debug)]
+pub(crate) struct ZonedCron {
+    cron: Cron,
+    zone: TimeZone,
+    /// The matching hours, minutes and seconds, each in ascending order.
+    times: [Vec<u32>; 3],
+}
+
+impl ZonedCron {
+    pub(crate) fn new(expression: &str, zone_name: &str) -> Result<Self, CalendarError> {
+        let invalid = |cause| CalendarError::Expression { expression: expression.to_owned(), cause };
+        let cron = parse(expression).map_err(invalid)?;
+
+        let zone = TimeZoneDatabase::bundled().get(zone_name).ok().filter(|zone| !zone.is_unknown());
+        let zone = zone.ok_or_else(|| CalendarError::Zone(zone_name.to_owned()))?;
+
+        let times = [
+            (0..24).filter(|hour| cron.pattern.hour_match(*hour) == Ok(true)).collect(),
+            (0..60).filter(|minute| cron.pattern.minute_match(*minute) == Ok(true)).collect(),
+            (0..60).filter(|second| cron.pattern.second_match(*second) == Ok(true)).collect(),
+        ];
+        Ok(Self { cron, zone, times })
+    }
+
+    pub(crate) fn first_after(&self, time_ms: u64) -> Option<u64> {
+        let start = WithHorizon(whole_second(time_ms)?.to_zoned_datetime(self.zone.clone()));
+        let next = self.cron.find_next_occurrence(&start, false).ok()?;
+
+        next.0.timestamp().as_millisecond().try_into().ok()
+    }
+
+    /// The number of occurrences after the one at `first_ms`, and the last of them; `None` if there are none. It looks as far as
+    /// `now_ms`, local midnight or the next change of the zone's offset. Up to there, only the time of day decides.
+    pub(crate) fn rest_of_day(&self, first_ms: u64, now_ms: u64) -> Option<(u64, u64)> {
+        let first = whole_second(first_ms)?;
+        let local_s = first.as_second() + i64::from(self.zone.to_offset(first).seconds());
+        let midnight_s = first.as_second() - local_s.rem_euclid(DAY_S);
+
+        let change_s = self.zone.following(first).next().map_or(i64::MAX, |change| change.timestamp().as_second());
+        let end_s = (whole_second(now_ms)?.as_second() + 1).min(midnight_s + DAY_S).min(change_s);
+
+        let later = self.matches_before(first.as_second() + 1 - midnight_s)..self.matches_before(end_s - midnight_s);
+        let last_s = midnight_s + self.time_of_match(later.clone().next_back()?);
+        Some((later.len() as u64, u64::try_from(last_s).ok()? * 1000))
+    }
+
+    /// The number of a day's matches before this second of it.
+    fn matches_before(&self, second: i64) -> usize {
+        let mut candidates = 0..self.times.iter().map(Vec::len).product::<usize>();
+        while !candidates.is_empty() {
+            let middle = candidates.start.midpoint(candidates.end);
+            if self.time_of_match(middle) < second {
+                candidates.start = middle + 1;
+            } else {
+                candidates.end = middle;
+            }
+        }
+        candidates.start
+    }
+
+    /// The second of the day at which the match with this index lies.
+    fn time_of_match(&self, index: usize) -> i64 {
+        let [hours, minutes, seconds] = &self.times;
+        let hour = hours[index / seconds.len() / minutes.len()];
+        let minute = minutes[index / seconds.len() % minutes.len()];
+
+        i64::from(hour * 3600 + minute * 60 + seconds[index % seconds.len()])
+    }
+}
+
+fn parse(expression: &str) -> Result<Cron, String> {
+    if let Some(found) = expression.chars().find(|it| !it.is_ascii_graphic() && !it.is_whitespace()) {
+        return Err(format!("unexpected character {found:?}"));
+    }
+
+    // With `NoWildcard`, a list of hours counts as fixed times when the clocks change, as in Vixie cron.
+    let parser = CronParser::builder().sloppy_ranges(true).fixed_time_rule(FixedTimeRule::NoWildcard).build();
+    let fields: Vec<&str> = expression.split_whitespace().collect();
+    if expression.trim_start().starts_with('@') {
+        let expected = "expected @hourly, @daily, @weekly, @monthly or @yearly; for another period, use an interval";
+        return parser.parse(expression).map_err(|_| expected.to_owned());
+    }
+    if !matches!(fields.len(), 5 | 6) {
+        let expected = "5 fields (minute, hour, day of month, month, day of week), or 6 with the second first";
+        return Err(format!("expected {expected}; found {}", fields.len()));
+    }
+
+    parser.parse(&fields.join(" ")).map_err(|error| blame_field(&parser, &fields).unwrap_or_else(|| cause(error)))
+}
+
+/// Describes the first field that is invalid by itself. The library's errors do not name it.
+fn blame_field(parser: &CronParser, fields: &[&str]) -> Option<String> {
+    for (index, field) in (FIELDS.len() - fields.len()..).zip(fields) {
+        let mut alone = ["*"; FIELDS.len()];
+        alone[index] = field;
+
+        if let Err(error) = parser.parse(&alone.join(" ")) {
+            return Some(format!("the {} is {field:?}: {}", FIELDS[index], cause(error)));
+        }
+    }
+    None
+}
+
+fn cause(error: CronError) -> String {
+    match error {
+        CronError::InvalidPattern(text) | CronError::IllegalCharacters(text) | CronError::ComponentError(text) => {
+            text.trim_end_matches('.').to_owned()
+        }
+        other => other.to_string(),
+    }
+}
+
+fn whole_second(time_ms: u64) -> Option<Timestamp> {
+    Timestamp::from_second((time_ms / 1000).try_into().ok()?).ok()
+}
+
+const FIELDS: [&str; 6] = [
+    "second (0-59)",
+    "minute (0-59)",
+    "hour (0-23)",
+    "day of month (1-31)",
+    "month (1-12 or JAN-DEC)",
+    "day of week (0-7 or SUN-SAT)",
+];
+const DAY_S: i64 = 86_400;
