@@ -13,6 +13,7 @@ mod groups;
 mod links;
 mod message_id;
 mod messages;
+mod schedules;
 mod schemas;
 mod sqs;
 mod stats;
@@ -43,6 +44,7 @@ pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,
 };
+pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use sqs::{SqsConfig, SqsView};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::links::LinkBalance;
+use crate::schedules::ScheduleStats;
 
 /// The counters of the requested topics.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -50,6 +51,9 @@ pub struct TopicStats {
     /// The groups and delayed messages that keep its data past `retention_ms`; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retention_holds: Vec<RetentionHold>,
+    /// Its schedules; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<ScheduleStats>,
 }
 
 /// A group, or a topic's delayed messages, keeping data past `retention_ms`.

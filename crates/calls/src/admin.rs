@@ -25,6 +25,8 @@ pub enum Query {
     },
     /// Totals over the selected topics, and one page of them.
     Summary(TopicSelection),
+    /// A page of schedules. Needs apply version 3.
+    Schedules(crate::ScheduleSelection),
     /// All topics.
     Topics,
     /// One topic with its settings and partitions.
@@ -98,6 +100,7 @@ impl Query {
     pub fn topic(&self) -> Option<&str> {
         match self {
             Self::Stats { topic: name } | Self::Balance { topic: name } => name.as_deref(),
+            Self::Schedules(selection) => selection.topic.as_deref(),
             Self::Topic { name }
             | Self::Groups { topic: name }
             | Self::Children { topic: name }
@@ -304,6 +307,15 @@ pub enum CatalogChange {
     },
     /// Creates, changes or deletes a user.
     User(ChangeUser),
+    /// Changes a schedule. Needs apply version 3.
+    Schedule {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// The schedule's name.
+        name: String,
+        /// The change.
+        change: crate::ScheduleChange,
+    },
     /// Starts a move task. Its id is the commit index of the response.
     StartMove(StartMove),
     /// Ends a move task. The response counts the messages that it moved as dropped.

@@ -13,6 +13,7 @@ mod item;
 mod nodes;
 mod numbered;
 mod reply;
+mod schedules;
 mod views;
 
 pub use admin::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Settings, TopicSelection};
@@ -22,4 +23,5 @@ pub use delivery::Delivery;
 pub use item::{DecodeError, Item, ToFollower, ToLeader};
 pub use nodes::{NodeChange, NodeEdit, SizeRule};
 pub use reply::{Failure, QueryResponse};
+pub use schedules::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView};

@@ -40,6 +40,15 @@ pub enum QueryResponse {
     Balance(BalanceView),
     /// For [`crate::Query::Summary`].
     Summary(SummaryView),
+    /// For [`crate::Query::Schedules`].
+    Schedules(crate::ScheduleList),
+    /// For [`crate::ScheduleChange::Set`].
+    ScheduleSet {
+        /// The schedule after the change.
+        status: crate::ScheduleStatus,
+        /// Whether it existed before.
+        existed: bool,
+    },
     /// For [`crate::Query::Topics`].
     Topics(TopicsView),
     /// For [`crate::Query::Topic`].

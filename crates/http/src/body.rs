@@ -110,7 +110,9 @@ impl BodyLimit {
         let (accepted, kept) = match route {
             "/v1/topics/{topic}/produce/batch" | "/v1/topics/{topic}/transaction" => (BATCH_BYTES, BATCH_BYTES),
             "/v1/topics/{topic}/produce" | "/v1/topics" | "/v1/topics/{topic}" => (MESSAGE_BYTES, MESSAGE_BYTES),
-            "/v1/topics/{topic}/sqs" | "/v1/topics/{topic}/ack" => (MESSAGE_BYTES, MESSAGE_BYTES),
+            "/v1/topics/{topic}/sqs" | "/v1/topics/{topic}/schedules/{name}" | "/v1/topics/{topic}/ack" => {
+                (MESSAGE_BYTES, MESSAGE_BYTES)
+            }
             "/v1/topics/{topic}/children" => {
                 return Self { accepted: MESSAGE_BYTES, kept: MESSAGE_BYTES, code: ErrorCode::MalformedPayload };
             }

@@ -37,6 +37,16 @@ impl Encoding {
         }
     }
 
+    /// A payload as a batch item takes it, so that sending it back stores the same bytes.
+    pub(crate) fn encode_for_batch(self, value: &[u8]) -> (Box<RawValue>, Option<&'static str>) {
+        match self.encode(value).0 {
+            Payload::Json(json) if json.get().as_bytes() == value => (json.to_owned(), None),
+            Payload::Json(_) | Payload::Text(_) => {
+                (serde_json::value::to_raw_value(&STANDARD.encode(value)).expect("a string serializes"), Some("base64"))
+            }
+        }
+    }
+
     fn encode(self, value: &[u8]) -> (Payload<'_>, Option<&'static str>) {
         if self.is_base64 { (Payload::Text(STANDARD.encode(value).into()), Some("base64")) } else { payload_of(value) }
     }
@@ -236,7 +246,7 @@ fn has_lone_surrogate(json: &str) -> bool {
     false
 }
 
-fn text_or_base64(bytes: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
+pub(crate) fn text_or_base64(bytes: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (text.into(), None),
         Err(_) => (STANDARD.encode(bytes).into(), Some("base64")),

@@ -198,6 +198,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         ErrorCode::UnknownTopic
         | ErrorCode::UnknownGroup
         | ErrorCode::UnknownUser
+        | ErrorCode::UnknownSchedule
         | ErrorCode::UnknownLink
         | ErrorCode::UnknownNode
         | ErrorCode::UnknownBackup => StatusCode::NOT_FOUND,

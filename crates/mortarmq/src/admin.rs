@@ -232,7 +232,7 @@ impl Admin {
         self.ask_of_topic(topic, route, Method::Delete)
     }
 
-    fn ask_of_topic<T: DeserializeOwned>(
+    pub(crate) fn ask_of_topic<T: DeserializeOwned>(
         &self,
         topic: &str,
         route: Route<'_>,

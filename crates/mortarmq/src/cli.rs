@@ -3,7 +3,8 @@
 use crate::commands::{
     backup, balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor,
     explain, groups, hash_password, hash_token, history, init, leader, local_cluster, man, members, peek, publish,
-    restore, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users, verify, version,
+    restore, schedules, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users, verify,
+    version,
 };
 use crate::errors::Failure;
 
@@ -33,6 +34,8 @@ enum Command {
     Groups(groups::Command),
     #[command(subcommand)]
     Schemas(schemas::Command),
+    #[command(subcommand)]
+    Schedules(schedules::Command),
     #[command(subcommand)]
     Users(users::Command),
     #[command(subcommand)]
@@ -114,6 +117,7 @@ impl Cli {
             Command::Topics(command) => topics::run(&command),
             Command::Groups(command) => groups::run(&command),
             Command::Schemas(command) => schemas::run(&command),
+            Command::Schedules(command) => schedules::run(&command),
             Command::Users(command) => users::run(&command),
             Command::Pub(args) => publish::run(&args),
             Command::Sub(args) => subscribe::run(&args),

@@ -31,6 +31,7 @@ mod links;
 mod node;
 mod read;
 mod recovery;
+mod schedules;
 mod tasks;
 mod waiting;
 mod write;
@@ -56,6 +57,7 @@ pub use mortarmq_calls::{
     Delivery, Failure, GroupName, NodeChange, NodeEdit, PinnedBackup, Query, QueryResponse, QueueView, Receipt,
     Receive, Received, Settings, Settlement, SizeRule,
 };
+pub use mortarmq_calls::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};
 pub use mortarmq_wire::{ErrorCode, Outcome};

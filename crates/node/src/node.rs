@@ -163,6 +163,7 @@ impl Node {
 
     /// Records a turn of the loop. After a stall, extends every session by the time in which no heartbeat could arrive.
     pub(crate) fn turn(&mut self, now: Now) {
+        self.tasks.note_wall(now.wall);
         let stalled_ms = self.clock.turn(now.monotonic, self.is_halted(now.monotonic));
         if let Some(leader) = &mut self.leading {
             leader.dispatch.extend_sessions(stalled_ms);

@@ -141,6 +141,7 @@ impl Server {
         threads.extend([scrubs, watches]);
         let ((ready, is_ready), found) = (std_mpsc::sync_channel(1), messages(&node));
         let shared = Arc::new(Shared::new(events, &config, metrics, Arc::clone(&status)));
+        runtime.spawn(Arc::clone(&shared.queue).revalidate_schedules());
         if let Some(peer) = &peer {
             if node.is_sole_voter() {
                 runtime.block_on(peer.probe());

@@ -1,9 +1,10 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
 use mortarmq_admin_api::{LinkBalance, TraceEvent};
+use mortarmq_node::views::TopicSelection;
 use mortarmq_node::{
     AdminOperation, Call, CallReply, CallResponse, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryReply,
-    QueryResponse,
+    QueryResponse, ScheduleSelection,
 };
 use mortarmq_types::Position;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -12,6 +13,7 @@ use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
 use crate::queue::{Queue, mismatch};
+use crate::schedules::hide_messages;
 
 /// Limits on concurrent queries and operations. They are separate, so that one slow kind does not block the others.
 pub(crate) struct Slots {
@@ -39,13 +41,14 @@ impl Queue {
     /// Runs a query. Counters of topics that the caller may not see are left out, and so is consumers' error text unless the
     /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it filters it.
     pub async fn query(&self, caller: &Caller, mut query: Query) -> QueryReply {
-        // Sums cannot be filtered afterwards.
-        if let Query::Summary(selection) = &mut query
+        // Sums and page tokens cannot be filtered afterwards.
+        if let Query::Summary(TopicSelection { visible: selected, .. })
+        | Query::Schedules(ScheduleSelection { topic: None, visible: selected, .. }) = &mut query
             && !caller.rights.is_admin()
         {
             let catalog = self.catalog();
             let visible = catalog.topics().filter(|(name, _)| caller.rights.may_see(name));
-            selection.visible = Some(visible.map(|(_, listing)| listing.id).collect());
+            *selected = Some(visible.map(|(_, listing)| listing.id).collect());
         }
         let allowed = match (&query, query.topic()) {
             (Query::Peek { topic, .. } | Query::DeadLetters { topic, .. }, _) => caller.require(Action::Consume, topic),
@@ -61,6 +64,7 @@ impl Queue {
         // A link is part of the description of both its topics.
         let is_visible = |link: &LinkBalance| [&link.parent, &link.child].iter().any(|end| caller.rights.may_see(end));
         match &mut reply.result {
+            Ok(QueryResponse::Schedules(list)) => hide_messages(caller, &mut list.schedules),
             Ok(QueryResponse::Stats(view)) => {
                 view.topics.retain(|topic| caller.rights.may_see(&topic.topic));
                 view.links.retain(is_visible);

@@ -15,6 +15,7 @@ mod links;
 mod messages;
 mod profiles;
 mod queue;
+mod schedules;
 mod schemas;
 mod topics;
 mod transactions;

@@ -28,6 +28,7 @@ pub mod producer;
 pub mod profile;
 pub mod queue;
 pub mod record;
+pub mod recurring;
 pub mod retention;
 pub mod schedule;
 pub mod settings;

@@ -10,6 +10,11 @@ use mortarmq_types::{MemberId, Partition, PathId, ProducerSeq, Seq, TopicIncarna
 pub enum Outcome {
     /// The command was applied and has no further result.
     Done,
+    /// A schedule has the given definition.
+    RecurringSet {
+        /// Whether it existed before.
+        existed: bool,
+    },
     /// A message is stored.
     Published(Published),
     /// Several messages are stored.
@@ -257,6 +262,9 @@ pub enum Refusal {
     /// The user's name is taken.
     #[error("user already exists")]
     UserExists,
+    /// A command about a schedule is rejected.
+    #[error(transparent)]
+    Recurring(#[from] crate::recurring::RecurringError),
     /// The topic exists with different settings.
     #[error("the topic already exists with different settings: {}", differences.join("; "))]
     TopicMismatch {

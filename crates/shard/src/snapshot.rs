@@ -39,6 +39,7 @@ pub mod lineage;
 pub mod links;
 pub mod path;
 pub mod queues;
+pub mod recurring;
 pub mod retention;
 pub mod section;
 pub mod sources;
@@ -47,6 +48,7 @@ pub mod topic;
 use crate::apply::Shard;
 use crate::catalog::{Catalog, Listing};
 use crate::move_task::MoveTasks;
+use crate::recurring::RecurringMessages;
 use crate::state::links::Links;
 use crate::state::paths::Paths;
 use crate::state::pins::pins_of;
@@ -77,6 +79,7 @@ pub struct StateSnapshot {
     catalog: Arc<Catalog>,
     links: Links,
     move_tasks: MoveTasks,
+    recurring: RecurringMessages,
 }
 
 /// A snapshot of a group and its per-partition state.
@@ -150,6 +153,7 @@ impl StateSnapshot {
         if version >= 3 {
             section::put(out, Section::Sources, |out| sources::put(out, self));
             limits::put(out, self);
+            recurring::put(out, &self.recurring);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
         }
     }
@@ -173,6 +177,7 @@ impl Shard {
             catalog: Arc::clone(&state.catalog),
             links: state.links.clone(),
             move_tasks: state.move_tasks.clone(),
+            recurring: state.recurring.clone(),
         }
     }
 
@@ -215,6 +220,7 @@ impl Shard {
             sources::take(&mut body, &mut state)?;
             body.finish()?;
             limits::take(&mut reader, &mut state)?;
+            recurring::take(&mut reader, &mut state)?;
             let mut body = reader.section(Section::Lineage)?;
             Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
             body.finish()?;
@@ -412,6 +418,7 @@ impl Loading {
             paths: self.paths,
             links: Links::default(),
             move_tasks: MoveTasks::default(),
+            recurring: RecurringMessages::default(),
             nodes: head.nodes,
             last_topic: head.last_topic,
             last_path: head.last_path,

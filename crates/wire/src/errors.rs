@@ -272,6 +272,10 @@ registry! {
         [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_BACKUP:
         "the backup has ended: it was deleted or idle for a minute, the leader changed, or the leader's disk is low",
         "start another backup; mortarmq backup does so by itself";
+    UnknownSchedule = 0x001C
+        [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_SCHEDULE:
+        "the topic has no schedule with this name",
+        "check the name with mortarmq schedules list";
     StaleGeneration = 0x0020
         [StaysOpen, Refused, RetryHelps, Client] STALE_GENERATION:
         "the group's partition assignment has changed",

@@ -31,6 +31,7 @@ pub(crate) mod purge;
 pub(crate) mod queue;
 pub(crate) mod readmit;
 pub(crate) mod readyz;
+pub(crate) mod schedules;
 pub(crate) mod schema;
 pub(crate) mod seek;
 pub(crate) mod settle_dlq;

@@ -195,10 +195,12 @@ impl FakeNode {
             | Query::Leader
             | Query::Nodes
             | Query::Summary(_)
+            | Query::Schedules(_)
             | Query::Defaults => {}
         }
         Ok(match question {
             Query::Stats { .. } => QueryResponse::Stats(stats()),
+            Query::Schedules(_) => QueryResponse::Schedules(mortarmq_node::ScheduleList::default()),
             Query::Balance { .. } => QueryResponse::Balance(balance()),
             Query::Topics => {
                 let topics = ["orders", "audit", "zoo"].map(summary).into();
@@ -344,6 +346,7 @@ fn stats() -> StatsView {
         partitions: vec![partition],
         unread: 0,
         groups: vec![group_stats()],
+        schedules: Vec::new(),
         retention_holds: Vec::new(),
     };
     StatsView {

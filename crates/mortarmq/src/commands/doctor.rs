@@ -7,6 +7,7 @@ mod here;
 mod histogram;
 mod limits;
 mod retention;
+mod schedules;
 mod settings;
 mod waiting;
 

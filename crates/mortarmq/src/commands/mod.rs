@@ -26,6 +26,7 @@ pub(crate) mod members;
 pub(crate) mod peek;
 pub(crate) mod publish;
 pub(crate) mod restore;
+pub(crate) mod schedules;
 pub(crate) mod schemas;
 pub(crate) mod serve;
 pub(crate) mod sim;

@@ -220,7 +220,7 @@ fn due(number: u64, per_second: u32) -> Duration {
     Duration::from_secs_f64(number as f64 / f64::from(per_second))
 }
 
-fn header(text: &str) -> Result<(String, String), String> {
+pub(super) fn header(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if name.is_empty() {
         return Err("missing name before =".to_owned());

@@ -1,4 +1,4 @@
-//! `topology`: keeps topics, groups, links and schemas in one TOML file.
+//! `topology`: keeps topics, groups, links, schemas and schedules in one TOML file.
 //!
 //! [`model`] is the file's format, [`fetch`] reads the same from a broker, [`plan`] compares the two, and [`apply`] carries
 //! out the difference.
@@ -7,6 +7,7 @@ mod apply;
 mod fetch;
 mod model;
 mod plan;
+mod schedules;
 mod warnings;
 
 use std::io::Write;
@@ -20,7 +21,7 @@ use crate::admin::{Admin, AdminArgs, BothArgs};
 use crate::errors::Failure;
 use crate::output::{RowArgs, Rows, note};
 
-/// Export, compare or apply topics, groups, links and schemas as one TOML file
+/// Export, compare or apply topics, groups, links, schemas and schedules as one TOML file
 #[derive(Debug, clap::Subcommand)]
 #[command(
     after_help = "Examples:\n  mortarmq topology export > topology.toml\n  mortarmq topology apply topology.toml"

@@ -99,6 +99,7 @@ fn stats() -> StatsView {
         unread: 0,
         groups: vec![group],
         retention_holds: vec![Default::default()],
+        schedules: vec![Default::default()],
     };
     let (parent, child) = ("t".to_owned(), "c".to_owned());
     let link = LinkBalance { parent, child, attached: true, enqueued: 1, copied: 1, dropped: 0, lag: 0, due: 0 };

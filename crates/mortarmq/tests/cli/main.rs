@@ -14,6 +14,7 @@ mod recorded;
 mod released;
 mod resume;
 mod retention;
+mod schedules;
 mod security;
 mod sqs;
 mod stop;

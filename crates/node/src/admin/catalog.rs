@@ -69,6 +69,7 @@ impl Node {
             }
             CatalogChange::Detach { parent, child } => (Command::Detach { parent, child }, Change::Other),
             CatalogChange::User(change) => (Command::ChangeUser(change), Change::Other),
+            CatalogChange::Schedule { topic, name, change } => self.schedule_change(topic, name, change)?,
         })
     }
 }

@@ -33,6 +33,8 @@ pub(crate) enum Change {
     Defaults,
     /// Changes the node table.
     Nodes,
+    /// Sets a schedule.
+    Schedule { topic: String, name: String },
     /// Creates a topic.
     Create,
     /// A change of a link, a user or a move task, whose response describes nothing.
@@ -102,6 +104,7 @@ impl Node {
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
             (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster_view())),
+            (outcome, Change::Schedule { topic, name }) => self.schedule_set(&topic, &name, &outcome),
             (_, Change::Topic { topic }) => self.describe_topic(topic),
             (_, Change::Group { path }) => self.describe_group(path),
         };

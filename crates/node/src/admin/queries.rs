@@ -281,6 +281,7 @@ impl Node {
             Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), self.time())),
             Query::Summary(selection) => QueryResponse::Summary(summary::view(state, selection, self.time())),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
+            Query::Schedules(selection) => QueryResponse::Schedules(self.list_schedules(selection)),
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
             Query::Groups { .. } => {
                 let diagnosis = Diagnosis::for_topic(self, named().1);
@@ -337,6 +338,7 @@ impl Node {
         let diagnosis = Diagnosis::new(self, lease_scan_limit);
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
             let mut row = stats::topic_stats(state, id, topic, leader, self.time());
+            row.schedules = self.schedule_stats(&topic.name);
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
                 self.admin.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
                 group.waiting_by = diagnosis.counts(*path);

@@ -1,6 +1,7 @@
 //! Maps state machine refusals to client errors: a code from the error registry and a message that says what to do.
 
 use mortarmq_calls::Failure;
+use mortarmq_shard::recurring::RecurringError;
 use mortarmq_shard::{LinkError, Refusal, SettleCode};
 use mortarmq_types::NodeId;
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -18,6 +19,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::NotOwner => ErrorCode::Forbidden,
         Refusal::UnknownUser => ErrorCode::UnknownUser,
         Refusal::UserExists => ErrorCode::UserExists,
+        Refusal::Recurring(error) => schedule_code(error),
         Refusal::MoveUnderWay | Refusal::ProfileVersion | Refusal::NodeTableVersion => {
             return back_pressure(&format!("{refusal}: retry later"));
         }
@@ -66,6 +68,15 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     };
     let retry_after_ms = if code == ErrorCode::Backpressure { DELAYED_RETRY_AFTER_MS } else { 0 };
     Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{advice}")) }
+}
+
+const fn schedule_code(error: &RecurringError) -> ErrorCode {
+    match error {
+        RecurringError::Unknown(_) => ErrorCode::UnknownSchedule,
+        RecurringError::NotOwner => ErrorCode::Forbidden,
+        RecurringError::Outdated => ErrorCode::Backpressure,
+        RecurringError::TooLarge(_) => ErrorCode::TooLarge,
+    }
 }
 
 /// The error for a request that needs a later apply version than the one in force.

@@ -115,9 +115,10 @@ impl Node {
                     | AdminOperation::Catalog(
                         CatalogChange::SetOwner { .. }
                             | CatalogChange::CreateGroup { .. }
+                            | CatalogChange::Schedule { .. }
                             | CatalogChange::CreateTopic { omits_queue: true, .. }
                     )
-            )
+            ) | Call::Query(crate::Query::Schedules(_))
         ) && let Some(failure) = self.refusal_for_owners()
         {
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });

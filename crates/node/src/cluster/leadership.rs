@@ -21,6 +21,7 @@ use crate::dead_letters::redrives::Redrives;
 use crate::links::feeds::Feeds;
 use crate::node::Node;
 use crate::read::unreadable::Retries;
+use crate::schedules::publisher::Publisher;
 use crate::write::proposer::Proposer;
 
 /// The leader and the epoch, as far as this node knows.
@@ -39,6 +40,7 @@ pub(crate) struct LeaderState {
     pub(crate) retries: Retries,
     pub(crate) redrives: Redrives,
     pub(crate) movers: Movers,
+    pub(crate) schedules: Publisher,
     pub(crate) feeds: Feeds,
     pub(crate) queries: ReadIndexQueue,
     pub(crate) backups: Backups,

@@ -6,6 +6,8 @@ mod defaults;
 pub(crate) mod disk_space;
 pub(crate) mod retention;
 
+use mortarmq_types::WallTime;
+
 use crate::api::config::Now;
 use crate::node::Node;
 use crate::tasks::apply_version::ApplyVersions;
@@ -20,16 +22,26 @@ pub(crate) struct Tasks {
     disk: DiskState,
     retention: RetentionScan,
     apply_versions: ApplyVersions,
+    /// The wall clock at the last input.
+    wall: WallTime,
 }
 
 impl Tasks {
     pub(crate) fn new(checkpoints: Checkpoints) -> Self {
         let (disk, retention, apply_versions) = Default::default();
-        Self { checkpoints, disk, retention, apply_versions }
+        Self { checkpoints, disk, retention, apply_versions, wall: WallTime::default() }
     }
 
     pub(crate) const fn checkpoints(&self) -> &Checkpoints {
         &self.checkpoints
+    }
+
+    pub(crate) const fn wall(&self) -> WallTime {
+        self.wall
+    }
+
+    pub(crate) const fn note_wall(&mut self, wall: WallTime) {
+        self.wall = wall;
     }
 
     /// Notes that a link has copied records.
@@ -58,6 +70,7 @@ impl Node {
         self.add_trims(now);
         self.advance_runs(now);
         self.add_moves(now);
+        self.add_scheduled_messages(now);
         self.add_feeds(now);
         self.add_delivers();
     }

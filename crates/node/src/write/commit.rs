@@ -185,6 +185,7 @@ fn to_response(outcome: Outcome, state: &State, connection: ConnectionId) -> Res
         // Apart from the commands above, a connection only waits for the end of its own member or of a revocation.
         Outcome::Done
         | Outcome::GroupDeclared { .. }
+        | Outcome::RecurringSet { .. }
         | Outcome::Joined { .. }
         | Outcome::Delivered { .. }
         | Outcome::Fed { .. }

@@ -8,6 +8,7 @@ mod links;
 mod one_node;
 mod random_runs;
 mod regressions;
+mod schedules;
 mod support;
 mod three_nodes;
 mod write;

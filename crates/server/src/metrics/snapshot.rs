@@ -21,6 +21,7 @@ pub(super) fn series(stats: &StatsView, per_partition: bool) -> Vec<Series> {
     all.extend(enqueue_series(&stats.topics));
     all.push(held_series(&stats.topics));
     all.extend(link_series(&stats.links));
+    all.extend(schedule_series(&stats.topics));
     if per_partition {
         all.extend(partition_series(&stats.topics));
     }
@@ -188,6 +189,22 @@ fn link_series(links: &[LinkBalance]) -> [Series; 5] {
         }
     }
     all
+}
+
+fn schedule_series(topics: &[TopicStats]) -> [Series; 3] {
+    let mut messages = Series::counter("mortarmq_schedule_messages", "Messages that the schedule published");
+    let mut missed = Series::counter("mortarmq_schedule_missed", "Occurrences that a later one's message covered");
+    let mut blocked = Series::gauge("mortarmq_schedule_blocked", "1 if the schedule cannot publish now; otherwise 0");
+
+    for topic in topics {
+        for schedule in &topic.schedules {
+            let labels = [("topic", topic.topic.as_str()), ("schedule", &schedule.name)];
+            messages.add(&labels, schedule.published);
+            missed.add(&labels, schedule.missed);
+            blocked.add(&labels, schedule.blocked.is_some().into());
+        }
+    }
+    [messages, missed, blocked]
 }
 
 fn partition_series(topics: &[TopicStats]) -> Vec<Series> {

@@ -53,6 +53,7 @@ fn stats() -> StatsView {
         topic: "orders".to_owned(),
         id: "00000000000000a1".to_owned(),
         produced: 2000,
+        schedules: Vec::new(),
         retention_holds: Vec::new(),
         partitions: vec![partition(0, 1200), partition(1, 800)],
         unread: 0,

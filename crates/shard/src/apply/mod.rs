@@ -37,6 +37,7 @@ mod purge_path;
 mod queue;
 mod raise_apply_version;
 mod record;
+mod recurring;
 mod redrive;
 mod restored;
 mod resume_member;
@@ -194,6 +195,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::StartMove(start) => move_task::start(state, start).unwrap_or_else(Outcome::Refused),
         Command::MoveMessages(next) => move_task::messages(state, next, effects).unwrap_or_else(Outcome::Refused),
         Command::EndMove(end) => move_task::end(state, end).unwrap_or_else(Outcome::Refused),
+        Command::Recurring(command) => recurring::apply(state, *command, effects).unwrap_or_else(Outcome::Refused),
         Command::Deliver(deliver) => match deliver.grant {
             Grant::Push { .. } | Grant::Pull { .. } => deliver::apply(state, &deliver, effects),
             Grant::Take(take) => take::apply(state, &deliver, take, effects),

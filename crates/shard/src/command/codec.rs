@@ -5,9 +5,9 @@ use super::batch::{
     KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
     KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER,
     KIND_END_MOVE, KIND_END_REVOCATION, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH,
-    KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER,
-    KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE,
-    KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
+    KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_RECURRING, KIND_REDRIVE, KIND_RESTORED,
+    KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED,
+    KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
 use super::job::ChangeJob;
@@ -82,11 +82,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         }),
         Command::DeleteGroup { path } => framed(out, KIND_DELETE_GROUP, |out| out.put_u64(path.get())),
         Command::ResumeMember(resume) => framed(out, KIND_RESUME_MEMBER, |out| put_resume(out, resume)),
-        Command::Trim(trim) => framed(out, KIND_TRIM, |out| {
-            out.put_u64(trim.topic.get());
-            out.put_u16(trim.partition.get());
-            out.put_u64(trim.below.get());
-        }),
+        Command::Trim(trim) => framed(out, KIND_TRIM, |out| put_trim(out, trim)),
         Command::Redrive(redrive) => framed(out, KIND_REDRIVE, |out| dead_letters::put_redrive(out, redrive)),
         Command::ChangeJob(change) => framed(out, KIND_CHANGE_JOB, |out| change.encode(out)),
         Command::DropDead(drop) => framed(out, KIND_DROP_DEAD, |out| dead_letters::put_drop_dead(out, drop)),
@@ -120,6 +116,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::StartMove(start) => framed(out, KIND_START_MOVE, |out| move_tasks::put_start(out, start)),
         Command::MoveMessages(next) => framed(out, KIND_MOVE_MESSAGES, |out| move_tasks::put_messages(out, next)),
         Command::EndMove(end) => framed(out, KIND_END_MOVE, |out| move_tasks::put_end(out, end)),
+        Command::Recurring(command) => framed(out, KIND_RECURRING, |out| command.encode(out)),
         Command::SetNodes(table) => framed(out, KIND_SET_NODES, |out| table.encode(out)),
         Command::Restored => framed(out, KIND_RESTORED, |_| ()),
         Command::SetClusterId(id) => framed(out, KIND_SET_CLUSTER_ID, |out| out.put_slice(id)),
@@ -127,6 +124,12 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             [end.path.get(), end.member.get(), end.ownership_epoch].into_iter().for_each(|field| out.put_u64(field));
         }),
     }
+}
+
+fn put_trim(out: &mut BytesMut, trim: &Trim) {
+    out.put_u64(trim.topic.get());
+    out.put_u16(trim.partition.get());
+    out.put_u64(trim.below.get());
 }
 
 fn put_resume(out: &mut BytesMut, resume: &ResumeMember) {
@@ -193,6 +196,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_START_MOVE => Command::StartMove(move_tasks::get_start(&mut fields)?),
         KIND_MOVE_MESSAGES => Command::MoveMessages(move_tasks::get_messages(&mut fields)?),
         KIND_END_MOVE => Command::EndMove(move_tasks::get_end(&mut fields)?),
+        KIND_RECURRING => Command::Recurring(super::RecurringCommand::decode(&mut fields)?.into()),
         KIND_SET_NODES => {
             let table = NodeTable::decode(&std::mem::take(&mut fields.bytes));
             Command::SetNodes(table.ok_or(CommandError::Field { field: "nodes", found: 0 })?)

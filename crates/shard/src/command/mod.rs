@@ -15,6 +15,7 @@ mod move_tasks;
 mod owner;
 mod pause;
 pub mod publish;
+mod recurring;
 mod settle;
 mod transaction;
 
@@ -36,6 +37,7 @@ pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
 pub use pause::SetPaused;
 pub use publish::{PublishRun, PublishRunBuilder};
+pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
 pub use settle::{Settle, SettleItem, SettleKind};
 pub use transaction::Transaction;
 
@@ -148,6 +150,8 @@ pub enum Command {
     MoveMessages(MoveMessages),
     /// Cancels a move task, or marks it as failed. Needs apply version 2.
     EndMove(EndMove),
+    /// Sets or deletes a schedule, or publishes its message. Needs apply version 3.
+    Recurring(Box<RecurringCommand>),
     /// Replaces the node table. The version is that of the table to be replaced. Needs apply version 2.
     SetNodes(NodeTable),
     /// Marks the start of a cluster that was restored from another one's data. Needs apply version 2.
@@ -200,7 +204,7 @@ impl Command {
             | Self::EndRevocation(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
             Self::Owner(_) => OwnerCommand::APPLY_VERSION,
-            Self::SetClusterId(_) | Self::SetPaused(_) => 3,
+            Self::SetClusterId(_) | Self::SetPaused(_) | Self::Recurring(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
             Self::PublishBatch(batch) if batch.records.iter().any(|record| record.alternate_key.is_some()) => 3,
             Self::ChangeJob(_) => 3,
@@ -251,7 +255,7 @@ impl Command {
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
             Self::CreateQueue(_) | Self::ChangeQueue(_) => 3 * all + 5,
-            Self::Publish(_) => OF_A_MESSAGE,
+            Self::Publish(_) | Self::Recurring(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
             Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,
             Self::Feed(feed) => OF_A_MESSAGE * (feed.max_messages as usize).min(all),

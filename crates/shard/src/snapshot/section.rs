@@ -26,6 +26,8 @@ pub enum Section {
     Links,
     /// Profiles and move tasks.
     Queues,
+    /// The schedules.
+    Recurring,
     /// The presets, and the sources of settings.
     Sources,
     /// Pauses and rate windows.
@@ -46,6 +48,7 @@ impl std::fmt::Display for Section {
             Self::Catalog => write!(formatter, "the catalog"),
             Self::Links => write!(formatter, "the links"),
             Self::Queues => write!(formatter, "the profiles and move tasks"),
+            Self::Recurring => write!(formatter, "the schedules"),
             Self::Sources => write!(formatter, "the sources of settings"),
             Self::Limits => write!(formatter, "the limits of groups"),
             Self::Lineage => write!(formatter, "the lineage"),
@@ -162,6 +165,7 @@ impl Section {
             Self::Catalog => (7, 0, 0),
             Self::Links => (8, 0, 0),
             Self::Queues => (9, 0, 0),
+            Self::Recurring => (15, 0, 0),
             Self::Sources => (12, 0, 0),
             Self::Limits => (14, 0, 0),
             Self::Lineage => (10, 0, 0),
@@ -288,6 +292,12 @@ impl Body {
     pub(super) fn long_text(&mut self, field: &'static str) -> Result<String, SnapshotError> {
         let length = self.count(field, 1)?;
         self.text_of(field, length)
+    }
+
+    /// Reads bytes with a u64 length prefix.
+    pub(super) fn long_bytes(&mut self, field: &'static str) -> Result<Bytes, SnapshotError> {
+        let length = self.count(field, 1)?;
+        Ok(self.bytes.split_to(length))
     }
 
     fn text_of(&mut self, field: &'static str, length: usize) -> Result<String, SnapshotError> {

@@ -16,6 +16,7 @@ impl State {
         assert_eq!(self.catalog.topics().len(), self.topics.len(), "catalog invariant 1");
         self.catalog.check();
         self.move_tasks.check(|source| self.topics.contains_key(&source));
+        self.recurring.check(|topic| self.topic_by_name(topic).is_some());
         for (incarnation, topic) in &self.topics {
             let listed = self.catalog.topic(&topic.name).map(|listing| (listing.id, listing.schema_version()));
             assert_eq!(listed, Some((*incarnation, topic.schema_version)), "catalog invariant 1");

@@ -44,6 +44,7 @@ use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, source_name};
 use crate::nodes::NodeTable;
 use crate::producer::Producers;
+use crate::recurring::RecurringMessages;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSettings};
@@ -108,6 +109,8 @@ pub struct State {
     pub links: Links,
     /// The tasks that move messages between queues.
     pub move_tasks: MoveTasks,
+    /// The schedules that publish a message at each occurrence.
+    pub recurring: RecurringMessages,
     /// The wanted nodes. The pointer changes whenever the table does.
     pub nodes: Arc<NodeTable>,
     /// The incarnation of the topic that was created last, even if it was deleted since.

@@ -151,6 +151,7 @@ impl State {
         self.names.remove(&topic.name.to_ascii_lowercase());
         Arc::make_mut(&mut self.catalog).unlist(&topic.name);
         self.move_tasks.remove(id);
+        self.recurring.remove_topic(&topic.name);
         self.handovers.remove(id);
         let Entries { with_facts, run_ages, .. } = &mut self.entries;
         let remains = Remains {

@@ -108,6 +108,11 @@ pub(super) async fn read<T: Send + 'static>(
     Ok((fields, batch, permit))
 }
 
+/// Parses one message that takes no options from the request's headers.
+pub(crate) fn parse_item(body: &Bytes, text: &RawValue) -> Result<Message, Refusal> {
+    parse_message(body, text, Times::default())
+}
+
 /// The response to a batch that is stored.
 pub(super) fn accepted((position, published): (Position, Vec<Published>)) -> RouteResult {
     let stored = published.iter().map(|at| Stored {

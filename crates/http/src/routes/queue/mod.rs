@@ -1,7 +1,7 @@
 //! The routes of the work queue: produce, consume, ack and transaction.
 
 pub(crate) mod ack;
-mod batch;
+pub(super) mod batch;
 pub(crate) mod consume;
 mod handle;
 mod options;

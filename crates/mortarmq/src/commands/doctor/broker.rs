@@ -18,6 +18,7 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     rows.extend(by_metrics(&Scrape::new(admin.text(METRICS)?.1)));
     rows.extend(super::settings::examine(&admin));
     rows.extend(super::retention::examine(&admin));
+    rows.extend(super::schedules::examine(&admin));
     rows.extend(super::waiting::examine(&admin));
     rows.extend(broker.certificates.iter().map(super::certificates::in_use));
     Ok(rows)

@@ -85,6 +85,7 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
             let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
             admin.patch_of_topic::<GroupView>(topic, route, settings).map(drop)
         }
+        Subject::Schedule(name, spec) => spec.set(admin, topic, name).map(drop),
         Subject::Link { parent, delay_ms } => {
             let body = json!(AttachRequest { child: topic.to_owned(), delay_ms: Some(*delay_ms) });
             let route = Route { path: &["v1", "topics", parent, "children"], query: &[] };

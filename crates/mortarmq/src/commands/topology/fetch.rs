@@ -20,7 +20,7 @@ pub(super) fn defaults(admin: &Admin) -> Result<Settings, Failure> {
 
 /// Fetches every topic, except those that are deleted meanwhile.
 pub(super) fn topology(admin: &Admin) -> Result<Topology, Failure> {
-    collect(admin.topic_names()?, |name| topic(admin, name))
+    super::schedules::fetch(admin, collect(admin.topic_names()?, |name| topic(admin, name))?)
 }
 
 fn collect(names: Vec<String>, read: impl Fn(&str) -> Result<Topic, Failure>) -> Result<Topology, Failure> {

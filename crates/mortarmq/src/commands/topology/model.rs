@@ -8,6 +8,7 @@ use mortarmq_wire::names::{NameKind, check_name};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::commands::schedules::{self, Spec};
 use crate::commands::schemas;
 use crate::commands::subscribe::DEAD_LETTERS;
 use crate::errors::nearest;
@@ -46,6 +47,8 @@ pub(super) struct Topic {
     pub(super) schema: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) groups: BTreeMap<String, Settings>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) schedules: BTreeMap<String, Spec>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) sqs: Option<SqsConfig>,
     /// The keys of a broker's topic whose values come from its preset.
@@ -139,6 +142,12 @@ impl Topic {
                 return Err("sqs: retention_ms belongs in the topic's table".to_owned());
             }
             sqs_config::normalize(name, config).map_err(|cause| format!("sqs: {cause}"))?;
+        }
+
+        for (name, spec) in &mut self.schedules {
+            schedules::parse_name(name)
+                .and_then(|_| spec.normalize())
+                .map_err(|cause| format!("schedule {name}: {cause}"))?;
         }
 
         if let Some(preset) = &mut self.preset {

@@ -5,6 +5,7 @@ use mortarmq_server::{schema, sqs_config};
 use serde_json::{Value, json};
 
 use super::model::{Settings, Topic, Topology};
+use crate::commands::schedules::Spec;
 use crate::commands::subscribe::DEAD_LETTERS;
 use crate::output::Cell;
 
@@ -49,6 +50,7 @@ pub(super) enum Subject {
     Sqs(SqsConfig),
     Group(String, Settings),
     Link { parent: String, delay_ms: u64 },
+    Schedule(String, Box<Spec>),
 }
 
 impl Change {
@@ -61,7 +63,7 @@ impl Change {
     pub(super) fn name(&self) -> String {
         match &self.subject {
             Subject::Topic(_) | Subject::Schema(_) | Subject::Sqs(_) => self.topic.clone(),
-            Subject::Group(group, _) => format!("{}/{group}", self.topic),
+            Subject::Group(name, _) | Subject::Schedule(name, _) => format!("{}/{name}", self.topic),
             Subject::Link { parent, .. } => format!("{parent}->{}", self.topic),
         }
     }
@@ -101,11 +103,13 @@ pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
     for name in found.topics.keys().filter(|name| !wanted.topics.contains_key(*name)) {
         add(name, (Action::Extra, Subject::Topic(Settings::new()), String::new()));
     }
+    changes.extend(super::schedules::changes(wanted, found));
     changes.sort_by_key(|change| match change.subject {
         Subject::Topic(_) => 0,
         Subject::Schema(_) | Subject::Sqs(_) => 1,
         Subject::Group(..) => 2,
         Subject::Link { .. } => 3,
+        Subject::Schedule(..) => 4,
     });
     changes
 }

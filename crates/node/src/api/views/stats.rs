@@ -32,6 +32,7 @@ pub(crate) fn topic_stats(
         topic: topic.name.clone(),
         id: id.to_hex(),
         produced: super::topics::messages(topic),
+        schedules: Vec::new(),
         retention_holds: retention_holds(state, topic, now),
         partitions,
         unread: super::topics::unread_messages(topic),

@@ -88,6 +88,11 @@ fn owners_wait_for_version_3() {
 
     for change in [
         CatalogChange::SetOwner { topic, owner: "ada".into() },
+        CatalogChange::Schedule {
+            topic,
+            name: "s".into(),
+            change: mortarmq_node::ScheduleChange::Delete(Default::default()),
+        },
         CatalogChange::CreateGroup { topic, group: "g".into(), options: mortarmq_node::Settings::new() },
     ] {
         let id = world.call(follower, Call::Admin(AdminOperation::Catalog(change)));

@@ -80,6 +80,12 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
         allowed!(found == Some(&expected), "{} is listed as {found:?}, expected {expected:?}", topic.name);
         let tasks = state.move_tasks.of(*id);
         allowed!(tasks == topic.tasks, "{} has the move tasks {tasks:?}, expected {:?}", topic.name, topic.tasks);
+        let schedules: Vec<_> = state.recurring.of_topic(&topic.name).map(|found| &**found).collect();
+        allowed!(
+            schedules == Vec::from_iter(topic.schedules.values()),
+            "{schedules:?}, expected {:?}",
+            topic.schedules
+        );
         if let Some(queue) = model.path_of(*id, "default") {
             let (found, expected) = (state.queue_counts(&state.topics[id]), model.queue_counts(queue));
             allowed!([found.visible, found.hidden, found.delayed] == expected, "P9: {found:?}, counted {expected:?}");

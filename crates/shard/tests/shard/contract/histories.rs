@@ -560,6 +560,38 @@ fn p6_model_catches_ignored_cancel() {
 }
 
 #[test]
+fn schedules_agree_with_the_model() {
+    let mut reached = BTreeMap::<_, u64>::new();
+    for seed in 0..30 {
+        let random = &mut Rng::new(seed);
+        let mut history = Vec::new();
+        for _ in 0..40 {
+            let mut ops: Vec<_> = (0..3).map(|_| Op::Recurring { seed: random.next_u64() }).collect();
+            ops.push(Op::RaiseApplyVersion);
+            history.push(vec![Step { advance: Advance::Ms(1), gap_ms: 0, snapshot: random.one_in(4), ops }]);
+            history.push(steps(random.next_u64(), &[random.next_u64()]));
+        }
+
+        for (case, times) in live(seed, &history).unwrap_or_else(|text| panic!("seed {seed}: {text}")) {
+            *reached.entry(case).or_default() += times;
+        }
+    }
+
+    for case in [
+        "identical schedule",
+        "schedule deleted",
+        "schedule of another",
+        "schedule validated",
+        "validation outdated",
+        "occurrence published",
+        "occurrence outdated",
+        "occurrence refused",
+    ] {
+        assert!(reached.get(case) >= Some(&10), "{case}: {reached:?}");
+    }
+}
+
+#[test]
 fn p8_one_key_with_ten_thousand_waiting_behind_a_lease_goes_on_as_the_model_says_in_bounded_steps() {
     // Goal: a hot key is counted and ordered like any other, and no command examines more than 1,024 of its messages. Method:
     // lease its first message and queue 10,000 after it. Keep delivering, settling and publishing, and check that no position

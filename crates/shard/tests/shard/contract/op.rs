@@ -7,6 +7,7 @@ mod jobs;
 mod limits;
 mod links;
 mod queues;
+mod recurring;
 mod retention;
 
 use crate::contract::model::{Messages, Model, Stands, Topic};
@@ -69,6 +70,7 @@ pub(crate) enum Op {
     SetPaused { path: u64, names_queue: bool, is_paused: bool },
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
     Catalog(CatalogOp),
+    Recurring { seed: u64 },
     Link(LinkOp),
     Job(jobs::JobOp),
     Queue(QueueOp),
@@ -501,6 +503,7 @@ impl Op {
             Self::Restored => Command::Restored,
             Self::EndRevocation { pick } => exclusive::end_revocation(model, *pick),
             Self::Catalog(op) => op.command(model),
+            Self::Recurring { seed } => recurring::command(model, *seed),
             Self::Link(op) => op.command(model),
             Self::Job(op) => op.command(model),
             Self::Queue(op) => op.command(model),

@@ -251,6 +251,7 @@ impl Topic {
             schemas: Vec::new(),
             profile: Profile::default(),
             tasks: Vec::new(),
+            schedules: Default::default(),
             partitions,
             lines,
             keys,

@@ -26,6 +26,7 @@ mod moves;
 mod profiles;
 mod publish;
 mod pulls;
+mod recurring;
 mod redrive;
 mod retention;
 mod settle;
@@ -126,6 +127,7 @@ pub(crate) struct Topic {
     pub(crate) profile: Profile,
     /// Its move tasks, newest first.
     pub(crate) tasks: Vec<MoveTask>,
+    pub(crate) schedules: BTreeMap<String, mortarmq_shard::recurring::Recurring>,
     pub(crate) partitions: Vec<Messages>,
     lines: BTreeMap<(Partition, ProducerId), ProducerStream>,
     keys: BTreeMap<IdempotencyKey, FirstUse>,
@@ -431,6 +433,7 @@ impl Model {
             Command::StartMove(start) => self.start_move(start, seen),
             Command::MoveMessages(next) => self.move_messages(next, seen),
             Command::EndMove(end) => self.end_move(end, seen),
+            Command::Recurring(command) => self.run_recurring(command, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),

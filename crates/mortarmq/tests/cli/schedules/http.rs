@@ -1,0 +1,156 @@
+//! The routes of schedules: messages, refusals, schemas and grants.
+
+use serde_json::{Value, json};
+
+use super::{LONG, PATH, assert_no_gap, every_second, header};
+use crate::http::client::{assert_fields, column};
+use crate::support::{Cluster, wait_for};
+
+fn yearly(payload: &str) -> Value {
+    json!({"interval_ms": "365d", "message": {"payload": payload}})
+}
+
+#[test]
+fn message_reaches_queue_and_child() {
+    let (_node, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({}));
+    let audit = api.create("audit", json!({"parent": "jobs"}));
+    let message = json!({"payload": {"a": 1}, "key": "k", "headers": {"h": "v"}, "ttl_ms": 60_000});
+    let created = api.put(PATH, every_second(message.clone())).expect(201).json();
+    assert_fields(&created, json!({"message": message, "published": 0, "last_at_ms": null, "blocked": null}));
+
+    let first = jobs.take("wait=10s");
+    assert_fields(&first, json!({"payload": {"a": 1}, "key": "k"}));
+    assert_eq!([header(&first, "h"), header(&first, "mortarmq-schedule")], ["v", "tick"]);
+    assert_eq!(audit.take("wait=10s")["headers"], first["headers"]);
+    assert_no_gap(&created, &[first]);
+
+    jobs.delete().expect(204);
+    api.create("jobs", json!({}));
+    api.get(PATH).expect_refused(404, "no schedule named \"tick\"");
+    api.delete(PATH).expect_refused(404, "no schedule named \"tick\"");
+}
+
+#[test]
+fn bad_schedules_name_the_cause() {
+    let (_node, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({"partitions": 1}));
+    for (mut body, cause) in [
+        (json!({}), "exactly one of"),
+        (json!({"cron": "@daily", "interval_ms": 1000}), "exactly one of"),
+        (json!({"cron": "* * *"}), "found 3"),
+        (json!({"cron": "0 24 * * *"}), "the hour (0-23) is \"24\""),
+        (json!({"cron": "*/0 * * * *"}), "the minute"),
+        (json!({"cron": "0 0 * * 8"}), "the day of week"),
+        (json!({"cron": "0 0 * * 1–5"}), "unexpected character '–'"),
+        (json!({"cron": "@reboot"}), "expected @hourly"),
+        (json!({"cron": "0 0 30 2 *"}), "never occurs"),
+        (json!({"cron": "1,".repeat(9000)}), "at most 1024 bytes"),
+        (json!({"cron": "@daily", "time_zone": "Berlin"}), "unknown time zone \"Berlin\""),
+        (json!({"cron": "@daily", "time_zone": "Etc/Unknown"}), "unknown time zone"),
+        (json!({"cron": "@daily", "timezone": "UTC"}), "unknown field `timezone`"),
+        (json!({"interval_ms": 999}), "from 1000"),
+        (json!({"interval_ms": -1}), "interval_ms"),
+        (json!({"interval_ms": 1000, "time_zone": "UTC"}), "only to cron"),
+    ] {
+        body["message"] = json!({"payload": 1});
+        api.put(PATH, body).expect_refused(400, cause);
+    }
+
+    let many_headers = Value::from_iter((0..62).map(|number| (format!("h{number}"), "v")));
+    for (message, status, cause) in [
+        (json!({}), 400, "payload required"),
+        (json!({"payload": 1, "delay_ms": 5}), 400, "delay_ms"),
+        (json!({"payload": 1, "idempotency_key": "k"}), 400, "idempotency_key"),
+        (json!({"payload": 1, "partition": 1}), 400, "partition"),
+        (json!({"payload": 1, "priority": 1}), 400, "priorit"),
+        (json!({"payload": 1, "headers": {"Mortarmq-Missed": "0"}}), 400, "the broker sets"),
+        (json!({"payload": 1, "headers": many_headers}), 400, "header count"),
+        (json!({"payload": "x".repeat(65_535)}), 413, "at most 65536"),
+    ] {
+        api.put(PATH, every_second(message)).expect_refused(status, cause);
+    }
+
+    jobs.patch(json!({"max_message_bytes": 1024})).expect(200);
+    api.put(PATH, yearly(&"x".repeat(1024))).expect_refused(413, "max_message_bytes");
+    api.put(&format!("{PATH}%20x"), yearly("")).expect_refused(400, "invalid schedule name");
+    assert_eq!(api.get("/v1/schedules").json()["schedules"], json!([]));
+}
+
+#[test]
+fn later_schema_blocks_only_invalid_messages() {
+    let (node, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({"partitions": 1}));
+    let created = api.put(PATH, every_second(json!({"payload": "text"}))).expect(201).json();
+    jobs.patch(json!({"schema": {"type": "number"}})).expect(200);
+    let stored = jobs.stored();
+
+    wait_for(LONG, || api.get(PATH).json()["blocked"].as_str()?.contains("does not match version 1").then_some(()));
+    api.put(PATH, yearly("text")).expect_refused(400, "schema");
+    assert!(node.nodes[0].get("/metrics").unwrap().1.contains(r#"schedule_blocked{topic="jobs",schedule="tick"} 1"#));
+    assert!(node.nodes[0].run(&["doctor"]).stdout.contains("schedule tick of topic jobs is blocked"));
+    jobs.drain("");
+    jobs.consume("wait=2s").expect(204);
+    assert_eq!(jobs.stored(), stored);
+
+    jobs.patch(json!({"schema": {"type": ["number", "string"]}})).expect(200);
+    jobs.take("wait=10s");
+    assert!(assert_no_gap(&created, &jobs.drain("group=all")) >= 1);
+}
+
+#[test]
+fn grants_protect_messages_and_changes() {
+    let node = Cluster::secured(1, &[]);
+    let root = &node.apis[0];
+    let user = |name, action: &str| root.create_user(name, json!([{"action": action, "patterns": ["jobs"]}]));
+    let [owner, anna, bob, reader] =
+        [("owner", "create"), ("anna", "produce"), ("bob", "produce"), ("reader", "consume")]
+            .map(|(name, action)| user(name, action));
+    owner.create("jobs", json!({}));
+    root.create("private", json!({}));
+    root.put("/v1/topics/private/schedules/tick", yearly("secret")).expect(201);
+
+    owner.put(PATH, yearly("secret")).expect_refused(403, "produce");
+    let created = anna.put(PATH, yearly("secret")).expect(201).json();
+    assert_eq!(bob.put(PATH, yearly("secret")).expect(200).json(), created);
+    bob.put(PATH, yearly("other")).expect_refused(403, "creator");
+    bob.delete(PATH).expect_refused(403, "creator");
+    reader.delete(PATH).expect_refused(403, "produce");
+
+    bob.get("/v1/topics/private/schedules").expect(403);
+    for path in [PATH, "/v1/topics/jobs/schedules", "/v1/schedules?limit=1"] {
+        for (user, may_read) in [(&owner, false), (&bob, false), (&reader, true)] {
+            let text = user.get(path).expect(200).text;
+            assert!(
+                text.contains("tick") && !text.contains("private") && text.contains("secret") == may_read,
+                "{text}"
+            );
+        }
+    }
+
+    let forged = json!({"payload": 1, "headers": {"mortarmq-sqs-sender": "admin"}});
+    anna.put(PATH, every_second(forged)).expect(200);
+    assert_fields(&root.get(PATH).json(), json!({"owner": "anna", "message": {"payload": 1}}));
+    owner.delete(PATH).expect(204);
+}
+
+#[test]
+fn list_is_paged() {
+    let (_node, api) = Cluster::single();
+    for topic in ["b", "a"] {
+        api.create(topic, json!({}));
+        for number in 1..=2 {
+            api.put(&format!("/v1/topics/{topic}/schedules/{topic}{number}"), yearly("")).expect(201);
+        }
+    }
+
+    let first = api.get("/v1/schedules?limit=3").json();
+    let second = api.get(&format!("/v1/schedules?page_token={}", first["next_page_token"].as_str().unwrap())).json();
+    assert_eq!(second["next_page_token"], "");
+
+    let pages = [first, second, api.get("/v1/topics/a/schedules").json()];
+    assert_eq!(
+        json!(pages.map(|page| column(&page["schedules"], "name"))),
+        json!([["a1", "a2", "b1"], ["b2"], ["a1", "a2"]])
+    );
+}

@@ -1,0 +1,151 @@
+//! The background task that publishes the messages of due schedules.
+//!
+//! All progress is in the replicated state, and apply rejects a command for an occurrence that has its message. So nothing here waits
+//! for an outcome: a schedule that is still due after a while is tried again.
+
+use std::collections::BTreeMap;
+
+use mortarmq_calendar::Occurrences;
+use mortarmq_shard::command::{Occurrence, RecurringAction, RecurringCommand};
+use mortarmq_shard::recurring::{Recurring, Turn};
+use mortarmq_shard::{Command, State};
+use mortarmq_types::{MonotonicTime, WallTime};
+
+use super::{calendar, message};
+use crate::write::open_batch::{BATCH_MAX_BYTES, WaiterKind};
+use crate::{Node, Now, TICK_MS};
+
+/// The leader's progress with the schedules that are due.
+#[derive(Debug, Default)]
+pub(crate) struct Publisher {
+    next_scan_at: MonotonicTime,
+    attempts: BTreeMap<Turn, Attempt>,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    /// The occurrences counted so far. After a long outage, that takes several scans.
+    passed: Occurrences,
+    not_before: MonotonicTime,
+    /// The reason that the command could not be built, such as a zone that only a later release knows.
+    error: Option<String>,
+}
+
+/// The work that is left for one scan.
+struct Budget {
+    steps: usize,
+    bytes: usize,
+}
+
+impl Publisher {
+    pub(super) fn error(&self, turn: Turn) -> Option<String> {
+        self.attempts.get(&turn)?.error.clone()
+    }
+
+    fn scan(&mut self, state: &State, now: Now) -> Vec<Command> {
+        self.next_scan_at = now.monotonic.after_ms(TICK_MS / 2);
+
+        let mut earlier = std::mem::take(&mut self.attempts);
+        let mut budget = Budget { steps: SCAN_STEPS, bytes: SCAN_BYTES };
+        let mut commands = Vec::new();
+        for stored in state.recurring.due(now.wall) {
+            // A count that is ahead of the clock starts again: the clock was set back.
+            let resumed = earlier.remove(&stored.turn).filter(|attempt| attempt.passed.last_ms <= now.wall.get());
+            let passed = Occurrences::starting_at(stored.turn.at.get());
+            let mut attempt = resumed.unwrap_or(Attempt { passed, not_before: now.monotonic, error: None });
+
+            if attempt.not_before <= now.monotonic && budget.steps > 0 && budget.bytes > 0 {
+                attempt.not_before = now.monotonic.after_ms(RETRY_MS);
+                match attempt.advance(state, stored, now, &mut budget) {
+                    Ok(command) => commands.extend(command),
+                    Err(error) => attempt.error = Some(error),
+                }
+            }
+            self.attempts.insert(stored.turn, attempt);
+        }
+        commands
+    }
+}
+
+impl Attempt {
+    /// Counts further occurrences, and returns the command once it covers all that are due.
+    fn advance(
+        &mut self,
+        state: &State,
+        stored: &Recurring,
+        now: Now,
+        budget: &mut Budget,
+    ) -> Result<Option<Command>, String> {
+        if obstacle(state, stored).is_some() {
+            return Ok(None);
+        }
+
+        let calendar = calendar(&stored.definition.timing).map_err(|error| error.to_string())?;
+        let least_steps = budget.steps.saturating_sub(SCHEDULE_STEPS);
+        while self.passed.next_ms <= now.wall.get() {
+            if budget.steps == least_steps {
+                self.not_before = now.monotonic;
+                return Ok(None);
+            }
+            budget.steps -= 1;
+            calendar.advance(&mut self.passed, now.wall.get());
+        }
+
+        let command = message::encode(state, stored, self.passed)?;
+        budget.bytes = budget.bytes.saturating_sub(command.len() + stored.name.len());
+
+        let (topic, _) = state.topic_by_name(&stored.topic).expect("recurring invariant 1");
+        let action = RecurringAction::Publish(Occurrence {
+            expected: stored.turn,
+            at: WallTime::new(self.passed.last_ms),
+            missed: self.passed.count - 1,
+            next_at: WallTime::new(self.passed.next_ms),
+            command,
+        });
+        Ok(Some(Command::Recurring(RecurringCommand { topic, name: stored.name.clone(), action }.into())))
+    }
+}
+
+impl Node {
+    /// Adds the messages of due schedules. They may join a full batch, so that busy producers cannot starve them.
+    pub(crate) fn add_scheduled_messages(&mut self, now: Now) {
+        let state = self.shard.state();
+        if state.recurring.is_empty()
+            || !self.is_ready()
+            || now.monotonic < self.leader_state().schedules.next_scan_at
+            || self.refusal_for_space().is_some()
+            || self.batch().len() > 2 * BATCH_MAX_BYTES
+            || !self.log_has_capacity(2 * SCAN_BYTES)
+        {
+            return;
+        }
+
+        let Some(leader) = &mut self.leading else { return };
+        for command in leader.schedules.scan(state, now) {
+            self.add_command(&command, WaiterKind::Nobody);
+        }
+    }
+}
+
+/// The reason that the topic would reject a schedule's message. It never quotes the message.
+pub(super) fn obstacle(state: &State, stored: &Recurring) -> Option<String> {
+    let (_, topic) = state.topic_by_name(&stored.topic)?;
+    if !stored.is_validated(topic) {
+        return Some("the message is being checked against the topic's new schema".to_owned());
+    }
+    if !stored.validation.is_valid {
+        let version = stored.validation.schema_version;
+        return Some(format!("the message does not match version {version} of the topic's schema; set one that does"));
+    }
+
+    stored.definition.check_target(topic).err().map(|refusal| refusal.to_string())
+}
+
+/// The calendar steps of one scan. A schedule that is on time takes one, and a late one takes one per day.
+const SCAN_STEPS: usize = 1024;
+/// One schedule's share of them.
+const SCHEDULE_STEPS: usize = 256;
+/// A scan stops after this many bytes of messages. With the last one and the commands' fields, it adds less than twice as many.
+const SCAN_BYTES: usize = 512 << 10;
+/// The wait after a proposal, and between the checks of a blocked schedule.
+const RETRY_MS: u64 = 500;

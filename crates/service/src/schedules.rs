@@ -1,0 +1,197 @@
+//! The operations on schedules, and the task that checks their messages against new schemas.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, UNIX_EPOCH};
+
+use mortarmq_calendar::{Calendar, DEFAULT_ZONE};
+use mortarmq_node::{
+    AdminOperation, Call, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryResponse, ScheduleChange,
+    ScheduleSelection, ScheduleStatus,
+};
+use mortarmq_shard::Listing;
+use mortarmq_shard::command::Editor;
+use mortarmq_shard::names::check_name;
+use mortarmq_shard::recurring::{Definition, Recurring, Timing, Validation};
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use crate::access::Action;
+use crate::access::audit::Audit;
+use crate::access::headers::strip_reserved;
+use crate::access::login::Caller;
+use crate::messages::Message;
+use crate::queue::{Queue, mismatch};
+
+impl Queue {
+    /// Creates or replaces a schedule, and returns it and whether it existed. The caller needs `produce`. To change the schedule of
+    /// another credential, it must also manage the topic.
+    ///
+    /// # Errors
+    /// `MALFORMED_PAYLOAD` for an invalid timing, `QUOTA_EXCEEDED`, or the error that a publish of the message would get.
+    pub async fn set_schedule(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        name: &str,
+        timing: Timing,
+        message: Message,
+    ) -> Result<(ScheduleStatus, bool), Failure> {
+        caller.require(Action::Produce, topic)?;
+        check_schedule_name(name)?;
+
+        // The search for an occurrence that never comes is too slow for a socket thread, or for the leader's loop.
+        let timing = self.schemas.run(move || checked_timing(timing)).await?;
+        let definition = &Arc::new(definition(caller, timing, message)?);
+        let editor = &self.editor(caller, topic).await?;
+
+        let attempt = |listing: Arc<Listing>| async move {
+            let schema_version = self.validate_against(topic, &listing, vec![definition.value.clone()], false).await?;
+            let change =
+                ScheduleChange::Set { editor: editor.clone(), definition: Arc::clone(definition), schema_version };
+
+            let details = json!({"schedule": name, "timing": definition.timing});
+            let audit = Audit::new(&caller.rights, "set schedule", topic).with(&details);
+            self.change_catalog(CatalogChange::Schedule { topic: listing.id, name: name.to_owned(), change }, audit)
+                .await
+        };
+        let (_, QueryResponse::ScheduleSet { mut status, existed }) = self.with_listing(topic, attempt).await? else {
+            return Err(Failure { outcome: Outcome::Unknown, ..mismatch() });
+        };
+
+        hide_messages(caller, std::slice::from_mut(&mut status));
+        Ok((status, existed))
+    }
+
+    /// Deletes a schedule. The caller must manage the topic, or have `produce` and be the schedule's creator.
+    ///
+    /// # Errors
+    /// `UNKNOWN_SCHEDULE` if it does not exist.
+    pub async fn delete_schedule(&self, caller: &Caller, topic: &str, name: String) -> Result<(), Failure> {
+        caller.require_visible(topic)?;
+        check_schedule_name(&name)?;
+
+        let id = self.current_listing(topic).await?.id;
+        let editor = self.editor(caller, topic).await?;
+        if !editor.is_manager {
+            caller.require(Action::Produce, topic)?;
+        }
+
+        let audit = Audit::new(&caller.rights, "delete schedule", topic).with(&json!({"schedule": name}));
+        let change = CatalogChange::Schedule { topic: id, name, change: ScheduleChange::Delete(editor) };
+        self.change_catalog(change, audit).await.map(drop)
+    }
+
+    async fn editor(&self, caller: &Caller, topic: &str) -> Result<Editor, Failure> {
+        let is_manager = caller.manages(&*self.current_catalog().await?, topic);
+        Ok(Editor { name: caller.rights.name().unwrap_or_default().to_owned(), is_manager })
+    }
+
+    /// Checks the messages of schedules whenever their topics get new schemas, until the node stops. Such a schedule waits for the
+    /// result, because the state machine cannot validate. Every node runs this task, so that it survives the one that made the change.
+    pub async fn revalidate_schedules(self: Arc<Self>) {
+        let mut checked = Weak::new();
+        while self.refuse_if_stopping().is_ok() {
+            tokio::time::sleep(REVALIDATE_PERIOD).await;
+
+            let catalog = self.catalog();
+            let current = Arc::downgrade(&catalog);
+            if catalog.has_schemas() && !checked.ptr_eq(&current) && self.revalidate_all().await.is_ok() {
+                checked = current;
+            }
+        }
+    }
+
+    async fn revalidate_all(self: &Arc<Self>) -> Result<(), Failure> {
+        let mut next = Some(Default::default());
+        while let Some(start) = next {
+            let selection =
+                ScheduleSelection { only_unvalidated: true, start, limit: REVALIDATE_PAGE, ..Default::default() };
+            let QueryResponse::Schedules(page) = self.run_query(Query::Schedules(selection)).await.result? else {
+                return Err(mismatch());
+            };
+
+            // The results of one page share their commits.
+            let mut calls = JoinSet::new();
+            for status in &page.schedules {
+                let call = Call::Admin(AdminOperation::Catalog(self.revalidate(&status.stored).await?));
+                let queue = Arc::clone(self);
+                calls.spawn(async move { queue.call(call, Outcome::Unknown).await.result });
+            }
+            while let Some(Ok(result)) = calls.join_next().await {
+                result?;
+            }
+            next = page.next;
+        }
+        Ok(())
+    }
+
+    async fn revalidate(&self, stored: &Recurring) -> Result<CatalogChange, Failure> {
+        let listing = self.listing(&stored.topic).await?;
+        let is_valid =
+            match self.validate_against(&stored.topic, &listing, vec![stored.definition.value.clone()], false).await {
+                Ok(_) => true,
+                Err(failure) if failure.code == ErrorCode::SchemaRefused => false,
+                Err(failure) => return Err(failure),
+            };
+
+        let validation = Validation { schema_version: listing.schema_version(), is_valid };
+        let change = ScheduleChange::Validate(stored.turn.revision, validation);
+        Ok(CatalogChange::Schedule { topic: listing.id, name: stored.name.clone(), change })
+    }
+}
+
+/// Empties the messages that the caller could not consume. A stored message is never empty.
+pub(crate) fn hide_messages(caller: &Caller, schedules: &mut [ScheduleStatus]) {
+    for ScheduleStatus { stored, .. } in schedules {
+        if !caller.rights.may(Action::Consume, &stored.topic) {
+            let timing = stored.definition.timing.clone();
+            Arc::make_mut(stored).definition = Arc::new(Definition { timing, ..Definition::default() });
+        }
+    }
+}
+
+fn checked_timing(mut timing: Timing) -> Result<Timing, Failure> {
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1000;
+    Calendar::new(timing.cron.as_deref(), timing.time_zone.as_deref(), timing.interval_ms)
+        .and_then(|calendar| calendar.first_after(now_ms))
+        .map_err(|error| invalid(error.to_string()))?;
+
+    if timing.cron.is_some() {
+        timing.time_zone.get_or_insert_with(|| DEFAULT_ZONE.to_owned());
+    }
+    Ok(timing)
+}
+
+fn definition(caller: &Caller, timing: Timing, message: Message) -> Result<Definition, Failure> {
+    if message.times.delay_ms != 0 {
+        return Err(invalid("a schedule's message cannot have delay_ms; schedule it for the later time"));
+    }
+    if message.idempotency_key.is_some() {
+        return Err(invalid("a schedule's message cannot have an idempotency_key; each occurrence is published once"));
+    }
+
+    let given = message.headers.iter().map(|(name, value)| (&**name, &**value));
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| invalid("headers must be UTF-8"));
+    let mut headers = BTreeMap::new();
+    for (name, value) in strip_reserved(&caller.rights, given.clone()).unwrap_or_else(|| given.collect()) {
+        if headers.insert(text(name)?, text(value)?).is_some() {
+            return Err(invalid(format!("the header {:?} is given twice", text(name)?)));
+        }
+    }
+
+    let Message { key, value, partition, times, .. } = message;
+    Ok(Definition { timing, key, value, headers, partition, priority: None, ttl_ms: times.ttl_ms })
+}
+
+fn check_schedule_name(name: &str) -> Result<(), Failure> {
+    check_name(name).map_err(|error| Failure::new(ErrorCode::InvalidTopic, format!("invalid schedule name: {error}")))
+}
+
+fn invalid(text: impl Into<String>) -> Failure {
+    Failure::new(ErrorCode::MalformedPayload, text)
+}
+
+/// Short enough that a new schema does not make a schedule of one per second miss an occurrence.
+const REVALIDATE_PERIOD: Duration = Duration::from_millis(250);
+const REVALIDATE_PAGE: usize = 100;

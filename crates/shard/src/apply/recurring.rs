@@ -1,0 +1,109 @@
+//! `Recurring`: sets or deletes a schedule, or publishes its message.
+//!
+//! A publish names the occurrence that it expects to be next, and replaces it. So however often it is proposed, and by whichever
+//! leader, it stores one message.
+
+use super::publish;
+use crate::command::{Editor, Occurrence, RecurringAction, RecurringCommand};
+use crate::effect::Effect;
+use crate::names::check_name;
+use crate::outcome::{Outcome, Published, Refusal};
+use crate::recurring::{LastMessage, Recurring, RecurringError, Turn, Validation};
+use crate::state::State;
+
+#[inline(never)]
+pub(super) fn apply(
+    state: &mut State,
+    command: RecurringCommand,
+    effects: &mut Vec<Effect>,
+) -> Result<Outcome, Refusal> {
+    let RecurringCommand { topic, name, action } = command;
+    let topic = state.topics.get(&topic).ok_or(Refusal::UnknownTopic)?;
+    let stored = state.recurring.get(&topic.name, &name).map(|found| Recurring::clone(found));
+
+    match (action, stored) {
+        (RecurringAction::Set { editor, definition, schema_version, first_at }, stored) => {
+            check_name(&name).map_err(Refusal::Name)?;
+            definition.check_target(topic)?;
+            if schema_version != topic.schema_version {
+                return Err(Refusal::SchemaVersion { found: schema_version, current: topic.schema_version });
+            }
+
+            let new = Recurring {
+                topic: topic.name.clone(),
+                name,
+                definition,
+                owner: editor.name.clone(),
+                updated_at: state.wall,
+                turn: Turn { at: first_at, revision: state.commit_index },
+                validation: Validation { schema_version, is_valid: true },
+                ..Recurring::default()
+            };
+            set(state, &editor, new, stored)
+        }
+        (_, None) => Err(RecurringError::Unknown(name).into()),
+        (RecurringAction::Delete(editor), Some(stored)) => {
+            check_editor(&editor, &stored)?;
+
+            state.recurring.remove(&stored.topic, &name);
+            Ok(Outcome::Changed)
+        }
+        (RecurringAction::Validate(revision, validation), Some(stored)) => {
+            if revision != stored.turn.revision || validation.schema_version != topic.schema_version {
+                return Err(RecurringError::Outdated.into());
+            }
+
+            state.recurring.insert(Recurring { validation, ..stored });
+            Ok(Outcome::Changed)
+        }
+        (RecurringAction::Publish(occurrence), Some(stored)) => publish_once(state, stored, &occurrence, effects),
+    }
+}
+
+fn set(state: &mut State, editor: &Editor, mut new: Recurring, old: Option<Recurring>) -> Result<Outcome, Refusal> {
+    let existed = old.is_some();
+    if let Some(old) = old {
+        if old.definition == new.definition {
+            state.recurring.insert(Recurring { validation: new.validation, ..old });
+            return Ok(Outcome::RecurringSet { existed });
+        }
+        check_editor(editor, &old)?;
+
+        if old.definition.timing == new.definition.timing {
+            new.turn.at = old.turn.at;
+        } else if old.last.is_some_and(|last| new.turn.at <= last.at) {
+            return Err(RecurringError::Outdated.into());
+        }
+        new = Recurring { owner: old.owner, last: old.last, published: old.published, missed: old.missed, ..new };
+    }
+
+    state.recurring.check_capacity(&new)?;
+    state.recurring.insert(new);
+    Ok(Outcome::RecurringSet { existed })
+}
+
+fn check_editor(editor: &Editor, stored: &Recurring) -> Result<(), RecurringError> {
+    if editor.is_manager || editor.name == stored.owner { Ok(()) } else { Err(RecurringError::NotOwner) }
+}
+
+fn publish_once(
+    state: &mut State,
+    mut stored: Recurring,
+    occurrence: &Occurrence,
+    effects: &mut Vec<Effect>,
+) -> Result<Outcome, Refusal> {
+    let Occurrence { expected, at, missed, next_at, .. } = *occurrence;
+    if expected != stored.turn || !(expected.at..next_at).contains(&at) || !stored.validation.is_valid {
+        return Err(RecurringError::Outdated.into());
+    }
+
+    let outcome = publish::apply(state, occurrence.publish().ok_or(RecurringError::Outdated)?, effects);
+    if let Outcome::Published(Published { partition, seq, .. }) = outcome {
+        stored.turn.at = next_at;
+        stored.last = Some(LastMessage { at, partition, seq });
+        stored.published = stored.published.saturating_add(1);
+        stored.missed = stored.missed.saturating_add(missed);
+        state.recurring.insert(stored);
+    }
+    Ok(outcome)
+}
