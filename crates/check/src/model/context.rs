@@ -260,9 +260,14 @@ impl Context {
         self.affecting(path, msg).filter(move |operate| operate.mark == Some(mark))
     }
 
+    /// All admin operations that name this message.
+    pub(crate) fn operates_of(&self, msg: MsgId) -> impl Iterator<Item = &Operate> {
+        self.operates_of_msg.get(&msg).into_iter().flatten().map(|index| &self.operates[*index])
+    }
+
     fn affecting(&self, path: Name, msg: MsgId) -> impl Iterator<Item = &Operate> {
-        let own = self.operates_of_msg.get(&msg).map_or(&[][..], Vec::as_slice);
-        own.iter().chain(&self.operates_of_all).map(|index| &self.operates[*index]).filter(move |operate| {
+        let of_all = self.operates_of_all.iter().map(|index| &self.operates[*index]);
+        self.operates_of(msg).chain(of_all).filter(move |operate| {
             operate.outcome != Outcome::Refused && operate.path.is_none_or(|concerned| concerned == path)
         })
     }

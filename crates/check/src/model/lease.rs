@@ -3,7 +3,9 @@
 //! A lease ends early only if a record or a stated cause says so. Neither a silent consumer nor a fault ends one (P5).
 
 use crate::model::context::nanoseconds;
-use crate::model::operation::{Cause, Delivery, Operate, OperateKind, Outcome, Settle, SettleKind, is_brought_back};
+use crate::model::operation::{
+    Cause, Delivery, Mark, Operate, OperateKind, Outcome, Settle, SettleKind, is_brought_back,
+};
 use crate::model::pair::{Pair, is_end};
 use crate::model::span::{NEVER, Span};
 use crate::model::visibility::{Deadline, earliest_deadline};
@@ -99,7 +101,18 @@ fn earliest_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
     let is_deleted = |ack: &&&Settle| ack.is_message_ack() && ack.may_hold() && delivery.span.may_precede(&ack.span);
     let deleted = pair.settles.iter().filter(is_deleted).map(|ack| ack.span.call);
     let end = earliest_deadline(pair, delivery, Deadline::Visible).or_else(|| earliest_expiry(pair, delivery))?;
-    Some(settled.chain(deleted).fold(end, u64::min))
+    Some(settled.chain(deleted).chain(earliest_unhide(pair, delivery)).fold(end, u64::min))
+}
+
+/// The earliest time at which a cancel or reschedule can have ended a hide that followed the end of the lease.
+fn earliest_unhide(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
+    pair.settles_of(delivery).find(|settle| settle.may_shorten())?;
+
+    let marks = [Mark::Cancel, Mark::Reschedule].into_iter();
+    let changes = marks.flat_map(|mark| pair.context.marked(mark, pair.path, pair.msg));
+    let first =
+        changes.filter(|change| delivery.span.may_precede(&change.span)).map(|change| change.span.call).min()?;
+    Some(first.max(earliest_failure(pair, delivery)))
 }
 
 /// Whether an earlier delivery's lease is certainly active when a later one begins. `None` if that cannot be decided.

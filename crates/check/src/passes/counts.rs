@@ -161,7 +161,7 @@ impl PairCounts {
         let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair.path)).collect();
         let is_dead = !mine.is_empty();
         book.set_dead(case.msg, times_dead(case, pair, mine));
-        if !pair.is_finished() && !is_dead && !is_taken_back(case, pair) {
+        if !pair.is_finished() && !is_dead && !is_taken_back(case, pair) && !loss::is_canceled(case, pair.path) {
             let found = match exhausted(pair) {
                 Some(last) if can_tell(pair.context, pair.path, pair.info) => {
                     let text =
@@ -181,7 +181,7 @@ impl PairCounts {
         let (book, info) = (self.paths.entry(path).or_default(), case.context.path(path));
         let open = || Open { msg: case.msg, found: loss::candidate(case, path).map(Box::new) };
         let is_dead = letters.iter().any(|letter| is_of(case, letter, path));
-        let is_open = !is_dead && !loss::is_purged(case, path);
+        let is_open = !is_dead && !loss::is_purged(case, path) && !loss::is_canceled(case, path);
         if case.is_copy_in(info) && !case.stored().is_some_and(|stored| info.link.must_copy(&stored)) {
             book.unproven.extend(Original::of(case, path).filter(|_| is_open).map(|original| (original, open())));
             return;

@@ -2,6 +2,7 @@
 
 pub(crate) mod attempts;
 pub(crate) mod balance;
+pub(crate) mod canceled_delivered;
 pub(crate) mod commit_order;
 pub(crate) mod corrupt;
 pub(crate) mod dead_letter;
@@ -36,6 +37,8 @@ pub enum Rule {
     Phantom,
     /// A message was delivered although every publish of it was rejected.
     RefusedDelivered,
+    /// A message was delivered after a confirmed cancel.
+    CanceledDelivered,
     /// A message was delivered to a group of another topic.
     Misroute,
     /// A delivered payload differs from the published one.
@@ -78,10 +81,11 @@ pub enum Rule {
 
 impl Rule {
     /// All rules, in report order.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Loss,
         Self::Phantom,
         Self::RefusedDelivered,
+        Self::CanceledDelivered,
         Self::Misroute,
         Self::Corrupt,
         Self::StoredTwice,
@@ -113,9 +117,10 @@ impl Rule {
 }
 
 /// The rules that need only the operations of one message.
-pub(crate) const OF_A_MESSAGE: [fn(&Case<'_>, &mut Sink); 14] = [
+pub(crate) const OF_A_MESSAGE: [fn(&Case<'_>, &mut Sink); 15] = [
     phantom::judge,
     refused_delivered::judge,
+    canceled_delivered::judge,
     misroute::judge,
     corrupt::judge,
     stored_twice::judge,

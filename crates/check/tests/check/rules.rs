@@ -71,6 +71,7 @@ rules! {
     loss_is_found_and_near_misses_are_not: Loss,
     phantom_is_found_and_near_misses_are_not: Phantom,
     refused_delivered_is_found_and_near_misses_are_not: RefusedDelivered,
+    canceled_delivered_is_found_and_near_misses_are_not: CanceledDelivered,
     misroute_is_found_and_near_misses_are_not: Misroute,
     corrupt_is_found_and_near_misses_are_not: Corrupt,
     stored_twice_is_found_and_near_misses_are_not: StoredTwice,
