@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::cluster::Objection;
+use crate::jobs::JobView;
 
 /// A response together with the log position that it reflects.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -50,4 +51,10 @@ pub struct ErrorBody {
     /// Every reason why a membership change was rejected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<Objection>,
+    /// The state of a job that cannot be changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The full status of that job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<Box<JobView>>,
 }

@@ -10,6 +10,7 @@ mod broker;
 mod cluster;
 mod envelope;
 mod groups;
+mod jobs;
 mod links;
 mod message_id;
 mod messages;
@@ -38,6 +39,7 @@ pub use groups::{
     AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,
     group_command, group_set_command,
 };
+pub use jobs::JobView;
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;
 pub use messages::{

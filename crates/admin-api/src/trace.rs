@@ -16,6 +16,9 @@ pub struct TraceView {
     /// The SQS `MessageId` that names this location; absent before `apply_version` 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
+    /// When the message is due, in milliseconds since 1970, if it is delayed and the topic has no group yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_at_ms: Option<u64>,
 }
 
 /// One event of a message's history.
@@ -27,7 +30,8 @@ pub struct TraceEvent {
     pub commit_index: u64,
     /// `topic/group`, `parent->child` for a link, or `-` for an event of the topic itself.
     pub path: String,
-    /// `stored`, `leased`, `extended`, `lease_ended`, `acked`, `dead`, `dropped`, `redriven`, `replayed` or `copied`.
+    /// `stored`, `leased`, `extended`, `lease_ended`, `acked`, `dead`, `dropped`, `redriven`, `replayed`, `rescheduled`,
+    /// `postponed` or `copied`.
     pub stage: String,
     /// The delivery, if the event has one.
     pub delivery_id: Option<u64>,
@@ -69,4 +73,7 @@ pub struct TraceStanding {
     /// Why a group is not delivering the message. Absent if it is settled, or only has to wait for its turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<WaitView>,
+    /// When a scheduled message is due, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_at_ms: Option<u64>,
 }

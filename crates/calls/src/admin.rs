@@ -8,7 +8,7 @@ use mortarmq_types::{NodeId, Partition, Seq, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{BackupId, BackupOperation, NodeChange};
+use crate::{BackupId, BackupOperation, JobAddress, JobChange, NodeChange};
 
 /// An operator's query. The response is based on a read index of the current epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -80,6 +80,15 @@ pub enum Query {
         /// The message.
         seq: Seq,
     },
+    /// The status of one job. Needs apply version 3.
+    Job(JobAddress),
+    /// The states of consecutive jobs. Needs apply version 3.
+    Jobs {
+        /// The first of them.
+        first: JobAddress,
+        /// Their number, which is capped as in a peek.
+        count: u32,
+    },
     /// The cluster's default settings.
     Defaults,
     /// The current leader. Any node that knows it responds; a follower reports the last leader that it heard from.
@@ -101,6 +110,7 @@ impl Query {
         match self {
             Self::Stats { topic: name } | Self::Balance { topic: name } => name.as_deref(),
             Self::Schedules(selection) => selection.topic.as_deref(),
+            Self::Job(job) | Self::Jobs { first: job, .. } => Some(&job.topic),
             Self::Topic { name }
             | Self::Groups { topic: name }
             | Self::Children { topic: name }
@@ -151,6 +161,8 @@ pub enum AdminOperation {
     },
     /// Redrives or purges dead letters. The response is sent once all are processed, however long that takes.
     DeadLetters(DeadLetterOperation),
+    /// Cancels or reschedules one job. Needs apply version 3.
+    Job(JobChange),
     /// Changes a topic's settings or adds partitions.
     ChangeTopic {
         /// The topic's name.
@@ -221,6 +233,7 @@ impl AdminOperation {
             | Self::SetPaused { topic, .. }
             | Self::DeleteTopic { name: topic }
             | Self::DeadLetters(DeadLetterOperation { topic, .. }) => Some(topic),
+            Self::Job(change) => Some(&change.job.topic),
             Self::Catalog(_)
             | Self::ChangeDefaults { .. }
             | Self::Transfer { .. }

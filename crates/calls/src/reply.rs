@@ -7,7 +7,7 @@ use mortarmq_admin_api::{
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde::{Deserialize, Serialize};
 
-use crate::{DeadLettersView, PeekView, PinnedBackup, QueueView, TopicsView, numbered};
+use crate::{DeadLettersView, JobResponse, JobSummary, PeekView, PinnedBackup, QueueView, TopicsView, numbered};
 
 /// A request that was rejected, or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -65,6 +65,10 @@ pub enum QueryResponse {
     DeadLetterProgress(DeadLetterProgress),
     /// For [`crate::Query::Trace`].
     Trace(TraceView),
+    /// For [`crate::Query::Job`] and [`crate::AdminOperation::Job`].
+    Job(Box<JobResponse>),
+    /// For [`crate::Query::Jobs`].
+    Jobs(Vec<JobSummary>),
     /// For [`crate::Query::Leader`] and [`crate::AdminOperation::Transfer`].
     Leader(LeaderView),
     /// For [`crate::Query::Nodes`], [`crate::AdminOperation::Readmit`] and [`crate::AdminOperation::Nodes`].

@@ -7,8 +7,8 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use mortarmq_node::Delivery;
 use mortarmq_node::views::PeekedMessage;
+use mortarmq_node::{Delivery, JobSummary};
 use mortarmq_service::Contents;
 use mortarmq_shard::record::Record;
 use mortarmq_types::{Position, Seq};
@@ -104,6 +104,15 @@ pub(crate) struct Message<'a> {
     /// A list, because names may repeat and their order matters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<Header<'a>>,
+    /// `timestamp` in milliseconds. Only peeks and dead letters have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timestamp_ms: Option<u64>,
+    /// Its state in the `group` of a peek: `pending`, `scheduled`, `leased`, `unreadable`, `settled` or `not_owed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'a str>,
+    /// When it is due in that group, if it is scheduled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due_at_ms: Option<u64>,
 }
 
 /// The fields of a message that was leased. A message that was only read has none of them.
@@ -164,14 +173,21 @@ impl<'a> Message<'a> {
 
     /// As [`Self::stored`], with the exact bytes of the value or of its beginning.
     pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding, preview: Preview) -> Self {
+        let timestamp_ms = Some(message.published_at_ms);
         if let Some(most) = preview.max_payload_bytes {
             let size = message.value.len();
             let shown = usize::try_from(most).map_or(size, |most| most.min(size));
             let cut = Self::with_value(topic, message, &message.value[..shown], Encoding { is_base64: true });
-            return Self { payload_bytes: Some(size), ..cut };
+            return Self { payload_bytes: Some(size), timestamp_ms, ..cut };
         }
         let value_base64 = (!encoding.is_base64).then(|| STANDARD.encode(&message.value));
-        Self { value_base64, ..Self::stored(topic, message, encoding) }
+        Self { value_base64, timestamp_ms, ..Self::stored(topic, message, encoding) }
+    }
+
+    /// Adds the message's state in a group.
+    pub(crate) fn with_job(self, job: Option<&'a JobSummary>) -> Self {
+        let Some(job) = job else { return self };
+        Self { state: Some(&job.state), due_at_ms: job.due_at_ms, ..self }
     }
 
     /// A leased message.
@@ -214,6 +230,9 @@ impl<'a> Message<'a> {
             producer_id: record.producer_id.get(),
             producer_seq: record.producer_seq.get(),
             headers: contents.headers.into_iter().map(header).collect(),
+            timestamp_ms: None,
+            state: None,
+            due_at_ms: None,
         }
     }
 }

@@ -3,7 +3,7 @@
 use axum::http::header::{CACHE_CONTROL, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use mortarmq_admin_api::{ErrorBody, Objection};
+use mortarmq_admin_api::{ErrorBody, JobView, Objection};
 use mortarmq_node::{ErrorCode, Failure, Outcome};
 
 use crate::response::json_line;
@@ -17,6 +17,7 @@ pub(crate) struct Refusal {
     is_acked: bool,
     is_committed: Option<bool>,
     reasons: Vec<Objection>,
+    job: Option<Box<JobView>>,
 }
 
 /// The response to a request that is rejected before it reaches a route.
@@ -60,6 +61,13 @@ impl Refusal {
         let messages: Vec<&str> = reasons.iter().map(|reason| reason.message.as_str()).collect();
         let text = format!("the membership was not changed: {}", messages.join("; "));
         Self { reasons, ..Self::new(ErrorCode::MutationFenced, text) }
+    }
+
+    /// A change of a job that is leased or settled.
+    pub(crate) fn job_conflict(job: JobView) -> Self {
+        let text =
+            format!("the job is already {} in group {:?}; only a waiting job can be changed", job.state, job.group);
+        Self { job: Some(Box::new(job)), ..Self::new(ErrorCode::JobConflict, text) }
     }
 
     /// The request could be a cross-site request forgery.
@@ -106,6 +114,8 @@ impl Refusal {
                 acked,
                 committed: self.is_committed,
                 reasons: self.reasons,
+                state: self.job.as_ref().map(|job| job.state.clone()),
+                job: self.job,
             },
         )
     }
@@ -138,6 +148,7 @@ impl From<Failure> for Refusal {
             is_acked: false,
             is_committed: None,
             reasons: Vec::new(),
+            job: None,
         }
     }
 }
@@ -197,6 +208,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
         ErrorCode::UnknownTopic
         | ErrorCode::UnknownGroup
+        | ErrorCode::UnknownJob
         | ErrorCode::UnknownUser
         | ErrorCode::UnknownSchedule
         | ErrorCode::UnknownLink
@@ -212,6 +224,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::TopicExistsMismatch
         | ErrorCode::GroupExistsMismatch
         | ErrorCode::SchemaConflict
+        | ErrorCode::JobConflict
         | ErrorCode::UserExists
         | ErrorCode::LinkConflict
         | ErrorCode::MutationFenced => StatusCode::CONFLICT,

@@ -50,6 +50,11 @@ impl Mark {
         Ok(json_line(StatusCode::OK, line))
     }
 
+    /// The mark of a response that combines two queries.
+    pub(crate) const fn or(self, other: Self) -> Self {
+        Self { is_stale: self.is_stale || other.is_stale }
+    }
+
     /// Applies the same staleness to an error derived from the response.
     pub(crate) const fn refuse(self, refusal: Refusal) -> Refusal {
         if self.is_stale { refusal.stale() } else { refusal }

@@ -115,7 +115,8 @@ impl RouteInputs {
         }
 
         let id = operation.operation_id.unwrap_or_default();
-        let is_strict = method != Method::GET || matches!(id.as_str(), "consume" | "peek" | "list_dead_letters");
+        let is_strict =
+            method != Method::GET || matches!(id.as_str(), "consume" | "job" | "peek" | "list_dead_letters");
         Self { method, parameters, headers, has_body: operation.request_body.is_some(), is_ack: id == "ack", is_strict }
     }
 
@@ -257,6 +258,7 @@ const SETTLE_OPTIONS: &[&str] = &[
     "extend",
     "lease_ms",
     "nack",
+    "postpone",
     "reason",
     "release",
     "requeue",

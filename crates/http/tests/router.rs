@@ -268,10 +268,11 @@ fn peek_shows_each_message_with_its_exact_bytes() {
     let expected = concat!(
         r#"{"messages":[{"topic":"orders","partition":1,"offset":41,"sequence":42,"key":"k1","payload":{"n": 1},"#,
         r#""value_base64":"eyJuIjogMX0=","timestamp":1700000000,"commit_index":17,"epoch":3,"producer_id":7,"#,
-        r#""producer_seq":42},{"topic":"orders","partition":1,"offset":42,"sequence":43,"payload":"//4=","#,
+        r#""producer_seq":42,"timestamp_ms":1700000000999},"#,
+        r#"{"topic":"orders","partition":1,"offset":42,"sequence":43,"payload":"//4=","#,
         r#""payload_encoding":"base64","value_base64":"//4=","timestamp":1700000000,"commit_index":17,"epoch":3,"#,
         r#""producer_id":7,"producer_seq":43,"headers":[{"name":"traceparent","value":"00-1"},"#,
-        r#"{"name":"bin","value":"/w==","value_encoding":"base64"}]}]}"#,
+        r#"{"name":"bin","value":"/w==","value_encoding":"base64"}],"timestamp_ms":1700000000999}]}"#,
     );
     let question = |partition, from, max| {
         Some(Query::Peek {
@@ -298,7 +299,7 @@ fn dead_letters_are_told_with_their_origin_and_their_exact_bytes() {
         r#"{"dead_letters":[{"reason":"nacked","attempts":5,"origin":{"path":"orders/billing","partition":1,"sequence":40},"#,
         r#""error":"no such \"customer\"","standing":"pending","message":{"topic":"$dlq.orders","partition":1,"offset":6,"#,
         r#""sequence":7,"key":"k","payload":"hello","value_base64":"aGVsbG8=","timestamp":1700000000,"commit_index":17,"#,
-        r#""epoch":3,"producer_id":7,"producer_seq":7}}]}"#,
+        r#""epoch":3,"producer_id":7,"producer_seq":7,"timestamp_ms":1700000000999}}]}"#,
     );
     assert_eq!((answer.status, answer.line()), (200, told));
     assert_eq!(server.get("/v1/topics/none/dlq").status, 404);

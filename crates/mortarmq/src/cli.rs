@@ -2,9 +2,9 @@
 
 use crate::commands::{
     backup, balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor,
-    explain, groups, hash_password, hash_token, history, init, leader, local_cluster, man, members, peek, publish,
-    restore, schedules, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users, verify,
-    version,
+    explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster, man, members, peek,
+    publish, restore, schedules, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users,
+    verify, version,
 };
 use crate::errors::Failure;
 
@@ -44,6 +44,8 @@ enum Command {
     Sub(subscribe::Args),
     Peek(peek::Args),
     #[command(subcommand)]
+    Jobs(jobs::Command),
+    #[command(subcommand)]
     Dlq(dlq::Command),
     Trace(trace::Args),
     Balance(balance::Args),
@@ -81,6 +83,7 @@ enum Command {
 pub(crate) const ALIASES: &[(&str, &[&str])] = &[
     ("pub", &["publish", "produce"]),
     ("sub", &["consume", "subscribe"]),
+    ("jobs", &["job"]),
     ("topics", &["topic"]),
     ("groups", &["group"]),
     ("list", &["ls"]),
@@ -123,6 +126,7 @@ impl Cli {
             Command::Sub(args) => subscribe::run(&args),
             Command::Peek(args) => peek::run(&args),
             Command::Dlq(command) => dlq::run(&command),
+            Command::Jobs(command) => jobs::run(&command),
             Command::Trace(args) => trace::run(&args),
             Command::Balance(args) => balance::run(&args),
             Command::Defaults(command) => defaults::run(&command),

@@ -54,8 +54,8 @@ pub use cluster::peers::{PeerState, PeerView};
 pub use inspect::Gauges;
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
-    Delivery, Failure, GroupName, NodeChange, NodeEdit, PinnedBackup, Query, QueryResponse, QueueView, Receipt,
-    Receive, Received, Settings, Settlement, SizeRule,
+    Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NodeChange, NodeEdit, PinnedBackup,
+    Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule,
 };
 pub use mortarmq_calls::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};

@@ -1,5 +1,7 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
+mod jobs;
+
 use mortarmq_admin_api::{LinkBalance, TraceEvent};
 use mortarmq_node::views::TopicSelection;
 use mortarmq_node::{
@@ -22,7 +24,7 @@ pub(crate) struct Slots {
     /// Other queries. A response may hold 4 MiB of messages.
     queries: Semaphore,
     operations: Semaphore,
-    /// The share of `operations` that owners can occupy with slow redrives, so that an admin can always act.
+    /// The share of `operations` that slow redrives of owners and changes of jobs can occupy, so that an admin can always act.
     owners: Semaphore,
 }
 
@@ -75,6 +77,7 @@ impl Queue {
                 view.without_group.retain(|topic| caller.rights.may_see(&topic.topic));
             }
             Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
+            Ok(QueryResponse::Job(job)) if !may_consume => job.view.last_error = None,
             Ok(_) | Err(_) => {}
         }
         reply
@@ -140,9 +143,17 @@ impl Queue {
         let reply = as_query_reply(self.call(Call::Admin(operation), Outcome::Unknown).await);
 
         if let Some(audit) = audit {
-            audit.finish(&reply.result, |response| !matches!(response, QueryResponse::Objections(_)));
+            audit.finish(&reply.result, has_changed);
         }
         Ok((reply.position, reply.result?))
+    }
+}
+
+fn has_changed(response: &QueryResponse) -> bool {
+    match response {
+        QueryResponse::Objections(_) => false,
+        QueryResponse::Job(job) => !job.is_conflict,
+        _ => true,
     }
 }
 

@@ -387,11 +387,16 @@ fn holder_of(attempt_id: &str, uses: u8) -> MemberId {
 }
 
 fn new_holder() -> Result<MemberId, Failure> {
+    random_id().map(MemberId::new)
+}
+
+/// 63 random bits, not 0.
+pub(crate) fn random_id() -> Result<u64, Failure> {
     let failed = |error| Failure {
         outcome: Outcome::Refused,
         ..Failure::new(ErrorCode::Internal, format!("cannot generate an id: {error}"))
     };
-    Ok(MemberId::new((getrandom::u64().map_err(failed)? >> 1).max(1)))
+    Ok((getrandom::u64().map_err(failed)? >> 1).max(1))
 }
 
 /// A further receive with the same id cannot be repeated. Each earlier one costs it a commit.

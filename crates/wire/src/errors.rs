@@ -276,6 +276,14 @@ registry! {
         [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_SCHEDULE:
         "the topic has no schedule with this name",
         "check the name with mortarmq schedules list";
+    UnknownJob = 0x001E
+        [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_JOB:
+        "the consumer group has no job at this position",
+        "use the position that the publish returned; an offset is the sequence minus 1";
+    JobConflict = 0x001F
+        [StaysOpen, Refused, RetryIsVain, Client] JOB_CONFLICT:
+        "the job is leased or settled, so it cannot be canceled or rescheduled",
+        "see its state with mortarmq jobs status";
     StaleGeneration = 0x0020
         [StaysOpen, Refused, RetryHelps, Client] STALE_GENERATION:
         "the group's partition assignment has changed",

@@ -22,6 +22,7 @@ pub(crate) mod dlq_progress;
 pub(crate) mod group;
 pub(crate) mod groups;
 pub(crate) mod healthz;
+pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod members;
 pub(crate) mod metrics;

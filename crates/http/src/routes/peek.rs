@@ -1,9 +1,10 @@
-//! `GET /v1/topics/{topic}/peek[?partition=&from=&max=]`: reads messages without leasing them.
+//! `GET /v1/topics/{topic}/peek[?partition=&from=&max=&group=]`: reads messages without leasing them.
 //!
 //! A response may hold fewer than `max` messages even when more exist; continue after the last sequence until a response
 //! is empty.
 
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_node::{JobAddress, Query, QueryResponse};
+use mortarmq_types::Seq;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -28,6 +29,7 @@ struct Peeked {
         ("partition" = Option<u16>, Query),
         ("from" = Option<u64>, Query, description = "The first sequence."),
         ("max" = Option<u32>, Query, description = "At most 1000."),
+        ("group" = Option<String>, Query, description = "Adds each message's `state` in this group."),
         Encoding,
         Preview,
     ),
@@ -36,9 +38,26 @@ struct Peeked {
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
     let (encoding, preview) = (Encoding::of(&parameters)?, Preview::of(&parameters)?);
-    let (mark, QueryResponse::Peek(view)) = ask(&node, Query::Peek { topic, partition, from, max }).await? else {
+    let group = parameters.text("group")?.filter(|group| !group.is_empty());
+
+    let (mut mark, QueryResponse::Peek(view)) = ask(&node, Query::Peek { topic, partition, from, max }).await? else {
         return Err(Refusal::other_answer());
     };
-    let messages = view.messages.iter().map(|message| Message::exact(&view.topic, message, encoding, preview));
+
+    let start = view.messages.first().map_or(from.get(), |message| message.sequence);
+    let mut jobs = Vec::new();
+    if group.is_some() {
+        let first = JobAddress { topic: view.topic.clone(), group, partition, seq: Seq::new(start) };
+        let (later, QueryResponse::Jobs(found)) = ask(&node, Query::Jobs { first, count: max }).await? else {
+            return Err(Refusal::other_answer());
+        };
+        mark = mark.or(later);
+        jobs = found;
+    }
+
+    let messages = view.messages.iter().map(|message| {
+        let job = usize::try_from(message.sequence - start).ok().and_then(|index| jobs.get(index));
+        Message::exact(&view.topic, message, encoding, preview).with_job(job)
+    });
     mark.json(&Peeked { messages: within_limit(messages)? })
 }

@@ -30,10 +30,7 @@ impl<'a> TopicFields<'a> {
     }
 
     pub(super) fn number(&mut self, name: &str) -> Result<Option<u64>, Refusal> {
-        let Some(text) = self.raw(name) else { return Ok(None) };
-        let invalid = |_| Refusal::parameter(format!("{name} must be an integer of at least 0, not {text:.40}"));
-
-        serde_json::from_value(parse_value(name, text)?).map_err(invalid)
+        self.raw(name).map_or(Ok(None), |text| parse_number(name, text))
     }
 
     /// Takes the two caps of the queue, as its settings. A cap of 0 becomes `default`, or is left out.
@@ -58,6 +55,13 @@ impl<'a> TopicFields<'a> {
 /// Converts the durations and sizes among settings to numbers.
 pub(super) fn parse_units(settings: Settings) -> Result<Settings, Refusal> {
     settings.into_iter().map(|(name, value)| parse_unit(&name, value).map(|value| (name, value))).collect()
+}
+
+/// Parses the JSON text of an integer field, which may have a unit or be `null`.
+pub(super) fn parse_number(name: &str, text: &str) -> Result<Option<u64>, Refusal> {
+    let invalid = |_| Refusal::parameter(format!("{name} must be an integer of at least 0, not {text:.40}"));
+
+    serde_json::from_value(parse_value(name, text)?).map_err(invalid)
 }
 
 fn parse_value(name: &str, text: &str) -> Result<Value, Refusal> {

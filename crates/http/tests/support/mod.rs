@@ -88,6 +88,7 @@ impl FakeNode {
             }
             AdminOperation::Readmit { node } => QueryResponse::Nodes(cluster(node.get(), 77, "learner")),
             AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
+            AdminOperation::Job(_) => unreachable!("only tests with a real node change a job"),
             AdminOperation::DeadLetters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
                 QueryResponse::DeadLetterCounts(DeadLetterCounts { matched: 9, done: 6, refused })
@@ -192,6 +193,8 @@ impl FakeNode {
             Query::Stats { topic: None }
             | Query::Balance { topic: None }
             | Query::Topics
+            | Query::Job(_)
+            | Query::Jobs { .. }
             | Query::Leader
             | Query::Nodes
             | Query::Summary(_)
@@ -223,7 +226,9 @@ impl FakeNode {
             }
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(Default::default()),
             Query::Trace { .. } => QueryResponse::Trace(trace()),
-            Query::Queue { .. } => unreachable!("only tests with a real node make this query"),
+            Query::Queue { .. } | Query::Job(_) | Query::Jobs { .. } => {
+                unreachable!("only tests with a real node make this query")
+            }
             Query::Summary(_) => QueryResponse::Summary(mortarmq_admin_api::SummaryView::default()),
             Query::Defaults => QueryResponse::Defaults(defaults()),
             Query::Nodes => QueryResponse::Nodes(cluster(0, 1, "voter")),
@@ -394,10 +399,12 @@ fn trace() -> TraceView {
     TraceView {
         events: vec![event],
         message_id: None,
+        due_at_ms: None,
         standing: vec![TraceStanding {
             path: "orders/billing".to_owned(),
             standing: "acked".to_owned(),
             waiting: None,
+            due_at_ms: None,
         }],
     }
 }

@@ -19,6 +19,7 @@ pub(crate) mod hash_password;
 pub(crate) mod hash_token;
 pub(crate) mod history;
 pub(crate) mod init;
+pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod local_cluster;
 pub(crate) mod man;

@@ -10,8 +10,9 @@ use crate::output::{Cell, RowArgs, Rows, note, note_wait, one_line, utc};
 /// Show one message's history, with the cause of every delivery
 ///
 /// Columns: time, commit_index, path (`TOPIC/GROUP`), stage (stored, leased, extended, lease_ended, acked, dead,
-/// dropped, redriven, replayed or copied), delivery_id, attempt, member (the consumer), cause, detail. The message's
-/// current state in each group follows on stderr, with the reason if it waits; `gone` means past retention.
+/// dropped, redriven, replayed, rescheduled, postponed or copied), delivery_id, attempt, member (the consumer), cause,
+/// detail. The message's current state in each group follows on stderr, with the reason if it waits; `gone` means past
+/// retention.
 ///
 /// The trace follows links (path `PARENT->CHILD`) to the message's copy in each child, or to its original in the parent.
 /// The `stored` row of such a message has its topic as the path.
@@ -48,15 +49,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
     let start = match args.partition.zip(args.sequence) {
         Some((partition, sequence)) => MessageLocation { topic: args.topic.clone(), partition, sequence },
-        None => locate(&admin, &args.topic)?,
+        None => locate(&admin, &args.topic, "trace")?,
     };
     let mut trace = fetch(&admin, &start.topic, start.partition, start.sequence)?;
-    if args.sequence.is_none() && trace.message_id.as_ref().is_some_and(|id| !id.eq_ignore_ascii_case(&args.topic)) {
-        return Err(Failure::refused(
-            "this MessageId is from another cluster, or a restore undid its message",
-            "check the MessageId and the broker's address",
-        ));
-    }
 
     let copies: Vec<TraceEvent> = trace.events.iter().filter(|event| event.stage == "copied").cloned().collect();
     let mut gaps = Vec::new();
@@ -80,23 +75,33 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Finds the message that has an SQS `MessageId`.
-fn locate(admin: &Admin, text: &str) -> Result<MessageLocation, Failure> {
+/// Finds the message that has an SQS `MessageId`. `command` is named in the remedy for anything else.
+pub(super) fn locate(admin: &Admin, text: &str, command: &str) -> Result<MessageLocation, Failure> {
     let Some(id) = MessageId::parse(text) else {
         let what = format!("{text:?} is not an SQS MessageId from MortarMQ");
         return Err(Failure::arguments(
             what,
-            "to name a topic, add the partition and the sequence: trace TOPIC PARTITION SEQ",
+            format!("to name a topic, add the partition and the sequence: {command} TOPIC PARTITION SEQ"),
         ));
     };
+
     let mut topics = admin.topics()?.into_iter();
-    match topics.find(|topic| u64::from_str_radix(&topic.id, 16).is_ok_and(|topic| id.is_in_topic(topic))) {
-        Some(topic) => Ok(MessageLocation { topic: topic.name, partition: id.partition, sequence: id.sequence }),
-        None => Err(Failure::refused(
+    let Some(topic) = topics.find(|topic| u64::from_str_radix(&topic.id, 16).is_ok_and(|topic| id.is_in_topic(topic)))
+    else {
+        return Err(Failure::refused(
             "the queue of this message has been deleted, or you have no grant on it",
             "check the MessageId, the broker's address and the token",
-        )),
+        ));
+    };
+
+    let stored_id = fetch(admin, &topic.name, id.partition, id.sequence)?.message_id;
+    if stored_id.is_some_and(|stored| !stored.eq_ignore_ascii_case(text)) {
+        return Err(Failure::refused(
+            "this MessageId is from another cluster, or a restore undid its message",
+            "check the MessageId and the broker's address",
+        ));
     }
+    Ok(MessageLocation { topic: topic.name, partition: id.partition, sequence: id.sequence })
 }
 
 /// Adds the trace of a copy or original in `topic` to the trace of the message at `start`, in log order.
@@ -125,12 +130,21 @@ pub(crate) fn print(trace: &TraceView, args: RowArgs) -> Result<(), Failure> {
         note(format_args!("{}: {}", standing.path, standing.standing));
         if let Some(wait) = &standing.waiting {
             note_wait(wait);
+        } else {
+            note_due(standing.due_at_ms);
         }
     }
     if trace.standing.is_empty() {
         note("no consumer group has this message yet");
     }
+    note_due(trace.due_at_ms);
     Ok(())
+}
+
+fn note_due(due_at_ms: Option<u64>) {
+    if let Some(due) = due_at_ms {
+        note(format_args!("  due at {}", utc(due)));
+    }
 }
 
 fn row(event: &TraceEvent) -> Vec<Cell> {

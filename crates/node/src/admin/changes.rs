@@ -7,6 +7,7 @@ use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Command, DefaultsPatch, Outcome, Refusal, SettingsPatch};
 use mortarmq_types::{NodeId, PathId, Position, TopicIncarnation};
 
+use crate::admin::jobs::ProposedChange;
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::unknown_topic;
 use crate::api::options;
@@ -29,6 +30,8 @@ pub(crate) enum Change {
     CreateGroup { settings: SettingsPatch },
     /// Deletes a topic.
     Delete { name: String },
+    /// Cancels or reschedules a job.
+    Job(ProposedChange),
     /// Changes the cluster defaults.
     Defaults,
     /// Changes the node table.
@@ -52,6 +55,7 @@ impl Node {
                 let command = Command::DeleteTopic { name: name.clone() };
                 Ok((command, Change::Delete { name: name.clone() }))
             }
+            AdminOperation::Job(change) => self.job_change(change),
             AdminOperation::ChangeDefaults { values } => match DefaultsPatch::from_json(values) {
                 Ok(patch) => Ok((Command::ChangeDefaults(patch), Change::Defaults)),
                 Err(error) => Err(options::refused(error)),
@@ -94,6 +98,7 @@ impl Node {
     pub(crate) fn change_applied(&mut self, query: u64, change: Change, outcome: Outcome, position: Position) {
         let response = match (outcome, change) {
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
+            (outcome, Change::Job(change)) => return self.job_changed(query, change, &outcome, position),
             (Outcome::TopicDeleted { topic: None }, Change::Delete { name }) => Err(unknown_topic(&name)),
             (Outcome::TopicDeclared { topic, .. }, Change::Create) => self
                 .describe_topic(topic)

@@ -5,6 +5,7 @@ pub(crate) mod backups;
 mod catalog;
 pub(crate) mod changes;
 mod groups;
+pub(crate) mod jobs;
 pub(crate) mod operations;
 pub(crate) mod queries;
 pub(crate) mod traces;
@@ -24,6 +25,8 @@ pub(crate) struct Admin {
     last_token: u64,
     /// Peeks and traces that wait for a disk read, by read ticket.
     reading: BTreeMap<u64, PendingRead>,
+    /// Responses about a job that wait for its history, by read ticket.
+    jobs: BTreeMap<u64, jobs::PendingJob>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, PathId)>,
     ages: Ages,

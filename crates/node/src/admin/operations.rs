@@ -96,6 +96,7 @@ impl Node {
             | AdminOperation::ChangeGroup { .. }
             | AdminOperation::SetPaused { .. }
             | AdminOperation::DeleteTopic { .. }
+            | AdminOperation::Job(_)
             | AdminOperation::Catalog(_)
             | AdminOperation::ChangeDefaults { .. } => unreachable!("the caller proposes this operation as a change"),
             AdminOperation::Transfer { .. }

@@ -20,7 +20,7 @@ use crate::read::recent::Stored;
 use crate::waiting::Diagnosis;
 
 /// Limits of one peek: messages, and approximate bytes.
-const PEEK_MAX: u32 = 1000;
+pub(super) const PEEK_MAX: u32 = 1000;
 const PEEK_BYTES: u64 = 4 << 20;
 
 /// Queries that wait for a read index. Only a leader has any.
@@ -221,6 +221,9 @@ impl Node {
         if self.propose_seek(ticket, &result) || self.keep_page(ticket, &result) {
             return;
         }
+        if let Some(pending) = self.admin.jobs.remove(&ticket) {
+            return self.handle_job_read(pending, result);
+        }
         let Some(reading) = self.admin.reading.remove(&ticket) else { return };
         let response = match result {
             ReadResult::Records(records) => {
@@ -245,7 +248,7 @@ impl Node {
         self.reply_with(query_id, position, Freshness::Confirmed, result);
     }
 
-    fn reply_with(
+    pub(super) fn reply_with(
         &mut self,
         query_id: u64,
         position: Position,
@@ -316,6 +319,8 @@ impl Node {
                 let requester = (query_id, freshness);
                 return self.peek(requester, ResponseKind::DeadLetters, (dead, name), *partition, range, *max);
             }
+            Query::Job(job) => return self.query_job(query_id, job, freshness).err().map(Err),
+            Query::Jobs { first, count } => return Some(self.job_summaries(first, *count)),
             Query::Trace { partition, seq, .. } => {
                 let (id, topic) = named();
                 let name = topic.name.clone();
@@ -433,7 +438,7 @@ fn retained(topic: &Topic, partition: Partition, from: Seq) -> std::ops::Range<S
     from.max(found.kept.first_seq)..found.last_seq.next()
 }
 
-fn check_message(topic: &Topic, partition: Partition, seq: Seq) -> Result<(), Failure> {
+pub(super) fn check_message(topic: &Topic, partition: Partition, seq: Seq) -> Result<(), Failure> {
     check_partition(topic, partition)?;
     let last = topic.partitions[partition.index()].last_seq;
     if seq >= Seq::FIRST && seq <= last {

@@ -5,11 +5,13 @@ use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{LedgerEvent, LedgerKind};
 use mortarmq_shard::link_event::{LinkEvent, LinkEventKind};
+use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::open_record;
 use mortarmq_storage::StoredRecord;
 use mortarmq_types::{KeyHash, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
+use crate::admin::jobs;
 use crate::admin::queries::{Freshness, PendingRead, ResponseKind};
 use crate::api::output::ReadJob;
 use crate::api::views::trace;
@@ -84,7 +86,31 @@ impl Node {
         let location = mortarmq_shard::MessageLocation { topic, partition, seq };
         let cluster_id = self.shard.state().catalog.lineage.cluster_of(location);
         let message_id = cluster_id.map(|id| MessageId::new(id, topic.get(), partition.get(), seq.get()).to_string());
-        Ok(QueryResponse::Trace(TraceView { events, standing: status, message_id }))
+
+        let mut view = TraceView { events, standing: status, message_id, due_at_ms: None };
+        self.add_due_times(&mut view, location);
+        Ok(QueryResponse::Trace(view))
+    }
+
+    fn add_due_times(&self, view: &mut TraceView, at: mortarmq_shard::MessageLocation) {
+        let state = self.shard.state();
+        let Some(topic) = state.topics.get(&at.topic) else { return };
+        let due_in =
+            |group: &str| jobs::due_at_ms(state, state.job(at.topic, group, at.partition, at.seq, self.time()).ok()?);
+
+        if topic.paths.is_empty() {
+            view.due_at_ms = due_in(QUEUE_GROUP);
+        }
+
+        // A link's delay counts from the publish, whose time is 0 if the record is unreadable.
+        let stored = view.events.first().filter(|event| event.stage == "stored" && event.time_ms > 0);
+        let groups = topic.paths.keys().map(|group| due_in(group));
+        let links = state.links_from(topic).map(|link| Some(stored?.time_ms + link.delay_ms));
+        for (row, due_at_ms) in view.standing.iter_mut().zip(groups.chain(links)) {
+            if row.standing == "scheduled" {
+                row.due_at_ms = due_at_ms;
+            }
+        }
     }
 }
 

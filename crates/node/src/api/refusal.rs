@@ -11,7 +11,8 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     let code = match refusal {
         Refusal::UnknownTopic => ErrorCode::UnknownTopic,
         Refusal::UnknownPartition { .. } => ErrorCode::UnknownPartition,
-        Refusal::UnknownGroup | Refusal::UnknownJob | Refusal::UnknownMoveTask => ErrorCode::UnknownGroup,
+        Refusal::UnknownGroup | Refusal::UnknownMoveTask => ErrorCode::UnknownGroup,
+        Refusal::UnknownJob => ErrorCode::UnknownJob,
         Refusal::MoveTaskRunning => ErrorCode::MalformedPayload,
         Refusal::UnknownMember | Refusal::HolderInUse => ErrorCode::UnknownMember,
         Refusal::ApplyVersion { .. } => ErrorCode::UpgradeRequired,

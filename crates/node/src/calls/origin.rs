@@ -16,6 +16,7 @@ use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::serve::Caller;
+use crate::admin::jobs::is_job_call;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::{back_pressure, failure, not_leader, unknown};
@@ -76,8 +77,8 @@ impl PendingCall {
         match &self.call {
             Call::Publish(run) => run.check().unwrap_or(false),
             Call::Admin(operation) => {
-                use AdminOperation::{Backup, BeginBackup, Transfer};
-                matches!(operation, Transfer { .. } | BeginBackup | Backup(..))
+                use AdminOperation::{Backup, BeginBackup, Job, Transfer};
+                matches!(operation, Transfer { .. } | BeginBackup | Backup(..) | Job(_))
             }
             Call::Receive(_) | Call::Settle { .. } | Call::Transaction { .. } | Call::Query(_) | Call::Sync => true,
         }
@@ -86,7 +87,9 @@ impl PendingCall {
     /// Whether its caller might not learn the outcome if an attempt were interrupted. A retried receive finds its leases.
     fn is_write(&self) -> bool {
         match self.call {
-            Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. } => true,
+            Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. } | Call::Admin(AdminOperation::Job(_)) => {
+                true
+            }
             Call::Admin(_) => !self.is_repeatable(),
             Call::Receive(_) | Call::Query(_) | Call::Sync => false,
         }
@@ -120,6 +123,11 @@ impl Node {
                     )
             ) | Call::Query(crate::Query::Schedules(_))
         ) && let Some(failure) = self.refusal_for_owners()
+        {
+            return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
+        }
+        if is_job_call(&call)
+            && let Some(failure) = self.refusal_for_owners()
         {
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
         }

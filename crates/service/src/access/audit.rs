@@ -1,7 +1,8 @@
 //! The audit log: one line, with its caller, for each operation that changes access or configuration, or destroys data.
 
 use mortarmq_admin_api::DeadLetterAction;
-use mortarmq_node::{AdminOperation, Failure, Outcome};
+use mortarmq_node::{AdminOperation, Failure, JobChange, Outcome};
+use mortarmq_shard::command::JobAction;
 use serde_json::{Value, json};
 
 use crate::access::{Grant, Rights};
@@ -51,6 +52,16 @@ impl Audit {
                 DeadLetterAction::Redrive => ("redrive", json!(selection)),
                 DeadLetterAction::Purge => ("purge dead letters", json!(selection)),
             },
+            AdminOperation::Job(JobChange { job, action, .. }) => {
+                let mut details = json!({"group": job.group, "partition": job.partition, "sequence": job.seq});
+                match action {
+                    JobAction::Cancel => ("cancel job", details),
+                    JobAction::Reschedule { delay_ms } => {
+                        details["delay_ms"] = json!(delay_ms);
+                        ("reschedule job", details)
+                    }
+                }
+            }
             AdminOperation::ChangeTopic { settings, .. } => ("change topic", json!({"settings": settings})),
             AdminOperation::DeleteTopic { .. } => ("delete topic", json!({})),
             AdminOperation::ChangeDefaults { values } => ("change defaults", json!({"settings": values})),

@@ -1,10 +1,10 @@
-//! `POST /v1/topics/{topic}/ack`: acks, nacks, extends, releases or dead-letters one lease or a batch of them.
+//! `POST /v1/topics/{topic}/ack`: acks, nacks, extends, releases, postpones or dead-letters one lease or a batch of them.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_node::{ErrorCode, Failure, Outcome, Settlement};
 use mortarmq_shard::SettleKind;
-use mortarmq_shard::settings::LEASE_MAX_MS;
+use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -50,11 +50,11 @@ struct AckResult {
         ("receipt_handle" = Option<String>, Query, example = "0:0:1", description = "The lease. Omit it to send a batch."),
         ("group" = Option<String>, Query, description = "The group that the message was consumed in."),
         ("extend" = Option<String>, Query, pattern = "^(true|1|0|false)$", description = "`true` renews the lease; `0` nacks."),
-        ("settle" = Option<String>, Query, pattern = "^(ack|nack|release|dead)$",
-            description = "`nack` retries after the group's backoff, `release` counts no attempt, and `dead` dead-letters."),
+        ("settle" = Option<String>, Query, pattern = "^(ack|nack|release|postpone|dead)$",
+            description = "`nack` retries after the group's backoff, `release` and `postpone` count no attempt, and `dead` dead-letters."),
         ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The new duration of an extended lease."),
         ("delivery_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Another name of `lease_ms`."),
-        ("delay_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The delay before a nacked message returns."),
+        ("delay_ms" = Option<u64>, Query, description = "The delay of a postponement, or of a nack (at most 12 hours)."),
         ("reason" = Option<String>, Query, description = "The error text of a nack or dead letter."),
     ),
     request_body = Option<AckBatch>,
@@ -114,6 +114,10 @@ pub(crate) async fn answer(
 fn kind_of(parameters: &Parameters) -> Result<SettleKind, Refusal> {
     let (extend, settle) =
         (parameters.text("extend")?.unwrap_or_default(), parameters.text("settle")?.unwrap_or_default());
+    if settle == "postpone" {
+        return postponement(parameters, &extend);
+    }
+
     let delay_ms = parameters.number_unless_empty("delay_ms", 0..=LEASE_MAX_MS)?;
     let delay_ms = delay_ms.map(|delay_ms| u32::try_from(delay_ms).expect("the range fits in 32 bits"));
     let mut reason = parameters.text("reason")?.filter(|reason| !reason.is_empty());
@@ -141,12 +145,23 @@ fn kind_of(parameters: &Parameters) -> Result<SettleKind, Refusal> {
             SettleKind::DeadLetter { error: reason.unwrap_or_default() }
         }
         (_, "" | "ack" | "nack" | "release" | "dead", ..) => {
-            let text =
-                "conflicting parameters: lease_ms needs extend=true, delay_ms a nack, and reason a nack or settle=dead";
+            let text = "conflicting parameters: lease_ms needs extend=true, delay_ms a nack or settle=postpone, \
+                 and reason a nack or settle=dead";
             return Err(Refusal::parameter(text));
         }
-        _ => return Err(Refusal::parameter("invalid settle: expected ack, nack, release or dead")),
+        _ => return Err(Refusal::parameter("invalid settle: expected ack, nack, release, postpone or dead")),
     })
+}
+
+fn postponement(parameters: &Parameters, extend: &str) -> Result<SettleKind, Refusal> {
+    let has_reason = parameters.text("reason")?.is_some_and(|reason| !reason.is_empty());
+    if has_reason || !matches!(extend, "" | "false") || lease_of(parameters)?.is_some() {
+        return Err(Refusal::parameter("conflicting parameters: settle=postpone takes no extend, lease_ms or reason"));
+    }
+
+    let delay_ms = parameters.number_unless_empty("delay_ms", 0..=AGE_MAX_MS)?;
+    let delay_ms = delay_ms.ok_or_else(|| Refusal::parameter("delay_ms required: how long to postpone the message"))?;
+    Ok(SettleKind::Postpone { delay_ms })
 }
 
 fn outcome_of(settlement: Settlement, kind: &SettleKind) -> Result<(), Refusal> {

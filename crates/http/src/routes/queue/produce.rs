@@ -24,7 +24,7 @@ use crate::response::RouteResult;
     ),
     request_body(content((String = "application/octet-stream"), (serde_json::Value = "application/json"))),
     responses((status = 202, description = "A majority of the nodes has fsynced the message.", headers(
-        ("Mortar-Partition" = u16), ("Mortar-Sequence" = u64), ("Mortar-Deduplicated" = bool),
+        ("Mortar-Partition" = u16), ("Mortar-Sequence" = u64), ("Mortar-Offset" = u64), ("Mortar-Deduplicated" = bool),
         ("Mortar-Commit-Index" = u64), ("Mortar-Epoch" = u64),
     ))),
 )]
@@ -59,6 +59,7 @@ pub(crate) async fn answer(
     let headers = response.headers_mut();
     headers.insert("mortar-partition", stored.partition.get().into());
     headers.insert("mortar-sequence", stored.seq.get().into());
+    headers.insert("mortar-offset", (stored.seq.get() - 1).into());
     headers.insert("mortar-deduplicated", HeaderValue::from_static(if stored.deduplicated { "true" } else { "false" }));
     Ok(response)
 }

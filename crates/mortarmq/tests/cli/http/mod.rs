@@ -8,6 +8,7 @@ mod console;
 mod consume;
 mod failures;
 mod groups;
+mod jobs;
 mod links;
 mod listeners;
 mod narad;

@@ -41,7 +41,7 @@ pub(crate) fn statuses(
     let links = state.links_from(topic).map(|link| (name(link), in_link(link)));
     groups
         .chain(links)
-        .map(|(path, status)| TraceStanding { path, standing: status.to_owned(), waiting: None })
+        .map(|(path, status)| TraceStanding { path, standing: status.to_owned(), waiting: None, due_at_ms: None })
         .collect()
 }
 

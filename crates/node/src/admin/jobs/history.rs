@@ -1,0 +1,85 @@
+//! The part of a job's status that only the ledger has: its last error, and how it was settled.
+
+use bytes::Bytes;
+use mortarmq_admin_api::{JobView, MessageLocation};
+use mortarmq_delivery::DropReason;
+use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind};
+use mortarmq_shard::link_event::LinkEvent;
+use mortarmq_shard::names::dead_letter_name;
+use mortarmq_types::{CommitIndex, PathId, Seq};
+
+/// Adds a group's events up to a commit index to the view of that moment.
+pub(super) fn add(
+    view: &mut JobView,
+    ledger: Vec<Bytes>,
+    path: Option<PathId>,
+    through: CommitIndex,
+) -> Result<(), LedgerError> {
+    let mut attempts = 0;
+    let mut end = None;
+
+    for payload in ledger {
+        if LinkEvent::decode(&payload)?.is_some() {
+            continue;
+        }
+        let Some(event) = LedgerEvent::decode(payload)?.of_message(Seq::new(view.sequence)) else { continue };
+        if Some(event.path) != path || event.commit_index > through {
+            continue;
+        }
+
+        match event.kind {
+            LedgerKind::Leased(_) => attempts = event.attempt.get(),
+            LedgerKind::LeaseEnded(cause) if cause.counts() => {
+                view.last_error = Some(if event.detail.is_empty() { cause.word().to_owned() } else { event.detail });
+            }
+            LedgerKind::LeaseEnded(_) => attempts = event.attempt.get().saturating_sub(1),
+            LedgerKind::Acked | LedgerKind::Dead(_) | LedgerKind::Dropped(_) => end = Some(event),
+            LedgerKind::Redriven | LedgerKind::Replayed => {
+                attempts = 0;
+                end = None;
+                view.last_error = None;
+            }
+            LedgerKind::Extended | LedgerKind::Rescheduled | LedgerKind::Postponed => {}
+        }
+    }
+
+    if matches!(view.state.as_str(), "settled" | "canceled")
+        && let Some(end) = end
+    {
+        view.attempts = attempts;
+        set_end(view, &end);
+    }
+    Ok(())
+}
+
+fn set_end(view: &mut JobView, end: &LedgerEvent) {
+    if let LedgerKind::Dropped(reason) = end.kind {
+        return set_dropped(view, reason);
+    }
+    let LedgerKind::Dead(death) = end.kind else {
+        return "acked".clone_into(&mut view.state);
+    };
+
+    let (location, error) = end.detail.split_once(": ").unwrap_or((&end.detail, death.word()));
+    "dead".clone_into(&mut view.state);
+    view.cause = Some(death.word().to_owned());
+    view.last_error = Some(error.to_owned());
+    view.dead_letter = dead_letter(view, location);
+}
+
+pub(super) fn set_dropped(view: &mut JobView, reason: DropReason) {
+    let state = if reason == DropReason::Canceled { "canceled" } else { "dropped" };
+
+    state.clone_into(&mut view.state);
+    view.cause = Some(reason.word().to_owned());
+}
+
+/// Parses the ledger's `sequence N of TOPIC`. Only the topic's own dead letters keep their partition.
+fn dead_letter(view: &JobView, location: &str) -> Option<MessageLocation> {
+    let (sequence, topic) = location.strip_prefix("sequence ")?.split_once(" of ")?;
+    if topic != dead_letter_name(&view.topic) {
+        return None;
+    }
+
+    Some(MessageLocation { topic: topic.to_owned(), partition: view.partition, sequence: sequence.parse().ok()? })
+}

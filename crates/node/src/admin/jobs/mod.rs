@@ -1,0 +1,242 @@
+//! The status of one job, and its cancel and reschedule.
+//!
+//! A response describes the job at one log position: that of the read index, or of the change. The ledger is read only for what the
+//! state does not know, so a job that has never run costs no disk read.
+
+mod history;
+mod view;
+
+use mortarmq_calls::{
+    AdminOperation, Call, Failure, JobAddress, JobChange, JobResponse, JobSummary, Query, QueryResponse,
+};
+use mortarmq_delivery::{DropReason, JobState, JobStatus};
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, SettleKind, State};
+use mortarmq_types::{ClusterTime, KeyHash, Partition, PathId, Position, Seq, TopicIncarnation};
+use mortarmq_wire::ErrorCode;
+
+pub(crate) use self::view::due_at_ms;
+use crate::admin::changes::Change;
+use crate::admin::operations::unknown_group;
+use crate::admin::queries::{Freshness, PEEK_MAX, check_message, unknown_topic};
+use crate::api::output::{ReadJob, ReadResult};
+use crate::api::refusal::failure;
+use crate::dead_letters::envelope::key_and_size;
+use crate::node::Node;
+
+/// A [`JobAddress`] whose topic and group are resolved.
+#[derive(Clone, Debug)]
+pub(crate) struct Job {
+    topic: TopicIncarnation,
+    topic_name: String,
+    group: String,
+    is_group_named: bool,
+    partition: Partition,
+    seq: Seq,
+}
+
+/// A change that waits to be applied.
+#[derive(Clone, Debug)]
+pub(crate) struct ProposedChange {
+    job: Job,
+    action: JobAction,
+    /// The job's attempts when the change was proposed. The state forgets them with a cancel.
+    attempts: u32,
+}
+
+/// A response that may lack the job's history.
+#[derive(Debug)]
+pub(crate) struct PendingJob {
+    query_id: u64,
+    position: Position,
+    freshness: Freshness,
+    job: Job,
+    response: JobResponse,
+}
+
+impl Job {
+    /// Chooses the group. Only a topic without groups stands in for its queue: on any other, creating one would change nothing
+    /// for the consumers.
+    fn resolve(state: &State, address: &JobAddress) -> Result<Self, Failure> {
+        let (id, topic) = state.topic_by_name(&address.topic).ok_or_else(|| unknown_topic(&address.topic))?;
+        let group = match (&address.group, topic.paths.keys().next()) {
+            (Some(named), _) => named.as_str(),
+            (None, Some(only)) if topic.paths.len() == 1 => only.as_str(),
+            (None, _) => QUEUE_GROUP,
+        };
+
+        let is_known = topic.paths.contains_key(group) || (topic.paths.is_empty() && group == QUEUE_GROUP);
+        if !is_known && address.group.is_some() {
+            return Err(unknown_group(&topic.name, group));
+        }
+        if !is_known {
+            let groups = view::list(topic.paths.keys());
+            return Err(group_required(&format!("topic {:?} has the groups {groups}", topic.name)));
+        }
+
+        Ok(Self {
+            topic: id,
+            topic_name: topic.name.clone(),
+            group: group.to_owned(),
+            is_group_named: address.group.is_some(),
+            partition: address.partition,
+            seq: address.seq,
+        })
+    }
+
+    fn status(&self, state: &State, now: ClusterTime) -> Result<JobStatus, Failure> {
+        state.job(self.topic, &self.group, self.partition, self.seq, now).map_err(|refusal| {
+            if !matches!(refusal, Refusal::UnknownJob | Refusal::UnknownPartition { .. }) {
+                return failure(&refusal);
+            }
+
+            let cause = match check_message(&state.topics[&self.topic], self.partition, self.seq) {
+                Ok(()) => format!("group {:?} starts after it", self.group),
+                Err(missing) => missing.message,
+            };
+            let text = format!("no job at offset {} (sequence {}): {cause}", self.offset(), self.seq);
+            Failure::new(ErrorCode::UnknownJob, text)
+        })
+    }
+
+    /// Rejects a change that would go to an unused queue by default, while a group with consumers still has the job. Any other
+    /// group only causes a warning, so that adding one does not break an application's cancels.
+    fn check_implied_group(&self, state: &State, now: ClusterTime) -> Result<(), Failure> {
+        if self.is_group_named || self.path(state).is_some_and(|id| !state.paths[&id].is_unread) {
+            return Ok(());
+        }
+
+        for (group, id) in &state.topics[&self.topic].paths {
+            let status = state.job(self.topic, group, self.partition, self.seq, now);
+            if !state.paths[id].is_unread && status.is_ok_and(|status| status.state != JobState::Settled) {
+                let cause = format!("group {:?} has never had a consumer, and {group:?} also has the job", self.group);
+                return Err(group_required(&cause));
+            }
+        }
+        Ok(())
+    }
+
+    fn offset(&self) -> u64 {
+        self.seq.get().saturating_sub(1)
+    }
+
+    /// The group, unless it is yet to be created or has been deleted.
+    fn path(&self, state: &State) -> Option<PathId> {
+        state.topics.get(&self.topic)?.paths.get(&self.group).copied()
+    }
+}
+
+impl Node {
+    /// Responds with a job's status, at once or after a read, unless it returns an error.
+    pub(super) fn query_job(
+        &mut self,
+        query_id: u64,
+        address: &JobAddress,
+        freshness: Freshness,
+    ) -> Result<(), Failure> {
+        let state = self.shard.state();
+        let job = Job::resolve(state, address)?;
+        let status = job.status(state, self.time())?;
+
+        let mut response = view::describe(self, &job, status);
+        response.warnings.extend(view::group_warning(state, &job));
+
+        let needs_read = has_history(status) || view::needs_key(state, &job, status);
+        self.finish_job(PendingJob { query_id, position: self.position(), freshness, job, response }, needs_read);
+        Ok(())
+    }
+
+    /// The states of up to `count` consecutive jobs.
+    pub(super) fn job_summaries(&self, first: &JobAddress, count: u32) -> Result<QueryResponse, Failure> {
+        let state = self.shard.state();
+        let job = Job::resolve(state, first)?;
+
+        let summary = |seq| match state.job(job.topic, &job.group, job.partition, Seq::new(seq), self.time()) {
+            Ok(status) => JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, status) },
+            Err(_) => JobSummary { state: "not_owed".into(), due_at_ms: None },
+        };
+        let end = job.seq.get().saturating_add(count.min(PEEK_MAX).into());
+        Ok(QueryResponse::Jobs((job.seq.get()..end).map(summary).collect()))
+    }
+
+    /// Builds the command of a change.
+    pub(super) fn job_change(&self, change: &JobChange) -> Result<(Command, Change), Failure> {
+        let JobChange { action, request_id, .. } = *change;
+        let state = self.shard.state();
+        let job = Job::resolve(state, &change.job)?;
+        let status = job.status(state, self.time())?;
+        job.check_implied_group(state, self.time())?;
+
+        let Job { topic, partition, seq, .. } = job;
+        let command = ChangeJob { topic, group: job.group.clone(), partition, seq, action, request_id };
+        Ok((Command::ChangeJob(command), Change::Job(ProposedChange { job, action, attempts: status.attempts })))
+    }
+
+    /// Responds to a change that apply has not refused.
+    pub(super) fn job_changed(&mut self, query_id: u64, change: ProposedChange, outcome: &Outcome, position: Position) {
+        let Outcome::Job { code, status } = *outcome else {
+            unreachable!("ChangeJob ends in Job or Refused, not {outcome:?}")
+        };
+        let ProposedChange { job, action, attempts } = change;
+
+        let mut response = view::describe(self, &job, status);
+        response.is_conflict = code == JobCode::Conflict;
+        response.warnings.extend(view::scope_warning(self.shard.state(), &job, &response.view));
+
+        let mut needs_read = has_history(status);
+        if code == JobCode::Done && action == JobAction::Cancel {
+            history::set_dropped(&mut response.view, DropReason::Canceled);
+            needs_read = attempts > 0;
+        }
+        self.finish_job(PendingJob { query_id, position, freshness: Freshness::Confirmed, job, response }, needs_read);
+    }
+
+    fn finish_job(&mut self, pending: PendingJob, needs_read: bool) {
+        if needs_read {
+            let Job { topic, partition, seq, .. } = pending.job;
+            let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Trace { topic, partition, seq });
+            self.admin.jobs.insert(ticket, pending);
+        } else {
+            let response = QueryResponse::Job(Box::new(pending.response));
+            self.reply_with(pending.query_id, pending.position, pending.freshness, Ok(response));
+        }
+    }
+
+    /// Completes a response with the job's history. A failed read is only a warning, because a change has been applied by now.
+    pub(super) fn handle_job_read(&mut self, mut pending: PendingJob, result: ReadResult) {
+        let PendingJob { job, response, position, .. } = &mut pending;
+        let state = self.shard.state();
+
+        let mut is_complete = false;
+        if let ReadResult::Trace { record, ledger } = result {
+            is_complete = history::add(&mut response.view, ledger, job.path(state), position.commit_index).is_ok();
+
+            let stored = record.ok().flatten().and_then(|stored| key_and_size(&stored.record));
+            if let Ok(status) = job.status(state, self.time()) {
+                view::explain(self, job, status, stored.map_or(KeyHash::NONE, |(key, _)| key), &mut response.view);
+            }
+        }
+
+        if !is_complete {
+            response.warnings.push("the job's history is unreadable; mortarmq trace shows the error".to_owned());
+        }
+        self.finish_job(pending, false);
+    }
+}
+
+/// Whether a call is about jobs, which a node before apply version 3 cannot decode.
+pub(crate) fn is_job_call(call: &Call) -> bool {
+    if let Call::Settle { items, .. } = call {
+        return items.iter().any(|(_, kind)| matches!(kind, SettleKind::Postpone { .. }));
+    }
+    matches!(call, Call::Query(Query::Job(_) | Query::Jobs { .. }) | Call::Admin(AdminOperation::Job(_)))
+}
+
+/// Whether a job is settled or has failed, so that the ledger knows more than the state.
+fn has_history(status: JobStatus) -> bool {
+    status.state == JobState::Settled || status.attempts > u32::from(status.state == JobState::Leased)
+}
+
+fn group_required(cause: &str) -> Failure {
+    Failure::new(ErrorCode::MalformedPayload, format!("group required: {cause}"))
+}

@@ -1,0 +1,166 @@
+//! Describes a job from the state: why it waits, what to do about it, and where else its message can run.
+
+use mortarmq_admin_api::{JobView, TraceStanding, WaitView};
+use mortarmq_calls::JobResponse;
+use mortarmq_delivery::{JobState, JobStatus, MessageIndex as _, Order};
+use mortarmq_shard::State;
+use mortarmq_types::KeyHash;
+
+use super::Job;
+use crate::api::views::trace;
+use crate::node::Node;
+use crate::waiting::{Diagnosis, WaitReason};
+
+/// Everything about a job that needs no disk read. Its topic or group may have been deleted since `status` was taken.
+pub(super) fn describe(node: &Node, job: &Job, status: JobStatus) -> JobResponse {
+    let state = node.shard.state();
+    let now = node.time();
+
+    let mut view = JobView {
+        topic: job.topic_name.clone(),
+        group: job.group.clone(),
+        partition: job.partition.get(),
+        offset: job.offset(),
+        sequence: job.seq.get(),
+        state: name(status.state).to_owned(),
+        due_at_ms: due_at_ms(state, status),
+        due_in_ms: status.due.map(|due| due.since_ms(now)),
+        attempts: status.attempts,
+        others: others(node, job),
+        ..JobView::default()
+    };
+    if let Ok(current) = job.status(state, now) {
+        explain(node, job, current, cached_key(state, job).unwrap_or(KeyHash::NONE), &mut view);
+    }
+
+    let mut warnings = Vec::new();
+    let is_waiting = !matches!(status.state, JobState::Leased | JobState::Settled);
+    if is_waiting && status.expires_at.is_some_and(|end| end <= status.due.unwrap_or(now)) {
+        warnings.push("the job's TTL ends before it can run, so it will be dropped".to_owned());
+    }
+    JobResponse { view, is_conflict: false, warnings }
+}
+
+/// Sets the reason why a job waits, unless its `current` state is no longer that of the view.
+pub(super) fn explain(node: &Node, job: &Job, current: JobStatus, key: KeyHash, view: &mut JobView) {
+    if current.state == JobState::Settled || name(current.state) != view.state {
+        return;
+    }
+
+    let state = node.shard.state();
+    view.waiting = match job.path(state) {
+        Some(id) => Diagnosis::for_topic(node, &state.topics[&job.topic]).message_view(id, job.partition, job.seq, key),
+        None => Some(wait_without_group(view)),
+    };
+    view.reason = view.waiting.as_ref().map(|wait| wait.reason.clone());
+
+    let Some(wait) = &mut view.waiting else { return };
+    if current.due.is_some() {
+        wait.remedy = Some(format!("wait, or run it now: {}", command("run", job, view.sequence)));
+    } else if wait.reason == <&str>::from(WaitReason::KeyOrder)
+        && let Some(blocker) = wait.sequence
+    {
+        wait.remedy = Some(format!("let that job finish, or run or cancel it: {}", command("status", job, blocker)));
+    }
+}
+
+fn wait_without_group(view: &JobView) -> WaitView {
+    let (reason, detail) = match view.due_at_ms {
+        Some(_) => (WaitReason::Delayed, "a delay is not over yet, and the topic has no consumer group"),
+        None => (WaitReason::NoConsumer, "the topic has no consumer group"),
+    };
+
+    WaitView {
+        reason: <&str>::from(reason).to_owned(),
+        blocking: false,
+        partitions: 1,
+        partition: view.partition,
+        sequence: None,
+        limit: None,
+        member: None,
+        due_in_ms: view.due_in_ms,
+        due_at_ms: view.due_at_ms,
+        detail: detail.to_owned(),
+        remedy: Some("start a consumer".to_owned()),
+    }
+}
+
+/// A `mortarmq jobs` command for a message in the job's group and partition.
+fn command(verb: &str, job: &Job, sequence: u64) -> String {
+    let topic = job.topic_name.replace('$', "\\$");
+    let end_of_flags = if topic.starts_with('-') { "-- " } else { "" };
+
+    format!("mortarmq jobs {verb} --group={} {end_of_flags}{topic} {} {sequence}", job.group, job.partition)
+}
+
+/// Whether the job's record must be read to find out if it waits for its key.
+pub(super) fn needs_key(state: &State, job: &Job, status: JobStatus) -> bool {
+    let is_ordered = job.path(state).is_some_and(|id| state.paths[&id].settings.rules().order == Order::Key);
+    status.state == JobState::Ready && is_ordered && cached_key(state, job).is_none()
+}
+
+fn cached_key(state: &State, job: &Job) -> Option<KeyHash> {
+    let stored = &state.topics.get(&job.topic)?.partitions[job.partition.index()];
+    Some(stored.facts().fact(job.seq)?.key_hash)
+}
+
+/// The other groups in which the job's message is unsettled, and the links that copy it.
+fn others(node: &Node, job: &Job) -> Vec<TraceStanding> {
+    let own = format!("{}/{}", job.topic_name, job.group);
+
+    let mut rows = trace::statuses(node.shard.state(), (job.topic, job.partition, job.seq), node.time());
+    rows.retain(|row| row.path != own && !matches!(row.standing.as_str(), "acked" | "not_owed"));
+    rows.truncate(LISTED_MAX);
+    rows
+}
+
+/// Warns that a status is that of only one of several groups, which the caller did not choose.
+pub(super) fn group_warning(state: &State, job: &Job) -> Option<String> {
+    let groups = &state.topics[&job.topic].paths;
+    if job.is_group_named || groups.len() < 2 {
+        return None;
+    }
+
+    Some(format!("this is the job's state in group {:?}; the topic has the groups {}", job.group, list(groups.keys())))
+}
+
+/// Warns that a change does not reach every consumer of the message.
+pub(super) fn scope_warning(state: &State, job: &Job, view: &JobView) -> Option<String> {
+    let scope = if !view.others.is_empty() {
+        format!("not to {}", list(view.others.iter().map(|other| &other.path)))
+    } else if !job.is_group_named && state.paths[&job.path(state)?].is_unread {
+        "which has had no consumer yet, and not to a group that is created later".to_owned()
+    } else {
+        return None;
+    };
+
+    Some(format!("the change applies only to group {:?}, {scope}", job.group))
+}
+
+/// The wall time at which a scheduled job is due.
+pub(crate) fn due_at_ms(state: &State, status: JobStatus) -> Option<u64> {
+    status.due.map(|due| state.wall.after_ms(due.since_ms(state.time)).get())
+}
+
+/// A state's name in the HTTP API.
+pub(super) const fn name(state: JobState) -> &'static str {
+    match state {
+        JobState::Ready => "pending",
+        JobState::Delayed | JobState::Retrying => "scheduled",
+        JobState::Leased => "leased",
+        JobState::Unreadable => "unreadable",
+        JobState::Settled => "settled",
+    }
+}
+
+/// Joins the first few names.
+pub(super) fn list<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let mut shown: Vec<&str> = names.take(LISTED_MAX).map(String::as_str).collect();
+    if let Some(last) = shown.get_mut(LISTED_MAX - 1) {
+        *last = "...";
+    }
+    shown.join(", ")
+}
+
+/// A topic can have thousands of groups. A trace lists them all.
+const LISTED_MAX: usize = 10;
