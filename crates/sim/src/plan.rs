@@ -165,6 +165,10 @@ settings! {
     resize_cut_percent = 0;
     /// Typical time between two backups, in milliseconds; 0 for none.
     backup_ms = 0;
+    /// Confirmed publishes whose job is then canceled or rescheduled, per hundred; four times as many of the delayed ones.
+    job_changes_percent = 0;
+    /// Acks that are replaced by a postponement, per hundred.
+    postpone_percent = 0;
     /// Acks that are sent as transactions, per hundred.
     transactions_percent = 0;
     /// Whether each topic's last group with members is exclusive.

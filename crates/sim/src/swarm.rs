@@ -2,6 +2,7 @@
 
 mod calls;
 mod cluster;
+mod jobs;
 mod limits;
 mod links;
 mod losses;
@@ -20,6 +21,7 @@ pub fn draw(seed: u64) -> Plan {
     let mut plan = draw_without_calls(seed);
     calls::add(&mut plan.settings, &mut plan.steps);
     links::add(&mut plan);
+    jobs::add(&mut plan.settings);
     losses::add(&mut plan);
     visibility::add(&mut plan);
     operations::add(&mut plan);

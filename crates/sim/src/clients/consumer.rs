@@ -90,6 +90,7 @@ enum What {
     Nack { delay_ms: u64 },
     Dead,
     Release,
+    Postpone { delay_ms: u64 },
     Extend,
     ExtendFor { lease_ms: u32 },
     AckMessage,

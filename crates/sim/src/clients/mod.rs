@@ -2,6 +2,7 @@
 //! their operations and observations in the history.
 
 pub(crate) mod consumer;
+pub(crate) mod jobs;
 pub(crate) mod mover;
 pub(crate) mod operator;
 pub(crate) mod producer;

@@ -70,6 +70,8 @@ pub(crate) enum Event {
     Answer { query: u64, reply: Box<mortarmq_node::QueryReply> },
     /// The reply to a call, or the loss of its connection, reaches the caller.
     Replied(Box<Replied>),
+    /// A planned cancel or reschedule is sent.
+    ChangeJob { change: usize },
     /// The caller gives up a call, if it is still open.
     Abandon { id: u64 },
     /// Checks that a resumed consumer's outstanding deliveries were resent.

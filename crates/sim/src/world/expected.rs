@@ -16,10 +16,9 @@ use super::World;
 use super::event::Event;
 
 impl World {
-    /// Returns how long before the end of its delay a message was delivered, or `None` if it was not early. The node's clock is
-    /// never fast and counts whole milliseconds.
-    pub(crate) fn is_early(&self, message: &str) -> Option<u64> {
-        let due_us = self.not_before.get(&message.parse().ok()?)?;
+    /// Returns the time until a delay ends, or `None` if it may have ended. The node's clock is never fast and counts whole
+    /// milliseconds.
+    pub(crate) fn before_due_us(&self, due_us: u64) -> Option<u64> {
         // A long outage is measured by the wall clock, so a wrong one shortens delays by what the state has counted.
         let states = self.nodes.iter().filter_map(|machine| machine.process.as_ref()).map(|it| it.node.shard().state());
         let has_jumped = self.nodes.iter().any(|machine| machine.clock.has_jumped);

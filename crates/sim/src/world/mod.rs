@@ -37,6 +37,7 @@ pub(crate) use run::NODES_MAX;
 pub(crate) use samples::Samples;
 
 use crate::clients::consumer::Consumer;
+use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
@@ -61,6 +62,7 @@ pub(crate) struct World {
     pub(crate) calls: calls::Calls,
     pub(crate) producers: Vec<Producer>,
     pub(crate) consumers: Vec<Consumer>,
+    pub(crate) jobs: Jobs,
     pub(crate) operator: Operator,
     pub(crate) mover: Mover,
     resizer: resize::Resizer,

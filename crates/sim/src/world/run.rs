@@ -17,6 +17,7 @@ use super::promises::Promises;
 use super::resize::{RESIZE, Resizer};
 use super::{Machine, MachineClock, Samples, World};
 use crate::clients::consumer::Consumer;
+use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
@@ -59,6 +60,7 @@ impl World {
             calls: Calls::new(Rng::stream(seed, 7)),
             producers,
             consumers,
+            jobs: Jobs::new(plan, topics.len()),
             operator: Operator::default(),
             mover: Mover::new(Rng::stream(seed, 81)),
             resizer: Resizer::new(Rng::stream(seed, 91)),
@@ -199,6 +201,7 @@ impl World {
             Event::Answer { query, reply } if BACKUP_QUERIES.contains(&query) => self.backup_answered(query, *reply),
             Event::Answer { query, reply } => self.answered(query, *reply),
             Event::Replied(replied) => self.replied(*replied),
+            Event::ChangeJob { change } => self.change_job(change),
             Event::Abandon { id } => self.abandon_call(id),
             Event::LookResumed { connection, era, member, owed } => {
                 self.look_resumed(connection, era, member, &owed);

@@ -13,6 +13,7 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::InFlightLimitExceeded, 2, "max_in_flight is"),
     (Mutant::CreditExceeded, 2, "more than its credit"),
     (Mutant::TtlIgnored, 7, "after its TTL"),
+    (Mutant::CanceledDelivered, 5, "canceled-delivered"),
     (Mutant::RetryDropped, 2, "retention dropped"),
     (Mutant::ConsumerForgotten, 8, "the default retention would drop"),
     (Mutant::LeaveCountsAttempt, 7, "was reported as lost"),

@@ -23,6 +23,7 @@ pub(super) struct Expectations {
 
 enum End {
     Nacked { call_ns: u64, delay_ms: u64 },
+    Postponed { due_us: u64 },
     Left,
 }
 
@@ -38,6 +39,18 @@ impl World {
         let Some((commit_index, now)) = now else { return LeaseTime::ZERO };
         expected.clock = (commit_index, now.cluster);
         now.lease
+    }
+
+    /// Notes a confirmed settle if it is a postponement. One that follows a release of its delivery is confirmed as a repeat of
+    /// that, so this skips the leases that can end with another.
+    pub(super) fn note_postponed(&mut self, number: usize, said: &PendingSettle) {
+        let What::Postpone { delay_ms } = said.what else { return };
+        self.tally.reach("job postponed");
+
+        if said.held.served_until_us.is_some() {
+            let due_us = said.held.received_us + delay_ms * 1000;
+            self.consumers[number].expected.ends.insert(said.delivery_id, End::Postponed { due_us });
+        }
     }
 
     /// Notes a confirmed leave, which releases the member's deliveries.
@@ -73,7 +86,13 @@ impl World {
         let lease_ms = match said.what {
             What::Extend => self.plan_of(number)?.lease_ms,
             What::ExtendFor { lease_ms } => u64::from(lease_ms),
-            What::Ack | What::AckLate | What::AckTwice | What::Nack { .. } | What::Dead | What::Release => return None,
+            What::Ack
+            | What::AckLate
+            | What::AckTwice
+            | What::Nack { .. }
+            | What::Dead
+            | What::Release
+            | What::Postpone { .. } => return None,
             // A later hide may already have shortened the lease, so this is left to the checker.
             What::AckMessage | What::AckHidden | What::Hide { .. } => return None,
         };
@@ -88,6 +107,10 @@ impl World {
         match *end {
             End::Left if delivery.cause == Cause::ConsumerLost => {
                 Some("P7: a consumer that left its group was reported as lost".to_owned())
+            }
+            _ if self.is_rescheduled(number, delivery) => None,
+            End::Postponed { due_us } => {
+                self.before_due_us(due_us).map(|early_us| format!("a postponed message came back {early_us} us early"))
             }
             End::Nacked { call_ns, delay_ms } if delivery.cause == Cause::Nacked => {
                 let wait_ms = if delay_ms > 0 { delay_ms } else { self.fixed_plan_of(number)?.backoff_ms / 2 };

@@ -107,7 +107,7 @@ impl World {
             }
             What::Nack { .. } | What::ExtendFor { lease_ms: 0 } => Record::Nack(Nack { settle, to: NackTo::Retry }),
             What::Dead => Record::Nack(Nack { settle, to: NackTo::Dead }),
-            What::Release => Record::Nack(Nack { settle, to: NackTo::Release }),
+            What::Release | What::Postpone { .. } => Record::Nack(Nack { settle, to: NackTo::Release }),
             What::Extend => Record::Extend(Extend { settle, lease_ms: None }),
             // The node's clock counts milliseconds.
             What::ExtendFor { lease_ms } => Record::Extend(Extend { settle, lease_ms: Some(u64::from(lease_ms) - 1) }),

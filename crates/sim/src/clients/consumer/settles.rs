@@ -19,6 +19,7 @@ impl PendingSettle {
             }
             What::Dead => SettleKind::DeadLetter { error: "never".to_owned() },
             What::Release => SettleKind::Release,
+            What::Postpone { delay_ms } => SettleKind::Postpone { delay_ms: *delay_ms },
             What::Extend => SettleKind::Extend,
             What::ExtendFor { lease_ms } => SettleKind::ExtendFor { lease_ms: *lease_ms },
             What::AckMessage => SettleKind::AckMessage,
@@ -68,7 +69,7 @@ impl World {
             // The delivery was in flight when the member left, or is a redundant resend.
             return;
         }
-        if let Some(early_us) = self.is_early(&known.message) {
+        if let Some(early_us) = self.early_us(number, delivery, &known.message) {
             return self.fail(format!("message {} was delivered {early_us} us before its delay ended", known.message));
         }
         self.check_delivery(number, delivery);
@@ -150,7 +151,11 @@ impl World {
             }
             Some(5) => What::AckTwice,
             Some(6) => What::Extend,
-            _ => What::Ack,
+            _ if is_healing || is_letter => What::Ack,
+            _ => self
+                .jobs
+                .postponement_ms(settings.postpone_percent)
+                .map_or(What::Ack, |delay_ms| What::Postpone { delay_ms }),
         };
         let what = consumer.adapt(what);
         let token = consumer.plan(id, what);
@@ -187,6 +192,7 @@ impl World {
             | What::Nack { .. }
             | What::Dead
             | What::Release
+            | What::Postpone { .. }
             | What::ExtendFor { lease_ms: 0 }
             | What::AckMessage
             | What::AckHidden
@@ -234,6 +240,7 @@ impl World {
                     self.expect_lease_over(number, &said, outcome);
                     if outcome == Outcome::Ok {
                         self.check_extend(number, &said, position);
+                        self.note_postponed(number, &said);
                     }
                     self.check_handle(&said, outcome);
                     let is_extended =

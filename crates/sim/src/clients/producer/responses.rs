@@ -55,6 +55,9 @@ impl World {
             producer.confirmed.pop_front();
         }
         self.record_publish(number, &sent, Some((published, position)), Outcome::Ok);
+        if let Some(topic) = self.producers[number].confirmed_of {
+            self.consider_job(topic, message, published);
+        }
     }
 
     pub(super) fn refused(&mut self, number: usize, message: u64, failure: &Failure) {

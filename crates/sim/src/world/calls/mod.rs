@@ -35,6 +35,10 @@ pub(crate) enum Caller {
     Change {
         reached: &'static str,
     },
+    /// A cancel or reschedule, with its number.
+    Job {
+        change: usize,
+    },
     /// An attach or detach, with its number in the history.
     Link {
         change: usize,
@@ -236,6 +240,7 @@ impl World {
                 self.answered(query, QueryReply { position, is_stale, result });
             }
             Caller::Change { reached } => self.tally.reach_times(reached, u64::from(replied.reply.result.is_ok())),
+            Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Pause(call) => self.pause_replied(call, &replied.reply),
             Caller::Mover(call) => self.mover_replied(call, replied.reply.result),

@@ -1,0 +1,16 @@
+//! Plan generation for cancels, reschedules and postponements. It uses a separate RNG stream, so other plans are unaffected.
+
+use mortarmq_util::Rng;
+
+use crate::plan::Settings;
+
+/// Adds them to seven plans in sixteen, if their apply version has them.
+pub(super) fn add(settings: &mut Settings) {
+    if !matches!(settings.seed % 16, 5 | 6 | 9..=13) || settings.apply_version < 3 {
+        return;
+    }
+
+    let mut rng = Rng::stream(settings.seed, 110);
+    settings.job_changes_percent = *rng.pick(&[5, 20]);
+    settings.postpone_percent = *rng.pick(&[2, 8]);
+}
