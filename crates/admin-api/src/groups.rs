@@ -26,8 +26,11 @@ pub struct GroupView {
     /// The source of each setting: `group`, `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<String, String>,
-    /// Its consumers.
+    /// Its consumers on the wire protocol.
     pub members: Vec<MemberView>,
+    /// Up to 100 of its HTTP and SQS workers, most leases first. Only admins and the topic's owner see them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workers: Vec<WorkerView>,
     /// The owners of its partitions, if it is exclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assignment: Option<AssignmentView>,
@@ -71,6 +74,35 @@ pub struct MemberView {
     pub held_messages: u32,
     /// Pushed bytes that it holds.
     pub held_bytes: u64,
+}
+
+/// The identity of a consumer that has no session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, ToSchema)]
+pub struct WorkerName {
+    /// `http` or `sqs`.
+    pub protocol: String,
+    /// The IP address of the worker, or of its proxy.
+    pub address: String,
+    /// The name of its credential; empty without one.
+    pub user: String,
+    /// The start of its `X-Narad-Client` header, or else of its `User-Agent`.
+    pub client: String,
+}
+
+/// The workers of a group that share a name.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct WorkerView {
+    /// The name.
+    #[serde(flatten)]
+    pub name: WorkerName,
+    /// Their number: 1 if `client` names a process, and otherwise that of the connections that wait or got a live lease.
+    pub count: u64,
+    /// Their polls that wait for a message.
+    pub waiting: u64,
+    /// Their live leases.
+    pub leases: u64,
+    /// Seconds since their last poll ended; 0 while one waits.
+    pub last_poll_s: u64,
 }
 
 /// The body of a seek: `to`, or `partition` with `sequence`, or `time_ms`.

@@ -37,7 +37,7 @@ pub use cluster::{
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use groups::{
     AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,
-    group_command, group_set_command,
+    WorkerName, WorkerView, group_command, group_set_command,
 };
 pub use jobs::JobView;
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};

@@ -132,7 +132,10 @@ pub struct GroupStats {
     /// Partitions that have unsettled messages and deliver none, by reason; zeros are omitted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub waiting_by: BTreeMap<String, u64>,
-    /// `active` if it has members, otherwise `empty`.
+    /// Its members, plus the HTTP and SQS workers that wait, hold a lease or polled in the last 30 s. Absent while 0.2.0 leads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumers: Option<u64>,
+    /// `active` if it has consumers, otherwise `empty`, whatever its depth.
     pub state: String,
     /// Its partitions.
     pub partitions: Vec<GroupPartitionStats>,

@@ -1,5 +1,6 @@
 //! Calls: requests that belong to no connection. Any node accepts them and routes them to the leader.
 
+use mortarmq_admin_api::WorkerName;
 use mortarmq_shard::{LeaseStyle, PublishRun, Published, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,18 @@ pub struct Receive {
     pub style: LeaseStyle,
     /// Whether a queue that this receive creates keeps the order of each key. Only apply version 2 uses it.
     pub keeps_order: bool,
+    /// The sender, for operators. Release 0.2.0 names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<Box<Worker>>,
+}
+
+/// The sender of a receive.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Worker {
+    /// Its identity, which other workers on its host may share.
+    pub name: WorkerName,
+    /// The port of its connection, which tells those apart; 0 if the name is unique.
+    pub port: u16,
 }
 
 /// Identifies a lease. It needs no secret, because the caller's grant authorizes a settle.

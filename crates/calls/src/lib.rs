@@ -19,7 +19,7 @@ mod views;
 
 pub use admin::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Settings, TopicSelection};
 pub use backups::{BackupId, BackupOperation, PinnedBackup};
-pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement};
+pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement, Worker};
 pub use delivery::Delivery;
 pub use item::{DecodeError, Item, ToFollower, ToLeader};
 pub use jobs::{JobAddress, JobChange, JobResponse, JobSummary};

@@ -28,3 +28,4 @@ pub use cross_site::{CrossSiteGuard, is_from_page, is_prefetch};
 pub use intake::{Authenticated, ClientAddress};
 pub use refusal::{error_json, refused, status};
 pub use router::router;
+pub use routes::queue::worker::{ClientPort, identify_worker};

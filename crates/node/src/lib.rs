@@ -55,7 +55,7 @@ pub use inspect::Gauges;
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NodeChange, NodeEdit, PinnedBackup,
-    Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule,
+    Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
 };
 pub use mortarmq_calls::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};

@@ -59,6 +59,7 @@ impl Queue {
             (_, None) => Ok(()),
         };
         let may_consume = query.topic().is_some_and(|topic| caller.rights.may(Action::Consume, topic));
+        let hides_workers = matches!(&query, Query::Groups { topic } if !caller.manages(&self.catalog(), topic));
         let mut reply = match allowed {
             Ok(()) => self.run_query(query).await,
             Err(failure) => QueryReply { position: Position::default(), is_stale: false, result: Err(failure) },
@@ -75,6 +76,11 @@ impl Queue {
                 view.paths.retain(|path| caller.rights.may_see(&path.topic));
                 view.links.retain(is_visible);
                 view.without_group.retain(|topic| caller.rights.may_see(&topic.topic));
+            }
+            Ok(QueryResponse::Groups(view)) if hides_workers => {
+                for group in &mut view.groups {
+                    group.workers.clear();
+                }
             }
             Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
             Ok(QueryResponse::Job(job)) if !may_consume => job.view.last_error = None,

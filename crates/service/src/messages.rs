@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_node::views::PeekedMessage;
 use mortarmq_node::{
     Call, CallResponse, ErrorCode, Failure, GroupName, Outcome, Query, QueryResponse, Receipt, Received, Settlement,
+    Worker,
 };
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::names::check_name;
@@ -94,6 +95,8 @@ pub struct Receive<'a> {
     pub partition: Option<Partition>,
     /// Set if the leases are visibility timeouts.
     pub visibility: Option<Visibility<'a>>,
+    /// The sender, as operators see it.
+    pub worker: &'a Worker,
 }
 
 /// The terms of a receive whose leases are visibility timeouts: they can be settled after they end, and isolate no message.
@@ -179,7 +182,7 @@ impl Queue {
     /// # Errors
     /// With the outcome `unknown`, messages may be leased. They are released if possible, and otherwise their leases expire.
     pub async fn receive(&self, caller: &Caller, topic: &str, terms: Receive<'_>) -> Result<Messages, Failure> {
-        let Receive { group, max_messages, max_bytes, wait_ms, lease_ms, partition, visibility } = terms;
+        let Receive { group, max_messages, max_bytes, wait_ms, lease_ms, partition, visibility, worker } = terms;
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
         // Such a lease could end before it is committed, so that attempts would be counted without a delivery.
@@ -216,6 +219,7 @@ impl Queue {
                     partition,
                     style,
                     keeps_order,
+                    worker: Some(Box::new(worker.clone())),
                 };
                 let mut is_stopping = self.backend.stopping().clone();
                 let reply = tokio::select! {

@@ -164,7 +164,8 @@ impl Queue {
     ) -> Result<(Position, QueryResponse), Failure> {
         caller.require_visible(name)?;
         let catalog = self.current_catalog().await?;
-        if !caller.manages(&catalog, name) {
+        let is_manager = caller.manages(&catalog, name);
+        if !is_manager {
             caller.require(Action::Consume, name)?;
         }
         let topic = catalog.topic(name).ok_or_else(|| unknown_topic(name))?.id;
@@ -172,7 +173,12 @@ impl Queue {
 
         let audit =
             Audit::new(&caller.rights, "create group", name).with(&json!({"group": group, "settings": options}));
-        self.change_catalog(CatalogChange::CreateGroup { topic, group, options }, audit).await
+        let (position, mut response) =
+            self.change_catalog(CatalogChange::CreateGroup { topic, group, options }, audit).await?;
+        if !is_manager && let QueryResponse::Group(view) | QueryResponse::NewGroup(view) = &mut response {
+            view.workers.clear();
+        }
+        Ok((position, response))
     }
 
     /// All versions of a topic's schema.

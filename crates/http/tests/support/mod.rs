@@ -315,6 +315,7 @@ fn group_stats() -> GroupStats {
         paused: false,
         waiting_by: BTreeMap::new(),
         retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),
+        consumers: None,
         state: "active".to_owned(),
         partitions: vec![GroupPartitionStats { partition: 0, floor: 376, depth: 125 }],
     }
@@ -326,6 +327,7 @@ fn groups() -> GroupsView {
     GroupsView {
         groups: vec![GroupView {
             stats: group_stats(),
+            workers: Vec::new(),
             settings,
             sources: [].into(),
             members,

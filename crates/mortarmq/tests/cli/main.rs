@@ -20,3 +20,4 @@ mod sqs;
 mod stop;
 mod support;
 mod waiting;
+mod workers;

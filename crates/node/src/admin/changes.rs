@@ -127,6 +127,6 @@ impl Node {
         let state = self.shard.state();
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
         let diagnosis = Diagnosis::for_topic(self, &state.topics[&found.topic]);
-        Ok(QueryResponse::Group(groups::group(state, path, &self.admin.ages, &diagnosis)))
+        Ok(QueryResponse::Group(groups::group(self, path, &self.admin.ages, &diagnosis)))
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod jobs;
 pub(crate) mod operations;
 pub(crate) mod queries;
 pub(crate) mod traces;
+pub(crate) mod workers;
 
 use std::collections::BTreeMap;
 

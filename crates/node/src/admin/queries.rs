@@ -288,7 +288,7 @@ impl Node {
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
             Query::Groups { .. } => {
                 let diagnosis = Diagnosis::for_topic(self, named().1);
-                QueryResponse::Groups(groups::view(state, named().1, &self.admin.ages, &diagnosis))
+                QueryResponse::Groups(groups::view(self, named().1, &self.admin.ages, &diagnosis))
             }
             Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
             Query::Queue { .. } => QueryResponse::Queue(views::queue::view(state, named().0, named().1)),
@@ -347,6 +347,7 @@ impl Node {
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
                 self.admin.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
                 group.waiting_by = diagnosis.counts(*path);
+                self.fill_consumers(*path, group);
             }
             row
         };

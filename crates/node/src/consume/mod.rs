@@ -16,10 +16,11 @@ pub(crate) mod takes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_calls::Failure;
+use mortarmq_calls::{Failure, Worker};
 use mortarmq_shard::state::timers::Timers;
 use mortarmq_types::{ConnectionId, MonotonicTime, PathId, TopicIncarnation, mutant};
 
+use crate::admin::workers::Workers;
 use crate::api::config::Now;
 use crate::consume::in_flight::InFlight;
 use crate::consume::pulls::Pulls;
@@ -44,6 +45,7 @@ pub(crate) struct Dispatch {
     sessions: Sessions,
     pulls: Pulls,
     takes: Takes,
+    pub(crate) workers: Workers,
     /// Paths that may have something to deliver.
     woken: BTreeSet<PathId>,
     /// The least number of receivers for the next round of a path whose last round made no progress.
@@ -88,6 +90,11 @@ impl Dispatch {
     /// The number of sessions and of parked pulls and receives.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.sessions.len() as u64, (self.pulls.len() + self.takes.len()) as u64)
+    }
+
+    /// The senders of a group's queued receives.
+    pub(crate) fn waiting_workers(&self, path: PathId) -> impl Iterator<Item = &Worker> {
+        self.takes.queued_in(path).filter_map(|receive| receive.worker.as_deref())
     }
 
     /// A batch was applied, and its outcomes are handled.

@@ -110,6 +110,11 @@ impl Takes {
         self.waits.values().map(|wait| wait.queue)
     }
 
+    pub(super) fn queued_in(&self, path: PathId) -> impl Iterator<Item = &Receive> {
+        let queued = self.queued.range(((path, Partition::ZERO), 0)..=((path, Partition::ANY), u64::MAX));
+        queued.map(|(_, slot)| &self.waits[slot].receive)
+    }
+
     pub(super) fn keep_granted(&mut self, deliver: DeliverEffect) {
         self.granted.entry(deliver.commit_index).or_default().push(deliver);
     }
@@ -337,6 +342,8 @@ impl Node {
                 self.wake_path(path);
             }
             (_, Some(granted)) => {
+                self.record_worker(slot, &granted);
+                let takes = self.takes_mut();
                 let wait = takes.remove(slot);
                 let repeats = wait.as_ref().map(|wait| takes.repeats_of(wait)).unwrap_or_default();
                 takes.sending.extend(wait.map(|wait| (slot, wait)));
@@ -396,7 +403,17 @@ impl Node {
         }
     }
 
+    fn record_worker(&mut self, slot: u64, granted: &[DeliverEffect]) {
+        if let Some(dispatch) = self.leading.as_mut().map(|leader| &mut leader.dispatch)
+            && let Some(wait) = dispatch.takes.waits.get(&slot)
+            && let Some(worker) = &wait.receive.worker
+        {
+            dispatch.workers.record(self.shard.state(), wait.queue.0, worker, granted, self.clock.last_turn());
+        }
+    }
+
     fn finish_empty(&mut self, slot: u64) {
+        self.record_worker(slot, &[]);
         if self.takes_mut().remove(slot).is_some() {
             self.end_pull(destination(slot).0, 0, Ok(0));
         }

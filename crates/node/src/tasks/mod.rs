@@ -95,6 +95,9 @@ impl Node {
         self.report_lost(now);
         self.report_apply_version(now);
         self.admin.sample_ages(self.shard.state(), now.monotonic);
+        if let Some(leader) = &mut self.leading {
+            leader.dispatch.workers.prune(self.shard.state(), now.monotonic);
+        }
         let gone = self.shard.give_back();
         self.forget_deleted(gone);
     }

@@ -1,7 +1,7 @@
 //! Serves the HTTP API on a listener's connections, and on those that another node proxies to this one.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,7 +15,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use mortarmq_http::ClientAddress;
+use mortarmq_http::{ClientAddress, ClientPort};
 use tokio::sync::watch;
 
 use crate::admin::hosts::HostCheck;
@@ -44,12 +44,12 @@ impl HttpServer {
                 accepted = listener.accept() => accepted,
                 _ = self.stopping.wait_for(|is_stopping| *is_stopping) => return,
             };
-            tokio::spawn(self.clone().serve(stream, peer.ip().to_canonical()));
+            tokio::spawn(self.clone().serve(stream, peer));
         }
     }
 
     /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
-    pub(crate) async fn serve(self, mut stream: AdminStream, address: IpAddr) {
+    pub(crate) async fn serve(self, mut stream: AdminStream, peer: SocketAddr) {
         let (router, exemption, progress) =
             (TowerToHyperService::new(self.router), stream.exemption(), stream.progress());
         let (hosts, relay, stopping, is_long_running) =
@@ -60,7 +60,8 @@ impl HttpServer {
             // hyper may read the body before it first polls the future.
             request.extensions_mut().insert(progress.begin_request());
             async move {
-                request.extensions_mut().insert(ClientAddress(address));
+                request.extensions_mut().insert(ClientAddress(peer.ip().to_canonical()));
+                request.extensions_mut().insert(ClientPort(peer.port()));
                 exemption.set(is_long_running(&request));
                 let target = relay
                     .as_ref()

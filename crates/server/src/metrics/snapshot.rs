@@ -117,6 +117,7 @@ fn path_series(topics: &[TopicStats]) -> Vec<Series> {
             series
         })
         .collect();
+    all.push(consumers_series(topics));
     all.push(dropped_series(topics));
     all.push(retries_series(topics));
     all.push(waiting_series(topics));
@@ -131,6 +132,17 @@ fn unread_series(topics: &[TopicStats]) -> Series {
         unread.add(&[("topic", &topic.topic)], topic.unread);
     }
     unread
+}
+
+fn consumers_series(topics: &[TopicStats]) -> Series {
+    let help = "Members, plus HTTP and SQS workers that wait, hold a lease or polled in the last 30 seconds";
+    let mut consumers = Series::gauge("mortarmq_group_consumers", help);
+    for (topic, group) in paths(topics) {
+        if let Some(count) = group.consumers {
+            consumers.add(&[("topic", &topic.topic), ("group", &group.group)], count);
+        }
+    }
+    consumers
 }
 
 fn dropped_series(topics: &[TopicStats]) -> Series {

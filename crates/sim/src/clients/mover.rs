@@ -144,6 +144,7 @@ impl World {
             partition: None,
             style: LeaseStyle::Visibility,
             keeps_order: false,
+            worker: None,
         };
         self.call(Caller::Mover(MoverCall::Receive { queue }), Call::Receive(receive));
     }

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest as _, Md5};
+use mortarmq_http::identify_worker;
 use mortarmq_node::{Delivery, ErrorCode, GroupName, Outcome, Received};
 use mortarmq_service::access::Action;
 use mortarmq_service::{Contents, Messages, Permit, Receive, Visibility};
@@ -38,6 +39,7 @@ pub(super) async fn run(request: &Request<'_>, output: &mut Output) -> Result<Op
     request.caller.require(Action::Consume, name)?;
     let profile = &request.service().recent_listing(name).await?.profile;
     let wait_s = wait_s.or_else(|| Name::ReceiveMessageWaitTimeSeconds.stored_number(profile));
+    let worker = identify_worker("sqs", &request.caller, &request.parts.headers, request.parts.extensions.get());
     let terms = Receive {
         group: QUEUE_GROUP,
         max_messages,
@@ -48,6 +50,7 @@ pub(super) async fn run(request: &Request<'_>, output: &mut Output) -> Result<Op
             .map(|s| s.saturating_mul(1000)),
         partition: None,
         visibility: Some(Visibility { is_fifo, attempt_id }),
+        worker: &worker,
     };
     let Messages { received: Received { group, messages, .. }, permit, .. } =
         match request.service().receive(&request.caller, name, terms).await {

@@ -1,5 +1,6 @@
 //! `GET /v1/topics/{topic}/consume`: leases messages, or replays one by its offset.
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::header::ALLOW;
 use axum::http::{Method, StatusCode};
@@ -11,6 +12,7 @@ use mortarmq_types::{MonotonicTime, Partition, Seq};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::worker::{ClientPort, identify_worker};
 use super::{group_of, handle, lease_of, partition_of};
 use crate::body::SMALL_BYTES;
 use crate::cross_site::{is_cross_site, is_prefetch, names_its_client};
@@ -49,7 +51,7 @@ struct Format {
         ("partition" = Option<u16>, Query, description = "Consumes only from this partition."),
         ("offset" = Option<u64>, Query, description = "Reads this message of `partition` without leasing it."),
         Encoding,
-        ("X-Narad-Client" = Option<String>, Header, description = "Any text. It shows that no web page sent the request."),
+        ("X-Narad-Client" = Option<String>, Header, description = "Names the worker, and shows that no web page sent it."),
     ),
     responses(
         (status = 200, description = "The messages.", body = Consumed),
@@ -59,6 +61,7 @@ struct Format {
 pub(crate) async fn answer(
     node: Context,
     method: Method,
+    port: Option<Extension<ClientPort>>,
     Segments(topic): Segments<String>,
     parameters: Parameters,
     Headers(headers): Headers,
@@ -94,6 +97,7 @@ pub(crate) async fn answer(
     }
 
     let (group, max_wait_ms) = (group_of(&parameters)?, node.api.options.max_wait_ms);
+    let worker = identify_worker("http", &node.caller, &headers, port.as_deref());
     let terms = Receive {
         group: &group,
         max_messages: max.map_or(1, |max| u32::try_from(max).expect("at most 100")),
@@ -102,6 +106,7 @@ pub(crate) async fn answer(
         lease_ms: lease_of(&parameters)?,
         partition,
         visibility: None,
+        worker: &worker,
     };
     // Both share the connection's read buffer, which a waiting consumer should not keep.
     drop((headers, parameters));

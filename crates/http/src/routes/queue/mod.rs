@@ -8,6 +8,7 @@ mod options;
 pub(crate) mod produce;
 pub(crate) mod produce_batch;
 pub(crate) mod transaction;
+pub(crate) mod worker;
 
 use axum::response::Response;
 use mortarmq_shard::queue::QUEUE_GROUP;

@@ -7,18 +7,21 @@ use mortarmq_types::PathId;
 
 use super::stats::group_stats;
 use crate::admin::ages::{Ages, lease_scan_limit};
+use crate::node::Node;
 use crate::waiting::Diagnosis;
 
-pub(crate) fn view(state: &State, topic: &Topic, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupsView {
-    GroupsView { groups: topic.paths.values().map(|id| group(state, *id, ages, diagnosis)).collect() }
+pub(crate) fn view(node: &Node, topic: &Topic, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupsView {
+    GroupsView { groups: topic.paths.values().map(|id| group(node, *id, ages, diagnosis)).collect() }
 }
 
-pub(crate) fn group(state: &State, id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
+pub(crate) fn group(node: &Node, id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
+    let state = node.shard.state();
     let path = &state.paths[&id];
     let waiting = diagnosis.group_view(id);
 
     let mut stats = group_stats(state, path);
     stats.waiting_by = waiting.iter().map(|wait| (wait.reason.clone(), wait.partitions)).collect();
+    node.fill_consumers(id, &mut stats);
     ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let settings = Setting::ALL
         .iter()
@@ -35,7 +38,15 @@ pub(crate) fn group(state: &State, id: PathId, ages: &Ages, diagnosis: &Diagnosi
             held_bytes: member.held_bytes,
         })
         .collect();
-    GroupView { stats, settings, sources, members, assignment: assignment(state, path), waiting }
+    GroupView {
+        stats,
+        settings,
+        sources,
+        members,
+        workers: node.worker_views(id),
+        assignment: assignment(state, path),
+        waiting,
+    }
 }
 
 fn assignment(state: &State, path: &Path) -> Option<AssignmentView> {

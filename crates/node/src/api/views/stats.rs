@@ -85,7 +85,8 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
             .filter(|cause| **cause != Cause::First && retries(**cause) > 0)
             .map(|cause| (cause.word().to_owned(), retries(*cause)))
             .collect(),
-        state: if path.members.is_empty() { "empty" } else { "active" }.to_owned(),
+        consumers: None,
+        state: String::new(),
         partitions,
     }
 }

@@ -99,6 +99,7 @@ impl Group {
             partition,
             keeps_order: true,
             style: LeaseStyle::Plain,
+            worker: None,
         };
         self.rig.node.handle_call(self.rig.now, self.last_id.into(), Call::Receive(receive));
         self.rig.pump().expect("no crash");

@@ -166,6 +166,7 @@ fn rule_3_receive_skips_corrupt_record() {
         partition: None,
         keeps_order: false,
         style: LeaseStyle::Plain,
+        worker: None,
     };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");

@@ -1,6 +1,8 @@
 //! Calls: routing through any node, retries across a change of leader, and waiting receives.
 
-use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, GroupName, Outcome, Receive, Received, Settlement};
+use mortarmq_node::{
+    Call, CallReply, CallResponse, ErrorCode, GroupName, Outcome, Query, QueryResponse, Receive, Received, Settlement,
+};
 use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_types::{Cause, MemberId, TopicIncarnation};
 
@@ -58,6 +60,7 @@ impl Cluster {
             partition: None,
             keeps_order: false,
             style: LeaseStyle::Plain,
+            worker: Some(Box::default()),
         };
         self.world.call(node, Call::Receive(receive))
     }
@@ -98,6 +101,22 @@ impl Cluster {
         assert!(self.world.run_until(150, |world| world.node(leader).unwrap().position().commit_index.get() > before));
         self.world.kill(leader);
         id
+    }
+}
+
+#[test]
+fn worker_counts_until_lease_ends() {
+    let mut cluster = Cluster::new();
+    cluster.store();
+    let id = cluster.receive(cluster.follower, 0, Some(40_000));
+    assert_eq!(cluster.received(id).messages.len(), 1);
+
+    for (pause_ms, workers, state) in [(35_000, 1, "active"), (10_000, 0, "empty")] {
+        cluster.world.run_until(pause_ms, |_| false);
+        let id = cluster.world.call(cluster.follower, Call::Query(Query::Groups { topic: "orders".to_owned() }));
+        let Ok(CallResponse::Query(response)) = cluster.reply(id).result else { panic!("the query failed") };
+        let QueryResponse::Groups(view) = *response else { panic!("another response") };
+        assert_eq!((view.groups[0].workers.len(), &*view.groups[0].stats.state), (workers, state));
     }
 }
 

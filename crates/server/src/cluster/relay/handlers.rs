@@ -29,7 +29,7 @@ impl Handlers {
         };
         drop(handshake);
         if lane == Lane::Admin {
-            self.operators.clone().serve(AdminStream::proxied(stream, slot), Ipv4Addr::UNSPECIFIED.into()).await;
+            self.operators.clone().serve(AdminStream::proxied(stream, slot), (Ipv4Addr::UNSPECIFIED, 0).into()).await;
         } else {
             self.clients.serve_relayed(stream, slot).await;
         }

@@ -72,6 +72,7 @@ impl World {
             partition: rng.one_in(5).then_some(partition),
             keeps_order: false,
             style: LeaseStyle::Plain,
+            worker: None,
         };
         let is_abandoned = rng.below(1000) < self.settings.abandon_permille && !self.is_healing;
         let abandon_us = self.now_us + rng.below(1 + self.settings.sync_us * 4 + self.settings.peer_us * 4);

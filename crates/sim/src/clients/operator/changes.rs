@@ -77,6 +77,7 @@ impl World {
             partition: rng.coin().then_some(Partition::ZERO),
             keeps_order: false,
             style: LeaseStyle::Plain,
+            worker: None,
         };
         let second = Receive { holder: self.calls.new_holder(), ..receive.clone() };
         for receive in [receive, second] {

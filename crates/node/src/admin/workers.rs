@@ -1,0 +1,216 @@
+//! The HTTP and SQS workers of each group. They have no session, so the leader remembers who sent the receives that it answered.
+//!
+//! Nothing here is replicated, or affects a delivery. A new leader learns of each worker with its next receive.
+//!
+//! # Invariants
+//! 1. At most [`NAMES_MAX`] names and [`HOLDERS_MAX`] holders are kept. Further workers are seen only while they wait.
+//! 2. Recording a receive takes amortized logarithmic time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+
+use mortarmq_admin_api::{GroupStats, WorkerName, WorkerView};
+use mortarmq_calls::Worker;
+use mortarmq_shard::{DeliverEffect, Path, State};
+use mortarmq_types::{MemberId, MonotonicTime, Partition, PathId};
+use xxhash_rust::xxh3::Xxh3Default;
+
+use crate::node::Node;
+
+/// The workers that polled recently, or may still hold leases.
+#[derive(Debug, Default)]
+pub(crate) struct Workers {
+    /// By group and the hash of the name.
+    names: BTreeMap<(PathId, u64), Activity>,
+    holder_count: usize,
+    next_to_prune: (PathId, u64),
+}
+
+/// The receives under one name.
+#[derive(Debug, Default)]
+struct Activity {
+    name: WorkerName,
+    polled_at: MonotonicTime,
+    /// The port of each receive that got leases. Only the state knows whether they are still live.
+    holders: BTreeMap<(MemberId, Partition), u16>,
+    /// The holders to add before those without leases are removed.
+    adds_until_prune: usize,
+}
+
+/// The workers under one name at this moment.
+struct Tally<'a> {
+    name: &'a WorkerName,
+    ports: BTreeSet<u16>,
+    waiting: u64,
+    leases: u64,
+    idle_ms: u64,
+}
+
+impl Workers {
+    /// Records the end of a receive, and the leases that it got.
+    pub(crate) fn record(
+        &mut self,
+        state: &State,
+        id: PathId,
+        worker: &Worker,
+        granted: &[DeliverEffect],
+        now: MonotonicTime,
+    ) {
+        let key = (id, hash(&worker.name));
+        if self.names.len() == NAMES_MAX && !self.names.contains_key(&key) {
+            return;
+        }
+
+        let activity =
+            self.names.entry(key).or_insert_with(|| Activity { name: worker.name.clone(), ..Activity::default() });
+        activity.polled_at = now;
+        self.holder_count -= activity.holders.len();
+
+        activity.adds_until_prune = activity.adds_until_prune.saturating_sub(granted.len().max(1));
+        if activity.adds_until_prune == 0 {
+            activity.holders.retain(|holder, _| is_live(state, id, *holder));
+            activity.adds_until_prune = activity.holders.len();
+        }
+
+        let free = HOLDERS_MAX - self.holder_count - activity.holders.len();
+        for deliver in granted.iter().take(free) {
+            activity.holders.insert((deliver.member, deliver.partition), worker.port);
+        }
+        self.holder_count += activity.holders.len();
+    }
+
+    /// Forgets some of the workers that have gone. Called with every tick.
+    pub(crate) fn prune(&mut self, state: &State, now: MonotonicTime) {
+        let mut gone = Vec::new();
+        let mut names = self.names.range_mut(self.next_to_prune..);
+        for (key, activity) in names.by_ref().take(NAMES_PER_TICK) {
+            while activity.holders.first_key_value().is_some_and(|(holder, _)| !is_live(state, key.0, *holder)) {
+                activity.holders.pop_first();
+                self.holder_count -= 1;
+            }
+            if activity.holders.is_empty() && now.since_ms(activity.polled_at) >= RECENT_MS {
+                gone.push(*key);
+            }
+        }
+
+        self.next_to_prune = names.next().map(|(key, _)| *key).unwrap_or_default();
+        for key in gone {
+            self.names.remove(&key);
+        }
+    }
+}
+
+impl Activity {
+    fn tally(&self, path: &Path, now: MonotonicTime) -> Tally<'_> {
+        let mut tally = Tally { idle_ms: now.since_ms(self.polled_at), ..Tally::new(&self.name) };
+        for ((holder, partition), port) in &self.holders {
+            let leases = path.partitions[partition.index()].held_by(*holder).count();
+            if leases > 0 {
+                tally.leases += leases as u64;
+                tally.ports.insert(*port);
+            }
+        }
+        tally
+    }
+}
+
+impl<'a> Tally<'a> {
+    const fn new(name: &'a WorkerName) -> Self {
+        Self { name, ports: BTreeSet::new(), waiting: 0, leases: 0, idle_ms: 0 }
+    }
+
+    fn count(&self) -> u64 {
+        self.ports.len().max(1) as u64
+    }
+}
+
+impl Node {
+    /// Fills in a group's number of consumers, and its state.
+    pub(crate) fn fill_consumers(&self, id: PathId, stats: &mut GroupStats) {
+        let members = self.shard.state().paths[&id].members.len() as u64;
+        let workers: u64 = self.tally_workers(id).iter().map(Tally::count).sum();
+        // A lease from an earlier leader shows that there is a worker, though not which.
+        let consumers = (members + workers).max(u64::from(stats.in_flight > 0));
+
+        stats.consumers = Some(consumers);
+        stats.state = String::from(if consumers == 0 { "empty" } else { "active" });
+    }
+
+    /// The workers of a group that hold the most leases.
+    pub(crate) fn worker_views(&self, id: PathId) -> Vec<WorkerView> {
+        let mut tallies = self.tally_workers(id);
+        tallies.sort_by_key(|tally| (std::cmp::Reverse(tally.leases), &tally.name.address, &tally.name.client));
+
+        let view = |tally: &Tally<'_>| WorkerView {
+            name: tally.name.clone(),
+            count: tally.count(),
+            waiting: tally.waiting,
+            leases: tally.leases,
+            last_poll_s: tally.idle_ms / 1000,
+        };
+        tallies.iter().take(LISTED_MAX).map(view).collect()
+    }
+
+    fn tally_workers(&self, id: PathId) -> Vec<Tally<'_>> {
+        let Some(leader) = &self.leading else { return Vec::new() };
+        let path = &self.shard.state().paths[&id];
+
+        let mut tallies = BTreeMap::new();
+        for ((_, key), activity) in leader.dispatch.workers.names.range((id, 0)..=(id, u64::MAX)) {
+            let tally = activity.tally(path, self.clock.last_turn());
+            if tally.leases > 0 || tally.idle_ms < RECENT_MS {
+                tallies.insert(*key, tally);
+            }
+        }
+
+        for worker in leader.dispatch.waiting_workers(id) {
+            let tally = tallies.entry(hash(&worker.name)).or_insert_with(|| Tally::new(&worker.name));
+            tally.ports.insert(worker.port);
+            tally.waiting += 1;
+            tally.idle_ms = 0;
+        }
+        tallies.into_values().collect()
+    }
+}
+
+fn is_live(state: &State, id: PathId, (holder, partition): (MemberId, Partition)) -> bool {
+    state.paths.get(&id).is_some_and(|path| path.partitions[partition.index()].holds(holder))
+}
+
+fn hash(name: &WorkerName) -> u64 {
+    let mut hasher = Xxh3Default::new();
+    name.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Longer than the usual pause between two polls.
+const RECENT_MS: u64 = 30_000;
+// A name takes under 1 KiB, and a holder about 32 bytes.
+const NAMES_MAX: usize = 16_384;
+const HOLDERS_MAX: usize = 131_072;
+const NAMES_PER_TICK: usize = 64;
+/// Keeps a response small.
+const LISTED_MAX: usize = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::{MonotonicTime, NAMES_MAX, NAMES_PER_TICK, PathId, RECENT_MS, State, Worker, Workers};
+
+    #[test]
+    fn names_are_bounded_and_expire() {
+        let state = State::default();
+        let mut workers = Workers::default();
+        let mut worker = Worker::default();
+        for number in 0..NAMES_MAX + 10 {
+            worker.name.client = number.to_string();
+            workers.record(&state, PathId::default(), &worker, &[], MonotonicTime::new(0));
+        }
+
+        for (now_ms, kept) in [(RECENT_MS - 1, NAMES_MAX), (RECENT_MS, 0)] {
+            for _ in 0..NAMES_MAX / NAMES_PER_TICK {
+                workers.prune(&state, MonotonicTime::new(now_ms));
+            }
+            assert_eq!(workers.names.len(), kept);
+        }
+    }
+}
