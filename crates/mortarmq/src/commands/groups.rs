@@ -9,6 +9,7 @@ mod seek;
 mod set;
 
 pub(crate) use create::declare;
+use mortarmq_admin_api::GroupStats;
 use mortarmq_admin_api::Moved;
 
 use crate::errors::Failure;
@@ -75,6 +76,11 @@ fn print_moved(moved: &Moved, args: RowArgs) -> Result<(), Failure> {
         note("the operation is still in progress and these counts are partial; see: mortarmq balance");
     }
     Ok(())
+}
+
+/// A group's state. Scripts know a group without consumers as `empty`, which people would read as having no messages.
+pub(crate) fn state_cell(group: &GroupStats, is_table: bool) -> Cell {
+    Cell::text(Some(if is_table && group.state == "empty" { "idle" } else { &group.state }))
 }
 
 #[cfg(test)]

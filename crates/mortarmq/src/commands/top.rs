@@ -1,20 +1,29 @@
 //! `top [TOPIC]`: a live view of the rates and backlogs of consumer groups.
 
+mod keyboard;
+mod screen;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::StatsView;
 
+use self::keyboard::Keyboard;
+use super::groups::state_cell;
 use crate::admin::{Admin, AdminArgs};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, one_line};
+use crate::output::{Cell, RowArgs, Rows};
+use crate::session::{self, Stop};
 
 /// Show the rates and backlogs of consumer groups, live
 ///
-/// Redraws a terminal until Ctrl-C, with the deepest groups first. On a pipe or with --json, prints one sample. Columns:
-/// topic, group, produced_per_s, acked_per_s, depth (unsettled; unread for a topic without groups), in_flight, dlq, state.
+/// Redraws a terminal until `q` or Ctrl-C, with the deepest groups first and the columns that fit. On a pipe or with --json, prints
+/// one sample.
+///
+/// Columns: topic, group, produced_per_s, acked_per_s, depth (unsettled; unread for a topic without groups), in_flight, dlq, and
+/// state and consumers as in `groups list`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq top\n  mortarmq top orders --interval 5s")]
 pub(crate) struct Args {
@@ -38,33 +47,69 @@ struct Sample {
 /// Prints one sample, or redraws until interrupted.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
-    let mut before = sample(&admin, args)?;
+    let topic = args.topic.clone();
+    let interval = args.interval;
+    let first = sample(&admin, topic.as_deref())?;
+
     if args.rows.json || !std::io::stdout().is_terminal() {
-        std::thread::sleep(args.interval);
-        let mut rows = Rows::listed(COLUMNS, args.rows);
-        compare(Some(&before), &sample(&admin, args)?).into_iter().try_for_each(|row| rows.push(row))?;
+        std::thread::sleep(interval);
+        let mut rows = Rows::listed(COLUMNS, args.rows).with_tsv_columns(8);
+        for row in compare(Some(&first), &sample(&admin, topic.as_deref())?, false) {
+            rows.push(row)?;
+        }
         return rows.finish();
     }
-    let (mut rows, mut status) = (compare(None, &before), describe(&before.stats));
+
+    let address = args.admin.admin.clone();
+    session::block_on(async move {
+        let mut stop = Stop::new()?;
+        let keyboard = Keyboard::open();
+        // A request to a stalled broker must not delay quitting.
+        let view =
+            tokio::task::spawn_blocking(move || watch(&address, interval, first, || sample(&admin, topic.as_deref())));
+
+        tokio::select! {
+            ended = view => ended.expect("drawing does not panic"),
+            true = keyboard.wait_for_quit() => Ok(()),
+            () = stop.wanted() => Ok(()),
+        }
+    })
+}
+
+/// Redraws until stdout fails.
+fn watch(
+    address: &str,
+    interval: Duration,
+    mut last: Sample,
+    next: impl Fn() -> Result<Sample, Failure>,
+) -> Result<(), Failure> {
+    let mut rows = compare(None, &last, true);
+    let mut title = describe(address, &last.stats);
     loop {
-        draw(&format!("{}: {status}", args.admin.admin), &rows)?;
-        std::thread::sleep(args.interval);
+        screen::draw(&title, &rows)?;
+        std::thread::sleep(interval);
+
         // An outage is what an operator may be watching for, so it does not end the view.
-        match sample(&admin, args) {
-            Ok(now) => (rows, status, before) = (compare(Some(&before), &now), describe(&now.stats), now),
-            Err(failure) => status = format!("NOT CURRENT: {}", failure.cause()),
+        match next() {
+            Ok(now) => {
+                rows = compare(Some(&last), &now, true);
+                title = describe(address, &now.stats);
+                last = now;
+            }
+            Err(failure) => title = format!("NOT CURRENT: {}", failure.cause()),
         }
     }
 }
 
-fn sample(admin: &Admin, args: &Args) -> Result<Sample, Failure> {
-    let stats = admin.stats(args.topic.as_deref())?;
+fn sample(admin: &Admin, topic: Option<&str>) -> Result<Sample, Failure> {
+    let stats = admin.stats(topic)?;
     Ok(Sample { at: Instant::now(), stats })
 }
 
-fn describe(stats: &StatsView) -> String {
-    let stale = if stats.stale { ", STALE: no quorum" } else { "" };
-    format!("node {}, epoch {}, commit index {}{stale}", stats.node, stats.epoch, stats.commit_index)
+/// A warning comes first, where a narrow terminal keeps it.
+fn describe(address: &str, stats: &StatsView) -> String {
+    let stale = if stats.stale { "STALE: no quorum; " } else { "" };
+    format!("{stale}{address}: node {}, epoch {}, commit index {}", stats.node, stats.epoch, stats.commit_index)
 }
 
 /// The produced and acked counts of every topic (with an empty group name) and group.
@@ -79,7 +124,7 @@ fn counters(stats: &StatsView) -> BTreeMap<(&str, &str), [u64; 2]> {
 }
 
 /// A row per group, and per topic without one. A rate is absent until there are two samples of its counter.
-fn compare(before: Option<&Sample>, now: &Sample) -> Vec<Vec<Cell>> {
+fn compare(before: Option<&Sample>, now: &Sample, is_table: bool) -> Vec<Vec<Cell>> {
     let seconds = before.map_or(1.0, |before| now.at.duration_since(before.at).as_secs_f64());
     let (old, new) = (before.map(|before| counters(&before.stats)).unwrap_or_default(), counters(&now.stats));
     let rate = |key, index: usize| {
@@ -93,7 +138,7 @@ fn compare(before: Option<&Sample>, now: &Sample) -> Vec<Vec<Cell>> {
             let key = (&*topic.id, &*group.group);
             let mut row = vec![name(), Cell::Text(group.group.clone()), rate(key, 0), rate(key, 1)];
             row.extend([group.depth, group.in_flight, group.dlq].map(Cell::Number));
-            row.push(Cell::Text(group.state.clone()));
+            row.extend([state_cell(group, is_table), Cell::number(group.consumers)]);
             rows.push((group.depth, row));
         }
         if topic.groups.is_empty() {
@@ -107,24 +152,5 @@ fn compare(before: Option<&Sample>, now: &Sample) -> Vec<Vec<Cell>> {
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-/// Overwrites the screen in one write, so that it does not flicker. No terminal mode changes, so Ctrl-C needs no cleanup.
-fn draw(title: &str, rows: &[Vec<Cell>]) -> Result<(), Failure> {
-    let (height, width) = console::Term::stdout().size();
-    let shown = rows.len().min(usize::from(height).saturating_sub(FRAME_LINES));
-    let mut text = format!("{}\n\n", one_line(title)).into_bytes();
-    let mut table = Rows::table(&mut text, COLUMNS);
-    rows[..shown].iter().try_for_each(|row| table.push(row.clone()))?;
-    table.finish()?;
-    if shown < rows.len() {
-        text.extend(format!("and {} more\n", rows.len() - shown).bytes());
-    }
-    let text = String::from_utf8_lossy(&text);
-    let lines: String =
-        text.lines().map(|line| format!("{}\x1b[K\n", console::truncate_str(line, width.into(), ""))).collect();
-    let mut out = std::io::stdout();
-    write!(out, "\x1b[H{lines}\x1b[J").and_then(|()| out.flush()).map_err(Failure::from_stdout)
-}
-
-const COLUMNS: &[&str] = &["topic", "group", "produced_per_s", "acked_per_s", "depth", "in_flight", "dlq", "state"];
-/// The title, an empty line, the header, the count of hidden rows, and the cursor's line.
-const FRAME_LINES: usize = 5;
+const COLUMNS: &[&str] =
+    &["topic", "group", "produced_per_s", "acked_per_s", "depth", "in_flight", "dlq", "state", "consumers"];

@@ -23,7 +23,9 @@ pub(crate) struct RowArgs {
 /// 2. A row of TSV or JSON, and of a streamed table, is flushed before `push` returns.
 pub(crate) struct Rows<W: Write = std::io::Stdout> {
     out: W,
-    columns: &'static [&'static str],
+    columns: Vec<&'static str>,
+    /// The number of leading columns that TSV has.
+    tsv_columns: usize,
     form: Form,
     widths: Vec<usize>,
     held: Vec<Vec<Cell>>,
@@ -76,8 +78,13 @@ impl Rows {
 
 impl<W: Write> Rows<W> {
     /// Prints an aligned table to a writer.
-    pub(crate) fn table(out: W, columns: &'static [&'static str]) -> Self {
+    pub(crate) fn table(out: W, columns: &[&'static str]) -> Self {
         Self::new(out, columns, Form::Table)
+    }
+
+    /// Leaves the later columns out of TSV, where a shell's `read` would append them to the last field that a script knows.
+    pub(crate) fn with_tsv_columns(self, tsv_columns: usize) -> Self {
+        Self { tsv_columns, ..self }
     }
 
     /// Lets the command go on if the reader closes stdout.
@@ -85,9 +92,18 @@ impl<W: Write> Rows<W> {
         Self { needs_reader: false, ..self }
     }
 
-    fn new(out: W, columns: &'static [&'static str], form: Form) -> Self {
+    fn new(out: W, columns: &[&'static str], form: Form) -> Self {
         let widths = columns.iter().map(|column| column.len()).collect();
-        Self { out, columns, form, widths, held: Vec::new(), has_heading: false, needs_reader: true }
+        Self {
+            out,
+            columns: columns.to_vec(),
+            tsv_columns: columns.len(),
+            form,
+            widths,
+            held: Vec::new(),
+            has_heading: false,
+            needs_reader: true,
+        }
     }
 
     /// Prints a row.
@@ -99,10 +115,10 @@ impl<W: Write> Rows<W> {
     pub(crate) fn push(&mut self, row: Vec<Cell>) -> Result<(), Failure> {
         assert_eq!(row.len(), self.columns.len(), "row does not match the columns {:?}", self.columns);
         match self.form {
-            Form::Json => self.write(&json_line(row, self.columns)),
+            Form::Json => self.write(&json_line(row, &self.columns)),
             Form::Tsv { heading } => {
                 self.write_tsv_heading(heading)?;
-                let fields: Vec<_> = row.iter().map(Cell::shown).collect();
+                let fields: Vec<_> = row[..self.tsv_columns].iter().map(Cell::shown).collect();
                 self.write(&format!("{}\n", fields.join("\t")))
             }
             Form::StreamedTable => self.write_aligned(&[row]),
@@ -153,7 +169,7 @@ impl<W: Write> Rows<W> {
         if !wanted || std::mem::replace(&mut self.has_heading, true) {
             return Ok(());
         }
-        let columns = self.columns.join("\t");
+        let columns = self.columns[..self.tsv_columns].join("\t");
         self.write(&format!("{columns}\n"))
     }
 
@@ -175,7 +191,7 @@ impl<W: Write> Rows<W> {
         let mut text = String::new();
         if !std::mem::replace(&mut self.has_heading, true) {
             let is_right = |column: usize| rows.first().is_some_and(|row| row[column].is_number());
-            text = format!("{}\n", console::style(self.line(self.columns, is_right).trim_end()).bold());
+            text = format!("{}\n", console::style(self.line(&self.columns, is_right).trim_end()).bold());
         }
         for (row, cells) in shown.iter().zip(rows) {
             text.push_str(&self.line(row, |column| cells[column].is_number()));

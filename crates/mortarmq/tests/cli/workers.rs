@@ -41,6 +41,21 @@ fn busy_workers_show_on_every_node() {
             json!({"protocol": "sqs", "address": "127.0.0.1", "count": 2, "leases": 2}),
         );
     }
+
+    let broker = &cluster.nodes[follower];
+    for (command, expected) in [
+        ("groups list", "default\tjobs\t9\tactive\n"),
+        ("groups list --json", r#""state":"active","consumers":3"#),
+        ("top -i 1ms --json", r#""state":"active","consumers":3"#),
+        ("groups describe jobs/default --counters", "depth\t9\nin_flight\t7\n"),
+        ("groups describe jobs/default --workers", "http\t127.0.0.1\t-\t1\t0\t5\t"),
+    ] {
+        let rows = broker.rows(&command.split(' ').collect::<Vec<_>>());
+        assert!(rows.contains(expected), "{command}: {rows}");
+    }
+    let notes = broker.run(&["groups", "describe", "jobs/default"]).stderr;
+    assert!(notes.contains("oldest_leased_s") && notes.contains("mailer host:7"), "{notes}");
+
     let metric = "mortarmq_group_consumers{topic=\"jobs\",group=\"default\"} 3\n";
     wait_for(LIMIT, || cluster.apis[leader].get("/metrics").text.contains(metric).then_some(()));
 

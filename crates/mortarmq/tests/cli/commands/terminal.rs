@@ -4,6 +4,9 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::{Child, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
+use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
+
 use crate::support::{Broker, broker_with_topic, terminal};
 
 /// Starts a command with a color terminal as its stdin, its stderr and, unless `is_piped`, its stdout.
@@ -19,7 +22,11 @@ fn start(broker: &Broker, args: &[&str], is_piped: bool) -> (Child, File) {
 fn expect(screen: &mut File, text: &str) {
     let (mut seen, mut byte) = (Vec::new(), [0]);
     while !seen.ends_with(text.as_bytes()) {
-        assert!(screen.read_exact(&mut byte).is_ok(), "no {text:?} in {:?}", String::from_utf8_lossy(&seen));
+        assert!(
+            seen.len() < 1 << 20 && screen.read_exact(&mut byte).is_ok(),
+            "no {text:?} in {:?}",
+            String::from_utf8_lossy(&seen)
+        );
         seen.extend(byte);
     }
 }
@@ -71,4 +78,29 @@ fn long_work_shows_a_bar_and_top_redraws() {
     expect(&mut view, "NOT CURRENT");
     top.kill().unwrap();
     top.wait().unwrap();
+}
+
+#[test]
+fn top_fits_and_restores_terminal() {
+    let (_folder, broker) = broker_with_topic(&[]);
+    broker.rows(&["groups", "create", &format!("orders/{}-end", "g".repeat(100))]);
+    broker.rows(&["pub", "orders", "x", "-n", "17"]);
+
+    for (columns, row_end, signal) in [
+        (84, "-end            0     17          0    0  idle           0\x1b[K", None),
+        (50, "-end            0     17  idle\x1b[K", Some(Signal::INT)),
+        (26, "-end     17\x1b[K", Some(Signal::TERM)),
+    ] {
+        let (mut top, mut view) = start(&broker, &["top", "-i", "10ms"], false);
+        tcsetwinsize(&view, Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+        expect(&mut view, row_end);
+
+        match signal {
+            Some(signal) => kill_process(Pid::from_child(&top), signal).unwrap(),
+            None => view.write_all(b"q").unwrap(),
+        }
+        _ = view.read_to_end(&mut Vec::new());
+        assert!(top.wait().unwrap().success());
+        assert!(tcgetattr(&view).unwrap().local_modes.contains(LocalModes::ICANON | LocalModes::ECHO));
+    }
 }
