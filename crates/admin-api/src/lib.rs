@@ -50,7 +50,7 @@ pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use sqs::{SqsConfig, SqsView};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};
-pub use summary::{SummaryView, TopicOrder, TopicRow, TopicTotals};
+pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use upgrade::release;

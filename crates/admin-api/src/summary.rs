@@ -12,8 +12,27 @@ pub struct SummaryView {
     pub totals: TopicTotals,
     /// Up to ten of their groups and links whose counters do not balance. Anything here is a bug (P9).
     pub unbalanced: Vec<String>,
+    /// Up to ten of their groups that are paused, or that a limit or a fault holds back, deepest first. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled: Vec<StalledGroup>,
+    /// The number of such groups. Absent if 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub stalled_count: u64,
     /// The requested page.
     pub topics: Vec<TopicRow>,
+}
+
+/// A group that more consumers would not help.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct StalledGroup {
+    /// The topic.
+    pub topic: String,
+    /// The group.
+    pub group: String,
+    /// Its most serious reason for waiting.
+    pub reason: String,
+    /// Its unsettled messages.
+    pub depth: u64,
 }
 
 /// One topic of a summary.

@@ -282,7 +282,7 @@ impl Node {
         let response = match query {
             Query::Stats { .. } => QueryResponse::Stats(self.stats(topic, freshness)),
             Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), self.time())),
-            Query::Summary(selection) => QueryResponse::Summary(summary::view(state, selection, self.time())),
+            Query::Summary(selection) => QueryResponse::Summary(summary::view(self, selection)),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
             Query::Schedules(selection) => QueryResponse::Schedules(self.list_schedules(selection)),
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),

@@ -76,12 +76,12 @@ pub struct Wait {
 
 impl WaitReason {
     /// The name in views and metrics.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.into()
     }
 
     /// Whether this is a limit or a fault.
-    pub(super) fn is_blocking(self) -> bool {
+    pub(crate) fn is_blocking(self) -> bool {
         self <= Self::MaxInFlight
     }
 }

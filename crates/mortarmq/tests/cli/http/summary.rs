@@ -93,3 +93,23 @@ fn unread_counts_until_first_reader() {
     api.topic("new").take("");
     assert_fields(&summary(&api, "")["totals"], json!({"depth": 5, "unread": null}));
 }
+
+#[test]
+fn deepest_stalled_groups_are_listed() {
+    let (_node, api) = Cluster::single();
+    api.create("healthy", json!({})).fill(50);
+    for depth in 2..14 {
+        let topic = api.create(&format!("t{depth}"), json!({"partitions": 1, "max_in_flight": 1}));
+        topic.fill(depth);
+        topic.take("");
+    }
+
+    let found = summary(&api, "limit=0");
+    assert_eq!(found["stalled_count"], 12);
+    assert_eq!(column(&found["stalled"], "depth"), json!([13, 12, 11, 10, 9, 8, 7, 6, 5, 4]));
+    assert_fields(&found["stalled"][0], json!({"topic": "t13", "group": "default", "reason": "max_in_flight"}));
+    assert_fields(&summary(&api, "search=healthy"), json!({"stalled": null, "stalled_count": null}));
+
+    api.create("unused", json!({})).post("/groups/default/pause", "").expect(200);
+    assert_eq!(column(&summary(&api, "search=unused")["stalled"], "reason"), json!(["paused"]));
+}

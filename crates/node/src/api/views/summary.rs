@@ -3,14 +3,20 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{SummaryView, TopicOrder, TopicRow, TopicTotals};
+use mortarmq_admin_api::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
 use mortarmq_calls::TopicSelection;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::names::{is_reserved, source_name};
 use mortarmq_shard::{State, Topic};
-use mortarmq_types::{Cause, ClusterTime};
+use mortarmq_types::Cause;
 
-pub(crate) fn view(state: &State, selection: &TopicSelection, now: ClusterTime) -> SummaryView {
+use crate::admin::ages::lease_scan_limit;
+use crate::node::Node;
+use crate::waiting::{Diagnosis, WaitReason};
+
+pub(crate) fn view(node: &Node, selection: &TopicSelection) -> SummaryView {
+    let state = node.shard.state();
+    let diagnosis = Diagnosis::new(node, lease_scan_limit(state.topics.values().map(|topic| &**topic)));
     let search = selection.search.to_ascii_lowercase();
     let dead_letter_topics: BTreeMap<&str, _> =
         state.names.iter().filter_map(|(name, id)| Some((source_name(name)?, &state.topics[id]))).collect();
@@ -23,14 +29,16 @@ pub(crate) fn view(state: &State, selection: &TopicSelection, now: ClusterTime) 
         }
         let topic = &*state.topics[id];
         let mut totals = sum_groups(state, topic, &mut summary.unbalanced);
+        add_stalled(state, topic, &diagnosis, &mut summary);
         if let Some(dead) = dead_letter_topics.get(name.as_str()) {
             let own = sum_groups(state, dead, &mut summary.unbalanced);
+            add_stalled(state, dead, &diagnosis, &mut summary);
             totals.bytes += own.bytes;
             totals.unreadable += own.unreadable;
             totals.dead_letters =
                 dead.paths.get(DEAD_LETTER_GROUP).map_or(0, |id| state.counters(&state.paths[id]).depth);
         }
-        if let Some(link) = super::links::balance(state, *id, topic, now) {
+        if let Some(link) = super::links::balance(state, *id, topic, node.time()) {
             (totals.links, totals.link_due) = (u64::from(link.attached), link.due);
             summary.unbalanced.extend((link.difference() != 0).then(|| link.name()));
         }
@@ -84,4 +92,25 @@ fn sum_groups(state: &State, topic: &Topic, unbalanced: &mut Vec<String>) -> Top
     totals
 }
 
+fn add_stalled(state: &State, topic: &Topic, diagnosis: &Diagnosis<'_>, summary: &mut SummaryView) {
+    for (group, id) in &topic.paths {
+        let path = &state.paths[id];
+        // A group without messages has no waits.
+        let paused = path.is_paused.then_some(WaitReason::Paused);
+        let reasons = diagnosis.waits(*id).into_iter().map(|wait| wait.reason).chain(paused);
+        let Some(reason) = reasons.filter(|reason| reason.is_blocking()).min() else { continue };
+
+        summary.stalled_count += 1;
+        summary.stalled.push(StalledGroup {
+            topic: topic.name.clone(),
+            group: group.clone(),
+            reason: reason.name().to_owned(),
+            depth: state.counters(path).depth,
+        });
+        summary.stalled.sort_by_key(|stalled| Reverse(stalled.depth));
+        summary.stalled.truncate(STALLED_MAX);
+    }
+}
+
+const STALLED_MAX: usize = 10;
 const UNBALANCED_MAX: usize = 10;
