@@ -6,7 +6,9 @@
 pub mod address;
 mod escape;
 pub mod file;
+mod lookalike;
 pub mod path;
 pub mod units;
 
 pub use escape::one_line;
+pub use lookalike::lookalike_hint;

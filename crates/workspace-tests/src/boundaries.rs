@@ -54,7 +54,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["types"]),
     ("storage", &["util", "types"]),
     ("node", &["util", "types", "calendar", "admin-api", "wire", "delivery", "shard", "calls", "replica", "storage"]),
-    ("schema", &[]),
+    ("schema", &["text"]),
     ("service", &["types", "calendar", "admin-api", "wire", "shard", "node", "schema"]),
     ("http", &["text", "types", "admin-api", "delivery", "shard", "node", "service"]),
     ("sqs", &["types", "admin-api", "shard", "node", "service", "http"]),

@@ -8,6 +8,7 @@ mod full_disk;
 mod http;
 mod identifiers;
 mod kill_rounds;
+mod mistakes;
 mod pages;
 mod poison;
 mod recorded;

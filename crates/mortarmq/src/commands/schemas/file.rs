@@ -26,7 +26,8 @@ pub(crate) fn parse(text: &str) -> Result<Box<RawValue>, String> {
     }
     // A `Value` gives more precise errors than a `RawValue`, but it rejects numbers that do not fit an `f64`.
     serde_json::from_str(text).map_err(|error| {
-        format!("is not valid JSON: {}", serde_json::from_str::<serde_json::Value>(text).err().unwrap_or(error))
+        let error = serde_json::from_str::<serde_json::Value>(text).err().unwrap_or(error);
+        format!("is not valid JSON: {error}{}", mortarmq_text::lookalike_hint(text, error.line()))
     })
 }
 

@@ -70,7 +70,7 @@ impl Topology {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut topology: Self = toml::from_str(text).map_err(|error: toml::de::Error| {
             let line = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default().split('\n').count();
-            format!("line {line}: {}", error.message())
+            format!("line {line}: {}{}", error.message(), mortarmq_text::lookalike_hint(text, line))
         })?;
         for (name, topic) in &mut topology.topics {
             topic.normalize(name).map_err(|cause| format!("topic {name}: {cause}"))?;
