@@ -10,7 +10,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
@@ -135,9 +135,17 @@ async fn login(queue: &Queue, headers: &HeaderMap, address: IpAddr) -> Result<Ca
     Ok(queue.login(credentials, address).await?)
 }
 
-/// The response to an unknown path.
-pub(crate) async fn unknown_path() -> Response {
-    text(StatusCode::NOT_FOUND, PLAIN_TEXT, "404 page not found\n".to_owned())
+/// The response to an unknown path. Those that a person would try get directions.
+pub(crate) async fn unknown_path(uri: Uri) -> Response {
+    let mut body = "404 page not found\n".to_owned();
+    if matches!(
+        uri.path().trim_matches('/'),
+        "" | "v1" | "api" | "docs" | "openapi.json" | "console" | "ui" | "index.html"
+    ) {
+        body += "\nThis is the HTTP API of MortarMQ. Its OpenAPI document is at /v1/openapi.json.\n\
+                 The web console is at / on the admin listener (listen_admin, by default port 7190).\n";
+    }
+    text(StatusCode::NOT_FOUND, PLAIN_TEXT, body)
 }
 
 /// The response to a method that the path does not support. The router adds the `Allow` header.

@@ -132,11 +132,10 @@ impl Parameters {
 
         match number {
             Some(number) if range.contains(&number) => Ok(Some(number)),
-            _ => Err(Refusal::parameter(format!(
-                "{name}={text} is out of range: expected an integer from {} to {}",
-                range.start(),
-                range.end()
-            ))),
+            _ if number.is_some() || is_integer(&text) => {
+                Err(bad_integer(&format!("{name}={text} is out of range"), &range))
+            }
+            _ => Err(bad_integer(&format!("{name}={text} is not an integer"), &range)),
         }
     }
 
@@ -169,6 +168,16 @@ fn decode(text: &str) -> Option<Vec<u8>> {
     // The library passes a broken escape through as text, which would hide the caller's mistake.
     let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
     text.split('%').skip(1).all(is_escape).then(|| percent_decode_str(&text.replace('+', " ")).collect())
+}
+
+/// Whether a text is written as an integer, of any size and sign.
+pub(crate) fn is_integer(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+pub(crate) fn bad_integer(problem: &str, range: &RangeInclusive<u64>) -> Refusal {
+    Refusal::parameter(format!("{problem}: expected an integer from {} to {}", range.start(), range.end()))
 }
 
 #[cfg(test)]

@@ -321,7 +321,7 @@ fn a_parameter_that_is_wrong_is_400_and_the_text_says_what_to_write() {
     let wrong = [
         ("/v1/topics?limit=0", "limit=0 is out of range: expected an integer from 1 to 18446744073709551615"),
         ("/v1/topics?limit=-1", "limit=-1 is out of range"),
-        ("/v1/topics/orders?partition=x", "partition=x is out of range: expected an integer from 0 to 65535"),
+        ("/v1/topics/orders?partition=x", "partition=x is not an integer: expected an integer from 0 to 65535"),
         ("/v1/topics/orders/peek?from=0", "from=0 is out of range"),
         ("/v1/topics/orders/peek?max=1001", "max=1001 is out of range: expected an integer from 1 to 1000"),
         ("/v1/topics/orders/peek?partition=65536", "partition=65536 is out of range"),
@@ -354,7 +354,7 @@ fn what_does_not_exist_is_404_with_its_code() {
     let unknown =
         r#"{"error":"group \"no ne\" does not exist on topic \"orders\"","code":"UNKNOWN_GROUP","outcome":"refused"}"#;
     assert_eq!((answer.status, answer.line()), (404, unknown));
-    for target in ["/", "/v1", "/v2/topics", "/v1/topics/a/b/c", "/stats/"] {
+    for target in ["/v2/topics", "/v1/topics/a/b/c", "/stats/"] {
         let answer = server.get(target);
         assert_eq!((answer.status, answer.body.trim_end()), (404, "404 page not found"), "{target}");
     }

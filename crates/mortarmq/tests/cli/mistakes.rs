@@ -34,3 +34,45 @@ fn lookalike_is_named() {
     jobs.produce("", b"\xff\xfe{\0}\0").expect_refused(400, "UTF-16");
     api.send("POST", "/v1/topics", b"{\0}\0").expect_refused(400, "UTF-16");
 }
+
+#[test]
+fn ack_in_wrong_group() {
+    let (_node, api) = Cluster::single();
+    for has_default in [true, false] {
+        let jobs = api.create(&format!("jobs-{has_default}"), json!({"default_group": has_default}));
+        jobs.fill(1);
+        let message = jobs.take("group=g");
+
+        for query in ["", "extend=true", "settle=nack", "group=typo"] {
+            jobs.settle(&message, query).expect_refused(410, "lease in group").expect_refused(410, "group=NAME");
+        }
+        jobs.settle(&message, "group=g").expect(204);
+        jobs.settle(&message, "group=g").expect_refused(410, "already acked");
+    }
+}
+
+#[test]
+fn wrong_type_is_not_out_of_range() {
+    let (_node, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({}));
+
+    for field in ["delay_ms", "ttl_ms", "partition"] {
+        for (value, problem) in
+            [(json!(1.0), "a floating-point"), (json!("1"), "a string"), (json!(-1), "out of range")]
+        {
+            jobs.produce_batch(json!([{"payload": 1, field: value}]))
+                .expect_refused(400, &format!("{field} is {problem}"));
+        }
+    }
+    jobs.consume("lease_ms=1500.0").expect_refused(400, "is not an integer");
+    jobs.consume("lease_ms=13h").expect_refused(400, "out of range");
+}
+
+#[test]
+fn root_gives_directions() {
+    let (_node, api) = Cluster::single();
+    for path in ["/", "/v1/", "/console"] {
+        let text = api.get(path).expect(404).text;
+        assert!(text.contains("/v1/openapi.json") && text.contains("web console"), "{text}");
+    }
+}

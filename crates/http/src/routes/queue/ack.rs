@@ -100,7 +100,7 @@ pub(crate) async fn answer(
     let retried = settlements.contains(&Settlement::Retried).then_some([("mortar-deduplicated", "true")]);
     let mut settlements = settlements.into_iter();
     let mut results = receipts.iter().map(|receipt| match receipt.and_then(|_| settlements.next()) {
-        Some(settlement) => outcome_of(settlement, &kind),
+        Some(settlement) => outcome_of(settlement, &kind, &group),
         None => Err(malformed()),
     });
     let response = match is_single {
@@ -164,15 +164,24 @@ fn postponement(parameters: &Parameters, extend: &str) -> Result<SettleKind, Ref
     Ok(SettleKind::Postpone { delay_ms })
 }
 
-fn outcome_of(settlement: Settlement, kind: &SettleKind) -> Result<(), Refusal> {
-    let gone = || {
-        let text = "receipt handle no longer matches an active reservation";
+fn outcome_of(settlement: Settlement, kind: &SettleKind, group: &str) -> Result<(), Refusal> {
+    let gone = |cause: &str| {
+        // Clients match the words in parentheses.
+        let text = format!("{cause} (receipt handle no longer matches an active reservation)");
         Refusal::from(Failure { outcome: Outcome::Refused, ..Failure::new(ErrorCode::UnknownDelivery, text) })
     };
     match settlement {
         Settlement::Done | Settlement::Retried => Ok(()),
-        Settlement::Duplicate if *kind == SettleKind::Ack => Err(gone().acked()),
-        Settlement::Duplicate | Settlement::Gone | Settlement::Foreign => Err(gone()),
+        Settlement::Duplicate if *kind == SettleKind::Ack => {
+            Err(gone("the lease has ended: this handle already acked the message").acked())
+        }
+        Settlement::Duplicate => Err(gone("the lease has ended: this handle already settled the message")),
+        Settlement::Gone => Err(gone(&format!(
+            "no live lease in group {group:?} has this handle: it has ended, or needs another group=NAME"
+        ))),
+        Settlement::Foreign => Err(gone(&format!(
+            "no lease in group {group:?} has this handle: use the topic and the group=NAME of its consume"
+        ))),
         Settlement::Unknown => {
             let text =
                 "the lease has ended, possibly by this request: the leader changed before it reported the result";

@@ -18,6 +18,7 @@ use super::with_position;
 use crate::body::{BATCH_BYTES, Bounded, Fields, MESSAGE_BYTES, RawBody, SMALL_BYTES};
 use crate::coding::Compression;
 use crate::intake::Context;
+use crate::parameters::{bad_integer, is_integer};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json_with_status};
 
@@ -192,8 +193,16 @@ fn parse_message(body: &Bytes, text: &RawValue, times: Times) -> Result<Message,
 
 /// Parses a number here rather than in serde, whose error would not name the field.
 fn number(field: &str, text: Option<&RawValue>, most: u64) -> Result<Option<u64>, Refusal> {
-    let invalid = || Refusal::parameter(format!("{field} is out of range: expected an integer from 0 to {most}"));
-    text.map(|text| text.get().parse().ok().filter(|number| *number <= most).ok_or_else(invalid)).transpose()
+    let Some(text) = text.map(RawValue::get) else { return Ok(None) };
+
+    let problem = match text.parse() {
+        Ok(number) if number <= most => return Ok(Some(number)),
+        _ if is_integer(text) => "out of range",
+        _ if text.starts_with('"') => "a string",
+        _ if text.parse::<f64>().is_ok() => "a floating-point number",
+        _ => "not a number",
+    };
+    Err(bad_integer(&format!("{field} is {problem}"), &(0..=most)))
 }
 
 fn is_base64(field: &str, encoding: Option<&str>) -> Result<bool, Refusal> {
