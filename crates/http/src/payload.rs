@@ -242,7 +242,7 @@ fn payload_of(value: &[u8]) -> (Payload<'_>, Option<&'static str>) {
     // The parser skips a value without recursion, so depth costs no stack here.
     let json = match text {
         Cow::Borrowed("") => Some(RawValue::NULL),
-        Cow::Borrowed(text) if text.len() <= NESTING_MAX || nesting(text) <= NESTING_MAX => {
+        Cow::Borrowed(text) if !is_too_deep(text) => {
             serde_json::from_str(text).ok().filter(|_| !has_lone_surrogate(text))
         }
         Cow::Borrowed(_) | Cow::Owned(_) => None,
@@ -272,6 +272,11 @@ pub(crate) fn text_or_base64(bytes: &[u8]) -> (Cow<'_, str>, Option<&'static str
     }
 }
 
+fn is_too_deep(text: &str) -> bool {
+    // Counting is much faster than tracking strings, and settles most payloads.
+    text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count() > NESTING_MAX && nesting(text) > NESTING_MAX
+}
+
 /// The nesting depth of a JSON text. The result is meaningless for invalid JSON.
 fn nesting(text: &str) -> usize {
     let (mut depth, mut deepest) = (0_usize, 0);
@@ -292,8 +297,9 @@ fn nesting(text: &str) -> usize {
     deepest
 }
 
-/// JSON nested deeper than this is returned as a string, so that a published value cannot overflow a recursive parser.
-const NESTING_MAX: usize = 9_000;
+/// JSON nested deeper than this is returned as a string, so that a consumer can still read its receipt handle. jq 1.6 and
+/// `serde_json` stop at 128 levels of objects, and Ruby at 100, of which a response needs up to four.
+const NESTING_MAX: usize = 96;
 
 #[cfg(test)]
 mod tests {

@@ -39,7 +39,7 @@ fn a_payload_comes_back_as_verbatim_json_or_text_or_base64() {
     let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
-    let (deepest, too_deep, largest) = (nested(9000), nested(9001), "x".repeat(MIB));
+    let (deepest, too_deep, largest) = (nested(96), nested(97), "x".repeat(MIB));
     for (payload, expected) in [
         (&br#"{"a": 1.0}"#[..], r#"{"a": 1.0}"#),
         (b"[1,2]", "[1,2]"),
