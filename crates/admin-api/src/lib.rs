@@ -21,6 +21,7 @@ mod stats;
 mod summary;
 mod topics;
 mod trace;
+mod unique_keys;
 mod upgrade;
 mod users;
 mod waiting;
@@ -53,6 +54,7 @@ pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, 
 pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
+pub use unique_keys::UniqueKeys;
 pub use upgrade::release;
 pub use users::{Action, Grant, GrantsRequest, Identity, PasswordRequest, UserRequest, UserView};
 pub use waiting::WaitView;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 
+use mortarmq_admin_api::UniqueKeys;
 use serde_json::{Map, Value};
 
 use crate::errors::Failure;
@@ -38,6 +39,11 @@ pub(crate) fn parse(text: &str) -> Result<Setting, String> {
     Ok(Setting { key: key.to_owned(), value: normalize(key, value)? })
 }
 
+/// As [`parse`], for a command that can also unset a key.
+pub(crate) fn parse_change(text: &str) -> Result<Setting, String> {
+    parse(text).map_err(|cause| format!("{cause}; to remove a setting, use KEY=unset"))
+}
+
 /// Converts a value to the form that the broker takes: a size, duration or quoted number becomes a number, and a name
 /// lower case.
 ///
@@ -52,21 +58,27 @@ pub(crate) fn normalize(key: &str, value: Value) -> Result<Value, String> {
     }
 }
 
-/// The settings as JSON text, or an empty string if there are none. For a repeated key, the last value wins.
-pub(crate) fn to_json(settings: &[Setting]) -> String {
+/// The settings as JSON text, or an empty string if there are none.
+///
+/// # Errors
+/// As [`to_object`].
+pub(crate) fn to_json(settings: &[Setting]) -> Result<String, Failure> {
     if settings.is_empty() {
-        return String::new();
+        return Ok(String::new());
     }
-    to_object(settings).to_string()
+    Ok(to_object(settings)?.to_string())
 }
 
 /// The settings as a JSON request body.
-pub(crate) fn to_object(settings: &[Setting]) -> Value {
-    Value::Object(to_map(settings))
-}
-
-fn to_map(settings: &[Setting]) -> Map<String, Value> {
-    settings.iter().map(|setting| (setting.key.clone(), setting.value.clone())).collect()
+///
+/// # Errors
+/// If a key has two different values.
+pub(crate) fn to_object(settings: &[Setting]) -> Result<Value, Failure> {
+    let mut object = UniqueKeys::default();
+    for Setting { key, value } in settings.iter().cloned() {
+        object.insert(key, value).map_err(|cause| Failure::arguments(cause, "give it once, under one name"))?;
+    }
+    Ok(Value::Object(object.0))
 }
 
 /// Whether every given setting has its value in `settings`.
@@ -76,7 +88,9 @@ pub(crate) fn are_in(given: &[Setting], settings: &Map<String, Value>) -> bool {
 
 /// Warns of given settings that cancel each other. `current` has the other settings, as far as they are known.
 pub(crate) fn warn_of_conflicts(given: &[Setting], current: &Map<String, Value>) {
-    if let Some(warning) = mortarmq_server::backoff_warning(&to_map(given), current) {
+    if let Ok(Value::Object(given)) = to_object(given)
+        && let Some(warning) = mortarmq_server::backoff_warning(&given, current)
+    {
         warn(warning);
     }
 }
@@ -151,10 +165,10 @@ mod tests {
             .map(|text| parse(text).expect("KEY=VALUE"))
             .collect();
         let json = r#"{"keep_settled":true,"lease_ms":2000,"order":"none","start":{"0":41},"x":"a=b"}"#;
-        assert_eq!(to_json(&all), json);
+        assert_eq!(to_json(&all).unwrap(), json);
         let plain = ["lease_ms=2000", "keep_settled=true", "order=none"].map(|text| parse(text).expect("KEY=VALUE"));
-        assert_eq!(to_json(&plain), r#"{"keep_settled":true,"lease_ms":2000,"order":"none"}"#);
-        assert_eq!(to_json(&[]), "");
+        assert_eq!(to_json(&plain).unwrap(), r#"{"keep_settled":true,"lease_ms":2000,"order":"none"}"#);
+        assert_eq!(to_json(&[]).unwrap(), "");
         assert!(parse("lease_ms").is_err() && parse("lease_ms=1GiB").is_err() && parse("=1").is_err());
     }
 }

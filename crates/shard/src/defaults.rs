@@ -215,7 +215,7 @@ impl DefaultsPatch {
                 SettingError::UnknownKey { key: name.clone(), nearest, known: known.join(", ") }
             })?;
 
-            let number = if value.is_null() { UNSET } else { key.read(value)? };
+            let number = key.read(value).or_else(|error| error.unless_unset(value))?;
             if values.insert(key, number).is_some_and(|earlier| earlier != number) {
                 return Err(SettingError::Twice { key: key.key() });
             }

@@ -217,6 +217,20 @@ pub enum SettingError {
     },
 }
 
+impl SettingError {
+    /// For a setting that can be unset: accepts `null` after all, or offers it in the error.
+    pub(crate) fn unless_unset(mut self, given: &Value) -> Result<u64, Self> {
+        if given.is_null() {
+            return Ok(UNSET);
+        }
+
+        if let Self::Value { accepts, .. } = &mut self {
+            accepts.push_str(", or unset (null in JSON)");
+        }
+        Err(self)
+    }
+}
+
 /// The settings that a request specifies. Only these are compared and changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingsPatch {
@@ -245,7 +259,8 @@ impl SettingsPatch {
         let mut patch = Self::default();
         for (key, value) in object {
             let setting = Setting::named(key).ok_or_else(|| {
-                let known: Vec<&str> = Setting::KEYS.iter().map(|setting| setting.key()).collect();
+                let in_scope = Setting::KEYS.iter().filter(|setting| scope == Scope::Topic || setting.scope() == scope);
+                let known: Vec<&str> = in_scope.map(|setting| setting.key()).collect();
                 let nearest = nearest_of(&known, key);
                 SettingError::UnknownKey { key: key.clone(), nearest, known: known.join(", ") }
             })?;
@@ -254,8 +269,10 @@ impl SettingsPatch {
             }
 
             let range = if scope == Scope::Topic { setting.inherited_range() } else { setting.range() };
-            let number =
-                if value.is_null() && takes_null(setting) { UNSET } else { range.read(setting.key(), value)? };
+            let number = match range.read(setting.key(), value) {
+                Err(error) if takes_null(setting) => error.unless_unset(value)?,
+                read => read?,
+            };
             if patch.entry(setting).is_some_and(|earlier| earlier != number) {
                 return Err(SettingError::Twice { key: setting.key() });
             }

@@ -1,7 +1,7 @@
 //! `PATCH /v1/defaults`: changes the cluster's default settings.
 
-use mortarmq_admin_api::{Committed, DefaultsView};
-use mortarmq_node::{AdminOperation, QueryResponse, Settings};
+use mortarmq_admin_api::{Committed, DefaultsView, UniqueKeys};
+use mortarmq_node::{AdminOperation, QueryResponse};
 use mortarmq_service::backoff_warning;
 
 use super::topic_fields::parse_units;
@@ -15,7 +15,7 @@ use crate::response::{RouteResult, change, committed, json};
     request_body = Object,
     responses((status = 200, description = "The defaults after the change.", body = Committed<DefaultsView>)),
 )]
-pub(crate) async fn answer(node: Context, JsonBody(values): JsonBody<Settings>) -> RouteResult {
+pub(crate) async fn answer(node: Context, JsonBody(values): JsonBody<UniqueKeys>) -> RouteResult {
     let values = parse_units(values)?;
     let operation = AdminOperation::ChangeDefaults { values: values.clone() };
     let (position, QueryResponse::Defaults(view)) = change(&node, operation).await? else {

@@ -1,7 +1,7 @@
 //! `PATCH /v1/topics/{topic}/groups/{group}`: changes a consumer group's settings.
 
-use mortarmq_admin_api::{Committed, GroupView};
-use mortarmq_node::{AdminOperation, QueryResponse, Settings};
+use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
+use mortarmq_node::{AdminOperation, QueryResponse};
 use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 
@@ -24,7 +24,7 @@ documented_body!(GroupSettings, settings_schema(Scope::Group));
 pub(crate) async fn answer(
     node: Context,
     Segments((topic, group)): Segments<(String, String)>,
-    JsonBody(settings): JsonBody<Settings>,
+    JsonBody(settings): JsonBody<UniqueKeys>,
 ) -> RouteResult {
     let settings = parse_units(settings)?;
     let changed = change(&node, AdminOperation::ChangeGroup { topic, group, settings: settings.clone() }).await?;

@@ -1,8 +1,8 @@
 //! `PUT /v1/topics/{topic}/groups/{group}`: creates a consumer group with its settings and start position.
 
 use axum::http::StatusCode;
-use mortarmq_admin_api::{Committed, GroupView};
-use mortarmq_node::{QueryResponse, Settings};
+use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
+use mortarmq_node::QueryResponse;
 use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
@@ -35,7 +35,7 @@ fn start_schema() -> ObjectBuilder {
 pub(crate) async fn answer(
     node: Context,
     Segments((topic, group)): Segments<(String, String)>,
-    JsonBody(options): JsonBody<Settings>,
+    JsonBody(options): JsonBody<UniqueKeys>,
 ) -> RouteResult {
     let options = parse_units(options)?;
     let (position, response) = node.queue().create_group(&node.caller, &topic, group, options.clone()).await?;

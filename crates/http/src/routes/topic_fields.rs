@@ -1,5 +1,6 @@
 //! The body of a request that creates or changes a topic: settings, and the fields of the work queue API.
 
+use mortarmq_admin_api::UniqueKeys;
 use mortarmq_node::{ErrorCode, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::{LEASE_MAX_MS, Range, Scope};
@@ -16,10 +17,16 @@ pub(super) struct TopicFields<'a>(Vec<(String, &'a RawValue)>);
 
 impl<'a> TopicFields<'a> {
     pub(super) fn of(body: &'a RawBody) -> Result<Self, Refusal> {
-        Ok(Self(body::parse::<Fields>(body.bytes()?)?.0))
+        let Fields(fields) = body::parse(body.bytes()?)?;
+
+        let mut texts = UniqueKeys::default();
+        for (name, value) in &fields {
+            texts.insert(name.clone(), value.get().into()).map_err(Refusal::parameter)?;
+        }
+        Ok(Self(fields))
     }
 
-    /// Takes a field's text. If it is repeated, the last one counts.
+    /// Takes a field's text.
     pub(super) fn raw(&mut self, name: &str) -> Option<&'a str> {
         self.0.extract_if(.., |(found, _)| found == name).last().map(|(_, value)| value.get())
     }
@@ -53,7 +60,7 @@ impl<'a> TopicFields<'a> {
 }
 
 /// Converts the durations and sizes among settings to numbers.
-pub(super) fn parse_units(settings: Settings) -> Result<Settings, Refusal> {
+pub(super) fn parse_units(UniqueKeys(settings): UniqueKeys) -> Result<Settings, Refusal> {
     settings.into_iter().map(|(name, value)| parse_unit(&name, value).map(|value| (name, value))).collect()
 }
 

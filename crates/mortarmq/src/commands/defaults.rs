@@ -37,7 +37,7 @@ pub(crate) struct ShowArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetArgs {
     /// Settings to change
-    #[arg(value_name = "KEY=VALUE", required = true, value_parser = settings::parse)]
+    #[arg(value_name = "KEY=VALUE", required = true, value_parser = settings::parse_change)]
     values: Vec<Setting>,
     #[command(flatten)]
     admin: AdminArgs,
@@ -55,7 +55,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
             settings::table(&found.defaults, &found.sources, args.rows)?.finish()
         }
         Command::Set(args) => {
-            let body = settings::to_object(&args.values);
+            let body = settings::to_object(&args.values)?;
             let found: DefaultsView = Admin::new(&args.admin)?.patch(ROUTE, &body)?;
             settings::print(&found.defaults, &[], &args.values, args.rows)
         }

@@ -106,7 +106,7 @@ async fn subscribe(args: &Args, group: &str) -> Result<(Client, Consumer), Failu
     let client = session::patiently(args.timeout, args.server.connect()).await??;
     let options = ConsumerOptions {
         credit_messages: args.window(),
-        options_json: settings::to_json(&args.settings),
+        options_json: settings::to_json(&args.settings)?,
         start: if args.tail { StartPolicy::Latest } else { StartPolicy::Earliest },
         ..ConsumerOptions::default()
     };

@@ -76,3 +76,49 @@ fn root_gives_directions() {
         assert!(text.contains("/v1/openapi.json") && text.contains("web console"), "{text}");
     }
 }
+
+#[test]
+fn setting_given_twice() {
+    let (node, api) = Cluster::single();
+    api.create("jobs", json!({}));
+    let run = |command: &str| node.nodes[0].run(&command.split(' ').collect::<Vec<_>>());
+
+    for command in [
+        "topics create new --set delivery_lease_ms=5s --set lease_ms=6s",
+        "topics create new --preset simple --set preset=standard",
+        "topics create new --parent jobs -p 4 --set partitions=5",
+        "topics set jobs ttl_ms=1h ttl_ms=unset",
+        "groups create jobs/new --set order=key --set order=none",
+        "groups set jobs/default max_attempts=1 max_attempts=2",
+        "sub jobs -g new --timeout 20s --set lease_ms=5s --set lease_ms=6s",
+        "defaults set lease_ms=5s lease_ms=6s",
+    ] {
+        assert_fails(&run(command), 2, "is given twice");
+    }
+    assert_eq!(run("topics set jobs delivery_lease_ms=5s lease_ms=5000").stdout, "lease_ms\t5000\n");
+
+    for (method, path) in [("PATCH", "topics/jobs"), ("PUT", "topics/jobs/groups/new"), ("PATCH", "defaults")] {
+        api.send(method, &format!("/v1/{path}"), r#"{"lease_ms":5000,"lease_ms":6000}"#).expect_refused(400, "twice");
+    }
+
+    let file = node.path("twice.json");
+    std::fs::write(&file, r#"{"node_id":1,"node_id":2}"#).unwrap();
+    assert_fails(&node.nodes[0].run(&["config", "check", &file]), 2, "node_id is given twice");
+}
+
+#[test]
+fn bad_setting_lists_what_fits() {
+    let (node, api) = Cluster::single();
+    api.create("jobs", json!({}));
+    let run = |command: &str| node.nodes[0].run(&command.split(' ').collect::<Vec<_>>());
+
+    for command in ["topics set jobs", "groups set jobs/default", "defaults set"] {
+        assert_fails(&run(&format!("{command} lease_ms=default")), 2, "KEY=unset");
+        assert_fails(&run(&format!("{command} max_attempts=none")), 4, "or unset");
+    }
+    assert!(!run("topics set jobs partitions=9999").stderr.contains("unset"));
+
+    let unknown = run("groups set jobs/default retention=1");
+    assert_fails(&unknown, 4, "valid settings: lease_ms");
+    assert!(!unknown.stderr.contains("retention_ms") && !unknown.stderr.contains("preset"), "{unknown:?}");
+}

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use mortarmq_admin_api::UniqueKeys;
 use mortarmq_service::access::without_values;
 use mortarmq_text::lookalike_hint;
 
@@ -14,6 +15,7 @@ pub(super) fn read(path: &Path) -> Result<serde_json::Map<String, serde_json::Va
     let syntax = |reason: String| ConfigError::Syntax { path: path.to_path_buf(), reason };
     match path.extension().and_then(|extension| extension.to_str()).map(str::to_lowercase).as_deref() {
         Some("json") => serde_json::from_str(&text)
+            .map(|UniqueKeys(keys)| keys)
             .map_err(|error| syntax(without_values(&error) + &lookalike_hint(&text, error.line()))),
         Some("toml") => toml::from_str(&text).map_err(|error| syntax(describe(&error, &text))),
         _ => Err(syntax("the file name must end in .json or .toml".to_owned())),

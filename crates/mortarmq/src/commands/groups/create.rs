@@ -34,7 +34,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     settings::warn_of_conflicts(&args.settings, &serde_json::Map::new());
     session::block_on_question(async {
         let start = if args.tail { StartPolicy::Latest } else { StartPolicy::Earliest };
-        let options = ConsumerOptions { options_json: settings::to_json(&args.settings), start, ..Default::default() };
+        let options = ConsumerOptions { options_json: settings::to_json(&args.settings)?, start, ..Default::default() };
         declare(&args.server.connect().await?, &args.path.topic, &args.path.group, options).await
     })?;
     let mut rows = Rows::listed(&["result"], args.rows);

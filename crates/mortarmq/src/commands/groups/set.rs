@@ -18,7 +18,7 @@ pub(crate) struct Args {
     #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
     path: PathName,
     /// Settings to change
-    #[arg(value_name = "KEY=VALUE", required = true, value_parser = settings::parse)]
+    #[arg(value_name = "KEY=VALUE", required = true, value_parser = settings::parse_change)]
     settings: Vec<Setting>,
     #[command(flatten)]
     admin: AdminArgs,
@@ -30,7 +30,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
-    let body = settings::to_object(&args.settings);
+    let body = settings::to_object(&args.settings)?;
     let changed: Committed<GroupView> = Admin::new(&args.admin)?.patch_of_topic(topic, route, &body)?;
     settings::print(&changed.view.settings, &changed.warnings, &args.settings, args.rows)
 }

@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     session::block_on_question(async {
         let client = args.broker.server.connect().await?;
         let options =
-            TopicOptions { partitions: args.partitions, options_json: settings::to_json(&args.all_settings()) };
+            TopicOptions { partitions: args.partitions, options_json: settings::to_json(&args.all_settings())? };
         let declared = client.declare_topic(&args.name, options).await;
         let (word, id, failure) = match declared {
             Ok(topic) if topic.existed => ("existed", Some(topic.incarnation.to_hex()), None),
@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 /// Creates and attaches a topic in one change, which the wire protocol cannot do.
 fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
     let admin = Admin::new(&args.broker.admin())?;
-    let mut body = settings::to_object(&args.all_settings());
+    let mut body = settings::to_object(&args.all_settings())?;
     body["name"] = args.name.as_str().into();
     body["parent"] = parent.into();
     body["fanout_delay_ms"] = args.delay_ms.into();
@@ -91,6 +91,9 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
         body["default_group"] = false.into();
     }
     if args.partitions > 0 {
+        if body.get("partitions").is_some_and(|count| *count != args.partitions) {
+            return Err(Failure::arguments("partitions is given twice, with different values", "give it once"));
+        }
         body["partitions"] = args.partitions.into();
     }
     let conflict = match post(&admin, &body) {

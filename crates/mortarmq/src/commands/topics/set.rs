@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// Topic name
     name: String,
     /// Settings to change
-    #[arg(value_name = "KEY=VALUE", required = true, value_parser = settings::parse)]
+    #[arg(value_name = "KEY=VALUE", required = true, value_parser = settings::parse_change)]
     settings: Vec<Setting>,
     #[command(flatten)]
     admin: AdminArgs,
@@ -29,7 +29,7 @@ pub(crate) struct Args {
 /// Prints the new value of each given setting.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.name], query: &[] };
-    let body = settings::to_object(&args.settings);
+    let body = settings::to_object(&args.settings)?;
     let Committed::<TopicView> { view: mut changed, warnings, .. } =
         Admin::new(&args.admin)?.patch_of_topic(&args.name, route, &body)?;
 
