@@ -4,6 +4,7 @@
 //! out the difference.
 
 mod apply;
+mod checks;
 mod fetch;
 mod model;
 mod plan;
@@ -19,7 +20,7 @@ use self::model::{Settings, Topology};
 use self::plan::Change;
 use crate::admin::{Admin, AdminArgs, BothArgs};
 use crate::errors::Failure;
-use crate::output::{RowArgs, Rows, note};
+use crate::output::{RowArgs, Rows, note, warn};
 
 /// Export, compare or apply topics, groups, links, schemas and schedules as one TOML file
 #[derive(Debug, clap::Subcommand)]
@@ -72,24 +73,33 @@ pub(crate) struct FileArgs {
     force_schema: Vec<String>,
 }
 
+/// The differences between a file and a broker.
+struct Comparison {
+    changes: Vec<Change>,
+    is_file_empty: bool,
+}
+
 /// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Export(admin) => export(&Admin::new(admin)?),
         Command::Diff { file, admin, rows } => {
-            let changes = changes(file, &Admin::new(admin)?)?;
+            let Comparison { changes, is_file_empty } = compare(file, &Admin::new(admin)?)?;
             let mut rows = Rows::listed(Change::COLUMNS, *rows);
             changes.iter().try_for_each(|change| rows.push(change.row()))?;
             rows.finish()?;
             if changes.iter().any(|change| !change.action.is_skipped()) {
                 return Err(Failure::Verdict);
             }
-            note(format_args!("the broker matches the file{}", plan::exception(&changes)));
+            if !is_file_empty {
+                note(format_args!("the broker matches the file{}", plan::exception(&changes)));
+            }
             Ok(())
         }
         Command::Apply { file, broker, rows } => {
             let admin = Admin::new(&broker.admin())?;
-            apply::run(changes(file, &admin)?, &admin, &broker.server, *rows)
+            let Comparison { changes, is_file_empty } = compare(file, &admin)?;
+            if is_file_empty { Ok(()) } else { apply::run(changes, &admin, &broker.server, *rows) }
         }
     }
 }
@@ -108,7 +118,7 @@ fn export(admin: &Admin) -> Result<(), Failure> {
 }
 
 /// Reads and validates a file, and compares it with the broker.
-fn changes(args: &FileArgs, admin: &Admin) -> Result<Vec<Change>, Failure> {
+fn compare(args: &FileArgs, admin: &Admin) -> Result<Comparison, Failure> {
     let (name, text) = crate::values::file_or_stdin(&args.file, FILE_BYTES_MAX)?;
     let invalid = |cause| Failure::arguments(format!("{name}: {cause}"), "see the format: mortarmq topology export");
     let wanted = Topology::parse(&text).map_err(invalid)?;
@@ -119,9 +129,11 @@ fn changes(args: &FileArgs, admin: &Admin) -> Result<Vec<Change>, Failure> {
 
     let mut found = fetch::topology(admin)?;
     found.remove_automatic(&defaults, &wanted);
+    checks::check_values(&wanted, &found).map_err(invalid)?;
     warnings::print_for_file(&wanted, &found, &defaults);
 
     let mut changes = plan::changes(&wanted, &found);
+    checks::check_links(&wanted, &found, &defaults, &mut changes);
     for topic in &args.force_schema {
         if wanted.topics.get(topic).is_none_or(|topic| topic.schema.is_none()) {
             let cause = format!("{name} has no schema for the topic {topic:?}");
@@ -129,7 +141,13 @@ fn changes(args: &FileArgs, admin: &Admin) -> Result<Vec<Change>, Failure> {
         }
         plan::force_schema(&mut changes, topic);
     }
-    Ok(changes)
+
+    // This is no error, because it is the export of a new broker.
+    let is_file_empty = wanted.topics.is_empty();
+    if is_file_empty {
+        warn(format_args!("{name} defines nothing: it has no [topics.NAME] table"));
+    }
+    Ok(Comparison { changes, is_file_empty })
 }
 
 /// Enough for the most topics and the largest schemas that a cluster can hold.

@@ -56,8 +56,20 @@ fn nothing_is_deleted_and_a_conflict_or_a_mistake_changes_nothing() {
     let before = broker.rows(&["topology", "export"]);
     let extra = topology(&broker, "diff", "");
     assert_eq!((extra.code, &*extra.stdout), (Some(0), "extra\ttopic\taudit\t\nextra\ttopic\torders\t\n"));
+    assert!(extra.stderr.contains("defines nothing") && !extra.stderr.contains("matches"), "{extra:?}");
     for (text, code, cause) in [
-        ("", 0, "already matches"),
+        ("# later\n[topics]", 0, "defines nothing"),
+        ("[topics.a]\n[topics.b]\nlease_ms = 30", 2, "topic b: invalid value 30 for lease_ms"),
+        ("[topics.a]\n[topics.b]\nretention_ms = '1m'", 2, "topic b: invalid value 60000"),
+        ("[topics.a]\n[topics.b]\nstate_entries_max = 9", 2, "topic b: unknown setting"),
+        ("[topics.a.groups.g]\norder = 'fifo'", 2, "group a/g: invalid value"),
+        ("[topics.a.groups.g]\nttl_ms = 5", 2, "cannot be set on a group"),
+        ("[topics.A]\n[topics.Orders]", 2, "only in case"),
+        ("[topics.a]\nparent = 'a'", 4, "its own child"),
+        ("[topics.a]\nparent = 'audit'", 4, "itself a child"),
+        ("[topics.a]\nparent = 'orders'\nfanout_delay_ms = '400d'", 4, "one year"),
+        ("[topics.a]\nparent = 'orders'\nfanout_delay_ms = '30d'", 4, "too short"),
+        ("[topics.a]\n[topics.orders]\nretention_ms = '1h'", 4, "too short"),
         ("[topics.orders]\npartitions = '2'\nschema = '{\"title\":\"a\",\"type\":\"object\"}'", 0, "already matches"),
         ("[topics.new]\n[topics.orders]\nschema = '{\"type\":\"string\"}'", 4, "schema orders: "),
         ("[topics.new]\n[topics.orders]\npartitions = 1", 4, "partitions can only grow"),
