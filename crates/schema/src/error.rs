@@ -35,9 +35,13 @@ pub(crate) fn describe(keyword: &str, pointer: &str, problem: &str) -> String {
 
 /// Quotes a client's text, shortened and without control characters.
 pub(crate) fn quote(text: &str) -> String {
-    let kept = &text[..text.floor_char_boundary(QUOTE_BYTES_MAX)];
+    format!("'{}'", shorten(text, QUOTE_BYTES_MAX))
+}
+
+pub(crate) fn shorten(text: &str, bytes_max: usize) -> String {
+    let kept = &text[..text.floor_char_boundary(bytes_max)];
     let ellipsis = if kept.len() < text.len() { "..." } else { "" };
-    format!("'{}{ellipsis}'", kept.replace(char::is_control, "?"))
+    kept.replace(char::is_control, "?") + ellipsis
 }
 
 /// A message has at most three quotes and must fit in 2 KiB.

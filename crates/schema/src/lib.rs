@@ -6,6 +6,7 @@
 mod compare;
 mod error;
 mod expansion;
+mod explain;
 mod json;
 mod lint;
 mod metered;

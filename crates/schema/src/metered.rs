@@ -179,21 +179,24 @@ impl<'a> Iterator for View<std::slice::Iter<'a, Value>> {
 }
 
 /// The `enum` keyword as a hash lookup. The library searches most lists linearly.
-pub(crate) struct Enum(HashSet<String>);
+pub(crate) struct Enum {
+    values: HashSet<String>,
+    error: String,
+}
 
 impl Enum {
     pub(crate) fn new(values: &Value) -> Self {
-        Self(json::children(values).map(json::canonical).collect())
+        Self { values: json::children(values).map(json::canonical).collect(), error: crate::explain::one_of(values) }
     }
 }
 
 impl<'a> Keyword<'a, Metered> for Enum {
     fn validate(&self, value: View<&'a Value>) -> Result<(), ValidationError<'a>> {
-        if self.is_valid(value) { Ok(()) } else { Err(ValidationError::custom("not a listed value")) }
+        if self.is_valid(value) { Ok(()) } else { Err(ValidationError::custom(&self.error)) }
     }
 
     fn is_valid(&self, value: View<&'a Value>) -> bool {
-        value.canonical().is_some_and(|text| self.0.contains(&text))
+        value.canonical().is_some_and(|text| self.values.contains(&text))
     }
 }
 

@@ -11,6 +11,7 @@ use jsonschema::{Keyword, PatternOptions, Regex, ValidationError, Validator};
 use regex_syntax::ast::ErrorKind;
 use serde_json::{Value, json};
 
+use crate::explain::match_of;
 use crate::metered::{Metered, View, charge};
 
 /// The compiled patterns of a schema.
@@ -28,6 +29,7 @@ pub(crate) struct Patterns {
 pub(crate) struct Pattern {
     validator: Arc<Validator>,
     width: Width,
+    error: Arc<str>,
     /// The size limit under which it compiled.
     pub(crate) limit_bytes: usize,
 }
@@ -81,7 +83,12 @@ impl Pattern {
     fn compile(source: &str, limit_bytes: usize) -> Option<Self> {
         let builder = jsonschema::options().with_pattern_options(options(limit_bytes));
         let validator = builder.build(&json!({"pattern": source})).ok()?;
-        Some(Self { validator: Arc::new(validator), width: Width::of(source), limit_bytes })
+        Some(Self {
+            validator: Arc::new(validator),
+            width: Width::of(source),
+            error: match_of(source).into(),
+            limit_bytes,
+        })
     }
 
     /// Returns the charge for matching a string.
@@ -96,7 +103,7 @@ impl Pattern {
 
 impl<'a> Keyword<'a, Metered> for Pattern {
     fn validate(&self, value: View<&'a Value>) -> Result<(), ValidationError<'a>> {
-        if self.is_valid(value) { Ok(()) } else { Err(ValidationError::custom("no match")) }
+        if self.is_valid(value) { Ok(()) } else { Err(ValidationError::custom(&*self.error)) }
     }
 
     fn is_valid(&self, value: View<&'a Value>) -> bool {

@@ -7,8 +7,9 @@ use jsonschema::error::ValidationErrorKind;
 use jsonschema::{ValidationError, Validator};
 use serde_json::Value;
 
-use crate::error::{SchemaError, Violation, describe, quote};
+use crate::error::{SchemaError, Violation};
 use crate::expansion::{Expansion, SUBSCHEMA_SIZE};
+use crate::explain;
 use crate::json::{self, Parsed};
 use crate::metered::{Budget, Enum, Metered, View};
 use crate::outline::{Outline, anchor_in_id, parse_document};
@@ -105,7 +106,10 @@ impl Schema {
             && path_bytes.saturating_mul(self.expansion.count * SUBSCHEMA_SIZE) <= EXPLAINED_BYTES_MAX;
         let error =
             can_explain.then(|| budget.run(|| validator.validate(View(&payload.value)).err())).flatten().flatten();
-        Err(Violation(error.map_or_else(|| "payload does not match the schema".to_owned(), |error| explain(&error))))
+        Err(Violation(error.map_or_else(
+            || "payload does not match the schema".to_owned(),
+            |error| explain::violation(&error, &payload.value),
+        )))
     }
 }
 
@@ -161,7 +165,7 @@ fn build(
                 ValidationErrorKind::Format { format } if format == "regex" => {
                     name_limit.err().unwrap_or_else(|| SchemaError::at("pattern", pointer, pattern::INVALID))
                 }
-                kind => SchemaError::at(kind.keyword(), pointer, "fails in the meta-schema"),
+                _ => SchemaError(explain::invalid_document(&error, &document)),
             }
         })
 }
@@ -195,25 +199,10 @@ fn name_patterns<'a>(outline: &Outline<'a>) -> impl Iterator<Item = &'a str> {
 }
 
 fn too_costly() -> Violation {
-    Violation("payload is too costly to validate against this schema".to_owned())
-}
-
-fn explain(error: &ValidationError<'_>) -> String {
-    let problem = match error.kind() {
-        ValidationErrorKind::Required { property: Value::String(name) } => format!("fails: {} is missing", quote(name)),
-        ValidationErrorKind::AdditionalProperties { unexpected: names }
-        | ValidationErrorKind::UnevaluatedProperties { unexpected: names }
-            if !names.is_empty() =>
-        {
-            format!("fails: {} is not allowed", quote(&names[0]))
-        }
-        _ => "fails".to_owned(),
-    };
-    let keyword = match error.kind() {
-        ValidationErrorKind::FalseSchema => error.schema_path().as_str().rsplit('/').next().unwrap_or("false"),
-        kind => kind.keyword(),
-    };
-    describe(keyword, error.instance_path().as_str(), &problem)
+    Violation(
+        "payload is too costly to validate against this schema; send less at once, or simplify patterns and unions"
+            .to_owned(),
+    )
 }
 
 const PAYLOAD_DEPTH_MAX: usize = 256;

@@ -190,3 +190,16 @@ fn repeated_keyword_causes_a_warning() {
     assert_eq!(Schema::compile(document).unwrap().validate(b"{}"), Ok(()), "stored schemas must keep compiling");
     assert!(mortarmq_schema::warnings(document)[0].contains("repeats a member name at byte 18"));
 }
+
+#[test]
+fn invalid_keyword_says_what_was_expected() {
+    for (document, cause) in [
+        (json!({"type": "Object"}), r#""object","string"], found 'Object'"#),
+        (json!({"type": ["string", "None"]}), "found 'None'"),
+        (json!({"$schema": DRAFT_7, "items": {"type": "int"}}), "'/items/type' is invalid: expected one of"),
+        (json!({"required": true}), "expected array, found boolean"),
+        (json!({"minLength": -1}), "expected at least 0"),
+    ] {
+        assert_refused(compile(document), cause);
+    }
+}

@@ -210,3 +210,22 @@ fn known_formats_are_asserted() {
     }
     assert_eq!(compiled(&json!({"format": "unknown"})).validate(b"\"a\""), Ok(()));
 }
+
+#[test]
+fn violation_says_what_was_expected() {
+    for (keywords, cause) in [
+        (json!({"type": "integer"}), "'type' at '/a~1b/0' fails: expected integer, found string"),
+        (json!({"type": ["null", "integer"]}), "expected null or integer, found string"),
+        (json!({"anyOf": [{"maxLength": 2}, {"type": "null"}]}), "expected at most 2, found 6"),
+        (json!({"oneOf": [{"type": "integer"}, {"type": "null"}]}), "expected integer, found string"),
+        (json!({"enum": ["a", 1]}), r#"expected one of ["a",1]"#),
+        (json!({"enum": Vec::from_iter(0..5000)}), "expected one of [0,1,"),
+        (json!({"const": "a"}), r#"expected "a""#),
+        (json!({"pattern": "^a"}), "expected a match of '^a'"),
+        (json!({"format": "uuid"}), "expected the format 'uuid'"),
+        (json!({"format": "date-time"}), "with a time zone"),
+    ] {
+        let schema = compiled(&json!({"properties": {"a/b": {"items": keywords}}}));
+        assert_refused(schema.validate(br#"{"a/b":["secret"]}"#), cause);
+    }
+}
