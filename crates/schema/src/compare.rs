@@ -16,7 +16,7 @@ mod unions;
 use self::prover::Prover;
 use crate::error::{Incompatible, SchemaError, describe};
 use crate::json::canonical;
-use crate::outline::{Outline, parse_document};
+use crate::outline::{Outline, parse_document, parse_effective};
 use crate::stack::on_large_stack;
 
 /// An allowed change to a schema.
@@ -36,8 +36,8 @@ pub enum Change {
 pub fn compare(old: &str, new: &str) -> Result<Change, Incompatible> {
     on_large_stack(|| {
         let invalid = |error: SchemaError| Incompatible::Unproven(error.0);
-        let old_root = parse_document(old).map_err(invalid)?;
-        let new_root = parse_document(new).map_err(invalid)?;
+        let old_root = parse_effective(old).map_err(invalid)?;
+        let new_root = parse_effective(new).map_err(invalid)?;
         let old = Outline::new(&old_root).map_err(invalid)?;
         let new = Outline::new(&new_root).map_err(invalid)?;
         if old.draft != new.draft {

@@ -1,6 +1,6 @@
 //! Finds the parts of a valid schema that check nothing, which are usually misspellings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jsonschema::Draft;
 use serde_json::json;
@@ -9,7 +9,7 @@ use crate::compare::ANNOTATIONS;
 use crate::error::{describe, quote};
 use crate::json::{members, parse};
 use crate::metered::Metered;
-use crate::outline::{DEPTH_MAX, Outline, parse_document};
+use crate::outline::{DEPTH_MAX, Outline, VALIDATE_FORMATS, parse_document};
 use crate::stack::on_large_stack;
 
 /// Describes the first ten keywords, formats and repeated names that validation ignores. An invalid document has no warnings.
@@ -29,10 +29,14 @@ fn ignored_parts(outline: &Outline<'_>, repeated_name: Option<usize>) -> Vec<Str
         warnings.push(format!("the schema repeats a member name at byte {offset}, and its earlier value is ignored"));
     }
 
+    let containers: BTreeSet<_> = outline.embedded.iter().filter_map(|pointer| pointer.split('/').nth(1)).collect();
     let mut formats = BTreeMap::new();
     for (pointer, schema) in &outline.subschemas {
         for (keyword, value) in members(schema) {
-            if !is_known_keyword(outline.draft, keyword) {
+            let is_container = pointer.is_empty() && containers.contains(keyword);
+            if keyword == VALIDATE_FORMATS && !(pointer.is_empty() && value.is_boolean()) {
+                warnings.push(describe(keyword, pointer, "is ignored: it must be true or false, at the root"));
+            } else if !is_container && !is_known_keyword(outline.draft, keyword) {
                 warnings.push(describe(
                     keyword,
                     pointer,

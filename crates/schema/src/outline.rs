@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jsonschema::Draft;
 use serde_json::Value;
 
+use crate::compare::ANNOTATIONS;
 use crate::error::SchemaError;
 use crate::json::{self, Rounded, join, members};
 use crate::number::FLOAT_INTEGER_MAX;
@@ -25,6 +26,10 @@ pub(crate) struct Outline<'a> {
     anchors: BTreeMap<&'a str, &'a Value>,
     /// The distinct values of `pattern` and keys of `patternProperties`.
     patterns: BTreeSet<&'a str>,
+    /// The pointers of the subschemas inside unknown keywords, such as `/components/schemas/a`, that references name.
+    pub(crate) embedded: BTreeSet<String>,
+    /// The fragments of the references that may still add to `embedded`.
+    pending: Vec<String>,
 }
 
 impl<'a> Outline<'a> {
@@ -32,22 +37,43 @@ impl<'a> Outline<'a> {
         let draft = root.get("$schema").map_or(Some(Draft::Draft202012), draft_of);
         let draft =
             draft.ok_or_else(|| SchemaError::at("$schema", "", "must be draft 2020-12, 2019-09, 07, 06 or 04"))?;
-        let mut outline =
-            Self { draft, subschemas: BTreeMap::new(), anchors: BTreeMap::new(), patterns: BTreeSet::new() };
+        let mut outline = Self {
+            draft,
+            subschemas: BTreeMap::new(),
+            anchors: BTreeMap::new(),
+            patterns: BTreeSet::new(),
+            embedded: BTreeSet::new(),
+            pending: Vec::new(),
+        };
         outline.add(root, String::new())?;
+        while let Some(pointer) = outline.pending.pop() {
+            outline.add_embedded(root, pointer)?;
+        }
         outline.check_references()?;
         Ok(outline)
     }
 
     /// Returns the subschema that `schema` refers to.
     pub(crate) fn target(&self, schema: &Value) -> Option<&'a Value> {
-        let reference = self.reference_keywords().iter().find_map(|keyword| schema.get(keyword))?;
-        let fragment = percent_decode(reference.as_str()?.strip_prefix('#')?)?;
+        let fragment = self.fragment(schema)?;
         if fragment.is_empty() || fragment.starts_with('/') {
             self.subschemas.get(&fragment).copied()
         } else {
             self.anchors.get(fragment.as_str()).copied()
         }
+    }
+
+    fn fragment(&self, schema: &Value) -> Option<String> {
+        let reference = self.reference_keywords().iter().find_map(|keyword| schema.get(keyword))?;
+        percent_decode(reference.as_str()?.strip_prefix('#')?)
+    }
+
+    /// Whether release 0.2.0 would refuse the document, or validate differently.
+    pub(crate) fn needs_upgrade(&self) -> bool {
+        let is_undated = |schema: &&Value| draft_path(&schema["$schema"]) == Some(UNDATED);
+        !self.embedded.is_empty()
+            || self.subschemas[""][VALIDATE_FORMATS] == false
+            || self.subschemas.values().any(is_undated)
     }
 
     pub(crate) fn reference_keywords(&self) -> &'static [&'static str] {
@@ -85,11 +111,32 @@ impl<'a> Outline<'a> {
                 self.add(child, format!("{pointer}/{keyword}{suffix}"))?;
             }
         }
+        self.pending.extend(self.fragment(schema));
         self.subschemas.insert(pointer, schema);
         if self.subschemas.len() > SUBSCHEMAS_MAX {
             return Err(SchemaError(format!("document exceeds the maximum of {SUBSCHEMAS_MAX} subschemas")));
         }
         Ok(())
+    }
+
+    /// Adds the target of a reference if it is inside an unknown keyword of the root. Embedded subschemas never overlap, so that no
+    /// value is read in two ways.
+    fn add_embedded(&mut self, root: &'a Value, pointer: String) -> Result<(), SchemaError> {
+        let Some(keyword) = pointer.split('/').nth(1) else { return Ok(()) };
+        let Some(schema @ (Value::Object(_) | Value::Bool(_))) = root.pointer(&pointer) else { return Ok(()) };
+        let is_known =
+            self.draft.is_known_keyword(keyword) || holds_subschemas(keyword) || ANNOTATIONS.contains(&keyword);
+        let prefix = format!("{pointer}/");
+        if is_known || prefix.match_indices('/').any(|(end, _)| self.embedded.contains(&prefix[..end])) {
+            return Ok(());
+        }
+
+        // `0` follows `/` in ASCII.
+        for (inner, _) in self.subschemas.extract_if(prefix..format!("{pointer}0"), |_, _| true) {
+            self.embedded.remove(&inner);
+        }
+        self.embedded.insert(pointer.clone());
+        self.add(schema, pointer)
     }
 
     fn add_keyword(&mut self, schema: &'a Value, keyword: &str, value: &'a Value) -> Result<(), String> {
@@ -179,6 +226,15 @@ pub(crate) fn parse_document(document: &str) -> Result<Value, SchemaError> {
     }
 }
 
+/// Parses a schema document, and removes its formats if it turns them off.
+pub(crate) fn parse_effective(document: &str) -> Result<Value, SchemaError> {
+    let root = parse_document(document)?;
+    if root[VALIDATE_FORMATS] != false {
+        return Ok(root);
+    }
+    Ok(Outline::new(&root)?.without(|keyword, _| keyword == "format"))
+}
+
 /// Returns the subschemas in a keyword's value, each with its JSON Pointer relative to that value.
 pub(crate) fn subschemas_of<'a>(keyword: &str, value: &'a Value) -> Vec<(String, &'a Value)> {
     match value {
@@ -200,11 +256,15 @@ pub(crate) fn anchor_in_id(id: &str) -> Option<&str> {
     id.strip_prefix('#').filter(|name| !name.is_empty())
 }
 
-fn draft_of(uri: &Value) -> Option<Draft> {
+fn draft_path(uri: &Value) -> Option<&str> {
     let uri = uri.as_str()?;
     let uri = uri.strip_prefix("https://").or_else(|| uri.strip_prefix("http://"))?;
-    match uri.strip_suffix('#').unwrap_or(uri).strip_prefix("json-schema.org/")? {
-        "draft/2020-12/schema" => Some(Draft::Draft202012),
+    uri.strip_suffix('#').unwrap_or(uri).strip_prefix("json-schema.org/")
+}
+
+fn draft_of(uri: &Value) -> Option<Draft> {
+    match draft_path(uri)? {
+        "draft/2020-12/schema" | UNDATED => Some(Draft::Draft202012),
         "draft/2019-09/schema" => Some(Draft::Draft201909),
         "draft-07/schema" => Some(Draft::Draft7),
         "draft-06/schema" => Some(Draft::Draft6),
@@ -253,6 +313,10 @@ const DESCENDING: [&str; 9] = [
     "contentSchema",
 ];
 
+/// The root's keyword that turns the checks of formats off.
+pub(crate) const VALIDATE_FORMATS: &str = "x-validate-formats";
+/// The path that stands for the latest draft.
+const UNDATED: &str = "schema";
 const EXTERNAL: &str = "refers outside the document; a reference must start with '#'";
 pub(crate) const DEPTH_MAX: usize = 64;
 

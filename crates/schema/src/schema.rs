@@ -12,7 +12,7 @@ use crate::expansion::{Expansion, SUBSCHEMA_SIZE};
 use crate::explain;
 use crate::json::{self, Parsed};
 use crate::metered::{Budget, Enum, Metered, View};
-use crate::outline::{Outline, anchor_in_id, parse_document};
+use crate::outline::{Outline, anchor_in_id, parse_effective};
 use crate::pattern::{self, Patterns, Width};
 use crate::precision::NumberChecks;
 use crate::stack::{INLINE_NESTING_MAX, on_large_stack};
@@ -25,7 +25,7 @@ pub struct Schema {
     subschemas: usize,
     name_width: Width,
     number_checks: NumberChecks,
-    has_large_pattern: bool,
+    needs_upgrade: bool,
 }
 
 impl Schema {
@@ -36,14 +36,14 @@ impl Schema {
     /// The document is not a valid JSON Schema, refers outside itself, or exceeds a limit.
     pub fn compile(document: &str) -> Result<Self, SchemaError> {
         on_large_stack(|| {
-            let root = parse_document(document)?;
+            let root = parse_effective(document)?;
             let outline = Outline::new(&root)?;
             let expansion = Expansion::largest(&outline)?;
             let mut patterns = compile_patterns(&outline)?;
             let name_limit = measure_name_patterns(&outline, &mut patterns);
 
             Ok(Self {
-                has_large_pattern: patterns.has_large(),
+                needs_upgrade: patterns.has_large() || outline.needs_upgrade(),
                 validator: Some(build(&outline, patterns, name_limit)?),
                 expansion,
                 subschemas: outline.subschemas.len(),
@@ -54,10 +54,10 @@ impl Schema {
         .map_err(SchemaError)?
     }
 
-    /// Whether a pattern is too large for release 0.2.0 to compile.
+    /// Whether release 0.2.0 cannot compile it, or would validate differently.
     #[must_use]
-    pub const fn has_large_pattern(&self) -> bool {
-        self.has_large_pattern
+    pub const fn needs_upgrade(&self) -> bool {
+        self.needs_upgrade
     }
 
     /// Checks that a payload is one JSON text that the schema accepts.
@@ -137,10 +137,20 @@ fn build(
     name_limit: Result<usize, SchemaError>,
 ) -> Result<Validator<Metered>, SchemaError> {
     // Without a base URI, the library can resolve a reference only in this document, as the outline does.
-    let document = outline.without(|keyword, value| {
+    let mut document = outline.without(|keyword, value| {
         keyword == "$schema"
             || keyword == outline.id_keyword() && value.as_str().is_some_and(|id| anchor_in_id(id).is_none())
     });
+
+    // The meta-schema does not look inside unknown keywords, so it gets a copy of each subschema there.
+    for pointer in &outline.embedded {
+        let copy = document.pointer(pointer).cloned().unwrap_or_default();
+        if let definitions @ (Value::Null | Value::Object(_)) = &mut document["definitions"]
+            && definitions.get(pointer).is_none()
+        {
+            definitions[pointer] = copy;
+        }
+    }
 
     jsonschema::options_for::<Metered>()
         .with_draft(outline.draft)

@@ -119,12 +119,13 @@ impl Queue {
 
     /// Checks that every node can compile a document. One that cannot would reject all the topic's messages.
     pub(crate) async fn check_schema(&self, document: String) -> Result<(), Failure> {
-        let compile = move || Schema::compile(&document).map(|schema| schema.has_large_pattern()).map_err(refused);
-        let has_large_pattern = self.schemas.run(compile).await?;
+        let compile = move || Schema::compile(&document).map(|schema| schema.needs_upgrade()).map_err(refused);
+        let needs_upgrade = self.schemas.run(compile).await?;
 
         // A cluster gets its id together with apply version 3.
-        if has_large_pattern && self.current_catalog().await?.lineage.cluster_id().is_none() {
-            let text = "invalid schema: a pattern is too large for release 0.2.0; upgrade every node first";
+        if needs_upgrade && self.current_catalog().await?.lineage.cluster_id().is_none() {
+            let text = "invalid schema: release 0.2.0 does not support large patterns, x-validate-formats, a $schema \
+                        without a draft, or a $ref into an unknown keyword; upgrade every node first";
             return Err(Failure::new(ErrorCode::SchemaRefused, text));
         }
         Ok(())

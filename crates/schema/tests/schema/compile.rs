@@ -1,4 +1,4 @@
-use mortarmq_schema::{DOCUMENT_BYTES_MAX, Schema, SchemaError};
+use mortarmq_schema::{Change, DOCUMENT_BYTES_MAX, Schema, SchemaError, compare, warnings};
 use serde_json::{Value, json};
 
 use crate::{DRAFT_4, DRAFT_7, assert_refused, chain, compiled, nested};
@@ -146,12 +146,12 @@ fn everyday_patterns_compile() {
     ] {
         let schema = compiled(&json!({"pattern": pattern, "patternProperties": {pattern: false}}));
 
-        assert!(schema.has_large_pattern());
+        assert!(schema.needs_upgrade());
         assert_eq!(schema.validate(json!(text).to_string().as_bytes()), Ok(()));
         assert_refused(schema.validate(b"\" \""), "'pattern'");
         assert!(schema.validate(json!({text: 1}).to_string().as_bytes()).is_err());
     }
-    assert!(!compiled(&json!({"pattern": "^a+b$"})).has_large_pattern());
+    assert!(!compiled(&json!({"pattern": "^a+b$"})).needs_upgrade());
 }
 
 #[test]
@@ -202,4 +202,52 @@ fn invalid_keyword_says_what_was_expected() {
     ] {
         assert_refused(compile(document), cause);
     }
+}
+
+#[test]
+fn reference_into_unknown_keyword() {
+    let document = |leaf: Value| {
+        let schemas = json!({"list": {"items": {"$ref": "#/defs/leaf"}}});
+        let parts =
+            json!([{"$ref": "#/components/schemas/list"}, {"items": {"$ref": "#/components/schemas/list/items"}}]);
+        json!({"allOf": parts, "components": {"schemas": schemas}, "defs": {"leaf": leaf}}).to_string()
+    };
+    let narrow = document(json!({"type": "string", "pattern": "^a"}));
+    let wide = document(json!({"type": "string"}));
+
+    let schema = Schema::compile(&narrow).unwrap();
+    assert!(schema.needs_upgrade() && warnings(&narrow).is_empty());
+    assert_eq!(schema.validate(br#"["a"]"#), Ok(()));
+    assert_refused(schema.validate(br#"["b"]"#), "'pattern' at '/0'");
+    assert_eq!(compare(&narrow, &wide), Ok(Change::Widened));
+    assert_refused(compare(&wide, &narrow), "pattern");
+
+    assert_refused(Schema::compile(&document(json!({"enum": 1}))), "expected array");
+    assert_refused(Schema::compile(&document(json!({"$ref": "#/defs/leaf"}))), "cycle");
+    assert_refused(Schema::compile(&document(json!({"$ref": "#/defs"}))), "does not point");
+}
+
+#[test]
+fn undated_draft_is_the_latest() {
+    let schema = compiled(&json!({"$schema": "http://json-schema.org/schema#", "prefixItems": [{"type": "null"}]}));
+    assert!(schema.needs_upgrade());
+    assert_refused(schema.validate(b"[1]"), "expected null");
+}
+
+#[test]
+fn formats_can_be_turned_off() {
+    let properties = json!({"format": {"type": "string", "format": "date-time"}});
+    let [on, off, misspelled] = [json!(true), json!(false), json!("no")]
+        .map(|flag| json!({"x-validate-formats": flag, "properties": properties}).to_string());
+    let naive = br#"{"format":"2026-01-31T12:00:00"}"#;
+
+    let schema = Schema::compile(&off).unwrap();
+    assert!(schema.needs_upgrade());
+    assert_eq!(schema.validate(naive), Ok(()));
+    assert_refused(schema.validate(br#"{"format":1}"#), "'type'");
+    assert_refused(Schema::compile(&on).unwrap().validate(naive), "date-time");
+
+    assert_eq!(compare(&on, &off), Ok(Change::Widened));
+    assert_refused(compare(&off, &on), "format");
+    assert!(warnings(&misspelled)[0].contains("true or false"));
 }
