@@ -346,7 +346,7 @@ registry! {
         "check the name, or subscribe to create the group";
     MutationFenced = 0x2006
         [StaysOpen, Refused, RetryHelps, Client] MUTATION_FENCED:
-        "the cluster's state prevented a leadership transfer or a readmission",
+        "the cluster's state prevented a leadership transfer, a membership change or a readmission",
         "check mortarmq members list, then retry";
     Backpressure = 0x4001
         [StaysOpen, Refused, RetryHelps, Client] BACKPRESSURE:

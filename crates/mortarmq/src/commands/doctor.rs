@@ -21,9 +21,10 @@ use crate::output::{Cell, RowArgs, Rows, note};
 ///
 /// By default, queries the broker at --admin for version skew, access control, readiness, open file limit, file system,
 /// free space, fsync latency, rejected connections, certificates in use and corruption. In a cluster it also checks peer reachability,
-/// `peers` lists, clock skew, shared disks and versions; query the leader to include replication. It also names the groups that
-/// keep a harmful default of version 0.2.0.
-/// It reports each group or delayed message that holds data past its retention, and each group that a limit has stopped.
+/// `peers` lists, clock skew, shared disks and versions; query the leader to include replication.
+///
+/// It names each group that a limit has stopped or that keeps a harmful default of version 0.2.0, and each group or delayed
+/// message that holds data past its retention.
 ///
 /// With --config or --data-dir, checks this machine instead and needs no running broker: access control, TLS files,
 /// certificates that expire within 14 days, open file limit, file system, free space and fsync latency.

@@ -22,7 +22,9 @@ use crate::settings::{self, Setting};
 ///
 /// With --exec, CMD gets the value on stdin, and MORTARMQ_TOPIC, MORTARMQ_PARTITION, MORTARMQ_SEQUENCE, MORTARMQ_KEY
 /// (empty if it has a zero byte), MORTARMQ_KEY_BASE64, MORTARMQ_HEADERS (JSON), MORTARMQ_ATTEMPT and MORTARMQ_CAUSE in its
-/// environment. Exit code 0 acks, 65 dead-letters, and any other nacks; the last 512 bytes of stderr become the error
+/// environment.
+///
+/// Exit code 0 acks, 65 dead-letters, and any other nacks; the last 512 bytes of stderr become the error
 /// text. If CMD cannot be run (126 or 127), the message is released and `sub` exits with 1. CMD's stdout goes to stderr,
 /// and the row is printed once the message is acked or dead-lettered.
 ///

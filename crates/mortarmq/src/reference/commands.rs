@@ -110,12 +110,8 @@ fn meaning(argument: &Arg) -> String {
     parts.extend(argument.get_visible_aliases().into_iter().flatten().map(|alias| format!("Alias: `--{alias}`.")));
     parts.extend(argument.get_short().map(|short| format!("Short form: `-{short}`.")));
     if argument.get_action().takes_values() {
-        let mut values = Vec::new();
-        for value in argument.get_possible_values().iter().filter(|value| !value.is_hide_set()) {
-            let help = value.get_help().map(|help| format!(" ({help})")).unwrap_or_default();
-            values.push(format!("`{}`{help}", value.get_name()));
-        }
-        if !values.is_empty() && !argument.is_hide_possible_values_set() {
+        let values: Vec<_> = visible_values(argument).map(|value| format!("`{}`", value.get_name())).collect();
+        if visible_values(argument).any(|value| value.get_help().is_none()) {
             parts.push(format!("Values: {}.", values.join(", ")));
         }
         let defaults: Vec<_> = argument.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
@@ -125,6 +121,11 @@ fn meaning(argument: &Arg) -> String {
     }
     parts.extend(argument.get_env().map(|name| format!("Environment: `{}`.", name.display())));
     parts.join(" ")
+}
+
+fn visible_values(argument: &Arg) -> impl Iterator<Item = clap::builder::PossibleValue> {
+    let values = if argument.is_hide_possible_values_set() { Vec::new() } else { argument.get_possible_values() };
+    values.into_iter().filter(|value| !value.is_hide_set())
 }
 
 fn write_shared_flags(sets: &[FlagSet], page: &mut String) {
@@ -174,6 +175,11 @@ fn write_command(name: &str, command: &Command, sets: &[FlagSet], page: &mut Str
     let _ = writeln!(page, "\n    mortarmq {}\n", usage(name, &arguments, &sets));
     for argument in &arguments {
         let _ = writeln!(page, "- `{}`: {}", syntax(argument), meaning(argument));
+        for value in visible_values(argument) {
+            if let Some(help) = value.get_help() {
+                let _ = writeln!(page, "  - `{}`: {help}.", value.get_name());
+            }
+        }
     }
     if !arguments.is_empty() {
         page.push('\n');
@@ -194,8 +200,10 @@ fn every_command_and_flag_is_on_the_page_and_nothing_else() {
         [FlagSet::of::<ServerArgs>("client"), FlagSet::of::<AdminArgs>("admin"), FlagSet::of::<RowArgs>("output")];
     let mut page = HEAD.to_owned();
     write_shared_flags(&sets, &mut page);
-    let aliases =
-        crate::cli::ALIASES.iter().map(|(name, aliases)| format!("`{}` for `{name}`", aliases.join("` or `")));
+    let aliases = crate::cli::ALIASES.chunk_by(|one, next| one.1 == next.1).map(|sharing| {
+        let names: Vec<_> = sharing.iter().map(|(name, _)| *name).collect();
+        format!("`{}` for `{}`", sharing[0].1.join("` or `"), names.join("` and `"))
+    });
     let _ = writeln!(page, "\nCommands have aliases: {}.", aliases.collect::<Vec<_>>().join(", "));
     for (heading, names) in help::GROUPS {
         let _ = writeln!(page, "\n## {heading}");

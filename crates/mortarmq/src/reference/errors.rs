@@ -32,7 +32,7 @@ const NOTES: &str = "
 - Error messages add specifics: both versions for `UNSUPPORTED_VERSION`, the violated rule for `INVALID_TOPIC`, the
   missing grant for `FORBIDDEN`, the conflicting settings for the two `_MISMATCH` codes, and the leader, if known, for
   `READ_ONLY_DEGRADED`.
-- RB-1 and RB-4 are [runbooks](../operating/runbooks/README.md).
+- RB-1, RB-2 and RB-4 are [runbooks](../operating/runbooks/README.md).
 ";
 
 const RESERVED: &str = "

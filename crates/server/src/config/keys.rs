@@ -79,14 +79,14 @@ pub const KEYS: &[Key] = &[
         "peers",
         Kind::Peers,
         "[]",
-        "Nodes of the cluster as `{id, peer, client, http}` (`http` is optional); the same on all nodes that found it, and empty for a \
+        "Nodes of the cluster as `{id, peer, client, http}` (`http` is optional); the same on all nodes that bootstrap it, and empty for a \
          single node",
     ),
     ready(
         "join",
         Kind::Flag,
         "false",
-        "Never found a cluster: `peers` only tell where to find it. Set this on nodes that are added, and before `peers` changes",
+        "Never bootstrap a new cluster, and use `peers` only to find the existing one. Set this on nodes that are added, and before `peers` changes",
     ),
     ready(
         "listen_client",
