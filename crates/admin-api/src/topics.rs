@@ -26,6 +26,9 @@ pub struct TopicSummary {
     pub id: String,
     /// The number of partitions.
     pub partitions: u16,
+    /// The highest priority, if it has priorities.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_priority: Option<u8>,
     /// `active`.
     pub state: String,
     /// The leader's term when it was created.

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use mortarmq_types::{Epoch, NodeId, TopicIncarnation};
+use mortarmq_types::priority::partition_for;
+use mortarmq_types::{Epoch, NodeId, Partition, Position, TopicIncarnation};
 use mortarmq_wire::ops::{self, Declare, DeclareOk, MetadataOk, TopicState};
-use mortarmq_wire::{DecodeError, List, Op, Outcome};
+use mortarmq_wire::{DecodeError, ErrorCode, List, Op, Outcome};
 use tokio::sync::oneshot;
 
 use crate::connection::{self, Dialer};
 use crate::consumer::Consumer;
 use crate::engine::{CallResponse, Settings, Shared};
-use crate::errors::ClientError;
+use crate::errors::{ClientError, ServerError};
 use crate::options::{ClientOptions, ConsumerOptions, ProducerOptions, TopicOptions};
 use crate::producer::Producer;
 
@@ -150,12 +151,25 @@ impl Client {
     /// # Errors
     /// Fails if the broker rejects the request, or if the client is closed or has given up reconnecting.
     pub async fn metadata(&self, names: &[&str]) -> Result<Metadata, ClientError> {
-        let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
-        let mut frame = BytesMut::new();
-        ops::Metadata { topics: List::from(&names[..]) }.encode(&mut frame)?;
-        let answer = self.call(Op::Metadata, frame).await?;
+        let answer = self.look_up(names).await?;
         let ok = MetadataOk::decode(&answer.result).map_err(bad_answer(Op::Metadata))?;
         Ok(Metadata::of(&ok))
+    }
+
+    /// Returns a topic's `max_priority`. Unless that is 0, the partition of each of its messages is the message's priority.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or as [`Self::metadata`].
+    pub async fn max_priority(&self, topic: &str) -> Result<u8, ClientError> {
+        let answer = self.look_up(&[topic]).await?;
+        let (ok, with_priorities) =
+            MetadataOk::decode_with_priorities(&answer.result).map_err(bad_answer(Op::Metadata))?;
+        let found = ok.topics.iter().next().ok_or_else(|| ClientError::unknown_topic(topic))?;
+
+        if !with_priorities.iter().any(|incarnation| incarnation == found.incarnation.get()) {
+            return Ok(0);
+        }
+        Ok(u8::try_from(found.partition_count.saturating_sub(1)).unwrap_or(u8::MAX))
     }
 
     /// Creates a producer for an existing topic.
@@ -169,6 +183,27 @@ impl Client {
         let producer = Producer::new(Arc::clone(&self.handle), line, window);
         open.await.unwrap_or_else(|_| Err(closed(Outcome::Unknown)))?;
         Ok(producer)
+    }
+
+    /// Creates a producer whose messages have a priority, which is capped at the topic's `max_priority`.
+    ///
+    /// # Errors
+    /// Fails as [`Self::producer`], and with `UNKNOWN_PARTITION` if the priority is above 0 and the topic has none, or if
+    /// `options` names the partition of another priority.
+    pub async fn priority_producer(
+        &self,
+        topic: &str,
+        priority: u8,
+        options: ProducerOptions,
+    ) -> Result<Producer, ClientError> {
+        let max_priority = self.max_priority(topic).await?;
+        let partition =
+            partition_for(max_priority, Some(priority), options.partition.map(Partition::new)).map_err(|error| {
+                let code = ErrorCode::UnknownPartition.number();
+                Box::new(ServerError::from_code(code, Op::Metadata, error.to_string(), Position::default()))
+            })?;
+
+        self.producer(topic, ProducerOptions { partition: partition.map(Partition::get), ..options }).await
     }
 
     /// Creates a consumer that joins `group` on `topic`. The group is created if it does not exist.
@@ -196,6 +231,13 @@ impl Client {
     pub async fn close(self) {
         self.handle.shared.with(|engine| engine.close(false));
         self.handle.shared.ended().await;
+    }
+
+    async fn look_up(&self, names: &[&str]) -> Result<CallResponse, ClientError> {
+        let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
+        let mut frame = BytesMut::new();
+        ops::Metadata { topics: List::from(&names[..]) }.encode(&mut frame)?;
+        self.call(Op::Metadata, frame).await
     }
 
     async fn declare(&self, request: &Declare<'_>) -> Result<CallResponse, ClientError> {

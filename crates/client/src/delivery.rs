@@ -21,7 +21,7 @@ use crate::settle::Home;
 /// it unsettled, the lease expires and the message is redelivered with the cause `lease_expired`.
 #[derive(Debug)]
 pub struct Delivery {
-    /// The message's partition.
+    /// The message's partition. In a topic with [priorities](crate::Client::max_priority), this is its priority.
     pub partition: Partition,
     /// The message's sequence number in its partition.
     pub seq: Seq,

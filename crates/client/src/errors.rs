@@ -128,6 +128,13 @@ impl ClientError {
         }
     }
 
+    /// Builds the `UNKNOWN_TOPIC` error locally, because METADATA omits missing topics instead of failing.
+    pub(crate) fn unknown_topic(name: &str) -> Self {
+        let message = format!("topic \"{name}\" does not exist; create it: mortarmq topics create {name}");
+        let code = ErrorCode::UnknownTopic.number();
+        Box::new(ServerError::from_code(code, Op::Metadata, message, Position::default())).into()
+    }
+
     /// Replaces the outcome, so that a request that an earlier attempt may have stored is never reported as `refused`.
     pub(crate) fn with_outcome(self, outcome: Outcome) -> Self {
         match self {

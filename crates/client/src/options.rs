@@ -133,7 +133,7 @@ impl Default for ReconnectOptions {
 #[derive(Clone, Debug)]
 pub struct ProducerOptions {
     /// The partition for every message. With `None`, the default, the broker partitions by key, or round-robin for
-    /// messages without a key.
+    /// messages without a key. In a topic with [priorities](crate::Client::priority_producer), they then have priority 0.
     pub partition: Option<u16>,
     /// A fixed producer ID. It must be nonzero and must not be shared with another producer.
     ///

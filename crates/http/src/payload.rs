@@ -71,6 +71,9 @@ impl Preview {
 pub(crate) struct Message<'a> {
     topic: &'a str,
     partition: u16,
+    /// Absent if the topic has no priorities.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    priority: Option<u16>,
     /// The sequence minus 1.
     offset: u64,
     sequence: u64,
@@ -197,6 +200,11 @@ impl<'a> Message<'a> {
         Self { lease, ..Self::new(topic, at, published_at.get(), position, record, Contents::of(record), encoding) }
     }
 
+    /// Adds the priority, if the topic has them.
+    pub(crate) fn with_priority(self, has_priorities: bool) -> Self {
+        Self { priority: has_priorities.then_some(self.partition), ..self }
+    }
+
     fn new(
         topic: &'a str,
         (partition, seq): (u16, Seq),
@@ -215,6 +223,7 @@ impl<'a> Message<'a> {
         Self {
             topic,
             partition,
+            priority: None,
             offset: seq.get().saturating_sub(1),
             sequence: seq.get(),
             key: Some(key).filter(|key| !key.is_empty()),

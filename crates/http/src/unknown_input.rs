@@ -236,6 +236,7 @@ const OPTIONS: &[&str] = &[
     "partition",
     "payload_encoding",
     "peek",
+    "priority",
     "producer_seq",
     "rate",
     "reason",

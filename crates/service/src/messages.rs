@@ -15,6 +15,7 @@ use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MIN_MS};
 use mortarmq_shard::{
     IdempotencyKey, LeaseStyle, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, SettleKind, Times,
 };
+use mortarmq_types::priority::partition_for;
 use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
 use mortarmq_wire::{RecordBody, write_body};
 
@@ -47,6 +48,8 @@ pub struct Message {
     pub headers: Vec<(Bytes, Bytes)>,
     /// The partition, unless the broker chooses it.
     pub partition: Option<Partition>,
+    /// The priority, if the producer gave one.
+    pub priority: Option<u8>,
     /// The delay and TTL.
     pub times: Times,
     /// The key that deduplicates the message (P3).
@@ -55,6 +58,17 @@ pub struct Message {
     pub alternate_key: Option<IdempotencyKey>,
     /// The size that counts against `max_message_bytes`, if it is not that of the value.
     pub size_bytes: Option<u32>,
+}
+
+impl Message {
+    /// The partition that it names in a topic, directly or by its priority.
+    ///
+    /// # Errors
+    /// If the topic has no priorities, or the two disagree.
+    pub fn placement(&self, listing: &Listing) -> Result<Option<Partition>, Failure> {
+        partition_for(listing.max_priority, self.priority, self.partition)
+            .map_err(|error| Failure::new(ErrorCode::MalformedPayload, error.to_string()))
+    }
 }
 
 /// The parts of a stored message.
@@ -146,7 +160,7 @@ impl Queue {
         }
     }
 
-    /// Checks the messages against the topic's schema, and encodes them as one command.
+    /// Checks the messages against the topic's priorities and schema, and encodes them as one command.
     pub(crate) async fn validated_run(
         &self,
         topic: &str,
@@ -154,6 +168,10 @@ impl Queue {
         publish: &Publish,
         bodies: &[Bytes],
     ) -> Result<PublishRun, Failure> {
+        for (index, message) in publish.messages.iter().enumerate() {
+            message.placement(listing).map_err(|failure| in_message(publish.is_batch.then_some(index), failure))?;
+        }
+
         let values = publish.messages.iter().map(|message| &message.value);
         let schema_version = match self.validate_quickly(topic, listing, values.clone().map(|value| &**value)) {
             Some(version) => version,
@@ -364,7 +382,8 @@ pub(crate) fn encode_bodies(caller: &Caller, publish: &Publish) -> Result<Vec<By
 fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_version: u32) -> PublishRun {
     let (producer_id, first) = publish.producer.unwrap_or_default();
     let records = publish.messages.iter().zip(bodies).enumerate().map(|(index, (message, body))| {
-        let Message { ref key, partition, times, idempotency_key, alternate_key, .. } = *message;
+        let Message { ref key, times, idempotency_key, alternate_key, .. } = *message;
+        let partition = message.placement(listing).expect("the caller has checked it");
         let has_headers = !message.headers.is_empty();
         let (parsed, _) = RecordBody::parse(body, has_headers).expect("it was encoded within the same limits");
         let narrow = |bytes: usize| u32::try_from(bytes).expect("a body is limited to 16 MiB");

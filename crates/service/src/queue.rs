@@ -134,9 +134,16 @@ impl Queue {
     }
 }
 
+/// A topic that was re-created may have other priorities, whose errors are `MALFORMED_PAYLOAD`.
 fn may_be_outdated(failure: &Failure) -> bool {
     failure.outcome == Outcome::Refused
-        && matches!(failure.code, ErrorCode::UnknownTopic | ErrorCode::SchemaRefused | ErrorCode::SchemaConflict)
+        && matches!(
+            failure.code,
+            ErrorCode::UnknownTopic
+                | ErrorCode::SchemaRefused
+                | ErrorCode::SchemaConflict
+                | ErrorCode::MalformedPayload
+        )
 }
 
 pub(crate) fn unknown_topic(name: &str) -> Failure {

@@ -37,6 +37,8 @@ pub struct Listing {
     pub owner: Option<String>,
     /// Its schemas, oldest first. Versions count from 1.
     pub schemas: Vec<Arc<str>>,
+    /// Its highest priority; 0 if it has no priorities.
+    pub max_priority: u8,
     /// Its profile.
     pub profile: Arc<Profile>,
 }
@@ -65,6 +67,12 @@ impl Catalog {
     #[must_use]
     pub fn owner(&self, name: &str) -> Option<&str> {
         self.topic(source_name(name).unwrap_or(name))?.owner.as_deref()
+    }
+
+    /// Whether a topic's partitions are priorities. A dead-letter topic follows its source.
+    #[must_use]
+    pub fn has_priorities(&self, name: &str) -> bool {
+        self.topic(source_name(name).unwrap_or(name)).is_some_and(|listing| listing.max_priority != 0)
     }
 
     /// The user with exactly this name.

@@ -300,6 +300,20 @@ pub enum Refusal {
         /// The requested count.
         asked: u64,
     },
+    /// A topic with priorities would not have one partition for each.
+    #[error(
+        "a topic with max_priority {max_priority} has one partition for each priority from 0, and cannot have {asked}; \
+         leave out partitions"
+    )]
+    PriorityPartitions {
+        /// The topic's highest priority.
+        max_priority: u8,
+        /// The requested count.
+        asked: u64,
+    },
+    /// A topic with priorities would get an exclusive group.
+    #[error("a topic with max_priority cannot have an exclusive group; use a shared one")]
+    PriorityExclusive,
     /// A dead-letter topic's partition count would differ from its source's.
     #[error("the partition count of a dead-letter topic follows its source topic; nothing was changed")]
     DeadLetterPartitions,

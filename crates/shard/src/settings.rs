@@ -22,7 +22,7 @@ macro_rules! settings {
         }
 
         impl Setting {
-            /// Every key that a request may specify. The last is [`Self::Preset`].
+            /// Every key that a request may specify. Those from [`Self::Preset`] on are never inherited.
             const KEYS: &'static [Self] = &[$(Self::$variant,)+];
 
             /// Every setting that is resolved, topic keys first.
@@ -124,6 +124,9 @@ settings! {
         "Limit on the group's leased messages, across all consumers and partitions; 0 = no limit.";
     Preset = 64, "preset", Topic, Range::Words("standard", "simple"), 0,
         "The values of the settings that nobody sets. Fixed at creation.";
+    MaxPriority = 65, "max_priority", Topic, Range::Between(0, 255), 0,
+        "The highest [priority](../guides/priorities.md); 0 = none. The topic has one partition for each priority. \
+         Fixed at creation, and never a cluster default.";
 }
 
 /// In a patch, unsets a setting. It lies outside every range, and needs apply version 3.
@@ -371,7 +374,7 @@ impl Setting {
     /// Whether it is fixed when the topic or group is created.
     #[must_use]
     pub const fn is_fixed(self) -> bool {
-        matches!(self, Self::Type | Self::Preset)
+        matches!(self, Self::Type | Self::Preset | Self::MaxPriority)
     }
 
     /// Whether a stored number is a value of this setting. A topic with a profile may have a retention below the usual range.

@@ -1,6 +1,6 @@
 //! Newtypes for MortarMQ's positions, identifiers and quantities, and their text forms.
 //!
-//! This is the lowest crate: it depends on no other and holds no logic. A plain `u64` could be a sequence, a delivery id or a
+//! This is the lowest crate: it depends on no other. A plain `u64` could be a sequence, a delivery id or a
 //! time; these types let the compiler catch a mix-up. Read [`position`] first (ordering), then [`identity`] (ids), [`time`] and
 //! [`cause`] (why a delivery ended or a message was dropped). `mutants` lists the bugs for mutation testing.
 
@@ -10,6 +10,7 @@ pub mod cause;
 pub mod identity;
 pub mod mutants;
 pub mod position;
+pub mod priority;
 pub mod time;
 
 pub use cause::{Cause, DropReason};

@@ -51,6 +51,8 @@ mutants! {
     CauseAlwaysExpired = "cause-always-expired";
     /// A group's read-ahead is kept when an operator rewinds the group (P8).
     ReadAheadKept = "read-ahead-kept";
+    /// A low priority passes a higher one whose index entries are not cached.
+    UncachedPriorityPassed = "uncached-priority-passed";
     /// A new journal file is used before its directory is synced (failure rule 5).
     DirectoryNotSynced = "directory-not-synced";
     /// A message dropped because of its age is not counted as dropped (P9).

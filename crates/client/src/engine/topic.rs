@@ -1,9 +1,9 @@
 //! A producer's or subscription's reference to a topic: by name, pinned to one incarnation, with a handle per connection.
 
-use mortarmq_types::{Position, TopicIncarnation};
-use mortarmq_wire::{ErrorCode, Op, Outcome};
+use mortarmq_types::TopicIncarnation;
+use mortarmq_wire::Outcome;
 
-use crate::errors::{ClientError, ServerError};
+use crate::errors::ClientError;
 
 #[derive(Debug)]
 pub(crate) struct TopicUse {
@@ -52,17 +52,10 @@ impl TopicUse {
                 self.handle = Some(handle);
                 Ok(())
             }
-            (None, None) => Err(self.unknown()),
+            (None, None) => Err(ClientError::unknown_topic(&self.name)),
             (Some(_), _) | (None, Some(_)) => {
                 Err(ClientError::TopicGone { topic: self.name.clone(), outcome: Outcome::Refused })
             }
         }
-    }
-
-    /// Builds the `UNKNOWN_TOPIC` error locally, because METADATA omits missing topics instead of failing.
-    fn unknown(&self) -> ClientError {
-        let message = format!("topic \"{0}\" does not exist; create it: mortarmq topics create {0}", self.name);
-        let code = ErrorCode::UnknownTopic.number();
-        Box::new(ServerError::from_code(code, Op::Metadata, message, Position::default())).into()
     }
 }

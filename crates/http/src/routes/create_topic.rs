@@ -21,6 +21,7 @@ documented_body!(
         .required("name")
         .property("default_group", default_group_schema())
         .property("preset", setting_schema(Setting::Preset).default(Some("simple".into())))
+        .property("max_priority", setting_schema(Setting::MaxPriority))
         .property("visibility_timeout_ms", integer(LEASE_MAX_MS, "The `lease_ms` of the group `default`; 0 for 30 s."))
         .property(
             "parent",

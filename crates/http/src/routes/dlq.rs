@@ -53,9 +53,10 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
     else {
         return Err(Refusal::other_answer());
     };
+    let has_priorities = node.queue().catalog().has_priorities(&view.topic);
     let letters = view.dead_letters.iter().map(|letter| DeadLetter {
         info: letter.info.clone(),
-        message: Message::exact(&view.topic, &letter.message, encoding, preview),
+        message: Message::exact(&view.topic, &letter.message, encoding, preview).with_priority(has_priorities),
     });
 
     let catalog = node.queue().catalog();

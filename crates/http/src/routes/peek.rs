@@ -55,9 +55,10 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
         jobs = found;
     }
 
+    let has_priorities = node.queue().catalog().has_priorities(&view.topic);
     let messages = view.messages.iter().map(|message| {
         let job = usize::try_from(message.sequence - start).ok().and_then(|index| jobs.get(index));
-        Message::exact(&view.topic, message, encoding, preview).with_job(job)
+        Message::exact(&view.topic, message, encoding, preview).with_priority(has_priorities).with_job(job)
     });
     mark.json(&Peeked { messages: within_limit(messages)? })
 }

@@ -247,6 +247,7 @@ impl FakeNode {
 
 fn summary(name: &str) -> TopicSummary {
     TopicSummary {
+        max_priority: None,
         name: name.to_owned(),
         id: "00000000000000a1".to_owned(),
         partitions: 2,

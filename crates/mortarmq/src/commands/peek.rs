@@ -14,7 +14,8 @@ use crate::output::{Cell, MessageArgs, MessageRow, Messages};
 
 /// Read stored messages without consuming them
 ///
-/// Columns: partition, sequence, key, value.
+/// Columns: partition, sequence, key, value. In a topic with priorities, the highest comes first, and a terminal and --json also
+/// show the column `priority`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq peek orders --follow\n  mortarmq peek orders --tail 10 --raw")]
 pub(crate) struct Args {
@@ -44,7 +45,9 @@ pub(crate) struct Args {
 /// Prints the messages, partition by partition; with `--follow` in the order in which they are found.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
-    let mut output = Messages::new(&["partition", "sequence", "key", "value", "headers"], args.output);
+    let has_priorities = describe(&admin, &args.topic)?.summary.max_priority.is_some();
+    let mut output =
+        Messages::new(&["priority", "partition", "sequence", "key", "value", "headers"], args.output, has_priorities);
     let mut next = args.tail.map(|count| tails(&admin, &args.topic, count)).transpose()?.unwrap_or_default();
     let mut left = args.count.unwrap_or(u64::MAX);
     loop {
@@ -70,7 +73,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 
 /// The first sequence of the last `count` messages of each partition.
 fn tails(admin: &Admin, topic: &str, count: u64) -> Result<BTreeMap<u16, u64>, Failure> {
-    let topic: TopicView = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic], query: &[] })?;
+    let topic = describe(admin, topic)?;
     Ok(topic.partition_stats.iter().map(|stats| (stats.index, stats.last_seq.saturating_sub(count) + 1)).collect())
 }
 
@@ -80,8 +83,13 @@ pub(crate) fn partitions(admin: &Admin, topic: &str, only: Option<u16>) -> Resul
     if let Some(partition) = only {
         return Ok(vec![partition]);
     }
-    let topic: TopicView = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic], query: &[] })?;
-    Ok((0..topic.summary.partitions).collect())
+    let topic = describe(admin, topic)?;
+    let all = 0..topic.summary.partitions;
+    Ok(if topic.summary.max_priority.is_some() { all.rev().collect() } else { all.collect() })
+}
+
+fn describe(admin: &Admin, topic: &str) -> Result<TopicView, Failure> {
+    admin.get_of_topic(topic, Route { path: &["v1", "topics", topic], query: &[] })
 }
 
 /// Fetches the next messages of a partition; none at its end.

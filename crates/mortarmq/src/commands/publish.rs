@@ -5,7 +5,7 @@ mod source;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mortarmq_client::{Client, Message, Producer, ProducerOptions, Receipt};
+use mortarmq_client::{Client, ErrorCode, Message, Producer, ProducerOptions, Receipt};
 use mortarmq_text::units;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
@@ -50,6 +50,9 @@ pub(crate) struct Args {
     /// Publish to this partition, whatever the key
     #[arg(long, short, value_name = "N")]
     partition: Option<u16>,
+    /// Priority from 0 to 255, capped at the topic's max_priority; higher ones are delivered first
+    #[arg(long, value_name = "N")]
+    priority: Option<u8>,
     /// Number of messages to publish
     #[arg(long, short = 'n', value_name = "N", default_value_t = 1)]
     count: u64,
@@ -110,8 +113,19 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
     let client = patiently(args.timeout, args.server.connect()).await??;
     let options = ProducerOptions { max_outstanding: MAX_OUTSTANDING, partition: args.partition, producer_id: None };
-    let producer = match patiently(args.timeout, client.producer(&args.topic, options)).await? {
+    let opened = match args.priority {
+        Some(priority) => patiently(args.timeout, client.priority_producer(&args.topic, priority, options)).await?,
+        None => patiently(args.timeout, client.producer(&args.topic, options)).await?,
+    };
+    let producer = match opened {
         Ok(producer) => producer,
+        Err(ref error)
+            if let Some(refusal) = error.server()
+                && error.code() == Some(ErrorCode::UnknownPartition) =>
+        {
+            let remedy = format!("see the topic's max_priority: mortarmq topics describe {}", args.topic);
+            return Err(Failure::refused(format!("{} (nothing was sent)", refusal.message), remedy));
+        }
         Err(error) => return Err(session::failure_of_topic(&client, &args.topic, &error).await),
     };
     let (receipts, in_flight) = mpsc::channel(MAX_OUTSTANDING);

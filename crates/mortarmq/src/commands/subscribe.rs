@@ -18,7 +18,8 @@ use crate::settings::{self, Setting};
 ///
 /// By default, a message is acked as soon as it is printed, even if the reader of the pipe never processes it. To ack
 /// only what was processed, use --exec or --pipe. On exit, unsettled messages are released. Columns: partition, sequence,
-/// delivery_id, attempt, cause, key, value.
+/// delivery_id, attempt, cause, key, value. In a topic with priorities, the partition is the priority, and a terminal and --json
+/// also show it under that name.
 ///
 /// With --exec, CMD gets the value on stdin, and MORTARMQ_TOPIC, MORTARMQ_PARTITION, MORTARMQ_SEQUENCE, MORTARMQ_KEY
 /// (empty if it has a zero byte), MORTARMQ_KEY_BASE64, MORTARMQ_HEADERS (JSON), MORTARMQ_ATTEMPT and MORTARMQ_CAUSE in its
@@ -96,15 +97,15 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         let mut stop = Stop::new()?;
         tokio::select! {
             connected = subscribe(args, group) => {
-                let (client, consumer) = connected?;
-                consume(args, &client, consumer, &mut stop).await
+                let (client, consumer, output) = connected?;
+                consume(args, &client, consumer, output, &mut stop).await
             }
             () = stop.wanted() => Ok(()),
         }
     })
 }
 
-async fn subscribe(args: &Args, group: &str) -> Result<(Client, Consumer), Failure> {
+async fn subscribe(args: &Args, group: &str) -> Result<(Client, Consumer, Messages), Failure> {
     let client = session::patiently(args.timeout, args.server.connect()).await??;
     let options = ConsumerOptions {
         credit_messages: args.window(),
@@ -113,14 +114,24 @@ async fn subscribe(args: &Args, group: &str) -> Result<(Client, Consumer), Failu
         ..ConsumerOptions::default()
     };
     let options = if args.exclusive { options.exclusive() } else { options };
-    match session::patiently(args.timeout, client.consumer(&args.topic, group, options)).await? {
-        Ok(consumer) => Ok((client, consumer)),
+
+    let joining = async {
+        let output = Messages::new(COLUMNS, args.output, client.max_priority(&args.topic).await? != 0);
+        client.consumer(&args.topic, group, options).await.map(|consumer| (consumer, output))
+    };
+    match session::patiently(args.timeout, joining).await? {
+        Ok((consumer, output)) => Ok((client, consumer, output)),
         Err(error) => Err(session::failure_of_topic(&client, &args.topic, &error).await),
     }
 }
 
-async fn consume(args: &Args, client: &Client, mut consumer: Consumer, stop: &mut Stop) -> Result<(), Failure> {
-    let mut output = Messages::new(COLUMNS, args.output);
+async fn consume(
+    args: &Args,
+    client: &Client,
+    mut consumer: Consumer,
+    mut output: Messages,
+    stop: &mut Stop,
+) -> Result<(), Failure> {
     let result = match (&args.exec, &args.pipe) {
         (Some(command), _) => exec::consume(args, command, &consumer, &mut output, stop).await,
         (None, Some(command)) => pipe::consume(args, command, &consumer, &mut output, stop).await,
@@ -187,7 +198,8 @@ fn row(delivery: &Delivery) -> MessageRow {
     MessageRow { cells, value: delivery.value.clone(), headers: delivery.headers.clone() }
 }
 
-const COLUMNS: &[&str] = &["partition", "sequence", "delivery_id", "attempt", "cause", "key", "value", "headers"];
+const COLUMNS: &[&str] =
+    &["priority", "partition", "sequence", "delivery_id", "attempt", "cause", "key", "value", "headers"];
 /// A group's default `credit_count`.
 const GROUP_WINDOW: u16 = 256;
 /// The highest credit that the protocol allows.

@@ -124,7 +124,9 @@ fn compare(args: &FileArgs, admin: &Admin) -> Result<Comparison, Failure> {
     let wanted = Topology::parse(&text).map_err(invalid)?;
     let defaults = fetch::defaults(admin)?;
     wanted
-        .check_keys(&defaults.keys().cloned().chain(["partitions".to_owned()]).collect::<Vec<_>>())
+        .check_keys(
+            &defaults.keys().cloned().chain(["partitions", "max_priority"].map(str::to_owned)).collect::<Vec<_>>(),
+        )
         .map_err(invalid)?;
 
     let mut found = fetch::topology(admin)?;

@@ -22,7 +22,7 @@ pub(crate) struct MessageArgs {
 
 /// The printable parts of a message.
 pub(crate) struct MessageRow {
-    /// The cells before the value.
+    /// The cells from the partition up to the value.
     pub(crate) cells: Vec<Cell>,
     pub(crate) value: Bytes,
     pub(crate) headers: Vec<(Bytes, Bytes)>,
@@ -40,13 +40,16 @@ pub(crate) struct Messages {
     /// `None` if only values are printed.
     rows: Option<Rows>,
     columns: usize,
+    shows_priority: bool,
 }
 
 impl Messages {
-    /// `columns` ends with `value` and `headers`.
-    pub(crate) fn new(columns: &'static [&'static str], args: MessageArgs) -> Self {
-        let columns = &columns[..columns.len() - usize::from(!args.show_headers)];
-        Self { rows: (!args.raw).then(|| Rows::streamed(columns, args.rows)), columns: columns.len() }
+    /// `columns` starts with `priority` and `partition`, and ends with `value` and `headers`. TSV never has the first, because
+    /// scripts count its columns.
+    pub(crate) fn new(columns: &'static [&'static str], args: MessageArgs, has_priorities: bool) -> Self {
+        let shows_priority = has_priorities && (args.rows.json || std::io::stdout().is_terminal());
+        let columns = &columns[usize::from(!shows_priority)..columns.len() - usize::from(!args.show_headers)];
+        Self { rows: (!args.raw).then(|| Rows::streamed(columns, args.rows)), columns: columns.len(), shows_priority }
     }
 
     /// Prints a message.
@@ -55,7 +58,10 @@ impl Messages {
     /// [`Failure::PipeClosed`] if the reader closed stdout.
     pub(crate) fn push(&mut self, message: MessageRow) -> Result<(), Failure> {
         match &mut self.rows {
-            Some(rows) => rows.push(message.into_cells().take(self.columns).collect()),
+            Some(rows) => {
+                let priority = self.shows_priority.then(|| message.cells[0].clone());
+                rows.push(priority.into_iter().chain(message.into_cells()).take(self.columns).collect())
+            }
             None => write_value(message.value),
         }
     }

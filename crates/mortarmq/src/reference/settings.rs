@@ -11,7 +11,7 @@ The same keys work in `--set KEY=VALUE`, `topics set`, `groups set`, the options
 If the topic or group already exists, DECLARE and SUB compare only the keys that they are given.
 
 Topic and group names match `[A-Za-z0-9._-]{1,200}`, except `.` and `..`. Topic names must differ in more than case.
-A dead-letter topic, `$dlq.TOPIC`, uses the partition count, retention limits and `keep_settled` of its source.
+A dead-letter topic, `$dlq.TOPIC`, uses the partition count, priorities, retention limits and `keep_settled` of its source.
 Neither it nor its group `default` counts toward the limits on partitions and groups.
 
 This page is generated from the code.
@@ -93,7 +93,7 @@ fn every_setting_is_on_the_page_and_nothing_else() {
     let mut page = format!("{HEAD}{}{EXCEPTIONS}", preset_rows());
     for (scope, title) in [(Scope::Topic, "Topic settings"), (Scope::Group, "Group settings")] {
         let _ = write!(page, "\n## {title}\n\n| key | default | values | meaning |\n|---|---|---|---|\n");
-        for setting in Setting::ALL.iter().filter(|setting| setting.scope() == scope) {
+        for setting in Setting::ALL.iter().chain([&Setting::MaxPriority]).filter(|setting| setting.scope() == scope) {
             let (key, takes) = (setting.key(), super::cell(&setting.range().accepted()));
             let _ = writeln!(
                 page,

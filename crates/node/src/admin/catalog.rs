@@ -13,12 +13,14 @@ use crate::api::refusal::failure;
 use crate::node::Node;
 
 impl Node {
-    /// Rejects a preset before its apply version. Version 0.2.0 responds with the same code and quoted key, so that clients need
-    /// only one fallback.
+    /// Rejects a preset or priorities before their apply version. Version 0.2.0 responds with the same code and quoted key, so that
+    /// clients need only one fallback.
     pub(crate) fn check_preset(&self, settings: &SettingsPatch) -> Result<(), Failure> {
-        if settings.get(Setting::Preset).is_some() && !self.shard.state().defaults().has_presets() {
-            let text = "\"preset\" needs apply_version 3; upgrade every node first";
-            return Err(Failure::new(ErrorCode::InvalidTopic, text));
+        for setting in [Setting::MaxPriority, Setting::Preset] {
+            if settings.get(setting).is_some() && !self.shard.state().defaults().has_presets() {
+                let text = format!("{:?} needs apply_version 3; upgrade every node first", setting.key());
+                return Err(Failure::new(ErrorCode::InvalidTopic, text));
+            }
         }
         Ok(())
     }

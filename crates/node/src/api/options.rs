@@ -79,7 +79,7 @@ pub(crate) fn change(settings: &Settings, scope: Scope) -> Result<SettingsPatch,
 }
 
 /// Keys that apply only when a topic or group is created.
-const FIXED: [&str; 3] = ["type", "start", "preset"];
+const FIXED: [&str; 4] = ["type", "start", "preset", "max_priority"];
 
 fn object(text: &str) -> Result<Map<String, Value>, Failure> {
     if text.is_empty() {

@@ -32,6 +32,8 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         | Refusal::DeadLetterGroup
         | Refusal::DeadLetterPartitions
         | Refusal::Fixed { .. }
+        | Refusal::PriorityPartitions { .. }
+        | Refusal::PriorityExclusive
         | Refusal::FewerPartitions { .. } => ErrorCode::InvalidTopic,
         Refusal::Link(_) => ErrorCode::LinkConflict,
         Refusal::NameCase { .. } | Refusal::TopicExists | Refusal::TopicMismatch { .. } => {

@@ -101,6 +101,10 @@ impl Node {
                 batches.push((Partition::from_index(number), batch));
             }
         }
+
+        if state.topics[&topic].has_priorities() {
+            batches.sort_by_key(|(partition, _)| std::cmp::Reverse(*partition));
+        }
         for (partition, batch) in batches {
             self.queue(destination, id, topic, partition, batch, None);
         }

@@ -288,17 +288,20 @@ impl Node {
         };
 
         let mut lagging: Vec<_> = lagging.iter().map(describe).collect();
-        if !lagging.is_empty() {
+        let has_priorities = self.shard.state().topics[&topic].has_priorities();
+        if has_priorities {
+            lagging.reverse();
+        } else if !lagging.is_empty() {
             // Rotate which partition comes first, because the first range gets the most entries.
             let first = usize::try_from(turn % lagging.len() as u64).expect("less than the number of partitions");
             lagging.rotate_left(first);
-            // A pull or receive gets only one range, which must not be spent on a partition that cannot use it.
-            lagging.sort_by_key(|(.., is_blocked)| *is_blocked);
         }
+        // A pull or receive gets only one range, which must not be spent on a partition that cannot use it.
+        lagging.sort_by_key(|(.., is_blocked)| *is_blocked);
 
         let mut ranges = Vec::new();
         for (partition, position, base, is_blocked) in lagging {
-            if ranges.len() >= ranges_max {
+            if ranges.len() >= ranges_max || (has_priorities && most == 0 && !ranges.is_empty()) {
                 break;
             }
             let key = (id, partition);
@@ -319,6 +322,9 @@ impl Node {
             if let Some(range) = self.reads.ranges.range(key, position, entries_max, now) {
                 most = most.saturating_sub(range.facts.len() / stride);
                 ranges.push(range);
+            } else if has_priorities {
+                // No command can pass this partition before its read ends, which wakes the group.
+                break;
             }
         }
         ranges

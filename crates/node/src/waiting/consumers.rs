@@ -1,5 +1,6 @@
 //! The consumers' side of a wait: whether any consumer can take a message that is ready.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use mortarmq_shard::{Path, Setting};
@@ -17,6 +18,8 @@ pub(super) struct Demand<'a> {
     has_leases: bool,
     /// The limit of the whole group that is reached, with its value.
     limit: Option<(WaitReason, Option<u64>)>,
+    /// The priority that the consumers get next, or 0.
+    pub(super) next_priority: OnceCell<usize>,
 }
 
 /// What a message needs of its consumer.
@@ -64,7 +67,16 @@ impl<'a> Demand<'a> {
         }
 
         let most_ready = members.iter().max_by_key(|(_, readiness)| **readiness).map(|(member, _)| *member);
-        Self { diagnosis, id, path, members, most_ready, has_leases, limit: reached_limit(diagnosis, path) }
+        Self {
+            diagnosis,
+            id,
+            path,
+            members,
+            most_ready,
+            has_leases,
+            limit: reached_limit(diagnosis, path),
+            next_priority: OnceCell::new(),
+        }
     }
 
     /// The reason why the group as a whole may lease nothing.

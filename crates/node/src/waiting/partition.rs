@@ -196,7 +196,34 @@ impl<'a> PartitionDiagnosis<'a> {
                 Need::Bytes(ready_bytes.max(self.index_entry(seq).map(|entry| entry.size_bytes)).unwrap_or(0))
             }
         };
-        self.demand.obstacle(self.partition, need)
+        self.higher_priority().or_else(|| self.demand.obstacle(self.partition, need))
+    }
+
+    /// The wait for a higher priority, if one has messages to deliver.
+    fn higher_priority(&self) -> Option<Wait> {
+        let next = *self.demand.next_priority.get_or_init(|| {
+            let max_priority = self.state.topics[&self.state.paths[&self.id].topic].settings.max_priority();
+            let diagnose = |number| Self::new(self.diagnosis, self.demand, self.id, Partition::from_index(number));
+            (1..=usize::from(max_priority)).rfind(|number| diagnose(*number).holds_lower_priorities()).unwrap_or(0)
+        });
+        (next > self.partition.index())
+            .then(|| Wait { limit: Some(next as u64), ..self.wait(WaitReason::Priority, None) })
+    }
+
+    /// Whether a `Deliver` must finish with this partition before it visits a lower one.
+    fn holds_lower_priorities(&self) -> bool {
+        if self.deliveries.is_moving() {
+            return true;
+        }
+
+        let is_leasable = |candidate| match candidate {
+            Candidate::Ready => true,
+            Candidate::Isolated(_) => false,
+            Candidate::Due => self.deliveries.has_room(&self.rules),
+            Candidate::New(_) => self.deliveries.may_offer(&self.rules),
+        };
+        self.deliveries.lease_limit(&self.rules).is_none()
+            && self.candidates(self.next_delayed()).into_iter().any(is_leasable)
     }
 
     /// The limit that keeps the position from passing the next new message.

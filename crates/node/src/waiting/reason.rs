@@ -37,6 +37,8 @@ pub enum WaitReason {
     Moving,
     /// The partition of an exclusive group is between two owners.
     Handover,
+    /// Messages of a higher priority go first.
+    Priority,
     /// A possible poison message needs a consumer to itself.
     Isolation,
     /// The group has no members, leases or waiting receives.
@@ -68,7 +70,7 @@ pub struct Wait {
     pub partition: Partition,
     /// The message that delivery waits for.
     pub seq: Option<Seq>,
-    /// The value of the limit that is reached.
+    /// The value of the limit that is reached, or the priority that goes first.
     pub limit: Option<u64>,
     /// The consumer that delivery waits for.
     pub member: Option<MemberId>,

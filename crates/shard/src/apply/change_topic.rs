@@ -70,6 +70,7 @@ fn check_settings(topic: &Topic, patch: &SettingsPatch) -> Result<(), Refusal> {
             return Err(Refusal::DeadLetterAttempts);
         }
     }
+    topic.settings.check_partitions(patch)?;
     match patch.get(Setting::Partitions) {
         Some(asked) if asked < have => Err(Refusal::FewerPartitions { have, asked }),
         _ => Ok(()),

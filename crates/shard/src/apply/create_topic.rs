@@ -32,6 +32,7 @@ pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, R
         return Ok(Outcome::TopicDeclared { topic: incarnation, partitions: count(topic), existed: true });
     }
     let settings = state.defaults().new_topic(Preset::Standard, &create.settings);
+    settings.check_partitions(&create.settings)?;
     let topic = add(state, create.name, settings)?;
     Ok(Outcome::TopicDeclared { topic, partitions: count(&state.topics[&topic]), existed: false })
 }
@@ -79,7 +80,8 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         dead_letter_topic: None,
         allowed_sources: None,
     };
-    Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { id: state.last_topic, ..Listing::default() });
+    let listing = Listing { id: state.last_topic, max_priority: topic.settings.max_priority(), ..Listing::default() };
+    Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);
     state.names.insert(topic.name.to_ascii_lowercase(), state.last_topic);
     state.topics.insert(state.last_topic, Arc::new(topic));
     state.last_topic

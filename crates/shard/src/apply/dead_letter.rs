@@ -44,7 +44,7 @@ pub(super) fn store(
         None => MessageLocation { topic: source, partition, seq: ended.seq },
     };
     let (target, partition) = match forwards_to {
-        Some(target) => (target, place(&state.topics[&target], partition, ended.key_hash)),
+        Some(target) => (target, place(&state.topics[&source], &state.topics[&target], partition, ended.key_hash)),
         None => (topic_for(state, source), partition),
     };
     let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
@@ -67,8 +67,12 @@ pub(super) fn store(
     if error.is_empty() { told } else { format!("{told}: {error}") }
 }
 
-/// The partition of a forwarded message: that of its key (P8), or else one that follows from its own.
-fn place(target: &Topic, own: Partition, key: KeyHash) -> Partition {
+/// The partition of a forwarded message: that of its priority or its key (P8), or else one that follows from its own.
+fn place(source: &Topic, target: &Topic, own: Partition, key: KeyHash) -> Partition {
+    if let Some(partition) = target.priority_of_copy(source, own) {
+        return partition;
+    }
+
     Partition::from_index(if key.is_some() {
         target.partition_of_key(key)
     } else {
@@ -85,7 +89,11 @@ fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
     }
     let partitions = topic.partitions.len();
     // Dead letters are never dead-lettered again, so the topic's groups have no attempt limit.
-    let values = vec![(Setting::Partitions, partitions as u64), (Setting::MaxAttempts, 0)];
+    let values = vec![
+        (Setting::Partitions, partitions as u64),
+        (Setting::MaxAttempts, 0),
+        (Setting::MaxPriority, topic.settings.get(Setting::MaxPriority)),
+    ];
     let settings = state.defaults().new_topic(Preset::Standard, &SettingsPatch { values });
     // The group lasts as long as its topic, regardless of the cluster's default for idle expiry.
     let stays = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 0)] };

@@ -1,4 +1,4 @@
-//! `Deliver`: leases a group's next messages to a consumer, visiting the partitions round-robin.
+//! `Deliver`: leases a group's next messages to a consumer, visiting the partitions round-robin, or from the highest priority down.
 
 use super::delayed;
 use super::isolation::{self, Share};
@@ -48,15 +48,25 @@ pub(super) fn lease_next(
     budget.messages = budget.messages.min(u32::try_from(allowance).unwrap_or(u32::MAX));
 
     let path = &state.paths[&deliver.path];
-    let partitions = state.topics[&path.topic].partitions.len();
+    let topic = &state.topics[&path.topic];
+    let partitions = topic.partitions.len();
     let pinned = deliver.grant.as_take().and_then(|take| take.partition);
     let candidates = match pinned {
         Some(partition) => std::iter::once(partition.index()).collect(),
-        None => path.partitions_to_visit(&state.topics[&path.topic], deliver.member),
+        None => path.partitions_to_visit(topic, deliver.member),
     };
+
+    let is_by_priority = topic.has_priorities() && pinned.is_none();
+    let numbers: &mut dyn Iterator<Item = usize> = if is_by_priority {
+        let lowest = if budget.is_isolated { state.lowest_isolating(path) } else { 0 };
+        &mut candidates.descending().take_while(move |number| *number >= lowest)
+    } else {
+        &mut candidates.rotated(path.cursor_of(deliver.member))
+    };
+
     let (granted_at, mut count) = (state.position(), 0);
-    for number in candidates.rotated(path.cursor_of(deliver.member)) {
-        if budget.is_spent() {
+    for number in numbers {
+        if budget.is_spent() || (is_by_priority && budget.has_stopped_early) {
             break;
         }
         let LeaseOutcome { leased, dropped, .. } = lease(state, deliver, number, &mut budget);
@@ -101,6 +111,8 @@ pub(super) struct Budget {
     is_isolated: bool,
     /// The size of the smallest message that was next in its partition and did not fit.
     too_large: Option<u32>,
+    /// Whether the last partition may have more to lease, and only lacked index entries, steps or bytes.
+    has_stopped_early: bool,
 }
 
 impl Budget {
@@ -122,7 +134,15 @@ impl Budget {
         let mut bytes = bytes.min(DELIVER_MAX_BYTES);
         mutant!(ConfigInApply, bytes = bytes.min(mutants::leaked_config()));
 
-        Self { messages, bytes, steps: STEPS_MAX, empty_window, is_isolated: false, too_large: None }
+        Self {
+            messages,
+            bytes,
+            steps: STEPS_MAX,
+            empty_window,
+            is_isolated: false,
+            too_large: None,
+            has_stopped_early: false,
+        }
     }
 
     /// Restricts the command to one isolated message.
@@ -168,6 +188,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     let range = deliver.range.as_ref().filter(|range| range.partition == id);
     let facts = IndexView { range, window: &partition.facts, schedule: &partition.schedule };
     if !path.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
+        budget.has_stopped_early = path.partitions[number].is_moving();
         return LeaseOutcome::default();
     }
     let request = LeaseRequest {
@@ -190,6 +211,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     let path_partition = path.partitions.make(number);
     let before = (path_partition.position(), path_partition.due_position());
     let stop = path_partition.lease(&request, &rules, &facts, &mut state.last_delivery, &mut handed);
+    budget.has_stopped_early = is_early(stop);
     if let LeaseStop::TooLarge { size_bytes } = stop {
         budget.too_large = Some(budget.too_large.map_or(size_bytes, |other| other.min(size_bytes)));
     }
@@ -204,6 +226,20 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     }
     state.retime(deliver.path, id);
     handed
+}
+
+/// Whether a lower priority must wait after this stop. A partition at one of its limits is passed, or one retry could stop all.
+fn is_early(stop: LeaseStop) -> bool {
+    match stop {
+        LeaseStop::FactsMissing { .. } => {
+            mutant!(UncachedPriorityPassed, return false);
+            true
+        }
+        LeaseStop::StepsSpent | LeaseStop::TooLarge { .. } | LeaseStop::LimitReached => true,
+        LeaseStop::NothingReady | LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull | LeaseStop::InFlightFull => {
+            false
+        }
+    }
 }
 
 fn visibility(grant: Grant, state: &State) -> Option<Visibility> {

@@ -77,13 +77,19 @@ fn copy_run(
     }
     let from = MessageLocation { topic: link.parent, partition: Partition::from_index(number), seq: position };
     let same_index = (state.topics[&child].partitions.len() == parent.partitions.len()).then_some(number);
+    let priority = state.topics[&child].priority_of_copy(parent, from.partition).map(Partition::index);
     let source = Arc::clone(&parent.partitions[number]);
     let index = IndexView { range, window: &source.facts, schedule: &source.schedule };
     let (mut copies, mut seq) = (Vec::new(), position);
     while seq < due_below && !progress.is_spent() {
         let Some(fact) = index.fact(seq) else { break };
         let due = index.due_of(seq).filter(|due| *due > now);
-        let Some(copy) = store(state, child, same_index, fact, due) else {
+        let fixed = match priority {
+            None if fact.key_hash == KeyHash::NONE => same_index,
+            None => Some(state.topics[&child].partition_of_key(fact.key_hash)),
+            Some(_) => priority,
+        };
+        let Some(copy) = store(state, child, fixed, fact, due) else {
             progress.is_blocked = true;
             break;
         };
@@ -96,17 +102,16 @@ fn copy_run(
     (!copies.is_empty()).then_some(FeedEffect { from, child, commit_index: state.commit_index, copies })
 }
 
-/// Stores one copy: by its key, else in the partition with the original's index, else round-robin. Returns `None`, and stores
-/// nothing, if the message is delayed until `due` and the child cannot schedule it.
+/// Stores one copy: in the partition `fixed`, else round-robin. Returns `None`, and stores nothing, if the message
+/// is delayed until `due` and the child cannot schedule it.
 fn store(
     state: &mut State,
     child: TopicIncarnation,
-    same_index: Option<usize>,
+    fixed: Option<usize>,
     fact: MessageMeta,
     due: Option<ClusterTime>,
 ) -> Option<PlacedCopy> {
     let topic = &state.topics[&child];
-    let fixed = if fact.key_hash == KeyHash::NONE { same_index } else { Some(topic.partition_of_key(fact.key_hash)) };
     let number = fixed.unwrap_or_else(|| (topic.round_robin as usize + 1) % topic.partitions.len());
     if due.is_some() {
         let is_full = topic.partitions[number].schedule.len() as u64 >= state.defaults().max_delayed_per_partition;

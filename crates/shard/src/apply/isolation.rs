@@ -34,9 +34,10 @@ pub(super) enum Share {
 /// Decides which messages the member may receive, and updates the reservation.
 pub(super) fn share(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Share {
     let (now, has_room) = (state.now().lease, state.has_room());
+    let lowest = state.lowest_isolating(&state.paths[&deliver.path]);
     let path = state.path_mut(deliver.path).expect("looked up by the caller");
     let before = path.reserved.map(|reserved| reserved.member);
-    let (share, reserved) = decide(path, deliver.member, now, has_room);
+    let (share, reserved) = decide(path, deliver.member, now, has_room, lowest);
     path.reserved = reserved;
     if reserved.map(|reserved| reserved.member) != before {
         // The previously reserved member may be able to receive messages again.
@@ -45,13 +46,16 @@ pub(super) fn share(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
     share
 }
 
-fn decide(path: &Path, asking: MemberId, now: LeaseTime, has_room: bool) -> (Share, Option<Reserved>) {
+fn decide(path: &Path, asking: MemberId, now: LeaseTime, has_room: bool, lowest: usize) -> (Share, Option<Reserved>) {
     let of = |member: MemberId| if member == asking { Share::Nothing } else { Share::Others };
     if let Some(alone) = path.alone_with() {
         return (of(alone), None);
     }
     let rules = path.settings.rules();
-    let mut isolating = path.partitions.isolating().filter(|(_, partition)| partition.has_alone(&rules, has_room));
+    let mut isolating = path
+        .partitions
+        .isolating()
+        .filter(|(number, partition)| *number >= lowest && partition.has_alone(&rules, has_room));
     let owners: Option<BTreeSet<MemberId>> = match &path.assignment {
         Some(assignment) => Some(isolating.filter_map(|(number, _)| assignment.receiver(number)).collect()),
         None if isolating.next().is_some() => None,

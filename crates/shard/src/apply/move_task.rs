@@ -165,7 +165,8 @@ fn move_one(
     if let Some(at) = own.head_of_key(message.key_hash).filter(|head| *head < seq) {
         return Step::Blocked { at };
     }
-    let stored = match publish::apply(state, as_publish(message), effects) {
+    let priority = state.topics.get(&to).and_then(|target| target.priority_of_copy(&state.topics[&source], partition));
+    let stored = match publish::apply(state, as_publish(message, priority), effects) {
         Outcome::Published(stored) => stored,
         Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveFault::DestinationGone),
         _ => return Step::Failed(MoveFault::Rejected),
@@ -188,7 +189,10 @@ fn move_one(
 }
 
 /// The destination's size limit does not apply, because the message was already accepted. A schema does: it rejects the copy.
-fn as_publish(MovedMessage { to, key_hash, payload_bytes, record, .. }: MovedMessage) -> Publish {
+fn as_publish(
+    MovedMessage { to, key_hash, payload_bytes, record, .. }: MovedMessage,
+    partition: Option<Partition>,
+) -> Publish {
     let record = PublishRecord {
         producer_seq: ProducerSeq::ZERO,
         key_hash,
@@ -198,7 +202,7 @@ fn as_publish(MovedMessage { to, key_hash, payload_bytes, record, .. }: MovedMes
         times: Times::default(),
         idempotency_key: None,
         alternate_key: None,
-        partition: None,
+        partition,
         schema_version: 0,
         record,
     };

@@ -101,11 +101,14 @@ impl Topic {
         expected
     }
 
-    /// Chooses the partition: the requested one, else by key, else by idempotency key, else round-robin.
+    /// Chooses the partition: the requested one, else priority 0, else by key, else by idempotency key, else round-robin.
     fn place(&self, requested: Partition, record: &PublishRecord, round_robin: &mut u64) -> Partition {
         let requested = record.partition.unwrap_or(requested);
         if requested != Partition::ANY {
             return requested;
+        }
+        if self.has_priorities() {
+            return Partition::ZERO;
         }
         let partitions = self.partitions.len() as u64;
         let number = match record.idempotency_key {

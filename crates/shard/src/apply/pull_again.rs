@@ -16,6 +16,7 @@ use mortarmq_types::{Partition, Position};
 pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effects: &mut Vec<Effect>) -> Outcome {
     let path = &state.paths[&deliver.path];
     let (mut steps, mut count) = (STEPS_MAX, 0);
+    let first_effect = effects.len();
     for (number, partition) in path.partitions.made() {
         let mut leases = Vec::new();
         for (seq, entry) in partition.held_by(deliver.member).rev() {
@@ -43,6 +44,10 @@ pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effe
             granted_at,
             leases,
         }));
+    }
+
+    if state.topics[&path.topic].has_priorities() {
+        effects[first_effect..].reverse();
     }
     Outcome::Delivered { count, too_large: None }
 }

@@ -21,15 +21,22 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
     }
     let mut link_partitions = None;
     if let Some(link) = link {
-        let partitions = attach::check_parent(state, link)?.partitions.len();
+        let parent = attach::check_parent(state, link)?;
+        let partitions = parent.partitions.len();
         attach::check_schemas(state, link, u32::from(schema.is_some()))?;
-        if settings.get(Setting::Partitions).is_none() {
+        if settings.get(Setting::Partitions).is_none() && settings.get(Setting::MaxPriority).unwrap_or(0) == 0 {
             settings.add(Setting::Partitions, partitions as u64);
+            settings.add(Setting::MaxPriority, parent.settings.get(Setting::MaxPriority));
         }
         link_partitions = Some(partitions);
     }
     copy_to_queue(state, &settings, &mut queue);
-    let settings = state.defaults().new_topic(Preset::Simple, &settings);
+
+    let given = settings;
+    let settings = state.defaults().new_topic(Preset::Simple, &given);
+    settings.check_partitions(&given)?;
+    settings.check_group_type(&queue)?;
+
     let queues = usize::from(!omits_queue);
     let groups = queues + usize::from(link.is_some());
     create_group::check_room(state, groups, queues * settings.partitions() + link_partitions.unwrap_or(0))?;

@@ -91,7 +91,8 @@ fn first_granted(path: &Path, holder: MemberId) -> Option<Position> {
 fn has_isolated(state: &State, id: PathId, take: Take) -> bool {
     let path = &state.paths[&id];
     let (rules, has_room) = (path.settings.rules(), state.has_room());
-    let is_wanted = |number: usize| take.partition.is_none_or(|partition| partition.index() == number);
+    let lowest = state.lowest_isolating(path);
+    let is_wanted = |number: usize| take.partition.map_or(number >= lowest, |partition| partition.index() == number);
     path.partitions.isolating().any(|(number, partition)| is_wanted(number) && partition.has_alone(&rules, has_room))
 }
 

@@ -38,7 +38,13 @@ impl Defaults {
         let mut blank = TopicSettings::BUILD;
         blank.0.set(Setting::Preset, patch.get(Setting::Preset).unwrap_or(preset as u64), Source::Stored);
         let values = Setting::ALL.iter().map(|setting| (*setting, patch.get(*setting).unwrap_or(UNSET))).collect();
-        self.changed_topic(&blank, &SettingsPatch { values })
+        let mut settings = self.changed_topic(&blank, &SettingsPatch { values });
+
+        if let Some(max_priority @ 1..) = patch.get(Setting::MaxPriority) {
+            settings.0.set(Setting::MaxPriority, max_priority, Source::Topic);
+            settings.0.set(Setting::Partitions, max_priority + 1, Source::Topic);
+        }
+        settings
     }
 
     /// The settings of a topic after a change.

@@ -84,6 +84,12 @@ impl TopicSettings {
         self.source(Setting::RetentionMs) == Source::Preset
     }
 
+    /// The highest priority; 0 for a topic without priorities.
+    #[must_use]
+    pub fn max_priority(&self) -> u8 {
+        u8::try_from(self.get(Setting::MaxPriority)).expect("the setting's range ends at 255")
+    }
+
     pub(crate) fn partitions(&self) -> usize {
         usize::try_from(self.get(Setting::Partitions)).expect("at most 1024 partitions")
     }

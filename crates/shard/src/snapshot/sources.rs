@@ -5,7 +5,7 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | defaults | 22 | the list of the cluster defaults | an explicit value taken for an unset one |
-//! | topics | n × (1 + 22) | preset and list, by ascending incarnation | as above |
+//! | topics | n × (1 + 22) | flags (bit 0: the preset, bit 1: the partitions are priorities) and list, by ascending incarnation | as above |
 //! | paths | n × 22 | lists, by ascending id | a group that disagrees with its topic |
 
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::section::Body;
 use super::{SnapshotError, StateSnapshot};
+use crate::catalog::Listing;
 use crate::settings::{Setting, SettingsPatch, Source, Values};
 use crate::state::State;
 
@@ -22,7 +23,8 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         put_list(out, &defaults.settings.0);
     }
     for topic in snapshot.topics.values() {
-        out.put_u8(u8::from(topic.settings.get(Setting::Preset) != 0));
+        let priorities = if topic.has_priorities() { FLAG_PRIORITIES } else { 0 };
+        out.put_u8(u8::from(topic.settings.get(Setting::Preset) != 0) | priorities);
         put_list(out, &topic.settings.0);
     }
     for (_, group) in &snapshot.paths {
@@ -37,7 +39,8 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
     }
 
     for topic in state.topics.values_mut() {
-        let preset = u64::from(body.u8()?);
+        let flags = body.u8()?;
+        let preset = u64::from(flags & !FLAG_PRIORITIES);
         if !Setting::Preset.accepts(preset) {
             return Err(body.wrong("preset", preset));
         }
@@ -45,6 +48,17 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
         let values = &mut Arc::make_mut(topic).settings.0;
         values.set(Setting::Preset, preset, Source::Stored);
         take_list(body, values, &SOURCES[..Source::Group as usize])?;
+
+        if flags & FLAG_PRIORITIES != 0 {
+            let partitions = values.get(Setting::Partitions);
+            let Ok(max_priority @ 1..) = u8::try_from(partitions - 1) else {
+                return Err(body.wrong("priorities", partitions));
+            };
+            values.set(Setting::MaxPriority, max_priority.into(), Source::Topic);
+
+            let listing = Listing::clone(state.catalog.topic(&topic.name).expect("listed when it was read"));
+            Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { max_priority, ..listing });
+        }
     }
 
     for id in state.paths.keys().copied().collect::<Vec<_>>() {
@@ -75,4 +89,5 @@ fn take_list(body: &mut Body, values: &mut Values, allowed: &[Source]) -> Result
     Ok(())
 }
 
+const FLAG_PRIORITIES: u8 = 2;
 const SOURCES: [Source; 5] = [Source::Stored, Source::Preset, Source::Cluster, Source::Topic, Source::Group];

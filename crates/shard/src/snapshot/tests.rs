@@ -74,10 +74,8 @@ fn with_a_catalog() -> Shard {
     topic_of(&mut state.topics, TOPIC).expect("orders").schema_version = 2;
     let catalog = Arc::make_mut(&mut state.catalog);
     let schemas = vec!["true".into(), "{}".into()];
-    catalog.list(
-        "Orders".to_owned(),
-        Listing { id: TOPIC, owner: Some("ada".to_owned()), schemas, profile: Default::default() },
-    );
+    catalog
+        .list("Orders".to_owned(), Listing { id: TOPIC, owner: Some("ada".to_owned()), schemas, ..Listing::default() });
     let (created_at, updated_at) = (WallTime::new(5), WallTime::new(6));
     let user = StoredUser { hash: "hash".to_owned(), grants: "[]".to_owned(), created_at, updated_at };
     catalog.set_user("ada".to_owned(), Some(user.clone()));
@@ -342,8 +340,7 @@ fn p4_p11_a_link_that_contradicts_its_topics_is_rejected() {
         }
     };
     let other_schemas = |state: &mut State| {
-        let listing =
-            Listing { id: TOPIC.next(), owner: None, schemas: vec!["true".into()], profile: Default::default() };
+        let listing = Listing { id: TOPIC.next(), owner: None, schemas: vec!["true".into()], ..Listing::default() };
         Arc::make_mut(&mut state.catalog).list("now".to_owned(), listing);
     };
     assert_eq!(rejected(other_schemas), "child");

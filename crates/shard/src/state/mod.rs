@@ -34,6 +34,7 @@ pub(crate) mod path;
 pub mod path_partitions;
 pub mod paths;
 pub(crate) mod pins;
+mod priority;
 pub mod queues;
 pub mod timers;
 

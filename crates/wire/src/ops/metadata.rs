@@ -97,11 +97,25 @@ impl<'a> MetadataOk<'a> {
     /// # Errors
     /// Fails if a field is missing, a state is unknown, or a name or address is not UTF-8.
     pub fn decode(result: &'a [u8]) -> Result<Self, DecodeError> {
+        Self::read(&mut Reader::new(result))
+    }
+
+    /// As [`Self::decode`], with the incarnations of the topics whose partitions are priorities.
+    ///
+    /// # Errors
+    /// As [`Self::decode`].
+    pub fn decode_with_priorities(result: &'a [u8]) -> Result<(Self, List<'a, u64>), DecodeError> {
         let mut reader = Reader::new(result);
+        let ok = Self::read(&mut reader)?;
+        let count = if reader.rest().is_empty() { 0 } else { reader.u16("priority topic count")? };
+        Ok((ok, List::read(&mut reader, count.into())?))
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let node_count = usize::from(reader.u16("node count")?);
-        let nodes = List::read(&mut reader, node_count)?;
+        let nodes = List::read(reader, node_count)?;
         let topic_count = usize::from(reader.u16("topic count")?);
-        let topics = List::read(&mut reader, topic_count)?;
+        let topics = List::read(reader, topic_count)?;
         Ok(Self { nodes, topics, position: reader.position()? })
     }
 
@@ -110,10 +124,21 @@ impl<'a> MetadataOk<'a> {
     /// # Errors
     /// Fails if there are more than 65535 nodes or topics, or the frame is too large; `out` is unchanged.
     pub fn encode(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
+        self.encode_with_priorities(&[], out)
+    }
+
+    /// As [`Self::encode`], with the incarnations of the topics whose partitions are priorities.
+    ///
+    /// # Errors
+    /// As [`Self::encode`].
+    pub fn encode_with_priorities(&self, incarnations: &[u64], out: &mut BytesMut) -> Result<(), EncodeError> {
         let mut writer = FrameWriter::ok(out, Op::Metadata);
         writer.list16("node count", &self.nodes);
         writer.list16("topic count", &self.topics);
         writer.position(self.position);
+        if !incarnations.is_empty() {
+            writer.list16("priority topic count", &List::from(incarnations));
+        }
         writer.finish()
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::options::{ProduceOptions, check_idempotency_key, stored_headers};
+use super::options::{ProduceOptions, check_idempotency_key, parse_priority, stored_headers};
 use super::with_position;
 use crate::body::{BATCH_BYTES, Bounded, Fields, MESSAGE_BYTES, RawBody, SMALL_BYTES};
 use crate::coding::Compression;
@@ -47,6 +47,10 @@ pub(super) struct BatchMessage<'a> {
     #[serde(borrow)]
     #[schema(value_type = Option<u16>, maximum = 1023)]
     partition: Option<&'a RawValue>,
+    /// Higher priorities are delivered first. The topic needs `max_priority`, which caps this.
+    #[serde(borrow)]
+    #[schema(value_type = Option<u8>, maximum = 255)]
+    priority: Option<&'a RawValue>,
     idempotency_key: Option<String>,
     #[serde(borrow)]
     #[schema(value_type = Option<u64>)]
@@ -140,6 +144,7 @@ fn parse_batch<T>(
     let parse = |(index, text): (usize, &&RawValue)| {
         let mut message = parse_message(body, text, options.times()).map_err(|refusal| refusal.in_message(index))?;
         message.headers.splice(..0, shared.iter().cloned());
+        message.priority = message.priority.or(options.priority);
         // One key for the request deduplicates each of its messages. A header value cannot contain the separator.
         let derive = |key: &Vec<u8>| IdempotencyKey::of(&[key, format!("\n{index}").as_bytes()].concat());
         message.idempotency_key = message.idempotency_key.or_else(|| options.idempotency_key.as_ref().map(derive));
@@ -184,6 +189,7 @@ fn parse_message(body: &Bytes, text: &RawValue, times: Times) -> Result<Message,
         value,
         headers: message.headers.unwrap_or_default().0.into_iter().map(header).collect::<Result<_, Refusal>>()?,
         partition: partition.map(|number| Partition::new(u16::try_from(number).expect("checked above"))),
+        priority: message.priority.map(|text| parse_priority(text.get().as_bytes())).transpose()?,
         times: Times { delay_ms: delay_ms.unwrap_or(times.delay_ms), ttl_ms: ttl_ms.unwrap_or(times.ttl_ms) },
         idempotency_key: idempotency_key.map(IdempotencyKey::of),
         alternate_key: None,

@@ -35,6 +35,7 @@ enum Consumed<'a> {
 #[derive(Clone, Copy)]
 struct Format {
     is_batch: bool,
+    has_priorities: bool,
     encoding: Encoding,
 }
 
@@ -111,7 +112,8 @@ pub(crate) async fn answer(
     // Both share the connection's read buffer, which a waiting consumer should not keep.
     drop((headers, parameters));
     let messages = node.queue().receive(&node.caller, &topic, terms).await?;
-    let mut response = respond(&node, &topic, messages, Format { is_batch: max.is_some(), encoding });
+    let has_priorities = node.queue().catalog().has_priorities(&topic);
+    let mut response = respond(&node, &topic, messages, Format { is_batch: max.is_some(), has_priorities, encoding });
     if wait_ms > max_wait_ms {
         let used = duration::format_ms(max_wait_ms).try_into().expect("digits and letters are a valid header");
         response.headers_mut().insert("x-narad-wait-clamped", used);
@@ -121,7 +123,10 @@ pub(crate) async fn answer(
 
 async fn replay(node: &Context, topic: &str, partition: Partition, seq: Seq, encoding: Encoding) -> RouteResult {
     match node.queue().replay(&node.caller, topic, partition, seq).await? {
-        Some(message) => json(&Consumed::One(Box::new(Message::stored(topic, &message, encoding)))),
+        Some(message) => {
+            let has_priorities = node.queue().catalog().has_priorities(topic);
+            json(&Consumed::One(Box::new(Message::stored(topic, &message, encoding).with_priority(has_priorities))))
+        }
         None => Ok(StatusCode::NO_CONTENT.into_response()),
     }
 }
@@ -150,7 +155,7 @@ fn render<'a>(
     group: &'a GroupName,
     deliveries: &'a [Delivery],
     now: MonotonicTime,
-    Format { is_batch, encoding }: Format,
+    Format { is_batch, has_priorities, encoding }: Format,
 ) -> Vec<u8> {
     let message = |delivery: &'a Delivery| {
         let Delivery { delivery_id, attempt, cause, previous, lease_until, .. } = *delivery;
@@ -163,7 +168,7 @@ fn render<'a>(
             cause: Some(cause.word()),
             previous_delivery_id: Some(previous.get()),
         };
-        Message::delivered(topic, delivery, lease, encoding)
+        Message::delivered(topic, delivery, lease, encoding).with_priority(has_priorities)
     };
     let consumed = match deliveries {
         [one] if !is_batch => Consumed::One(Box::new(message(one))),

@@ -30,6 +30,9 @@ pub(super) struct ProduceOptions {
     /// Drops the message if it is not delivered within this time.
     #[param(rename = "Mortar-Ttl-Ms")]
     ttl_ms: Option<u64>,
+    /// Higher priorities are delivered first. The topic needs `max_priority`, which caps this.
+    #[param(rename = "Mortar-Priority", maximum = 255)]
+    pub(super) priority: Option<u8>,
 }
 
 impl ProduceOptions {
@@ -48,6 +51,7 @@ impl ProduceOptions {
                 "mortar-producer-seq" => options.producer_seq.replace(number()?).is_some(),
                 "mortar-delay-ms" => options.delay_ms.replace(number()?).is_some(),
                 "mortar-ttl-ms" => options.ttl_ms.replace(number()?).is_some(),
+                "mortar-priority" => options.priority.replace(parse_priority(value.as_bytes())?).is_some(),
                 _ => false,
             };
             if was_set {
@@ -69,6 +73,11 @@ impl ProduceOptions {
     pub(super) fn times(&self) -> Times {
         Times { delay_ms: self.delay_ms.unwrap_or(0), ttl_ms: self.ttl_ms.unwrap_or(0) }
     }
+}
+
+pub(super) fn parse_priority(text: &[u8]) -> Result<u8, Refusal> {
+    let parsed = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+    parsed.ok_or_else(|| Refusal::parameter("priority is out of range: expected an integer from 0 to 255"))
 }
 
 pub(super) fn check_idempotency_key(key: &[u8]) -> Result<&[u8], Refusal> {

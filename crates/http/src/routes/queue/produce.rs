@@ -5,7 +5,7 @@ use axum::response::IntoResponse as _;
 use mortarmq_service::{Message, Publish};
 use mortarmq_shard::IdempotencyKey;
 
-use super::options::{ProduceOptions, publish, stored_headers};
+use super::options::{ProduceOptions, parse_priority, publish, stored_headers};
 use super::{partition_of, with_position};
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -20,6 +20,7 @@ use crate::response::RouteResult;
     params(
         ("key" = Option<String>, Query, description = "At most 255 bytes. Messages with one key go to one partition."),
         ("partition" = Option<u16>, Query, description = "Overrides the key's partition."),
+        ("priority" = Option<u8>, Query, maximum = 255, description = "Another way to send `Mortar-Priority`."),
         ProduceOptions,
     ),
     request_body(content((String = "application/octet-stream"), (serde_json::Value = "application/json"))),
@@ -35,15 +36,21 @@ pub(crate) async fn answer(
     body: RawBody,
     Headers(headers): Headers,
 ) -> RouteResult {
-    if let Some(name) = ["key", "partition"].into_iter().find(|name| parameters.count(name) > 1) {
+    if let Some(name) = ["key", "partition", "priority"].into_iter().find(|name| parameters.count(name) > 1) {
         return Err(Refusal::parameter(format!("{name} is given twice")));
     }
     let options = ProduceOptions::of(&headers)?;
+    let priority = parameters.text("priority")?.map(|text| parse_priority(text.as_bytes())).transpose()?;
+    if priority.zip(options.priority).is_some_and(|(in_query, in_header)| in_query != in_header) {
+        return Err(Refusal::parameter("priority and Mortar-Priority have different values"));
+    }
+
     let message = Message {
         key: parameters.bytes("key")?.unwrap_or_default().into(),
         value: body.bytes()?.clone(),
         headers: stored_headers(&headers),
         partition: partition_of(&parameters)?,
+        priority: priority.or(options.priority),
         times: options.times(),
         idempotency_key: options.idempotency_key.as_deref().map(IdempotencyKey::of),
         alternate_key: None,

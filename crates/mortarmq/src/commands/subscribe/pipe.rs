@@ -69,7 +69,7 @@ async fn exchange(
     stdin: &mut ChildStdin,
     stdout: &mut BufReader<ChildStdout>,
 ) -> Result<String, Failure> {
-    let (line, mut reply) = (json_line(row(delivery).into_cells(), COLUMNS), Vec::new());
+    let (line, mut reply) = (json_line(row(delivery).into_cells(), &COLUMNS[1..]), Vec::new());
     let reading = async {
         stdout.take(REPLY_BYTES_MAX).read_until(b'\n', &mut reply).await?;
         if reply.ends_with(b"\n") { Ok(()) } else { Err(std::io::ErrorKind::UnexpectedEof.into()) }

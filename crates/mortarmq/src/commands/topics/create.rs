@@ -27,6 +27,9 @@ pub(crate) struct Args {
     /// Values of unset settings: `standard` (the default) has key order, five attempts and a backoff; `simple` has none of them
     #[arg(long, value_name = "NAME", value_parser = preset)]
     preset: Option<Setting>,
+    /// Deliver by priority, from this one (at most 255) down to 0; each priority is one partition
+    #[arg(long, value_name = "N", value_parser = max_priority)]
+    max_priority: Option<Setting>,
     /// Topic setting, or a default for its groups; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = settings::parse)]
     settings: Vec<Setting>,
@@ -46,14 +49,18 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// The given settings, including the preset.
+    /// The given settings, including those with a flag of their own.
     fn all_settings(&self) -> Vec<Setting> {
-        self.settings.iter().chain(&self.preset).cloned().collect()
+        self.settings.iter().chain(&self.preset).chain(&self.max_priority).cloned().collect()
     }
 }
 
 fn preset(name: &str) -> Result<Setting, String> {
     settings::parse(&format!("preset={name}"))
+}
+
+fn max_priority(number: &str) -> Result<Setting, String> {
+    settings::parse(&format!("max_priority={number}"))
 }
 
 /// Prints the result and the topic's ID.
@@ -105,6 +112,7 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
     let is_same = found.as_ref().is_some_and(|TopicView { summary, settings, preset, .. }| {
         let mut settings = settings.clone();
         settings.insert("preset".to_owned(), preset.clone().into());
+        settings.entry("max_priority").or_insert(0.into());
         summary.parent.as_deref() == Some(parent)
             && summary.fanout_delay_ms.unwrap_or(0) == args.delay_ms.unwrap_or(0)
             && [0, summary.partitions].contains(&args.partitions)

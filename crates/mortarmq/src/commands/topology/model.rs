@@ -18,7 +18,8 @@ use crate::settings::normalize;
 pub(super) type Settings = Map<String, Value>;
 
 /// The settings that a dead-letter topic takes from its source.
-pub(super) const FROM_SOURCE: [&str; 4] = ["partitions", "retention_ms", "retention_bytes", "keep_settled"];
+pub(super) const FROM_SOURCE: [&str; 5] =
+    ["partitions", "max_priority", "retention_ms", "retention_bytes", "keep_settled"];
 
 /// Topics by name.
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -116,6 +117,11 @@ impl Topic {
     /// The delay of the link from the parent, in milliseconds.
     pub(super) fn delay_ms(&self) -> u64 {
         self.fanout_delay_ms.as_ref().and_then(Value::as_u64).unwrap_or(0)
+    }
+
+    /// Its `max_priority`, if it names one.
+    pub(super) fn max_priority(&self) -> Option<u64> {
+        self.settings.get("max_priority")?.as_u64()
     }
 
     /// Its retention, if that is so short that it must be set with the SQS configuration.

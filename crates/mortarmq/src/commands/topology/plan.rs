@@ -148,6 +148,14 @@ fn settings(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
         settings.remove("retention_ms");
     }
 
+    if let Some(detail) = priority_conflict(topic, old) {
+        return Some((Action::Conflict, Subject::Topic(settings), detail));
+    }
+    // A broker reports no `max_priority` of 0.
+    if topic.max_priority() == Some(0) {
+        settings.remove("max_priority");
+    }
+
     // The wire protocol creates `standard` by default, and an older broker has no other preset.
     let current = old.and_then(|old| old.preset.as_deref()).unwrap_or("standard");
     if let Some(preset) = topic.preset.as_deref().filter(|preset| *preset != current) {
@@ -165,6 +173,26 @@ fn settings(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
         return Some((Action::Conflict, Subject::Topic(changed), format!("{detail}; partitions can only grow")));
     }
     Some((action, Subject::Topic(changed), detail))
+}
+
+/// Describes the part of a topic that its priorities rule out.
+fn priority_conflict(topic: &Topic, old: Option<&Topic>) -> Option<String> {
+    let current = old.map(|old| old.max_priority().unwrap_or(0));
+    let wanted = topic.max_priority().or(current)?;
+    if let Some(current) = current.filter(|current| *current != wanted) {
+        return Some(format!("max_priority: {current} -> {wanted}; a topic's max_priority cannot change"));
+    }
+    if wanted == 0 {
+        return None;
+    }
+
+    let partitions = wanted.saturating_add(1);
+    if topic.settings.get("partitions").is_some_and(|given| *given != partitions) {
+        return Some(format!("with max_priority {wanted}, partitions must be {partitions}"));
+    }
+
+    let (name, _) = topic.groups.iter().find(|(_, group)| group.get("type").is_some_and(|kind| kind == "exclusive"))?;
+    Some(format!("with max_priority, group {name} cannot be exclusive"))
 }
 
 fn schema(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {

@@ -13,6 +13,7 @@ mod links;
 mod listeners;
 mod narad;
 mod overload;
+mod priorities;
 mod produce;
 mod schemas;
 mod summary;

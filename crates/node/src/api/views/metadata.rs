@@ -23,6 +23,8 @@ pub struct TopicMetadata {
     pub name: String,
     /// The number of partitions.
     pub partitions: u16,
+    /// Whether the partitions are priorities.
+    pub has_priorities: bool,
     /// The leader's term when it was created.
     pub created_epoch: Epoch,
 }
@@ -36,6 +38,7 @@ pub(crate) fn view(state: &State, leader: NodeId, leader_epoch: Epoch, names: &[
             topic: *id,
             name: topic.name.clone(),
             partitions: u16::try_from(topic.partitions.len()).expect("at most 1024 partitions"),
+            has_priorities: topic.has_priorities(),
             created_epoch: topic.created_epoch,
         })
         .collect();

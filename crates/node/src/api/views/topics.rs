@@ -30,6 +30,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         .iter()
         .filter(|setting| setting.scope() == Scope::Topic || **setting != Setting::Type)
         .filter(|setting| state.defaults().supports(**setting))
+        .chain(topic.has_priorities().then_some(&Setting::MaxPriority))
         .map(|setting| (setting.key().to_owned(), setting.show(state.topic_setting(topic, *setting))))
         .collect();
     let preset = Setting::Preset.show(topic.settings.get(Setting::Preset));
@@ -84,6 +85,7 @@ fn summary(state: &State, id: TopicIncarnation, topic: &Topic) -> TopicSummary {
         name: topic.name.clone(),
         id: id.to_hex(),
         partitions: u16::try_from(topic.partitions.len()).expect("at most 1024 partitions"),
+        max_priority: topic.has_priorities().then(|| topic.settings.max_priority()),
         state: "active".to_owned(),
         created_epoch: topic.created_epoch.get(),
         created_at: topic.created_at.get() / 1000,

@@ -276,7 +276,7 @@ fn put_reply(out: &mut BytesMut, reply: &Reply) {
             for topic in &view.topics {
                 out.put_u64(topic.topic.get());
                 put_text(out, &topic.name);
-                out.put_u16(topic.partitions);
+                out.put_u16(topic.partitions | if topic.has_priorities { PRIORITIES_BIT } else { 0 });
                 out.put_u64(topic.created_epoch.get());
             }
         }
@@ -420,10 +420,14 @@ impl Fields {
     }
 
     fn topic(&mut self) -> Read<TopicMetadata> {
+        let topic = TopicIncarnation::new(self.u64()?);
+        let name = self.text()?;
+        let partitions = self.u16()?;
         Ok(TopicMetadata {
-            topic: TopicIncarnation::new(self.u64()?),
-            name: self.text()?,
-            partitions: self.u16()?,
+            topic,
+            name,
+            partitions: partitions & !PRIORITIES_BIT,
+            has_priorities: partitions & PRIORITIES_BIT != 0,
             created_epoch: Epoch::new(self.u64()?),
         })
     }
@@ -458,6 +462,8 @@ const REQUEST_DELETE_OWNED: u8 = 6;
 const REPLY_FAILURE: u8 = 0;
 const REPLY_DECLARED: u8 = 1;
 const REPLY_DELETED: u8 = 2;
+/// Marks the partition count of a topic with priorities. None exists while the cluster has a node that does not know this bit.
+const PRIORITIES_BIT: u16 = 1 << 15;
 const REPLY_METADATA: u8 = 3;
 const REPLY_PUBLISHED: u8 = 4;
 const REPLY_BATCH: u8 = 5;

@@ -238,10 +238,14 @@ fn write_metadata(
     out: &mut BytesMut,
 ) -> Result<(), Failure> {
     let mut topics = Vec::with_capacity(view.topics.len());
+    let mut with_priorities = Vec::new();
     for topic in &view.topics {
         // Hide topics on which the client has no grant.
         if !session.may_see(&topic.name) {
             continue;
+        }
+        if topic.has_priorities {
+            with_priorities.push(topic.topic.get());
         }
         topics.push(MetadataTopic {
             topic_id: handle_of(session, topic.topic, &topic.name)?,
@@ -262,7 +266,7 @@ fn write_metadata(
     // The order names the leader even if no topic does.
     nodes.sort_by_key(|node| (node.node_id != view.leader, node.node_id));
     let (nodes, topics) = (List::from(&nodes[..]), List::from(&topics[..]));
-    MetadataOk { nodes, topics, position }.encode(out).map_err(|error| {
+    MetadataOk { nodes, topics, position }.encode_with_priorities(&with_priorities, out).map_err(|error| {
         Failure::new(
             ErrorCode::TooLarge,
             format!("the response does not fit in a frame ({error}); request fewer topics"),

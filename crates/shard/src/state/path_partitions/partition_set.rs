@@ -28,6 +28,16 @@ impl PartitionSet {
         self.numbers_from(first).chain(self.numbers().take_while(move |number| *number < first))
     }
 
+    /// The partitions in descending order.
+    pub fn descending(mut self) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let word = self.0.iter().rposition(|bits| *bits != 0)?;
+            let number = word * 64 + self.0[word].ilog2() as usize;
+            self.set(number, false);
+            Some(number)
+        })
+    }
+
     /// Adds or removes a partition.
     pub(crate) const fn set(&mut self, number: usize, is_member: bool) {
         self.0[number / 64] &= !(1 << (number % 64));
@@ -83,6 +93,7 @@ mod tests {
     fn rotation_matches_a_full_scan() {
         let numbers = [0, 1, 63, 64, 500, 1023];
         let set = PartitionSet::from_iter(numbers);
+        assert!(set.descending().eq(numbers.into_iter().rev()));
 
         for first in 0..1024 {
             let scan = (first..1024).chain(0..first).filter(|number| numbers.contains(number));

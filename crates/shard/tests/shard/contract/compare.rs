@@ -75,7 +75,13 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
     allowed!(state.catalog.topics().len() == model.topics.len(), "the catalog lists other topics: {:?}", state.catalog);
     for (id, topic) in &model.topics {
         let schemas = topic.schemas.iter().map(|schema| schema.as_str().into()).collect();
-        let expected = Listing { id: *id, owner: topic.owner.clone(), schemas, profile: topic.profile.clone().into() };
+        let expected = Listing {
+            id: *id,
+            owner: topic.owner.clone(),
+            schemas,
+            max_priority: topic.settings.max_priority(),
+            profile: topic.profile.clone().into(),
+        };
         let found = state.catalog.topic(&topic.name).map(|listing| &**listing);
         allowed!(found == Some(&expected), "{} is listed as {found:?}, expected {expected:?}", topic.name);
         let tasks = state.move_tasks.of(*id);

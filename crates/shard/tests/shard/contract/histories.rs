@@ -425,6 +425,46 @@ fn live(seed: u64, steps: &[Vec<Step>]) -> Result<BTreeMap<&'static str, u64>, S
     Ok(life.model.reached)
 }
 
+/// Runs a history on topics with priorities.
+fn live_with_priorities(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+    let random = &mut Rng::new(seed);
+    let at_once = |op| vec![Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops: vec![op] }];
+    let mut history: Vec<_> = Op::priority_beginning(random).into_iter().map(at_once).collect();
+
+    for _ in 0..80 {
+        let mut next = steps(random.next_u64(), &[random.next_u64(), random.next_u64()]);
+        for op in next.iter_mut().flat_map(|step| &mut step.ops) {
+            op.prioritize(random);
+        }
+        history.push(next);
+    }
+    live(seed, &history)
+}
+
+#[test]
+fn priorities_match_the_model() {
+    let first = from_environment("MORTARMQ_SEED", 1);
+    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 100 });
+    let run = |seed| live_with_priorities(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
+    let reached: Vec<_> = seeds.map(run).collect();
+
+    for case in
+        ["priority without index entries", "several priorities in one delivery", "isolated message with a priority"]
+    {
+        let times: u64 = reached.iter().filter_map(|cases| cases.get(case)).sum();
+        assert!(times >= 10, "{case}: reached {times} times");
+    }
+}
+
+#[test]
+fn model_detects_passed_priority() {
+    if !mutants::choose(Some(Mutant::UncachedPriorityPassed)) {
+        return;
+    }
+
+    assert!((1..100).any(|seed| live_with_priorities(seed).is_err_and(|text| text.contains("handed over"))));
+}
+
 #[expect(clippy::disallowed_methods, reason = "the seed and the number of cases of a test come from outside")]
 pub(crate) fn from_environment(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))

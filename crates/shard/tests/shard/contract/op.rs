@@ -6,6 +6,7 @@ mod exclusive;
 mod jobs;
 mod limits;
 mod links;
+mod priority;
 mod queues;
 mod recurring;
 mod retention;

@@ -55,6 +55,9 @@ impl Waiter<'_> {
             WaitReason::Handover => self.path.assignment.as_ref().is_some_and(|assignment| {
                 assignment.owners[wait.partition.index()].is_none_or(|owner| owner.ends_at.is_some())
             }),
+            WaitReason::Priority => wait.limit.is_some_and(|higher| {
+                higher > u64::from(wait.partition.get()) && self.is_stuck(usize::try_from(higher).expect("a partition"))
+            }),
             WaitReason::Isolation => self.is_excluded_by_isolation(wait.seq.is_some()),
             WaitReason::KeyOrder => wait.seq.is_some_and(|seq| self.blocks_key(seq)),
             WaitReason::Backoff => {
@@ -106,6 +109,15 @@ impl Waiter<'_> {
         };
         let mut backlog = (self.deliveries.position().get()..=self.stored.last_seq.get()).map(Seq::new);
         heads.into_values().flatten().next().or_else(|| backlog.find(is_new))
+    }
+
+    /// Whether a partition holds back lower priorities although it delivers nothing to this consumer.
+    fn is_stuck(&self, number: usize) -> bool {
+        let topic = &self.node.shard().state().topics[&self.path.topic];
+        let deliveries = &self.path.partitions[number];
+        let is_unreadable = self.is_corrupt && deliveries.position() < topic.partitions[number].facts.base();
+
+        topic.has_priorities() && (deliveries.is_moving() || is_unreadable || self.is_excluded_by_isolation(false))
     }
 
     fn entries(&self) -> impl Iterator<Item = &Entry> {

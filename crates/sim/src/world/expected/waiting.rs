@@ -39,7 +39,11 @@ impl World {
         let starved = consumers.iter().find_map(|&(id, member, only)| {
             let path = state.paths.get(&id).filter(|path| path.allowance(process.node.state_time(), 0) > 0)?;
             let topic = &state.topics[&path.topic];
-            let number = (0..topic.partitions.len())
+            let is_stuck = |number: &usize| !is_readable(path, *number) || path.partitions[*number].is_moving();
+            let priorities = if only == Partition::ANY { topic.settings.max_priority() } else { 0 };
+            let lowest = (1..=usize::from(priorities)).rfind(is_stuck).unwrap_or(0);
+
+            let number = (lowest..topic.partitions.len())
                 .filter(|number| (only == Partition::ANY || only.index() == *number) && is_readable(path, *number))
                 .find(|number| is_deliverable(state, path, *number, member))?;
             let consumer = member.map_or_else(|| "a receive".to_owned(), |member| format!("consumer {member}"));

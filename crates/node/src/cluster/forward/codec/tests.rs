@@ -46,6 +46,7 @@ fn answers() -> ForwardMessage {
     let reply = |result| Reply { position, result };
     let published = |seq| Published { partition: Partition::new(1), seq: Seq::new(seq), deduplicated: seq == 8 };
     let topic = TopicMetadata {
+        has_priorities: false,
         topic: TopicIncarnation::new(5),
         name: "orders".to_owned(),
         partitions: 4,

@@ -27,6 +27,9 @@ impl Model {
             }
             let inherits = given.get(Setting::Partitions).is_none();
             self.reach(if inherits { "child that inherits its partition count" } else { "topic created as a child" });
+            if inherits {
+                given.add(Setting::MaxPriority, self.topics[&link.parent].settings.get(Setting::MaxPriority));
+            }
             given.add(Setting::Partitions, self.topics[&link.parent].partitions.len() as u64);
         }
         if let Some(refusal) = profile_refusal(create.profile.as_deref(), 0) {

@@ -1,6 +1,7 @@
 //! Model of changes to topic, group and cluster settings, of adding partitions, and of idle group expiry.
 
 use super::links::retention_refusal;
+use super::priority::partitions_refusal;
 use super::{Messages, Model, Obligation, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::{Applied, DefaultsPatch, Effect, GroupSettings, Outcome, Refusal, Setting, SettingsPatch};
@@ -180,6 +181,7 @@ impl Model {
         if patch.get(Setting::Type).is_some() {
             reasons.push(Refusal::Fixed { key: "type" });
         }
+        reasons.extend(partitions_refusal(&topic.settings, patch));
         if topic.holds_dead_letters() && wanted != have {
             reasons.push(Refusal::DeadLetterPartitions);
         } else if wanted < have {

@@ -61,6 +61,8 @@ struct Call {
     passing: Vec<bool>,
     /// Messages that were not passed over for lack of space.
     stayed: u64,
+    /// Whether a partition stopped at a message without an index entry.
+    lacks_index: bool,
 }
 
 /// The limits of a group that a lease obeys.
@@ -180,6 +182,9 @@ impl Model {
         for (times, what) in [
             (call.due_behind_lease, "delay due while its key is leased"),
             (call.packed, "packed"),
+            (u64::from(self.has_priorities(path.topic) && call.lacks_index), "priority without index entries"),
+            (u64::from(self.has_priorities(path.topic) && hand.len() > 1), "several priorities in one delivery"),
+            (u64::from(self.has_priorities(path.topic) && call.lone), "isolated message with a priority"),
             (call.stayed, "not passed over at the bound"),
             (u64::from(call.lone && counted > 0), "delivered alone"),
             (
@@ -245,10 +250,11 @@ impl Model {
             packed: 0,
             passing: vec![true; path.partitions.len()],
             stayed: 0,
+            lacks_index: false,
         }
     }
 
-    /// Visits the partitions round-robin, starting after the last one that delivered.
+    /// Visits the partitions round-robin, starting after the last one that delivered, or from the highest priority down.
     fn hand_over(&self, path: &mut Path, call: &mut Call, deliver: &Deliver) -> Verdict<Hand> {
         let partitions = path.partitions.len();
         let limits = Limits::of(path);
@@ -256,9 +262,11 @@ impl Model {
         let own_turn = path.owners.turns.get(&call.member).copied().unwrap_or(0);
         let (first, entries) = (if path.is_exclusive() { own_turn } else { path.turn }, entries_of(path));
         let due = self.due_of(path);
-        for offset in 0..partitions {
-            let number = (first + offset) % partitions;
-            if call.room.is_spent() {
+        let has_priorities = self.has_priorities(path.topic);
+        let lowest = if call.lone && call.pinned.is_none() { self.next_priority(path) } else { 0 };
+        for offset in 0..partitions - lowest {
+            let number = if has_priorities { partitions - 1 - offset } else { (first + offset) % partitions };
+            if call.room.is_spent() || (has_priorities && (call.lacks_index || call.room.too_large.is_some())) {
                 break;
             }
             if call.pinned.is_some_and(|pinned| pinned != number) || !path.may_receive(call.member, number) {
@@ -348,12 +356,37 @@ impl Model {
     fn has_lone(&self, path: &Path, passing: &[bool], pinned: Option<usize>) -> bool {
         let limits = Limits::of(path);
         // Before any partition had its turn.
-        let may_pass = passing[pinned.unwrap_or(path.turn) % passing.len()];
+        let first = if self.has_priorities(path.topic) { passing.len() - 1 } else { path.turn };
+        let may_pass = passing[pinned.unwrap_or(first) % passing.len()];
         let all = path.partitions.iter().zip(&self.topics[&path.topic].partitions).enumerate();
-        all.filter(|(number, _)| pinned.is_none_or(|pinned| pinned == *number)).any(|(_, (obligation, messages))| {
-            let is_full = limits.in_flight != 0 && obligation.leases().count() as u64 >= limits.in_flight;
-            !is_full && Queue::new(obligation, messages, limits, may_pass, u64::MAX).next_isolated().is_some()
-        })
+        let lowest = self.next_priority(path);
+        all.filter(|(number, _)| pinned.map_or(*number >= lowest, |pinned| pinned == *number)).any(
+            |(_, (obligation, messages))| {
+                let is_full = limits.in_flight != 0 && obligation.leases().count() as u64 >= limits.in_flight;
+                !is_full && Queue::new(obligation, messages, limits, may_pass, u64::MAX).next_isolated().is_some()
+            },
+        )
+    }
+
+    /// The highest priority that has a ready, due or unexamined message within its limits, or 0.
+    fn next_priority(&self, path: &Path) -> usize {
+        let limits = Limits::of(path);
+        let topic = &self.topics[&path.topic];
+        let has_work = |number: &usize| {
+            let obligation = &path.partitions[*number];
+            let messages = &topic.partitions[*number];
+            if limits.in_flight != 0 && obligation.leases().count() as u64 >= limits.in_flight {
+                return false;
+            }
+
+            let queue = Queue::new(obligation, messages, limits, true, u64::MAX);
+            let mut skipped = obligation.unsettled().filter(|(seq, open)| *seq < obligation.position && !open.offered);
+            let has_due = skipped.any(|(seq, _)| messages.get(seq).due <= self.time);
+            queue.first_in_place().or(queue.first_requeued()).is_some()
+                || (obligation.position <= messages.last() && !is_full(obligation, limits))
+                || (has_due && !is_full(obligation, Limits { acked_ahead: 0, ..limits }))
+        };
+        (1..=usize::from(topic.settings.max_priority())).rfind(has_work).unwrap_or(0)
     }
 
     /// Drops the index entries that are no longer needed in the partitions where the group has moved.
@@ -399,6 +432,7 @@ impl InPartition<'_> {
         self.look_ahead(call, left_behind);
         let oversized = call.room.clone();
         while call.room.messages > 0 && call.room.steps > 0 {
+            call.lacks_index = false;
             let in_flight = self.obligation.leases().count() as u64;
             if self.limits.in_flight != 0 && in_flight >= self.limits.in_flight {
                 break;
@@ -504,6 +538,7 @@ impl InPartition<'_> {
                 continue;
             }
             if !self.is_known(seq) {
+                call.lacks_index = true;
                 return Err(Stop::Nothing);
             }
             let is_replay = seq < self.obligation.offered_to;

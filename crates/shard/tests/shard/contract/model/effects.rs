@@ -135,7 +135,9 @@ impl Model {
         let size = source.size + u32::try_from(added).expect("small");
         let placing =
             if named.is_some() && source.key.is_some() { source.key.get() as u32 as usize } else { dead.partition };
-        let number = placing % self.topics[&target].partitions.len();
+        let number = self
+            .copied_priority(topic, dead.partition, target)
+            .unwrap_or(placing % self.topics[&target].partitions.len());
         let stored = &self.topics[&target].partitions[number];
         let seq = stored.last() + 1;
         let found = (copy.to.topic, copy.to.partition.index(), copy.to.seq.get(), copy.key_hash, copy.payload_bytes);
@@ -165,7 +167,11 @@ impl Model {
         if let Some((id, _)) = self.topics.iter().find(|(_, topic)| topic.name == name) {
             return *id;
         }
-        let values = vec![(Setting::Partitions, partitions as u64), (Setting::MaxAttempts, 0)];
+        let values = vec![
+            (Setting::Partitions, partitions as u64),
+            (Setting::MaxAttempts, 0),
+            (Setting::MaxPriority, self.topics[&source].settings.get(Setting::MaxPriority)),
+        ];
         let settings = self.defaults().new_topic(Preset::Standard, &SettingsPatch { values });
         let of_group = self.defaults().new_group(
             &settings,

@@ -166,8 +166,12 @@ impl Model {
         Answer::of(self.time >= due, self.time >= due + late_ms)
     }
 
-    /// The child's partition for a message: by its key, else that of the original if the counts are equal.
+    /// The child's partition for a message: by its priority or key, else that of the original if the counts are equal.
     fn fixed_place(&self, link: &Link, number: usize, message: Message) -> Option<usize> {
+        if let Some(priority) = self.copied_priority(link.parent, number, link.child) {
+            return Some(priority);
+        }
+
         let count = |topic| self.topics[&topic].settings.get(Setting::Partitions);
         if message.key.is_some() {
             return usize::try_from((message.key.get() & 0xFFFF_FFFF) % count(link.child)).ok();

@@ -20,6 +20,9 @@ impl Model {
         if topic.holds_dead_letters() && create.settings.get(Setting::MaxAttempts).is_some_and(|most| most != 0) {
             return seen.expect(&Outcome::Refused(Refusal::DeadLetterAttempts));
         }
+        if create.settings.is_exclusive() && self.has_priorities(create.topic) {
+            return seen.expect(&Outcome::Refused(Refusal::PriorityExclusive));
+        }
         let settings = self.defaults().new_group(&topic.settings, &create.group, &create.settings);
         let partitions = obligations(topic, &create.start);
         let path = self.add_path(create.topic, create.group.clone(), settings, partitions);
@@ -54,6 +57,9 @@ impl Model {
             }
         } else if topic.holds_dead_letters() && join.settings.get(Setting::MaxAttempts).is_some_and(|most| most != 0) {
             return seen.expect(&Outcome::Refused(Refusal::DeadLetterAttempts));
+        }
+        if join.settings.is_exclusive() && self.has_priorities(join.topic) {
+            return seen.expect(&Outcome::Refused(Refusal::PriorityExclusive));
         }
         let settings = self.defaults().new_group(&topic.settings, &join.group, &join.settings);
         let partitions = obligations(topic, &join.start);

@@ -23,6 +23,7 @@ mod limits;
 mod links;
 mod move_tasks;
 mod moves;
+mod priority;
 mod profiles;
 mod publish;
 mod pulls;

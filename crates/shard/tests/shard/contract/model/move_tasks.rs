@@ -118,7 +118,7 @@ impl Model {
             self.reach("message moved");
         }
         task.ranges[0].1.start = range.start.max(end);
-        self.publish_moved(&moved, seen)?;
+        self.publish_moved(next, &moved, seen)?;
         if self.defaults().apply_version >= 3 {
             self.offer_due(queue, number, self.due_after_move[&next.topic]);
             self.return_to_due(next, task);
@@ -138,7 +138,7 @@ impl Model {
     }
 
     /// Checks that exactly these messages, which have one destination, are stored as a plain batch would be.
-    fn publish_moved(&mut self, moved: &[&MovedMessage], seen: &Seen<'_>) -> Verdict {
+    fn publish_moved(&mut self, next: &MoveMessages, moved: &[&MovedMessage], seen: &Seen<'_>) -> Verdict {
         let stored = |effect: &&Effect| match effect {
             Effect::Append(it) => Some(Published { partition: it.partition, seq: it.seq, deduplicated: false }),
             _ => None,
@@ -159,7 +159,7 @@ impl Model {
             times: Times::default(),
             idempotency_key: None,
             alternate_key: None,
-            partition: None,
+            partition: self.copied_priority(next.topic, next.partition.index(), topic).map(Partition::from_index),
             schema_version: 0,
             record: message.record.clone(),
         };

@@ -427,6 +427,8 @@ impl Topic {
         let partitions = self.partitions.len() as u64;
         let expected = if to != Partition::ANY {
             Some(u64::from(to.get()))
+        } else if self.settings.max_priority() > 0 {
+            Some(0)
         } else if record.key_hash.is_some() {
             Some((record.key_hash.get() & 0xFFFF_FFFF) % partitions)
         } else if let Some(key) = record.idempotency_key {

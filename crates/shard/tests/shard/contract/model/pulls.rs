@@ -65,6 +65,9 @@ impl Model {
                 expected.push((number, leased));
             }
         }
+        if self.has_priorities(path.topic) {
+            expected.reverse();
+        }
         allowed!(found == expected, "P5: a repeated request got {found:?}\n  expected {expected:?}");
         check_granted_at(seen, granted_at)?;
         let count = u32::try_from(expected.iter().map(|(_, leased)| leased.len()).sum::<usize>()).expect("few");

@@ -1,5 +1,6 @@
 //! Model of topic creation and deletion.
 
+use super::priority::partitions_refusal;
 use super::{Model, Seen, Topic, Verdict, allowed};
 use mortarmq_shard::command::{CreateTopic, OwnerAction, OwnerCommand};
 use mortarmq_shard::names::NameError;
@@ -23,6 +24,9 @@ impl Model {
         }
         let existed = found.is_some();
         let settings = self.defaults().new_topic(Preset::Standard, &create.settings);
+        if let Some(refusal) = partitions_refusal(&settings, &create.settings) {
+            return seen.expect(&Outcome::Refused(refusal));
+        }
         let id = found.unwrap_or_else(|| self.add_topic(Topic::new(create.name.clone(), settings)));
         let partitions = u16::try_from(self.topics[&id].partitions.len()).expect("small");
         seen.expect(&Outcome::TopicDeclared { topic: id, partitions, existed })

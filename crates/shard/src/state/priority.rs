@@ -1,0 +1,77 @@
+//! Priorities: a topic with `max_priority` has one partition for each priority, and delivers from the highest down.
+
+use mortarmq_delivery::{PathPartition, PathRules};
+use mortarmq_types::{ClusterTime, Partition};
+
+use super::{PartitionState, Path, State, Topic};
+use crate::command::STEPS_MAX;
+use crate::outcome::Refusal;
+use crate::settings::{Setting, SettingsPatch, TopicSettings};
+
+impl Topic {
+    /// Whether its partitions are priorities.
+    #[must_use]
+    pub fn has_priorities(&self) -> bool {
+        self.settings.get(Setting::MaxPriority) != 0
+    }
+
+    /// The partition for a copy of a message in `source`, if this topic has priorities.
+    pub(crate) fn priority_of_copy(&self, source: &Self, partition: Partition) -> Option<Partition> {
+        let priority = if source.has_priorities() { partition.get() } else { 0 };
+        self.has_priorities().then(|| Partition::new(priority.min(self.settings.max_priority().into())))
+    }
+}
+
+impl TopicSettings {
+    /// Rejects a partition count that does not fit the priorities.
+    pub(crate) fn check_partitions(&self, patch: &SettingsPatch) -> Result<(), Refusal> {
+        let max_priority = self.max_priority();
+        match patch.get(Setting::Partitions) {
+            Some(asked) if max_priority != 0 && asked != self.get(Setting::Partitions) => {
+                Err(Refusal::PriorityPartitions { max_priority, asked })
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Rejects an exclusive group on a topic with priorities, because its members would divide the priorities among them.
+    pub(crate) fn check_group_type(&self, group: &SettingsPatch) -> Result<(), Refusal> {
+        if self.max_priority() != 0 && group.is_exclusive() { Err(Refusal::PriorityExclusive) } else { Ok(()) }
+    }
+}
+
+impl State {
+    /// The lowest partition whose isolated messages may be leased. They precede other messages, but not those of a higher priority.
+    pub(crate) fn lowest_isolating(&self, path: &Path) -> usize {
+        let topic = &self.topics[&path.topic];
+        if !topic.has_priorities() || path.partitions.isolating().next().is_none() {
+            return 0;
+        }
+
+        let rules = path.settings.rules();
+        let now = self.now().delay;
+        let goes_first =
+            |number: &usize| may_deliver(&path.partitions[*number], &topic.partitions[*number], &rules, now);
+        path.pending_partitions(topic).descending().find(goes_first).unwrap_or(0)
+    }
+}
+
+/// Whether a partition may have a message to lease that is not isolated. If it has none, a `Deliver` finds that out.
+fn may_deliver(deliveries: &PathPartition, stored: &PartitionState, rules: &PathRules, now: ClusterTime) -> bool {
+    if deliveries.is_moving() {
+        return true;
+    }
+    if deliveries.lease_limit(rules).is_some() {
+        return false;
+    }
+
+    let position = deliveries.position();
+    let has_due = || {
+        let due = stored.schedule.places_after(deliveries.due_position()).take_while(|at| at.due <= now);
+        due.zip(0..)
+            .any(|(at, steps)| steps == STEPS_MAX || (at.seq < position && deliveries.is_delayed(at.due, at.seq)))
+    };
+    deliveries.ready_messages() > deliveries.ready_alone()
+        || (position <= stored.last_seq && deliveries.may_offer(rules))
+        || (deliveries.has_room(rules) && has_due())
+}
