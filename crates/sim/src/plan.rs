@@ -66,6 +66,8 @@ settings! {
     topics = 1;
     /// Partitions per topic.
     partitions = 3;
+    /// Whether the partitions of declared topics are priorities.
+    priorities = 0;
     /// Groups per topic.
     groups = 2;
     /// Consumers per group.

@@ -7,6 +7,7 @@ mod limits;
 mod links;
 mod losses;
 mod operations;
+mod priorities;
 mod transactions;
 mod visibility;
 
@@ -27,6 +28,7 @@ pub fn draw(seed: u64) -> Plan {
     operations::add(&mut plan);
     limits::add(&mut plan);
     transactions::add(&mut plan);
+    priorities::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

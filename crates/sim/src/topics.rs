@@ -21,6 +21,7 @@ pub(crate) struct TopicPlan {
     pub(crate) name: String,
     pub(crate) options: String,
     pub(crate) partitions: u16,
+    pub(crate) has_priorities: bool,
     /// Whether retention can remove none of its messages during a run.
     pub(crate) keeps_everything: bool,
     pub(crate) groups: Vec<GroupPlan>,
@@ -43,6 +44,8 @@ pub(crate) struct GroupPlan {
     pub(crate) session_ms: u64,
     pub(crate) max_attempts: u32,
     pub(crate) max_in_flight: u64,
+    /// Whether no partition can reach a limit, at which a lower priority would pass it.
+    pub(crate) is_unlimited: bool,
     pub(crate) backoff_ms: u64,
     pub(crate) by_key: bool,
     pub(crate) options: String,
@@ -170,8 +173,15 @@ impl TopicPlan {
         let lets_go = rng.one_in(3) && settings.groups <= 1 && !has_queue;
         let keep = lets_go.then(|| "\"keep_settled\":false".to_owned());
         let limit = (settings.retention_bytes > 0).then(|| format!("\"retention_bytes\":{}", settings.retention_bytes));
-        let options: Vec<String> =
-            keep.into_iter().chain(limit).chain(queue.as_ref().map(|queue| queue.options.clone())).collect();
+        let partitions = u16::try_from(settings.partitions.clamp(1, 64)).expect("few");
+        let has_priorities = settings.priorities > 0 && partitions > 1;
+        let priorities = has_priorities.then(|| format!("\"max_priority\":{}", partitions - 1));
+        let options: Vec<String> = keep
+            .into_iter()
+            .chain(limit)
+            .chain(priorities)
+            .chain(queue.as_ref().map(|queue| queue.options.clone()))
+            .collect();
         let options = if options.is_empty() { String::new() } else { format!("{{{}}}", options.join(",")) };
         let mut groups: Vec<_> =
             (0..settings.groups.max(1)).map(|group| GroupPlan::new(group, rng)).chain(queue).collect();
@@ -184,11 +194,11 @@ impl TopicPlan {
         if has_calls && settings.short_leases > 0 {
             groups.iter_mut().for_each(|group| group.least_lease_ms = 0);
         }
-        let partitions = u16::try_from(settings.partitions.clamp(1, 64)).expect("few");
         Self {
             name,
             options,
             partitions,
+            has_priorities,
             keeps_everything: !lets_go && settings.retention_bytes == 0,
             groups,
             current: None,
@@ -204,7 +214,8 @@ impl TopicPlan {
         let (is_created_as_child, topics) = (number < settings.created_children, settings.topics.max(1));
         let partitions = if settings.child_partitions > 0 { settings.child_partitions } else { settings.partitions };
         let call_consumers = u64::from(is_created_as_child);
-        let own = Settings { partitions, groups: 1, call_consumers, queues: 1, ..settings.clone() };
+        let priorities = if is_created_as_child { 0 } else { settings.priorities };
+        let own = Settings { partitions, priorities, groups: 1, call_consumers, queues: 1, ..settings.clone() };
         let mut plan = Self::new(topics + number, &own, rng);
         plan.groups.retain(|group| group.is_queue() == is_created_as_child);
         Self {
@@ -239,6 +250,7 @@ impl GroupPlan {
             session_ms,
             max_attempts: u32::try_from(max_attempts).expect("small"),
             max_in_flight,
+            is_unlimited: max_in_flight == 0 && max_passed_over == 65_536,
             backoff_ms,
             by_key,
             options,
@@ -258,7 +270,7 @@ impl GroupPlan {
             "\"max_attempts\":{},\"lease_ms\":{},\"order\":\"none\",\"retry_backoff_base_ms\":0",
             plan.max_attempts, plan.lease_ms
         );
-        Self { name: QUEUE_GROUP.to_owned(), by_key: false, options, ..plan }
+        Self { name: QUEUE_GROUP.to_owned(), by_key: false, is_unlimited: true, options, ..plan }
     }
 
     /// Whether its members pull.

@@ -51,6 +51,7 @@ pub(crate) struct Delivery {
     pub prev: Option<u64>,
     pub lease_ms: Option<u64>,
     pub hash: Option<u64>,
+    pub priority: Option<u8>,
     /// For a dead letter, the group in which the message failed.
     pub origin: Option<Name>,
     pub at: Location,

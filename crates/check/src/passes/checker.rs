@@ -23,6 +23,7 @@ use crate::passes::second_pass::{Wanted, place_of};
 use crate::rules::commit_order::CommitOrder;
 use crate::rules::going_back::Epochs;
 use crate::rules::no_linearization;
+use crate::rules::priority::Priorities;
 use crate::rules::sequence::{Sequences, TopicPosition};
 use crate::rules::torn_transaction::Transactions;
 use crate::rules::{OF_A_MESSAGE, Rule};
@@ -44,6 +45,7 @@ pub(crate) struct Checker {
     pub commit_order: CommitOrder,
     pub epochs: Epochs,
     pub keys: Keys,
+    pub priorities: Priorities,
     pub books: PairCounts,
     pub transactions: Transactions,
     pub wanted: Wanted,
@@ -83,6 +85,7 @@ impl Checker {
             commit_order: CommitOrder::new(keeps_all),
             epochs: Epochs::default(),
             keys: Keys::default(),
+            priorities: Priorities::default(),
             books: PairCounts::default(),
             transactions: Transactions::default(),
             wanted: Wanted::default(),
@@ -201,6 +204,7 @@ impl Checker {
             return;
         }
         self.sink.absorb(judged);
+        self.priorities.add(&case);
         self.books.add(&case);
         self.transactions.add(&case);
         let failed = failed_deliveries(&case);

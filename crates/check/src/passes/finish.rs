@@ -40,6 +40,7 @@ impl Checker {
         self.judge_shared(&seen);
         self.judge_keys(&seen);
         let mut sink = std::mem::take(&mut self.sink);
+        self.priorities.judge(&self.context, &mut sink);
         self.epochs.judge(&mut sink);
         self.transactions.judge(&self.context, &self.books, &mut sink);
         going_back::judge_counters(&self.context, &mut sink);
@@ -134,6 +135,7 @@ impl Checker {
         for (msg, operations) in rest {
             let case = Case::new(&self.context, msg, operations);
             self.sink.absorb(judge_message(&case));
+            self.priorities.add(&case);
             self.books.add(&case);
             self.transactions.add(&case);
         }

@@ -52,7 +52,9 @@ pub(crate) fn take(
             None
         }
         Record::Publish(publish) => Some(operation(&publish.msg, publish.epoch, take_publish(publish, at, names))),
-        Record::Deliver(deliver) => Some(operation(&deliver.msg, deliver.epoch, take_deliver(deliver, at, names))),
+        Record::Deliver(deliver) => {
+            Some(operation(&deliver.msg, deliver.epoch, take_deliver(deliver, mark, at, names)))
+        }
         Record::Pull(_) => None,
         Record::Ack(settle) => Some(take_settle(settle, SettleKind::Ack, mark, at, names)),
         Record::Nack(nack) => Some(take_settle(&nack.settle, SettleKind::Nack(nack.to), mark, at, names)),
@@ -143,7 +145,7 @@ fn take_publish(publish: &history::Publish<'_>, at: Location, names: &mut Names)
     })
 }
 
-fn take_deliver(deliver: &history::Deliver<'_>, at: Location, names: &mut Names) -> Operation {
+fn take_deliver(deliver: &history::Deliver<'_>, mark: Option<Mark>, at: Location, names: &mut Names) -> Operation {
     Operation::Delivery(Delivery {
         span: span(deliver.call, deliver.ret, deliver.commit),
         path: names.number(&deliver.path),
@@ -156,6 +158,7 @@ fn take_deliver(deliver: &history::Deliver<'_>, at: Location, names: &mut Names)
         prev: deliver.prev,
         lease_ms: deliver.lease_ms,
         hash: deliver.hash.as_deref().map(hash_of),
+        priority: if let Some(Mark::Priority(priority)) = mark { Some(priority) } else { None },
         origin: deliver.origin.as_deref().map(|origin| names.number(origin)),
         at,
     })

@@ -16,6 +16,7 @@ pub(crate) mod misroute;
 pub(crate) mod no_linearization;
 pub(crate) mod order;
 pub(crate) mod phantom;
+pub(crate) mod priority;
 pub(crate) mod redelivered_after_ack;
 pub(crate) mod refused_delivered;
 pub(crate) mod sequence;
@@ -55,6 +56,8 @@ pub enum Rule {
     FalseCause,
     /// A message overtook an earlier message with the same key.
     Order,
+    /// A message overtook a ready one of a higher priority.
+    Priority,
     /// An attempt number is wrong or exceeds the limit.
     Attempts,
     /// A delivery id was reused or did not increase.
@@ -81,7 +84,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules, in report order.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Loss,
         Self::Phantom,
         Self::RefusedDelivered,
@@ -94,6 +97,7 @@ impl Rule {
         Self::Unexplained,
         Self::FalseCause,
         Self::Order,
+        Self::Priority,
         Self::Attempts,
         Self::DeliveryId,
         Self::Sequence,

@@ -58,6 +58,7 @@ fn operations(random: &mut Rng) -> Vec<Operation> {
             prev: None,
             lease_ms: None,
             hash: None,
+            priority: None,
             origin: None,
             at: place(),
         }));

@@ -80,6 +80,7 @@ rules! {
     unexplained_is_found_and_near_misses_are_not: Unexplained,
     false_cause_is_found_and_near_misses_are_not: FalseCause,
     order_is_found_and_near_misses_are_not: Order,
+    priority_is_found_and_near_misses_are_not: Priority,
     attempts_is_found_and_near_misses_are_not: Attempts,
     delivery_id_is_found_and_near_misses_are_not: DeliveryId,
     sequence_is_found_and_near_misses_are_not: Sequence,

@@ -15,6 +15,7 @@ use mortarmq_types::{ConnectionId, Partition, ProducerId, ProducerSeq, TopicInca
 use mortarmq_util::Rng;
 
 use super::value::{body_of, value_of};
+use crate::topics::TopicPlan;
 use crate::world::{Client, Event, ToClient, World};
 
 /// The mechanism that makes a retry safe.
@@ -134,7 +135,7 @@ impl Producer {
     }
 
     /// Builds a publish, with one command per message or a single batch.
-    fn run(&self, topic: TopicIncarnation, sent: &[Sent], is_batch: bool, partitions: u16) -> PublishRun {
+    fn run(&self, topic: TopicIncarnation, sent: &[Sent], is_batch: bool, plan: &TopicPlan) -> PublishRun {
         let mut run = PublishRunBuilder::default();
         let parts: Vec<_> = sent
             .iter()
@@ -155,7 +156,7 @@ impl Producer {
                 let payload_bytes = value_bytes + u32::try_from(key.len()).expect("small");
                 let idempotency_key = (self.identity == Identity::Keyed)
                     .then(|| IdempotencyKey::of(format!("m{}", sent.message).as_bytes()));
-                let partition = self.partition_of(sent, partitions);
+                let partition = self.partition_of(sent, plan);
                 (
                     (payload_bytes, value_bytes),
                     record,
@@ -218,7 +219,7 @@ impl World {
         // Retried messages may be interleaved with ones in flight, and a batch needs consecutive sequence numbers.
         let is_batch = is_batch && all.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
         let producer = &mut self.producers[number];
-        let request = Request::Publish(producer.run(topic, &all, is_batch, self.topics.get(producer.topic).partitions));
+        let request = Request::Publish(producer.run(topic, &all, is_batch, self.topics.get(producer.topic)));
         if is_batch {
             producer.expects.push_back(Expect::Published(all.iter().map(|sent| sent.message).collect()));
         } else {
@@ -262,7 +263,7 @@ impl World {
         let Some(connection) = producer.connection else {
             return self.call_publish(number, topic, &[sent], Expect::Repeated(message, now_ns));
         };
-        let request = Request::Publish(producer.run(topic, &[sent], false, self.topics.get(producer.topic).partitions));
+        let request = Request::Publish(producer.run(topic, &[sent], false, self.topics.get(producer.topic)));
         producer.expects.push_back(Expect::Repeated(message, now_ns));
         self.send(connection, vec![request]);
     }

@@ -12,6 +12,7 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::BackoffSkipped, 2, "a nacked message came back after"),
     (Mutant::InFlightLimitExceeded, 2, "max_in_flight is"),
     (Mutant::CreditExceeded, 2, "more than its credit"),
+    (Mutant::UncachedPriorityPassed, 5, "found: priority"),
     (Mutant::TtlIgnored, 7, "after its TTL"),
     (Mutant::CanceledDelivered, 5, "canceled-delivered"),
     (Mutant::RetryDropped, 2, "retention dropped"),

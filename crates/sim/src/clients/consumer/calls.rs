@@ -23,6 +23,8 @@ pub(crate) struct InFlight {
     nonces: BTreeMap<DeliveryId, u64>,
     /// The lease duration that the latest receive asked for.
     lease_ms: Option<u32>,
+    /// Whether the latest receive named a partition.
+    pub(super) is_pinned: bool,
 }
 
 impl Consumer {
@@ -78,6 +80,7 @@ impl World {
         let abandon_us = self.now_us + rng.below(1 + self.settings.sync_us * 4 + self.settings.peer_us * 4);
         let receive = consumer.restyle(receive, self.settings.visibility_percent, sent);
         consumer.calls.get_or_insert_default().lease_ms = receive.lease_ms;
+        consumer.calls.get_or_insert_default().is_pinned = receive.partition.is_some();
         let id = self.call(Caller::Client(Client::Consumer(number)), Call::Receive(receive));
         if is_abandoned {
             self.at(abandon_us, Event::Abandon { id });

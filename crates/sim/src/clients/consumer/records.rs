@@ -50,7 +50,17 @@ impl World {
             }),
             txn: None,
         });
-        self.histories.record(incarnation, &record);
+        self.histories.record_marked(incarnation, &record, self.strict_priority(number, delivery));
+    }
+
+    /// The priority of a delivery that may not have passed any higher one.
+    fn strict_priority(&self, number: usize, delivery: &Delivery) -> Option<Mark> {
+        let consumer = &self.consumers[number];
+        let plan = self.topics.get(consumer.topic);
+        let is_pinned = consumer.calls.as_ref().is_some_and(|calls| calls.is_pinned);
+
+        let is_strict = plan.has_priorities && plan.groups[consumer.group?].is_unlimited && !is_pinned;
+        is_strict.then(|| Mark::Priority(u8::try_from(delivery.partition.get()).expect("at most 255")))
     }
 
     /// The fields that all settles have, and the history that they belong to.

@@ -33,6 +33,9 @@ impl World {
         };
         let (operation, reached) = match change {
             Change::ChangeTopic => {
+                for group in &mut plan.groups {
+                    group.is_unlimited = false;
+                }
                 let queue = plan.groups.iter().find(|group| group.is_queue());
                 let queue = queue.map(|queue| group_settings(queue, &mut rng)).unwrap_or_default();
                 (of_topic(topic_settings(&mut rng), queue, &mut rng), "topic settings changed")
@@ -46,6 +49,7 @@ impl World {
                 let group = usize::try_from(rng.below(plan.groups.len() as u64)).expect("few");
                 let group = &mut plan.groups[group];
                 group.may_have_changed = true;
+                group.is_unlimited = false;
                 let (settings, group) = (group_settings(group, &mut rng), group.name.clone());
                 (AdminOperation::ChangeGroup { topic: name, group, settings }, "group settings changed")
             }

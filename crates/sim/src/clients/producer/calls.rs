@@ -8,6 +8,7 @@ use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_types::{Partition, TopicIncarnation};
 
 use super::{Expect, Identity, Producer, Sent};
+use crate::topics::TopicPlan;
 use crate::world::{Caller, Client, Replied, World};
 
 impl Producer {
@@ -16,9 +17,14 @@ impl Producer {
     }
 
     /// The partition that a message asks for. It is the same in every attempt.
-    pub(super) fn partition_of(&self, sent: &Sent, partitions: u16) -> Option<Partition> {
+    pub(super) fn partition_of(&self, sent: &Sent, plan: &TopicPlan) -> Option<Partition> {
+        if plan.has_priorities {
+            let priority = u16::try_from(sent.message / 3 % u64::from(plan.partitions)).expect("few");
+            return (priority > 0).then(|| Partition::new(priority));
+        }
+
         // A topic that is re-created after it has grown has the default number of partitions.
-        let partitions = u64::from(partitions).min(Setting::Partitions.default_value());
+        let partitions = u64::from(plan.partitions).min(Setting::Partitions.default_value());
         let index = usize::try_from(sent.message / 3 % partitions).expect("few");
         (self.calls.is_some() && sent.key == 0 && sent.message.is_multiple_of(3)).then(|| Partition::from_index(index))
     }
@@ -49,7 +55,7 @@ impl World {
 
     pub(super) fn call_publish(&mut self, number: usize, topic: TopicIncarnation, all: &[Sent], expect: Expect) {
         let producer = &self.producers[number];
-        let run = producer.run(topic, all, true, self.topics.get(producer.topic).partitions);
+        let run = producer.run(topic, all, true, self.topics.get(producer.topic));
         let id = self.call(Caller::Client(Client::Producer(number)), Call::Publish(run));
         self.producers[number].calls.get_or_insert_default().insert(id, expect);
     }

@@ -45,7 +45,9 @@ impl World {
         if published.deduplicated && !sent.may_be_stored && !was_repeated {
             return self.fail(format!("P3: message {message} was sent once but reported as a duplicate"));
         }
-        let asked = producer.partition_of(&sent, self.topics.get(producer.topic).partitions);
+        let plan = self.topics.get(producer.topic);
+        let asked =
+            producer.partition_of(&sent, plan).or(plan.has_priorities.then_some(mortarmq_types::Partition::ZERO));
         if let Some(asked) = asked.filter(|asked| *asked != published.partition) {
             return self.fail(format!("message {message} asked for partition {asked}, but is at {published:?}"));
         }

@@ -41,6 +41,12 @@ impl World {
         if messages.len() > receive.max_messages as usize || messages.iter().any(is_elsewhere) {
             return Some(format!("a receive got messages outside its terms: {receive:?}"));
         }
+        let plan = self.topics.incarnation(receive.group.topic).map(|known| self.topics.get(known.topic));
+        if plan.is_some_and(|plan| plan.has_priorities)
+            && !messages.iter().rev().is_sorted_by_key(|found| found.partition)
+        {
+            return Some("a receive did not list the highest priority first".to_owned());
+        }
         if receive.lease_ms != Some(0) && messages.iter().any(|found| found.send_before <= now.monotonic) {
             return Some("failure rule 7: a receive got a message whose lease is half spent".to_owned());
         }

@@ -1,0 +1,25 @@
+//! Plan generation for priorities. It uses a separate RNG stream, so other plans are unaffected.
+
+use mortarmq_util::Rng;
+
+use crate::plan::{Change, Deed, Plan, Step};
+
+/// Adds them to every fifth plan, if its apply version has them.
+pub(super) fn add(plan: &mut Plan) {
+    let settings = &mut plan.settings;
+    if !settings.seed.is_multiple_of(5) || settings.apply_version < 3 {
+        return;
+    }
+
+    let mut rng = Rng::stream(settings.seed, 165);
+    settings.priorities = 1;
+    settings.partitions = rng.between(2, 4);
+    settings.exclusive_groups = 0;
+    plan.steps.retain(|step| !matches!(step.what, Deed::Change { change: Change::AddPartitions, .. }));
+
+    // The index entries of replayed messages are no longer cached.
+    for group in 0..settings.groups {
+        let what = Deed::Replay { topic: rng.below(settings.topics), group };
+        plan.steps.push(Step { at_us: rng.between(1_000_000, settings.work_ms * 1000), what });
+    }
+}
