@@ -180,8 +180,8 @@ fn definition(caller: &Caller, timing: Timing, message: Message) -> Result<Defin
         }
     }
 
-    let Message { key, value, partition, times, .. } = message;
-    Ok(Definition { timing, key, value, headers, partition, priority: None, ttl_ms: times.ttl_ms })
+    let Message { key, value, partition, priority, times, .. } = message;
+    Ok(Definition { timing, key, value, headers, partition, priority, ttl_ms: times.ttl_ms })
 }
 
 fn check_schedule_name(name: &str) -> Result<(), Failure> {

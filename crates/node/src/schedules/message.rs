@@ -5,6 +5,7 @@ use mortarmq_calendar::Occurrences;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::recurring::Recurring;
 use mortarmq_shard::{PublishExtras, PublishRunBuilder, Refusal, State, Times};
+use mortarmq_types::priority::partition_for;
 use mortarmq_types::{Partition, ProducerId, ProducerSeq};
 use mortarmq_wire::write_body;
 
@@ -14,10 +15,11 @@ use mortarmq_wire::write_body;
 /// The rule that the stored message breaks.
 pub(super) fn encode(state: &State, stored: &Recurring, passed: Occurrences) -> Result<Bytes, String> {
     let message = &*stored.definition;
-    let (id, _) = state.topic_by_name(&stored.topic).ok_or_else(|| Refusal::UnknownTopic.to_string())?;
+    let (id, topic) = state.topic_by_name(&stored.topic).ok_or_else(|| Refusal::UnknownTopic.to_string())?;
+    let partition = partition_for(topic.settings.max_priority(), message.priority, message.partition);
     let extras = PublishExtras {
         times: Times { delay_ms: 0, ttl_ms: message.ttl_ms },
-        partition: message.partition,
+        partition: partition.map_err(|error| error.to_string())?,
         schema_version: stored.validation.schema_version,
         ..PublishExtras::default()
     };

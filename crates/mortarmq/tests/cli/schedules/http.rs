@@ -13,14 +13,14 @@ fn yearly(payload: &str) -> Value {
 #[test]
 fn message_reaches_queue_and_child() {
     let (_node, api) = Cluster::single();
-    let jobs = api.create("jobs", json!({}));
+    let jobs = api.create("jobs", json!({"max_priority": 3}));
     let audit = api.create("audit", json!({"parent": "jobs"}));
-    let message = json!({"payload": {"a": 1}, "key": "k", "headers": {"h": "v"}, "ttl_ms": 60_000});
+    let message = json!({"payload": {"a": 1}, "key": "k", "headers": {"h": "v"}, "priority": 2, "ttl_ms": 60_000});
     let created = api.put(PATH, every_second(message.clone())).expect(201).json();
     assert_fields(&created, json!({"message": message, "published": 0, "last_at_ms": null, "blocked": null}));
 
     let first = jobs.take("wait=10s");
-    assert_fields(&first, json!({"payload": {"a": 1}, "key": "k"}));
+    assert_fields(&first, json!({"payload": {"a": 1}, "key": "k", "priority": 2}));
     assert_eq!([header(&first, "h"), header(&first, "mortarmq-schedule")], ["v", "tick"]);
     assert_eq!(audit.take("wait=10s")["headers"], first["headers"]);
     assert_no_gap(&created, &[first]);
