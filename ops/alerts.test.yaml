@@ -382,3 +382,15 @@ tests:
         exp_alerts:
           - exp_labels: {job: mortarmq, severity: page, runbook: RB-3}
             exp_annotations: {summary: "every node is down or unreachable"}
+
+  - name: a schedule cannot publish
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_schedule_blocked{instance="a", topic="reports", schedule="daily"}', values: '0x10 1x10'}
+    alert_rule_test:
+      - {eval_time: 12m, alertname: MortarMQScheduleBlocked}
+      - eval_time: 20m
+        alertname: MortarMQScheduleBlocked
+        exp_alerts:
+          - exp_labels: {instance: a, topic: reports, schedule: daily, severity: ticket}
+            exp_annotations: {summary: "a schedule cannot publish; run mortarmq schedules list reports"}

@@ -148,6 +148,12 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} has been paused for six hours; run mortarmq groups resume {{ $labels.topic }}/{{ $labels.group }}"
+      - alert: MortarMQScheduleBlocked
+        expr: mortarmq_schedule_blocked == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "a schedule cannot publish; run mortarmq schedules list {{ $labels.topic }}"
       # Due messages exclude those that wait for a link's delay. A busy link may have a few in any scrape.
       - alert: MortarMQLinkLags
         expr: mortarmq_link_due > 60 * rate(mortarmq_link_copied_total[5m])
