@@ -157,7 +157,8 @@ fn members_and_receives_take_turns() {
 
 #[test]
 fn redelivery_counts_toward_rate() {
-    let mut group = Group::limited(json!({"rate_limit": 2}));
+    // A second release would otherwise wait for a backoff.
+    let mut group = Group::limited(json!({"rate_limit": 2, "retry_backoff_base_ms": 0}));
     group.add(Waiting::Push, 1);
     group.request(publish(group.topic, 0, 0..1, b""));
 
