@@ -658,9 +658,12 @@ fn sources_keep_their_encoding() {
     let mut section = BytesMut::new();
     super::sources::put(&mut section, &shard.snapshot());
     let state = shard.state();
-    let before = vec![0; 19 + 20 * (state.topics.len() - 1)];
-    let after = vec![0; 19 * state.paths.keys().count()];
-    assert_eq!(section, [before, from_hex("01 010101010101 03010101010101010101010101").to_vec(), after].concat());
+    // The settings that an upgrade keeps are stored values, and the three limits that it adds are unset.
+    let upgraded = [vec![0; 19], vec![1; 3]].concat();
+    let old_topics = [&[0], &upgraded[..]].concat().repeat(state.topics.len() - 1);
+    let new_topic = from_hex("01 010101010101 03010101010101010101010101 010101").to_vec();
+    let groups = upgraded.repeat(state.paths.keys().count());
+    assert_eq!(section, [upgraded, old_topics, new_topic, groups].concat());
 
     let mut bytes = BytesMut::new();
     shard.snapshot().encode(&mut bytes);

@@ -17,7 +17,8 @@ fn message_reaches_queue_and_child() {
     let audit = api.create("audit", json!({"parent": "jobs"}));
     let message = json!({"payload": {"a": 1}, "key": "k", "headers": {"h": "v"}, "priority": 2, "ttl_ms": 60_000});
     let created = api.put(PATH, every_second(message.clone())).expect(201).json();
-    assert_fields(&created, json!({"message": message, "published": 0, "last_at_ms": null, "blocked": null}));
+    assert_fields(&created, json!({"message": message, "published": 0}));
+    assert_eq!([created.get("last_at_ms"), created.get("blocked")], [Some(&json!(null)); 2]);
 
     let first = jobs.take("wait=10s");
     assert_fields(&first, json!({"payload": {"a": 1}, "key": "k", "priority": 2}));

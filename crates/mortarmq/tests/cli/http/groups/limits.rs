@@ -15,15 +15,15 @@ use crate::support::{Cluster, wait_for};
 #[test]
 fn pause_before_first_consumer() {
     let (mut cluster, api) = Cluster::single();
-    cluster.rows(&["topics", "create", "jobs", "--partitions", "1"]);
-    assert!(cluster.rows(&["groups", "pause", "jobs/default"]).ends_with("default\tjobs\ttrue\t0\t0\n"));
+    cluster.nodes[0].rows(&["topics", "create", "jobs", "--partitions", "1"]);
+    assert!(cluster.nodes[0].rows(&["groups", "pause", "jobs/default"]).ends_with("default\tjobs\ttrue\t0\t0\n"));
     let jobs = api.topic("jobs");
     jobs.fill(3);
 
     let file = cluster.path("topology.toml");
     std::fs::write(&file, "[topics.jobs.groups.default]\nrate_limit = 2\nrate_interval_ms = \"1h\"\n").unwrap();
-    cluster.rows(&["topology", "apply", &file]);
-    assert!(cluster.rows(&["topology", "export"]).contains("rate_limit = 2"));
+    cluster.nodes[0].rows(&["topology", "apply", &file]);
+    assert!(cluster.nodes[0].rows(&["topology", "export"]).contains("rate_limit = 2"));
     cluster.nodes[0].stop();
     cluster.serve(&[0]);
     jobs.consume("").expect(204);

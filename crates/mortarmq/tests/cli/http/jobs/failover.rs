@@ -43,13 +43,17 @@ impl Run {
     /// Publishes a job, and then cancels it, reschedules it, does both or leaves it alone.
     fn submit(&self, node: usize) {
         let job = self.published.fetch_add(1, Ordering::Relaxed);
-        let message = json!({"payload": job, "idempotency_key": job.to_string(), "delay_ms": job % 3 * 100});
+        // The short delays race with the cancel. The long one lets some cancels win on a slow machine too.
+        let delay_ms = [0, 100, 3000][job as usize % 3];
+        let message = json!({"payload": job, "idempotency_key": job.to_string(), "delay_ms": delay_ms});
         let batch = json!({"messages": [message]}).to_string();
         let stored = &self.send(node, "POST", "produce/batch", &batch).0.expect(202).json()["messages"][0];
         let route = format!("jobs/{}/{}", stored["partition"], stored["offset"]);
 
         if job % 4 >= 2 {
-            self.send(node, "POST", &format!("{route}/reschedule?delay_ms=50"), "").0.expect_any(&[200, 409]);
+            self.send(node, "POST", &format!("{route}/reschedule?delay_ms={}", delay_ms + 50), "")
+                .0
+                .expect_any(&[200, 409]);
         }
         if job % 2 == 1 {
             return;

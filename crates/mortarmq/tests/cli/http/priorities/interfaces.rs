@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{LONG, priorities, produce};
 use crate::http::client::{Api, column};
 use crate::sqs::{LISTEN, call};
-use crate::support::{Cluster, broker_with_topic, wait_for};
+use crate::support::{Broker, Cluster, broker_with_topic, wait_for};
 
 #[test]
 fn commands_work_through_a_follower() {
@@ -51,7 +51,8 @@ fn topology_file_sets_max_priority() {
 
 #[test]
 fn sqs_moves_keep_priority() {
-    let (_folder, broker) = broker_with_topic(&LISTEN);
+    let directory = tempfile::tempdir().expect("a directory");
+    let broker = Broker::start_with(&directory.path().join("data"), &LISTEN);
     let api = Api::new(&broker.listen.http);
     let jobs = api.create("jobs", json!({"max_priority": 3}));
     let dead = api.create("dead", json!({"max_priority": 2}));

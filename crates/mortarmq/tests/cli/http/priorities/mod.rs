@@ -87,7 +87,7 @@ fn settings_are_fixed() {
     jobs.patch(json!({"max_priority": 3})).expect_refused(400, "fixed at creation");
     assert_eq!(jobs.patch(json!({"lease_ms": 5000})).expect(200).json()["settings"]["max_priority"], 2);
 
-    let exclusive = node.run(&["sub", "jobs", "--group", "owned", "--exclusive", "--timeout", "30s"]);
+    let exclusive = node.nodes[0].run(&["sub", "jobs", "--group", "owned", "--exclusive", "--timeout", "30s"]);
     assert!(exclusive.stderr.contains("cannot have an exclusive group"), "{}", exclusive.stderr);
 }
 
@@ -100,8 +100,8 @@ fn uncached_backlog_stays_strict() {
         produce(&jobs, &[200; 1000]);
         produce(&jobs, &[1, 64, 255]);
     }
-    node.rows(&["groups", "create", "jobs/default"]);
-    node.rows(&["groups", "create", "jobs/pushed"]);
+    node.nodes[0].rows(&["groups", "create", "jobs/default"]);
+    node.nodes[0].rows(&["groups", "create", "jobs/pushed"]);
     produce(&jobs, &[0, 100]);
 
     let expected = [&[255; 5][..], &vec![200; 5000], &[100], &[64; 5], &[1; 5], &[0]].concat();
@@ -120,7 +120,8 @@ fn uncached_backlog_stays_strict() {
     assert_eq!(received, expected);
 
     let count = expected.len().to_string();
-    let pushed = node.rows(&["sub", "jobs", "--group", "pushed", "--raw", "--timeout", "30s", "--count", &count]);
+    let pushed =
+        node.nodes[0].rows(&["sub", "jobs", "--group", "pushed", "--raw", "--timeout", "30s", "--count", &count]);
     assert!(pushed.lines().eq(expected.iter().map(u64::to_string)));
 }
 
@@ -185,7 +186,7 @@ fn redrive_keeps_priority() {
     jobs.post("/dlq", json!({"action": "redrive"}).to_string()).expect(200);
     assert_eq!(priorities(&jobs.drain("")), [3, 2, 1]);
 
-    let exported = node.rows(&["topology", "export"]);
+    let exported = node.nodes[0].rows(&["topology", "export"]);
     let diff = node.nodes[0].run_with_stdin(&["topology", "diff", "-"], exported.as_bytes());
     assert_eq!(diff.code, Some(0), "{}{}", diff.stdout, diff.stderr);
 }
