@@ -41,12 +41,20 @@ impl Scheduled {
 
     /// For each message, its occurrence in seconds since the start, and the number of missed ones.
     fn messages(&mut self) -> Vec<(u64, u64)> {
-        let peek = Query::Peek { topic: "jobs".to_owned(), partition: Partition::ZERO, from: Seq::FIRST, max: 1000 };
-        let Ok(QueryResponse::Peek(page)) = self.rig.query(peek).unwrap().result else { panic!("no page") };
+        let mut messages = Vec::new();
+        loop {
+            let from = Seq::FIRST.plus(messages.len() as u64);
+            let peek = Query::Peek { topic: "jobs".to_owned(), partition: Partition::ZERO, from, max: 1000 };
+            let Ok(QueryResponse::Peek(page)) = self.rig.query(peek).unwrap().result else { panic!("no page") };
+            if page.messages.is_empty() {
+                break;
+            }
+            messages.extend(page.messages);
+        }
 
         let number = |value: &[u8]| str::from_utf8(value).unwrap().parse::<u64>().unwrap();
         let seconds = |value: &[u8]| (number(value) - self.start.get()) / 1000;
-        page.messages.iter().map(|it| (seconds(&it.headers[1].1), number(&it.headers[2].1))).collect()
+        messages.iter().map(|it| (seconds(&it.headers[1].1), number(&it.headers[2].1))).collect()
     }
 
     fn blocked(&mut self) -> String {
