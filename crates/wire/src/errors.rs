@@ -474,7 +474,7 @@ mod tests {
         }
         assert!(ErrorCode::ALL.windows(2).all(|pair| pair[0].number() < pair[1].number()));
         assert_eq!(ErrorCode::from_number(0), None);
-        assert_eq!(ErrorCode::from_number(0x001F), None);
+        assert_eq!(ErrorCode::from_number(0xFFFE), None);
         assert_eq!(ErrorCode::from_name("quorum_lost"), Some(ErrorCode::QuorumLost));
         assert_eq!(ErrorCode::from_name("QUORUM"), None);
     }
