@@ -10,12 +10,8 @@ use crate::error::{describe, quote, shorten};
 pub(crate) fn violation(error: &ValidationError<'_>, payload: &Value) -> String {
     let mut text = failure(error, payload);
 
-    // The payload is not read after the first error, so the errors of later alternatives mean nothing.
-    let mut cause = error;
-    while let Some(first) = alternatives(cause).next() {
-        cause = first;
-    }
-    if !std::ptr::eq(cause, error) {
+    // The payload is not read after the second error, so the errors of later or deeper alternatives mean nothing.
+    if let Some(cause) = alternatives(error).next() {
         text = format!("{text}; in the first, {}", failure(cause, payload));
     }
     shorten(&text, MESSAGE_BYTES_MAX)

@@ -31,7 +31,7 @@ impl Budget {
         STEPS_LEFT.set(self.steps);
         STEPS_PER_CHILD.set(self.steps_per_child);
         NAME_WIDTH.set(self.name_width);
-        HAS_FAILED.set(false);
+        ERRORS_LEFT.set(ERRORS_MAX);
         Some(work()).filter(|_| STEPS_LEFT.get() > 0)
     }
 }
@@ -111,10 +111,10 @@ impl<'a> Node<'a, Metered> for View<&'a Value> {
             && cmp::equal(self.0, expected)
     }
 
-    /// The library calls this only to build an error. It gets no copy of the value, and no further reads, with which it
-    /// would collect every error in every branch of a failed `anyOf`.
+    /// The library calls this only to build an error. It gets no copy of the value. After [`ERRORS_MAX`] errors it gets no further
+    /// reads, with which it would collect every error in every branch of a failed `anyOf`.
     fn to_value(&self) -> Cow<'a, Value> {
-        HAS_FAILED.set(true);
+        ERRORS_LEFT.set(ERRORS_LEFT.get().saturating_sub(1));
         Cow::Owned(Value::Null)
     }
 
@@ -202,7 +202,7 @@ impl<'a> Keyword<'a, Metered> for Enum {
 
 /// Spends steps and returns whether the validation may go on reading.
 pub(crate) fn charge(steps: usize) -> bool {
-    if HAS_FAILED.get() {
+    if ERRORS_LEFT.get() == 0 {
         return false;
     }
     let left = STEPS_LEFT.get().saturating_sub(steps);
@@ -210,10 +210,13 @@ pub(crate) fn charge(steps: usize) -> bool {
     left > 0
 }
 
+/// The error of a union, and that of its first branch.
+const ERRORS_MAX: u8 = 2;
+
 // The state is per thread because `Json::with_string_node` creates nodes without any context.
 thread_local! {
     static STEPS_LEFT: Cell<usize> = const { Cell::new(0) };
     static STEPS_PER_CHILD: Cell<usize> = const { Cell::new(0) };
     static NAME_WIDTH: Cell<Width> = const { Cell::new(Width::ZERO) };
-    static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
+    static ERRORS_LEFT: Cell<u8> = const { Cell::new(ERRORS_MAX) };
 }
