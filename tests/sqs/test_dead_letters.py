@@ -298,6 +298,20 @@ def test_a_move_keeps_the_order_of_a_group_whose_first_message_is_in_flight(crea
     assert bodies(destination.drain()) == ["other", "a", "b", "c"]
 
 
+def test_a_move_waits_for_a_rescheduled_message_of_its_group(node, create_json):
+    target, destination = create_json(fifo=True), create_json(fifo=True)
+    create_json(fifo=True, RedrivePolicy=target.redrive_policy())
+    _, second, _ = (target.send(body) for body in "abc")
+    node.rows("jobs", "reschedule", second["MessageId"], "--delay", "1h")
+
+    target.sqs.start_message_move_task(SourceArn=target.arn, DestinationArn=destination.arn)
+    assert until(lambda: target.move_task()["ApproximateNumberOfMessagesMoved"] or None) == 1
+
+    node.rows("jobs", "run", second["MessageId"])
+    assert target.await_move_task()["Status"] == "COMPLETED"
+    assert bodies(destination.drain()) == list("abc")
+
+
 def test_a_late_delete_leaves_the_dead_letter(create_json):
     target = create_json()
     source = create_json(RedrivePolicy=target.redrive_policy())

@@ -15,7 +15,7 @@ use super::Jobs;
 use crate::entry::{Entry, State};
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::path_partition::PathPartition;
-use crate::rules::{Now, PathRules};
+use crate::rules::{Now, Order, PathRules};
 
 /// A request to defer a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +118,18 @@ impl PathPartition {
         let jobs = if among.is_empty() { None } else { self.jobs.as_ref() };
         let found = jobs.map(|jobs| jobs.deferrals.range(among));
         found.into_iter().flatten().map(|(seq, deferral)| (*seq, deferral.phase))
+    }
+
+    /// The first message that may precede `seq` in its key's order. A rescheduled message in the backlog may have any key.
+    #[must_use]
+    pub fn possible_predecessor(&self, seq: Seq, key: KeyHash, index: &dyn MessageIndex) -> Option<Seq> {
+        let head = self.head_of_key(key).filter(|head| *head < seq);
+        if head.is_some() || self.order == Order::None || !key.is_some() {
+            return head;
+        }
+
+        let mut rescheduled = self.deferrals(self.position..seq).map(|(seq, _)| seq);
+        rescheduled.find(|seq| !self.entries.contains_key(seq) && index.due_of(*seq).is_none())
     }
 
     pub(crate) fn deferral(&self, seq: Seq) -> Option<Deferral> {

@@ -97,9 +97,14 @@ impl Model {
             let (path, stored) = (&self.paths[&queue], &self.topic_of(queue).partitions[number]);
             let is_ordered = path.keeps_order() && message.key_hash.is_some();
             let is_ahead = |seq: u64| is_ordered && seq < message.seq.get() && stored.get(seq).key == message.key_hash;
+            let is_earlier = |seq: u64| is_ordered && seq < message.seq.get() && stored.get(seq).due == 0;
+            let rescheduled = path.partitions[number]
+                .unsettled()
+                .find(|(seq, open)| !open.offered && open.job.ages_from.is_some() && is_earlier(*seq));
             let head = path.partitions[number]
                 .unsettled()
                 .find(|(seq, open)| open.is_queued() && is_ahead(*seq))
+                .or(rescheduled)
                 .map(|(seq, _)| seq.into());
             if let Some(head) = head {
                 (range.start, end) = (head, head);
