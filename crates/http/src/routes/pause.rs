@@ -18,7 +18,7 @@ pub(crate) struct NoFields {}
 /// Pause a group
 ///
 /// The group grants no lease until it is resumed. Existing leases can still be settled and renewed. The group `default` is created
-/// if it does not exist.
+/// if the topic has no group.
 #[utoipa::path(post, path = "/v1/topics/{topic}/groups/{group}/pause", operation_id = "pause_group", tag = "groups",
     responses((status = 200, description = "The paused group.", body = Committed<GroupView>)),
 )]

@@ -55,7 +55,8 @@ impl Node {
 
     pub(super) fn pause_change(&self, name: &str, group: &str, is_paused: bool) -> Result<(Command, Change), Failure> {
         let (topic, found) = self.shard.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-        let creates_queue = is_paused && group == QUEUE_GROUP;
+        // Beside other groups, a new queue would look like a pause while their workers continue.
+        let creates_queue = is_paused && group == QUEUE_GROUP && found.paths.is_empty();
         if !creates_queue && !found.paths.contains_key(group) {
             return Err(unknown_group(name, group));
         }

@@ -65,6 +65,15 @@ fn paused_group_settles_and_renews() {
 }
 
 #[test]
+fn pause_creates_no_queue_beside_a_group() {
+    let (cluster, api) = Cluster::single();
+    cluster.nodes[0].rows(&["topics", "create", "jobs"]);
+    cluster.nodes[0].rows(&["groups", "create", "jobs/workers"]);
+
+    api.topic("jobs").post("/groups/default/pause", "").expect_refused(404, "does not exist");
+}
+
+#[test]
 fn pause_is_checked_and_audited() {
     let cluster = Cluster::secured(1, &[]);
     let api = &cluster.apis[0];
