@@ -26,8 +26,8 @@ pub(crate) struct Spec {
     pub(super) payload_encoding: Option<Encoding>,
     pub(super) key: Option<String>,
     pub(super) key_encoding: Option<Encoding>,
-    pub(super) partition: Option<u16>,
-    pub(super) priority: Option<u8>,
+    pub(crate) partition: Option<u16>,
+    pub(crate) priority: Option<u8>,
     #[serde(default, deserialize_with = "duration")]
     pub(super) ttl_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use mortarmq_server::schema::Schema;
+use mortarmq_types::Partition;
+use mortarmq_types::priority::partition_for;
 use mortarmq_wire::ErrorCode;
 use serde_json::Value;
 
@@ -84,8 +86,19 @@ fn conflict(topic: &str, spec: &Spec, layers: [&Topology; 2]) -> Option<String> 
         return Some("nothing can be published to a dead-letter topic or a delay child".to_owned());
     }
 
+    let setting = |key: &str| tables(topic).find_map(|table| table.settings.get(key)?.as_u64());
+    let max_priority = setting("max_priority").and_then(|max| u8::try_from(max).ok()).unwrap_or(0);
+    if let Err(error) = partition_for(max_priority, spec.priority, spec.partition.map(Partition::new)) {
+        return Some(error.to_string());
+    }
+    if let Some((partition, count)) = spec.partition.zip(setting("partitions"))
+        && u64::from(partition) >= count
+    {
+        return Some(format!("partition {partition} does not exist: the topic has {count}"));
+    }
+
     let value = spec.value();
-    if let Some(limit) = tables(topic).find_map(|table| table.settings.get("max_message_bytes")?.as_u64())
+    if let Some(limit) = setting("max_message_bytes")
         && value.len() as u64 > limit
     {
         return Some(format!("the payload has {} bytes, but the topic's max_message_bytes is {limit}", value.len()));

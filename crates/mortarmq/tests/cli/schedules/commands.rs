@@ -61,6 +61,8 @@ fn topology_rejects_before_any_change() {
     for (file, cause) in [
         (FILE.replace("0 9", "0 99"), "schedule report: invalid cron expression"),
         (FILE.replace("ttl_ms", "ttl"), "unknown field `ttl`"),
+        (FILE.replace("ttl_ms", "priority = 5\nttl_ms"), "priority 5 needs a topic"),
+        (FILE.replace("cron =", "partition = 99\ncron ="), "partition 99 does not exist"),
         (FILE.replace("sweep", "'a b'"), "schedule name"),
         (format!("[topics.orders]\nschema = '{{\"type\": \"object\"}}'{FILE}"), "schedule orders/sweep: "),
     ] {
