@@ -95,7 +95,19 @@ fn parse(expression: &str) -> Result<Cron, String> {
         return Err(format!("expected {expected}; found {}", fields.len()));
     }
 
+    check_steps(&fields)?;
     parser.parse(&fields.join(" ")).map_err(|error| blame_field(&parser, &fields).unwrap_or_else(|| cause(error)))
+}
+
+/// Rejects a step such as `*/90` in the minute, which would match every 60 minutes.
+fn check_steps(fields: &[&str]) -> Result<(), String> {
+    for (index, field) in (FIELDS.len() - fields.len()..).zip(fields) {
+        let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u64>().ok());
+        if steps.any(|step| step > FIELD_SIZES[index]) {
+            return Err(format!("the {} is {field:?}: the step exceeds the field; use an interval", FIELDS[index]));
+        }
+    }
+    Ok(())
 }
 
 /// Describes the first field that is invalid by itself. The library's errors do not name it.
@@ -132,4 +144,5 @@ const FIELDS: [&str; 6] = [
     "month (1-12 or JAN-DEC)",
     "day of week (0-7 or SUN-SAT)",
 ];
+const FIELD_SIZES: [u64; 6] = [60, 60, 24, 31, 12, 7];
 const DAY_S: i64 = 86_400;

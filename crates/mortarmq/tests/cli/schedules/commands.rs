@@ -60,6 +60,7 @@ fn topology_rejects_before_any_change() {
     let (_folder, broker) = broker_with_topic(&[]);
     for (file, cause) in [
         (FILE.replace("0 9", "0 99"), "schedule report: invalid cron expression"),
+        (FILE.replace("0 9", "*/90 9"), "the step exceeds the field"),
         (FILE.replace("ttl_ms", "ttl"), "unknown field `ttl`"),
         (FILE.replace("ttl_ms", "priority = 5\nttl_ms"), "priority 5 needs a topic"),
         (FILE.replace("cron =", "partition = 99\ncron ="), "partition 99 does not exist"),
