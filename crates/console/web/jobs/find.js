@@ -15,8 +15,8 @@ export function findDialog(topic) {
   const key = h("input", { required: true, spellcheck: "false" });
 
   const kind = select({
-    offset: "Offset, from a client or HTTP",
-    sequence: "Sequence, from the command line",
+    offset: "Offset, from HTTP",
+    sequence: "Sequence, from a client or a command",
     key: "Key",
   });
   const fields = h("div", { class: "fields" });

@@ -47,10 +47,10 @@ pub(crate) struct Args {
     /// Partition number
     #[arg(requires = "position")]
     partition: Option<u16>,
-    /// Sequence in the partition, as printed by `pub`
+    /// Sequence in the partition, as printed by `pub` and returned by the clients
     #[arg(value_name = "SEQ", group = "position", value_parser = parse_sequence)]
     sequence: Option<u64>,
-    /// Offset instead of SEQ, as returned over HTTP and in Python and TypeScript; it is SEQ minus 1
+    /// Offset instead of SEQ, as returned over HTTP; it is SEQ minus 1
     #[arg(long, value_name = "N", group = "position", requires = "partition")]
     offset: Option<u64>,
     /// Consumer group; without it, the topic's only group or `default`
