@@ -2,6 +2,7 @@
 
 import json
 from datetime import timedelta
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -103,7 +104,7 @@ def test_pause_and_resume(client, topic, start):
 
 def test_schedules(client, topic):
     client.set_schedule(topic, "tick", b"\xff", interval=timedelta(seconds=1), key="é", headers={"a": "b"})
-    client.set_schedule(topic, "leap", {"n": 1}, cron="0 9 29 2 *", time_zone="Europe/Berlin")
+    client.set_schedule(topic, "leap", {"n": 1}, cron="0 9 29 2 *", time_zone=ZoneInfo("Europe/Berlin"))
     assert [it["name"] for it in client.schedules() if it["topic"] == topic] == ["leap", "tick"]
     assert client.get_schedule(topic, "leap")["time_zone"] == "Europe/Berlin"
 

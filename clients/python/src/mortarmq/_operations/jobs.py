@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from contextvars import Context
 from typing import cast
+from zoneinfo import ZoneInfo
 
 from .. import views
 from .._durations import Duration, milliseconds
@@ -72,7 +73,7 @@ def set_schedule(
     value: object,
     *,
     cron: str | None = None,
-    time_zone: str | None = None,
+    time_zone: str | ZoneInfo | None = None,
     interval: Duration | None = None,
     key: str | None = None,
     headers: Mapping[str, str] | None = None,
@@ -91,7 +92,8 @@ def set_schedule(
     (message,) = Context().run(encode_batch, [Outgoing(value, key=key, headers=headers, ttl=ttl, priority=priority)])
 
     interval_ms = None if interval is None else milliseconds("interval", interval)
-    fields = {"cron": cron, "time_zone": time_zone, "interval_ms": interval_ms, "message": message}
+    zone_name = None if time_zone is None else str(time_zone)
+    fields = {"cron": cron, "time_zone": zone_name, "interval_ms": interval_ms, "message": message}
     body = {field: given for field, given in fields.items() if given is not None}
 
     request = Request("PUT", path(topic, "schedules", name), body=body, is_new_route=True, final_code="QUOTA_EXCEEDED")
