@@ -71,6 +71,9 @@ def test_hung_peers_are_marked(page, cluster):
     expect(page.get_by_role("group", name="Nodes").locator(".badge")).to_have_text(states)
     expect(page.get_by_role("link", name="Degraded: quorum lost")).to_be_visible()
 
+    for peer in (first, second):
+        peer.send_signal(signal.SIGCONT)
+
 
 def test_each_chart_follows_its_counter_and_a_deletion_is_no_negative_rate(page, node):
     create(node, "orders")
