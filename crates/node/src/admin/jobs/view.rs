@@ -52,6 +52,10 @@ pub(super) fn explain(node: &Node, job: &Job, current: JobStatus, key: KeyHash, 
         Some(id) => Diagnosis::for_topic(node, &state.topics[&job.topic]).message_view(id, job.partition, job.seq, key),
         None => Some(wait_without_group(view)),
     };
+
+    // The status follows the clock, but the reason follows the last command, which may precede the due time.
+    let timed = [WaitReason::Delayed, WaitReason::Backoff].map(<&str>::from);
+    view.waiting.take_if(|wait| current.state == JobState::Ready && timed.contains(&wait.reason.as_str()));
     view.reason = view.waiting.as_ref().map(|wait| wait.reason.clone());
 
     let Some(wait) = &mut view.waiting else { return };

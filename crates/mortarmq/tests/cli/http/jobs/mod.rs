@@ -132,7 +132,8 @@ fn due_job_waits_for_a_consumer() {
     let (_node, mail) = queue(json!({}));
     mail.with("mortar-delay-ms", "50").produce("", "0").expect(202);
 
-    let job = wait_for(LONG, || Some(status(&mail, 0)).filter(|job| job["state"] == "pending"));
+    let is_explained = |job: &Value| job["state"] == "pending" && job["reason"].is_string();
+    let job = wait_for(LONG, || Some(status(&mail, 0)).filter(is_explained));
     assert_eq!(job["reason"], "no_consumer");
 }
 
