@@ -9,10 +9,10 @@ use super::MIB;
 use super::client::{assert_fields, column, handle, read_response};
 use crate::support::Cluster;
 
-/// Removes the age and the end of a lease, which change with time alone.
+/// Removes the age and the end of a lease, and the age of a poll, which change with time alone.
 fn without_lease_age(json: &str) -> String {
     let mut json = json.to_owned();
-    for key in [r#""oldest_leased_s":"#, r#""due_in_ms":"#, r#""due_at_ms":"#] {
+    for key in [r#""oldest_leased_s":"#, r#""due_in_ms":"#, r#""due_at_ms":"#, r#""last_poll_s":"#, "another "] {
         json = json.split(key).map(|part| part.trim_start_matches(char::is_numeric)).collect();
     }
     json
