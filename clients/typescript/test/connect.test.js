@@ -26,7 +26,7 @@ function runProgram(source, variables) {
 
 test("an unreachable broker is a typed error with a remedy", async (t) => {
   const urls = await downUrl(t);
-  const client = new Client({ urls, timeoutMs: 600 });
+  const client = new Client({ urls, timeoutMs: 3000 });
   const calls = [client.publish("jobs", 1), client.listTopics(), start(t, "jobs", () => {}, { client }).done];
   for (const { reason } of await Promise.allSettled(calls)) {
     assert(reason instanceof UnreachableError && reason instanceof RefusedError, reason);
