@@ -205,6 +205,14 @@ mutants! {
     RateForgotten = "rate-forgotten";
     /// `max_leases` counts only the leases of the first partition.
     LeaseLimitExceeded = "lease-limit-exceeded";
+    /// The automatic resume of a half-open connection takes back a session that its client has moved.
+    StaleResumeWins = "stale-resume-wins";
+    /// A resume resends leases partition by partition, so a second resume skips some of them.
+    ResumeByPartition = "resume-by-partition";
+    /// A delivery's time on the link between two nodes is not deducted from its lease (failure rule 7).
+    LeaseCountsFromArrival = "lease-counts-from-arrival";
+    /// A write whose reply was lost with its stream is reported as refused (P2).
+    SentWriteRefused = "sent-write-refused";
     /// A learner's acknowledgment counts toward the quorum (P1).
     LearnerCounts = "learner-counts";
     /// The leader makes two changes of the voters at once, so that two majorities may not overlap (P1, P10).
