@@ -161,6 +161,88 @@ mutants! {
     RetriedReceiveLeasesTwice = "retried-receive-leases-twice";
     /// A link that copies several messages at once does not move past the last one, and so copies it again.
     LinkPositionBehind = "link-position-behind";
+    /// A link places messages as if they had no key (P8).
+    LinkIgnoresKeys = "link-ignores-keys";
+    /// A link stores two messages of one key in the wrong order (P8).
+    LinkSwapsCopies = "link-swaps-copies";
+    /// A producer's window holds one publish too few (P3).
+    ProducerWindowShort = "producer-window-short";
+    /// An idle producer is forgotten 1% before `producer_idle_ms` (P3).
+    ProducerForgottenEarly = "producer-forgotten-early";
+    /// A full shard evicts a producer that was idle for less than ten minutes (P3).
+    ProducerEvictedEarly = "producer-evicted-early";
+    /// An idempotency key expires 5 s early (P3).
+    KeyWindowShort = "key-window-short";
+    /// A full shard evicts an idempotency key within its first minute (P3).
+    KeyEvictedEarly = "key-evicted-early";
+    /// A full shard evicts a strict key like any other (P3).
+    StrictKeyEvicted = "strict-key-evicted";
+    /// A settle is remembered for less than a minute (P6).
+    SettleForgottenEarly = "settle-forgotten-early";
+    /// Only half as many cancels and reschedules are remembered.
+    JobRequestsForgotten = "job-requests-forgotten";
+    /// A schedule's message is stored again if the leader proposes it again.
+    OccurrenceRepeated = "occurrence-repeated";
+    /// A schedule's message does not count the occurrences that were missed.
+    GapUnreported = "gap-unreported";
+    /// Other content under a used sequence number is confirmed as a retry (P3).
+    SeqReuseConfirmed = "seq-reuse-confirmed";
+    /// A sequence number that skips ahead is reported as expired (P3).
+    SeqGapExpired = "seq-gap-expired";
+    /// A publish ignores the requested partition.
+    PartitionIgnored = "partition-ignored";
+    /// The index lacks a message's key, so later messages overtake it (P8).
+    KeyNotIndexed = "key-not-indexed";
+    /// A delayed message is due after half of its delay.
+    DelayHalved = "delay-halved";
+    /// A declare succeeds although the topic has other settings.
+    MismatchAccepted = "mismatch-accepted";
+    /// A delete by name is confirmed, but the topic stays.
+    DeleteKeepsTopic = "delete-keeps-topic";
+    /// A group that starts at `latest` receives older messages.
+    LatestStartsEarly = "latest-starts-early";
+    /// A group admits only one member.
+    SecondMemberRefused = "second-member-refused";
+    /// A group's order cannot be changed.
+    OrderChangeRefused = "order-change-refused";
+    /// A session is resumed with any secret.
+    SecretIgnored = "secret-ignored";
+    /// The settle of a delivery that the group does not know is confirmed (P6).
+    UnknownSettleConfirmed = "unknown-settle-confirmed";
+    /// Any settle of an acked delivery is confirmed as a repeat (P6).
+    NackAfterAckConfirmed = "nack-after-ack-confirmed";
+    /// The end of a member frees only as many leases as one command has steps (P4).
+    MemberEndUnfinished = "member-end-unfinished";
+    /// A dead letter stays pinned after its redriven message is settled.
+    PinKept = "pin-kept";
+    /// Without `keep_settled`, retention also removes unsettled messages (P4).
+    TrimTakesUnsettled = "trim-takes-unsettled";
+    /// The ledger omits the events of every attempt but the first (P7).
+    RetryNotInLedger = "retry-not-in-ledger";
+    /// A trace shows a leased message as acked (P7).
+    PendingTracedAsAcked = "pending-traced-as-acked";
+    /// A peek omits its first message.
+    PeekSkipsFirst = "peek-skips-first";
+    /// A group's statistics count its leases as scheduled too (P9).
+    StatsMiscounted = "stats-miscounted";
+    /// A pull reports one message more than it has sent.
+    PullMiscounted = "pull-miscounted";
+    /// A pull waits 5 s longer than requested.
+    PullWaitsTooLong = "pull-waits-too-long";
+    /// A pull ignores `max_bytes`.
+    PullBytesIgnored = "pull-bytes-ignored";
+    /// Credit that should be added replaces the window.
+    CreditNotAdded = "credit-not-added";
+    /// A resumed consumer is sent the deliveries that it holds.
+    HeldResent = "held-resent";
+    /// A resent delivery has the position of the resume (P10).
+    ResendChanged = "resend-changed";
+    /// The responses of one batch all have its first commit index (P10).
+    PositionShared = "position-shared";
+    /// A message of a batch is stored with the record of the first.
+    WrongRecordStored = "wrong-record-stored";
+    /// A redrive counts each dead letter as matched twice.
+    RedriveMiscounted = "redrive-miscounted";
     /// The delete of a message whose lease has ended is confirmed, but the message stays (P6).
     LateDeleteIgnored = "late-delete-ignored";
     /// The handle of an earlier delivery changes the timeout of a later one (P5).
