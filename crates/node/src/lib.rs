@@ -38,10 +38,10 @@ mod write;
 
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError};
 pub use api::handles::Handles;
-pub use api::output::{Output, ReadJob, ReadResult, SegmentWork};
+pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd};
 pub use api::refusal::{settle_code, upgrade_required};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
-pub use api::request::{Request, Source, Subscribe, Unsent};
+pub use api::request::{Request, Source, StreamInput, Subscribe, Unsent};
 pub use api::views;
 pub use calls::CallCounts;
 pub use calls::frame::{CallFrame, CallFrameError};

@@ -99,7 +99,7 @@ pub struct Published {
 }
 
 /// The result for one delivery of a settle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub enum SettleCode {
     /// This command applied the action.
     Done,

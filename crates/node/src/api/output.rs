@@ -123,6 +123,13 @@ pub enum Output {
         /// The number of messages delivered.
         result: Result<u16, Failure>,
     },
+    /// A stream has ended. The node drops the connection's inputs until it opens another.
+    StreamBroken {
+        /// The connection.
+        connection: ConnectionId,
+        /// The fate of its requests.
+        end: StreamEnd,
+    },
     /// Respond to a query.
     Query {
         /// The query's number.
@@ -174,6 +181,17 @@ pub enum Output {
         /// Whether this node is the leader.
         is_leader: bool,
     },
+}
+
+/// How a stream ended.
+#[derive(Clone, Debug)]
+pub struct StreamEnd {
+    /// The number of its requests that may have reached a leader. All later ones had no effect.
+    pub admitted: u64,
+    /// The error for those later ones, if they have waited long enough for a leader.
+    pub refusal: Option<Failure>,
+    /// Whether this node has been without a leader for so long that consumers should resume elsewhere.
+    pub is_isolated: bool,
 }
 
 /// A work item for the segment writer.

@@ -1,85 +1,8 @@
 //! A node's responses: one [`Reply`] per request, in request order, and one [`QueryReply`] per query.
 
+pub use mortarmq_calls::{CreditGranted, Reply, Response};
 use mortarmq_calls::{Failure, QueryResponse};
-use mortarmq_shard::{Published, SettleCode};
-use mortarmq_types::{MemberId, Position, TopicIncarnation};
-
-use crate::api::views::MetadataView;
-
-/// The reply to one request.
-#[derive(Clone, Debug)]
-pub struct Reply {
-    /// The log position that the reply reflects.
-    pub position: Position,
-    /// The result of the request.
-    pub result: Result<Response, Failure>,
-}
-
-/// The response to a successful request.
-#[derive(Clone, Debug)]
-pub enum Response {
-    /// The response to [`crate::Request::Ping`].
-    Pong,
-    /// The topic was created, or already existed.
-    Declared {
-        /// The topic.
-        topic: TopicIncarnation,
-        /// Its name, with its exact spelling.
-        name: String,
-        /// Its partitions.
-        partitions: u16,
-        /// Whether it already existed, with the same settings.
-        existed: bool,
-    },
-    /// The topic was deleted, or did not exist.
-    Deleted {
-        /// Whether it existed.
-        existed: bool,
-    },
-    /// Topic metadata.
-    Metadata(MetadataView),
-    /// A message is stored.
-    Published(Published),
-    /// Several messages are stored.
-    PublishedBatch(Vec<Published>),
-    /// A group was joined.
-    Subscribed {
-        /// The handle that the edge chose.
-        subscription: u16,
-        /// The member.
-        member: MemberId,
-        /// The secret needed to resume the session.
-        secret: u64,
-        /// The group's membership and assignment epochs; 0 in a shared group.
-        epochs: (u32, u32),
-    },
-    /// A credit window was changed.
-    Credit(CreditGranted),
-    /// Deliveries were settled: one code for each.
-    Settled(Vec<SettleCode>),
-    /// The transaction of a call changed nothing, because all its leases were acked before.
-    AlreadyAcked {
-        /// Whether each was acked by a transaction.
-        is_committed: bool,
-    },
-    /// A session was kept alive or ended, or a notice was confirmed.
-    Heartbeat,
-}
-
-/// A credit window after a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CreditGranted {
-    /// The window size in messages.
-    pub window_messages: u16,
-    /// The window size in bytes.
-    pub window_bytes: u32,
-    /// Messages held.
-    pub held_messages: u16,
-    /// Bytes held.
-    pub held_bytes: u32,
-    /// Increases with each change of the window.
-    pub credit_epoch: u64,
-}
+use mortarmq_types::Position;
 
 /// The reply to one query.
 #[derive(Clone, Debug)]

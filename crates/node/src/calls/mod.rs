@@ -9,7 +9,8 @@ mod origin;
 pub(crate) mod remote;
 pub(crate) mod serve;
 
-use mortarmq_types::MonotonicTime;
+use mortarmq_calls::StreamInput;
+use mortarmq_types::{ConnectionId, MonotonicTime, NodeId};
 
 use crate::api::config::Now;
 use crate::calls::origin::Origin;
@@ -20,6 +21,7 @@ use crate::node::{Node, TICK_MS};
 /// The state of calls that outlives a leadership. The leader's own is in [`remote::FollowerChannels`] and in `consume`.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
+    peer_versions: std::collections::BTreeMap<NodeId, u16>,
     origin: Origin,
     served: ServedCalls,
     leader_channel: Option<LeaderChannel>,
@@ -44,6 +46,25 @@ pub struct CallCounts {
 }
 
 impl Node {
+    /// Handles an event of a client's connection.
+    pub fn handle_stream(&mut self, now: Now, connection: ConnectionId, input: StreamInput) {
+        match input {
+            StreamInput::Open => self.handle_connected(connection),
+            StreamInput::Requests(requests) => self.handle_requests(now, connection, requests),
+            StreamInput::Unsent { subscription, unsent } | StreamInput::Refused { subscription, unsent } => {
+                self.handle_unsent(now, connection, subscription, unsent);
+            }
+            StreamInput::NoMoreRequests => self.handle_no_more_requests(now, connection),
+            StreamInput::Evicted => self.handle_evicted(now, connection),
+            StreamInput::Close => self.handle_disconnected(now, connection),
+        }
+    }
+
+    /// Records the version of a peer's latest handshake.
+    pub fn handle_peer_version(&mut self, node: NodeId, handshake_version: u16) {
+        self.calls.peer_versions.insert(node, handshake_version);
+    }
+
     /// Runs the timers of calls and links, at most once per [`TICK_MS`].
     pub(crate) fn tick_calls(&mut self, now: Now) {
         if now.monotonic >= self.calls.next_tick {

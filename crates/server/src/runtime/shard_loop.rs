@@ -288,6 +288,7 @@ impl ShardLoop {
                 Output::SendPeer { to, message } => self.channels.peers.send(to, PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.channels.peers.send(to, PeerFrame::Forward(message)),
+                Output::StreamBroken { .. } => unreachable!("this driver opens no streams"),
                 Output::SendCalls { to, frame } => self.channels.peers.send(to, PeerFrame::Calls(frame)),
                 Output::Call { id, reply } => self.reply_to_call(now, id, reply),
                 Output::Role { is_leader, leader, epoch } => {

@@ -425,7 +425,7 @@ pub struct Times {
 }
 
 /// The position at which a new group starts.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub enum StartPolicy {
     /// The earliest retained message.
     Earliest,

@@ -15,7 +15,7 @@ pub struct Settle {
 }
 
 /// Consecutive deliveries of consecutive messages, all settled in the same way.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct SettleItem {
     /// The partition.
     pub partition: Partition,

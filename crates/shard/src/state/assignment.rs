@@ -40,7 +40,7 @@ pub struct Ownership {
 }
 
 /// A change of ownership, as its member is told.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct Notice {
     /// The owner.
     pub member: MemberId,
@@ -57,7 +57,7 @@ pub struct Notice {
 }
 
 /// What a notice announces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub enum NoticeKind {
     /// The member owns the partition.
     Assign,

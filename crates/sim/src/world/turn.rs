@@ -214,6 +214,7 @@ impl World {
                 Output::SendPeer { to, message } => self.send_word(node, to, &PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.send_word(node, to, &PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.send_word(node, to, &PeerFrame::Forward(message)),
+                Output::StreamBroken { .. } => unreachable!("this driver opens no streams"),
                 Output::SendCalls { to, frame } => self.send_word(node, to, &PeerFrame::Calls(frame)),
                 Output::Call { id, reply } => self.reply_to_call(node, now, id, reply),
                 Output::Role { epoch, is_leader, .. } => {

@@ -1,33 +1,8 @@
 //! Builds the METADATA response from the state.
 
+pub use mortarmq_calls::{MetadataView, TopicMetadata};
 use mortarmq_shard::State;
-use mortarmq_types::{Epoch, NodeId, TopicIncarnation};
-
-/// Topics and their leader.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MetadataView {
-    /// The node that leads all of them.
-    pub leader: NodeId,
-    /// Its term.
-    pub leader_epoch: Epoch,
-    /// The topics; names that do not exist are left out.
-    pub topics: Vec<TopicMetadata>,
-}
-
-/// One topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicMetadata {
-    /// The incarnation, which the edge maps to a handle.
-    pub topic: TopicIncarnation,
-    /// The name.
-    pub name: String,
-    /// The number of partitions.
-    pub partitions: u16,
-    /// Whether the partitions are priorities.
-    pub has_priorities: bool,
-    /// The leader's term when it was created.
-    pub created_epoch: Epoch,
-}
+use mortarmq_types::{Epoch, NodeId};
 
 pub(crate) fn view(state: &State, leader: NodeId, leader_epoch: Epoch, names: &[String]) -> MetadataView {
     let topics = state

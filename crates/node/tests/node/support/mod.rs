@@ -323,6 +323,7 @@ impl Rig {
                 | Output::Notice { .. }
                 | Output::SendForward { .. }
                 | Output::SendCalls { .. }
+                | Output::StreamBroken { .. }
                 | Output::SendCatchUp { .. }
                 | Output::CatchUp { .. }
                 | Output::Membership { .. }

@@ -532,6 +532,7 @@ impl World {
                 Output::SendCatchUp { to, message } => self.say(node, to, &PeerFrame::CatchUp(message)),
                 Output::Notice { .. } => unreachable!("the rig has no exclusive group"),
                 Output::SendCalls { .. } if self.drops_calls_from == Some(node) => {}
+                Output::StreamBroken { .. } => unreachable!("this driver opens no streams"),
                 Output::SendCalls { to, frame } => {
                     self.call_frames += 1;
                     self.say(node, to, &PeerFrame::Calls(frame));

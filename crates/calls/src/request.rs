@@ -1,0 +1,195 @@
+//! The requests of client connections.
+
+use mortarmq_shard::{NoticeKind, PublishRun, SettleItem, StartPolicy};
+use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+use crate::Failure;
+
+/// One request of a connection. Each takes a slot in the connection's reply order, except [`Request::Pull`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum Request {
+    /// Checks that the connection is alive.
+    Ping,
+    /// The edge rejected the request. The error takes the request's slot in the reply order.
+    Refused(Failure),
+    /// Creates a topic, or checks that an existing one matches.
+    Declare {
+        /// The topic's name.
+        name: String,
+        /// Partitions; 0 is the default.
+        partitions: u16,
+        /// Topic settings: a JSON object, or empty.
+        options: String,
+    },
+    /// Deletes a topic.
+    Delete {
+        /// The topic's name.
+        name: String,
+    },
+    /// As [`Self::Declare`], but a new topic has an owner once apply version 3 is in force.
+    DeclareOwned {
+        /// The topic's name.
+        name: String,
+        /// Partitions; 0 is the default.
+        partitions: u16,
+        /// Topic settings: a JSON object, or empty.
+        options: String,
+        /// The name of the client's token.
+        owner: String,
+    },
+    /// Deletes a topic if it has this owner. Needs apply version 3.
+    DeleteOwned {
+        /// The topic's name.
+        name: String,
+        /// The name of the client's token.
+        owner: String,
+    },
+    /// Describes topics.
+    Metadata {
+        /// The topics' names; empty for all topics.
+        names: Vec<String>,
+    },
+    /// Publishes messages. Each command of the run takes its own reply slot.
+    Publish(PublishRun),
+    /// Joins a group.
+    Subscribe(Subscribe),
+    /// Changes the credit window of a subscription.
+    Credit {
+        /// The subscription.
+        subscription: u16,
+        /// Whether the amounts are added to the window or replace it.
+        add: bool,
+        /// Messages; 0xFFFF is the group's window.
+        messages: u16,
+        /// Bytes; 0xFFFF_FFFF is the group's window.
+        bytes: u32,
+    },
+    /// Requests one batch of messages. The response is sent when it is ready, outside the reply order.
+    Pull {
+        /// The subscription.
+        subscription: u16,
+        /// Maximum number of messages, at least 1.
+        max_messages: u16,
+        /// Maximum bytes; 0 for no limit.
+        max_bytes: u32,
+        /// The wait ends once the pull has received this many bytes.
+        min_bytes: u32,
+        /// How long to wait for the first message.
+        wait_ms: u16,
+    },
+    /// Settles deliveries; the items are folded into runs, [`mortarmq_shard::command::ITEMS_MAX`] deliveries at most.
+    Settle {
+        /// The subscription.
+        subscription: u16,
+        /// The items.
+        items: Vec<SettleItem>,
+    },
+    /// Settles deliveries of a group without a subscription. The node makes this request for a [`crate::Call::Settle`].
+    SettleGroup {
+        /// The group.
+        path: PathId,
+        /// The items, as for [`Request::Settle`].
+        items: Vec<SettleItem>,
+    },
+    /// Acks deliveries and publishes messages, atomically.
+    Transaction {
+        /// The group of the deliveries.
+        source: Source,
+        /// The items, as for [`Request::Settle`]. All are acks.
+        acks: Vec<SettleItem>,
+        /// One batch publish.
+        run: PublishRun,
+    },
+    /// Confirms a notice of an exclusive group.
+    ConfirmNotice {
+        /// The subscription.
+        subscription: u16,
+        /// The notice's kind.
+        kind: NoticeKind,
+        /// The ownership that the notice is about.
+        ownership_epoch: u64,
+    },
+    /// Keeps a session alive, or ends it.
+    Heartbeat {
+        /// The subscription.
+        subscription: u16,
+        /// Whether the member leaves.
+        leave: bool,
+    },
+}
+
+/// How a request names a group.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub enum Source {
+    /// By a subscription of its connection.
+    Subscription(u16),
+    /// Directly, for a call.
+    Group(PathId),
+}
+
+impl Request {
+    /// The number of slots that it takes in the reply order. A pull takes none, but counts as one.
+    #[must_use]
+    pub fn reply_slots(&self) -> u64 {
+        if let Self::Publish(run) = self { u64::from(run.count) } else { 1 }
+    }
+
+    /// Its memory footprint in bytes.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        let variable = match self {
+            Self::Publish(run) => run.commands.len(),
+            Self::Settle { items, .. } | Self::SettleGroup { items, .. } => items.len() * size_of::<SettleItem>(),
+            Self::Transaction { acks, run, .. } => acks.len() * size_of::<SettleItem>() + run.commands.len(),
+            Self::Declare { options, .. } | Self::DeclareOwned { options, .. } => options.len(),
+            Self::Subscribe(subscribe) => subscribe.options.len(),
+            Self::Metadata { names } => names.iter().map(String::len).sum(),
+            Self::Ping
+            | Self::Refused(_)
+            | Self::Delete { .. }
+            | Self::DeleteOwned { .. }
+            | Self::Credit { .. }
+            | Self::Pull { .. }
+            | Self::ConfirmNotice { .. }
+            | Self::Heartbeat { .. } => 0,
+        };
+        variable + size_of::<Self>()
+    }
+}
+
+/// Joins a group. The state machine validates the names.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Subscribe {
+    /// The topic.
+    pub topic: TopicIncarnation,
+    /// The group's name.
+    pub group: String,
+    /// Whether the group is exclusive. `options` may only repeat this.
+    pub is_exclusive: bool,
+    /// The start position, if this request creates the group and `options` has none.
+    pub start: StartPolicy,
+    /// The window size in messages; 0 disables push, and 0xFFFF selects the group's window.
+    pub credit_messages: u16,
+    /// The window size in bytes; 0xFFFF_FFFF selects the group's window.
+    pub credit_bytes: u32,
+    /// Group settings and `start`: a JSON object, or empty.
+    pub options: String,
+    /// The handle that the edge gives the subscription: the next free one of its connection.
+    pub subscription: u16,
+    /// 63 random bits generated by the driver.
+    pub member: MemberId,
+    /// Random bits generated by the driver; the log holds only their hash.
+    pub secret: u64,
+}
+
+/// A delivery that a connection could not send. Its lease is released (failure rule 7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Unsent {
+    /// The partition.
+    pub partition: Partition,
+    /// The message.
+    pub seq: Seq,
+    /// The delivery.
+    pub delivery_id: mortarmq_types::DeliveryId,
+}
