@@ -132,7 +132,7 @@ impl StateSnapshot {
             section::put(out, Section::Path(*id), |out| {
                 path::put(out, &found.path, numbers);
                 if version >= 3 {
-                    retention::put_path(out, &found.path);
+                    path::put_version_3(out, &found.path);
                 }
             });
             for (number, partition) in &found.partitions {

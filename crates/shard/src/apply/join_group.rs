@@ -28,6 +28,7 @@ fn join_group(state: &mut State, join: JoinGroup, effects: &mut Vec<Effect>) -> 
         place.insert(Member { secret_hash, ..Member::default() });
         handover::membership_changed(state, id, member, effects);
     }
+    state.note_subscribed(id, member);
     state.note_consumer(id);
     state.retime_idle(id);
     Ok(id)

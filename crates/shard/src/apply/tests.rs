@@ -338,7 +338,7 @@ fn a_member_is_found_again_by_its_secret_and_a_guesser_learns_nothing() {
     bench.run(&[join("audit", MemberId::new(71))]);
     let resume = |topic: u64, group: &str, member: u64, secret_hash| {
         let (topic, member) = (TopicIncarnation::new(topic), MemberId::new(member));
-        Command::ResumeMember(ResumeMember { topic, group: group.to_owned(), member, secret_hash })
+        Command::ResumeMember(ResumeMember { topic, group: group.to_owned(), member, secret_hash, subscribed_at: None })
     };
     let before = bench.shard.state().clone();
     let outcome = bench.run(&[resume(1, "billing", 70, 1)]).outcomes.remove(0);

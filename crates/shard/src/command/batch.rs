@@ -61,6 +61,7 @@ pub(super) const KIND_OWNER: u8 = 40;
 pub(super) const KIND_CHANGE_JOB: u8 = 41;
 pub(super) const KIND_SET_PAUSED: u8 = 44;
 pub(super) const KIND_RECURRING: u8 = 46;
+pub(super) const KIND_AUTO_RESUME: u8 = 50;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 

@@ -1,8 +1,8 @@
 //! Encoding and decoding of commands. Decoding checks every length and range and never panics.
 
 use super::batch::{
-    KIND_ATTACH, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_JOB, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC,
-    KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
+    KIND_ATTACH, KIND_AUTO_RESUME, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_JOB, KIND_CHANGE_QUEUE,
+    KIND_CHANGE_TOPIC, KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
     KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER,
     KIND_END_MOVE, KIND_END_REVOCATION, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH,
     KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_RECURRING, KIND_REDRIVE, KIND_RESTORED,
@@ -22,7 +22,7 @@ use crate::defaults::{DefaultKey, Defaults, DefaultsPatch, PIN};
 use crate::nodes::NodeTable;
 use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings, UNSET};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, MemberId, Partition, PathId, Seq, TopicIncarnation};
 
 /// An error decoding a batch or a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,7 +81,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             put_target(out, target);
         }),
         Command::DeleteGroup { path } => framed(out, KIND_DELETE_GROUP, |out| out.put_u64(path.get())),
-        Command::ResumeMember(resume) => framed(out, KIND_RESUME_MEMBER, |out| put_resume(out, resume)),
+        Command::ResumeMember(resume) => framed(out, resume_kind(resume), |out| put_resume(out, resume)),
         Command::Trim(trim) => framed(out, KIND_TRIM, |out| put_trim(out, trim)),
         Command::Redrive(redrive) => framed(out, KIND_REDRIVE, |out| dead_letters::put_redrive(out, redrive)),
         Command::ChangeJob(change) => framed(out, KIND_CHANGE_JOB, |out| change.encode(out)),
@@ -132,11 +132,28 @@ fn put_trim(out: &mut BytesMut, trim: &Trim) {
     out.put_u64(trim.below.get());
 }
 
+const fn resume_kind(resume: &ResumeMember) -> u8 {
+    if resume.subscribed_at.is_some() { KIND_AUTO_RESUME } else { KIND_RESUME_MEMBER }
+}
+
 fn put_resume(out: &mut BytesMut, resume: &ResumeMember) {
     out.put_u64(resume.topic.get());
     put_text(out, &resume.group);
     out.put_u64(resume.member.get());
     out.put_u64(resume.secret_hash);
+    if let Some(index) = resume.subscribed_at {
+        out.put_u64(index.get());
+    }
+}
+
+fn get_resume(fields: &mut Fields, kind: u8) -> Result<ResumeMember, CommandError> {
+    Ok(ResumeMember {
+        topic: fields.topic()?,
+        group: fields.text()?,
+        member: MemberId::new(fields.u64()?),
+        secret_hash: fields.u64()?,
+        subscribed_at: if kind == KIND_AUTO_RESUME { Some(CommitIndex::new(fields.u64()?)) } else { None },
+    })
 }
 
 /// Reads one command, without its length.
@@ -161,12 +178,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_PURGE_PATH => Command::PurgePath { path: PathId::new(fields.u64()?) },
         KIND_SEEK_PATH => Command::SeekPath { path: PathId::new(fields.u64()?), target: get_target(&mut fields)? },
         KIND_DELETE_GROUP => Command::DeleteGroup { path: PathId::new(fields.u64()?) },
-        KIND_RESUME_MEMBER => Command::ResumeMember(ResumeMember {
-            topic: fields.topic()?,
-            group: fields.text()?,
-            member: MemberId::new(fields.u64()?),
-            secret_hash: fields.u64()?,
-        }),
+        kind @ (KIND_RESUME_MEMBER | KIND_AUTO_RESUME) => Command::ResumeMember(get_resume(&mut fields, kind)?),
         KIND_TRIM => Command::Trim(Trim {
             topic: fields.topic()?,
             partition: Partition::new(fields.u16()?),

@@ -24,7 +24,9 @@ use crate::idempotency::IdempotencyKey;
 use crate::nodes::NodeTable;
 use crate::settings::SettingsPatch;
 use bytes::Bytes;
-use mortarmq_types::{KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
+use mortarmq_types::{
+    CommitIndex, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+};
 
 pub use batch::{Batch, BatchBuilder, BatchTime};
 pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
@@ -207,7 +209,7 @@ impl Command {
             Self::SetClusterId(_) | Self::SetPaused(_) | Self::Recurring(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
             Self::PublishBatch(batch) if batch.records.iter().any(|record| record.alternate_key.is_some()) => 3,
-            Self::ChangeJob(_) => 3,
+            Self::ChangeJob(_) | Self::ResumeMember(ResumeMember { subscribed_at: Some(_), .. }) => 3,
             Self::Settle(settle)
                 if settle.items.iter().any(|item| matches!(item.kind, SettleKind::Postpone { .. })) =>
             {
@@ -465,7 +467,7 @@ pub struct JoinGroup {
     pub secret_hash: u64,
 }
 
-/// Looks up a member for a client that knows its secret, and changes nothing. A session's connection is local to the leader,
+/// Looks up a member for a client that knows its secret. A session's connection is local to the leader,
 /// but only the log decides whether the session still exists: an earlier command may have just ended it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResumeMember {
@@ -477,6 +479,8 @@ pub struct ResumeMember {
     pub member: MemberId,
     /// Hash of the secret that the client presented.
     pub secret_hash: u64,
+    /// For an automatic resume, the SUB that it continues. Otherwise this command becomes the member's latest SUB.
+    pub subscribed_at: Option<CommitIndex>,
 }
 
 /// Ends a member's session because it left or timed out.

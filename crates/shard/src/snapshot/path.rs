@@ -22,7 +22,9 @@
 //! | pull_id | 8 | that pull's id on the node; 0 if none | as above |
 //! | granted_at | 8, 8 | leader epoch and commit index of the command that served it; 0, 0 if none | as above |
 //!
-//! In an exclusive group, the [`assignment`] follows. The per-partition state has its own format: see `snapshot` in the delivery crate.
+//! In an exclusive group, the [`assignment`] follows. Version 3 appends the [retention state](super::retention), and then each
+//! member's `subscribed_at` (8), which keeps a stale connection from resuming it. The per-partition state has its own format:
+//! see `snapshot` in the delivery crate.
 
 use super::head::Head;
 use super::section::{Body, put_settings, put_text};
@@ -67,6 +69,13 @@ pub(super) fn put(out: &mut BytesMut, path: &Path, numbers: impl ExactSizeIterat
     }
     if let Some(found) = &path.assignment {
         assignment::put(out, found, path.members.keys());
+    }
+}
+
+pub(super) fn put_version_3(out: &mut BytesMut, path: &Path) {
+    super::retention::put_path(out, path);
+    for member in path.members.values() {
+        out.put_u64(member.subscribed_at.get());
     }
 }
 
@@ -119,6 +128,9 @@ pub(super) fn take(
     };
     if head.layout_version() >= 3 {
         super::retention::take_path(body, &mut path)?;
+        for member in path.members.values_mut() {
+            member.subscribed_at = CommitIndex::new(body.u64_in("subscribed_at", 0, head.commit_index.get())?);
+        }
     }
     Ok((path, numbers))
 }
@@ -165,7 +177,7 @@ fn take_members(body: &mut Body, head: &Head) -> Result<BTreeMap<MemberId, Membe
         }
         let (secret_hash, held_messages, held_bytes) = (body.u64()?, body.u32()?, body.u64()?);
         let pulled = take_pulled(body, head)?;
-        members.insert(id, Member { secret_hash, held_messages, held_bytes, pulled });
+        members.insert(id, Member { secret_hash, held_messages, held_bytes, pulled, ..Member::default() });
     }
     Ok(members)
 }

@@ -1,7 +1,8 @@
 //! A member of a path, and its most recent pull that was granted leases.
 
 use crate::command::Grant;
-use mortarmq_types::Position;
+use crate::state::State;
+use mortarmq_types::{CommitIndex, MemberId, PathId, Position};
 use std::cmp::Ordering;
 
 /// One consumer's session in a group.
@@ -9,6 +10,8 @@ use std::cmp::Ordering;
 pub struct Member {
     /// Hash of the secret that resumes the session.
     pub secret_hash: u64,
+    /// The command of its client's latest SUB; 0 if that was before apply version 3.
+    pub subscribed_at: CommitIndex,
     /// The number of pushed messages that the member holds.
     pub held_messages: u32,
     /// The total bytes of those messages.
@@ -52,5 +55,18 @@ impl Member {
             Ordering::Equal => GrantKind::Again(last.granted_at),
             Ordering::Greater => GrantKind::New,
         }
+    }
+}
+
+impl State {
+    /// Records the current command as the latest SUB of an existing member.
+    pub(crate) fn note_subscribed(&mut self, path: PathId, member: MemberId) {
+        if self.defaults().apply_version < 3 {
+            return;
+        }
+
+        let commit_index = self.commit_index;
+        let member = self.path_mut(path).and_then(|path| path.members.get_mut(&member));
+        member.expect("looked up by the caller").subscribed_at = commit_index;
     }
 }

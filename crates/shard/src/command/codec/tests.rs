@@ -90,6 +90,7 @@ fn others() -> Vec<Command> {
             group: "billing".to_owned(),
             member: MemberId::new(77),
             secret_hash: 78,
+            subscribed_at: None,
         }),
         Command::Trim(Trim { topic: TopicIncarnation::new(1), partition: Partition::new(3), below: Seq::new(41) }),
     ]
@@ -392,6 +393,22 @@ fn alternate_key_keeps_its_encoding() {
 
     let run = run.take().expect("a publish was added");
     assert!(run.commands.ends_with(b"\x200123456789abcdef") && run.check().is_ok(), "{run:?}");
+}
+
+#[test]
+fn automatic_resume_keeps_its_encoding() {
+    let commands = [Command::ResumeMember(ResumeMember {
+        topic: TopicIncarnation::new(1),
+        group: "g".to_owned(),
+        member: MemberId::new(2),
+        secret_hash: 3,
+        subscribed_at: Some(mortarmq_types::CommitIndex::new(4)),
+    })];
+    let bytes = batch_of(&commands);
+
+    let golden = "32 0000000000000001 000167 0000000000000002 0000000000000003 0000000000000004";
+    assert!(format!("{bytes:x}").ends_with(&golden.replace(' ', "")), "{bytes:x}");
+    assert_eq!(read_all(bytes), Ok(commands.to_vec()));
 }
 
 #[test]

@@ -124,6 +124,7 @@ fn compare_path(model: &mut Model, state: &State, id: PathId) -> Verdict {
     let expected: Vec<_> = expected.map(|(number, it)| (*number, it.member, it.epoch, it.ends_at)).collect();
     allowed!(owners == expected, "owners {owners:?}, expected {expected:?}");
     for (member, it) in &found.members {
+        allowed!(it.subscribed_at.get() == model.subscribed_at[&(id, *member)], "the latest SUB of {it:?}");
         let held = (u64::from(it.held_messages), it.held_bytes);
         let counted = model.paths[&id].pushed_to(*member, topic);
         allowed!(held == counted, "wire rule 8: {member} holds {held:?} by pushes, counted {counted:?}");

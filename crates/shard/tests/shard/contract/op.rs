@@ -26,7 +26,9 @@ use mortarmq_shard::{
     NodeRow, NodeStatus, NodeTable, PublishRun, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem,
     SettleKind, StartPolicy, Take, Times,
 };
-use mortarmq_types::{DeliveryId, MemberId, NodeId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
+use mortarmq_types::{
+    CommitIndex, DeliveryId, MemberId, NodeId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+};
 use mortarmq_util::Rng;
 use queues::{QueueOp, late_kind};
 
@@ -412,13 +414,7 @@ impl Op {
                 let (path, member) = pick_member(model, *member);
                 Command::EndMember(EndMember { path, member, lost: *lost })
             }
-            Self::Resume { member, secret } => {
-                let (path, member) = pick_member(model, *member);
-                let (topic, group) =
-                    model.paths.get(&path).map_or_else(Default::default, |it| (it.topic, it.group.clone()));
-                let secret_hash = if *secret == 0 { 99 } else { member.get() };
-                Command::ResumeMember(ResumeMember { topic, group, member, secret_hash })
-            }
+            Self::Resume { member, secret } => resume(model, *member, *secret),
             Self::Deliver { member, grant, messages, range } => {
                 let (path, member) = pick_member(model, *member);
                 let range = range_of(model, path, *range);
@@ -888,4 +884,14 @@ fn delivery_of(model: &Model, path: PathId, pick: Pick) -> Option<(usize, u64, u
         }
         Pick::Wild(seq, delivery) => Some((index(seq, 3), seq, delivery)),
     }
+}
+
+fn resume(model: &Model, member: u64, secret: u64) -> Command {
+    let (path, member) = pick_member(model, member);
+    let (topic, group) = model.paths.get(&path).map_or_else(Default::default, |it| (it.topic, it.group.clone()));
+    let secret_hash = if secret == 0 { 99 } else { member.get() };
+    // From 2 on, the resume is automatic. With 3, it is stale.
+    let latest = model.subscribed_at.get(&(path, member)).copied().unwrap_or(0);
+    let subscribed_at = secret.checked_sub(2).map(|age| CommitIndex::new(latest.saturating_sub(age)));
+    Command::ResumeMember(ResumeMember { topic, group, member, secret_hash, subscribed_at })
 }

@@ -80,6 +80,7 @@ fn command(random: &mut Rng) -> Command {
             group: ["a", "b"][usize::try_from(random.below(2)).expect("small")].to_owned(),
             member,
             secret_hash: random.below(2),
+            subscribed_at: None,
         }),
         6 => Command::EndMember(EndMember { path, member, lost: random.below(2) == 0 }),
         7..14 => Command::Deliver(Deliver {

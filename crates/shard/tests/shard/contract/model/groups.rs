@@ -70,7 +70,13 @@ impl Model {
             place.insert(join.secret_hash);
             self.rebalance(path);
         }
+        self.note_subscribed(path, join.member);
         seen.expect(&Outcome::Joined { path, member: join.member })
+    }
+
+    fn note_subscribed(&mut self, path: PathId, member: MemberId) {
+        let index = if self.defaults().apply_version < 3 { 0 } else { self.commit_index };
+        self.subscribed_at.insert((path, member), index);
     }
 
     /// Ends a member's live leases, as `consumer_lost` if it vanished and otherwise as `released`. Leases that follow another of
@@ -100,12 +106,23 @@ impl Model {
     }
 
     pub(super) fn resume(&mut self, resume: &ResumeMember, seen: &Seen<'_>) -> Verdict {
+        let active = self.defaults().apply_version;
+        if resume.subscribed_at.is_some() && active < 3 {
+            return seen.expect(&Outcome::Refused(Refusal::ApplyVersion { needed: 3, active }));
+        }
         if !self.topics.contains_key(&resume.topic) {
             return seen.expect(&Outcome::Refused(Refusal::UnknownTopic));
         }
         let knows = |path: &Path| path.members.get(&resume.member) == Some(&resume.secret_hash);
         match self.path_of(resume.topic, &resume.group).filter(|id| knows(&self.paths[id])) {
             Some(path) => {
+                match resume.subscribed_at {
+                    Some(index) if index.get() < self.subscribed_at[&(path, resume.member)] => {
+                        return seen.expect(&Outcome::Refused(Refusal::UnknownMember));
+                    }
+                    Some(_) => {}
+                    None => self.note_subscribed(path, resume.member),
+                }
                 if self.paths[&path]
                     .partitions
                     .iter()

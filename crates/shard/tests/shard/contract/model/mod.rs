@@ -88,6 +88,8 @@ pub(crate) struct Model {
     deleted: BTreeMap<TopicIncarnation, String>,
     /// Each member's last nonempty pull.
     pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
+    /// The commit index of each member's latest SUB.
+    pub(crate) subscribed_at: BTreeMap<(PathId, MemberId), u64>,
     /// The deliveries of each holder's last repeatable take.
     repeatable: BTreeMap<(PathId, MemberId), visibility::Deliveries>,
     /// The shard's running move tasks after this batch. It may start a task at any settled message.
