@@ -54,6 +54,8 @@ pub enum Request {
     Publish(PublishRun),
     /// Joins a group.
     Subscribe(Subscribe),
+    /// Continues a subscription whose stream broke. Only a pipeline makes this request.
+    Resume(Box<crate::Resume>),
     /// Changes the credit window of a subscription.
     Credit {
         /// The subscription.
@@ -144,6 +146,7 @@ impl Request {
             Self::Transaction { acks, run, .. } => acks.len() * size_of::<SettleItem>() + run.commands.len(),
             Self::Declare { options, .. } | Self::DeclareOwned { options, .. } => options.len(),
             Self::Subscribe(subscribe) => subscribe.options.len(),
+            Self::Resume(resume) => (resume.held.len() + resume.ownerships.len()) * size_of::<u64>(),
             Self::Metadata { names } => names.iter().map(String::len).sum(),
             Self::Ping
             | Self::Refused(_)

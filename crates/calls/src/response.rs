@@ -1,7 +1,7 @@
 //! The replies to the requests of client connections.
 
 use mortarmq_shard::{Published, SettleCode};
-use mortarmq_types::{Epoch, MemberId, NodeId, Position, TopicIncarnation};
+use mortarmq_types::{DeliveryId, Epoch, MemberId, NodeId, Position, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -52,6 +52,8 @@ pub enum Response {
         secret: u64,
         /// The group's membership and assignment epochs; 0 in a shared group.
         epochs: (u32, u32),
+        /// Present if a pipeline can resume the subscription: the value for [`crate::Resume::held`].
+        resumable: Option<Vec<DeliveryId>>,
     },
     /// A credit window was changed.
     Credit(CreditGranted),

@@ -11,7 +11,7 @@ use crate::api::options::GroupOptions;
 use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::api::request::Subscribe;
-use crate::consume::resume::secret_hash;
+use crate::consume::resume::{resumable, secret_hash};
 use crate::consume::sessions::Session;
 use crate::node::Node;
 use crate::write::open_batch::{NewSession, WaiterKind};
@@ -87,8 +87,14 @@ impl Node {
         let found = self.shard.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
         let assignment = found.and_then(|found| found.assignment.as_ref());
         let epochs = assignment.map_or((0, 0), |found| (found.membership_epoch, found.assignment_epoch));
-        let response =
-            Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret, epochs };
+        let resumable = found.and_then(|found| resumable(found, member, wanted.resumed.as_deref()));
+        let response = Response::Subscribed {
+            subscription: wanted.subscription,
+            member,
+            secret: wanted.secret,
+            epochs,
+            resumable,
+        };
         let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(response) };
         if wanted.resumed.is_some() {
             self.end_subscription((path, member));
@@ -105,7 +111,7 @@ impl Node {
             self.consumers.sends.close_gate(destination, slot);
             self.notify_again((path, member), destination);
             if let Some(held) = wanted.resumed.as_ref().filter(|_| !Mutant::ResumeSendsNothing.is_on()) {
-                self.resend_leases((path, member), destination, held);
+                self.resend_leases((path, member), destination, |id| held.contains(&id));
             }
         }
         Ok(response)

@@ -7,16 +7,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mortarmq_calls::{Failure, Resume};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::{ResumeMember, STEPS_MAX};
-use mortarmq_shard::{Command, Refusal};
-use mortarmq_types::{ConnectionId, DeliveryId, Partition};
+use mortarmq_shard::{Command, NoticeKind, Outcome, Path, Refusal};
+use mortarmq_types::{CommitIndex, ConnectionId, DeliveryId, MemberId, Partition, mutant};
 
 use crate::api::config::Now;
-use crate::api::options::Resume;
+use crate::api::options;
 use crate::api::refusal::failure;
+use crate::api::reply::Response;
 use crate::api::request::Subscribe;
-use crate::consume::sends::{Destination, Unread};
+use crate::consume::sends::{Destination, Pending, Unread};
 use crate::consume::sessions::SessionKey;
 use crate::node::Node;
 use crate::write::open_batch::{NewSession, WaiterKind};
@@ -29,7 +31,7 @@ impl Node {
         connection: ConnectionId,
         slot: u64,
         subscribe: Subscribe,
-        resume: Resume,
+        resume: options::Resume,
     ) {
         let (topic, group, member) = (subscribe.topic, subscribe.group, resume.member);
         let secret_hash = secret_hash(resume.secret);
@@ -44,8 +46,69 @@ impl Node {
             resumed: Some(Arc::new(resume.held)),
             declared: None,
         };
-        let command = Command::ResumeMember(ResumeMember { topic, group, member, secret_hash });
+        let command = Command::ResumeMember(ResumeMember { topic, group, member, secret_hash, subscribed_at: None });
         self.add_command(&command, WaiterKind::Join { connection, slot, session });
+    }
+
+    /// Proposes a pipeline's resume. It does not renew the session, because the client may be long gone.
+    pub(crate) fn add_auto_resume(&mut self, connection: ConnectionId, slot: u64, resume: Box<Resume>) {
+        let command = Command::ResumeMember(ResumeMember {
+            topic: resume.topic,
+            group: resume.group.clone(),
+            member: resume.member,
+            secret_hash: secret_hash(resume.secret),
+            subscribed_at: Some(resume.subscribed_at),
+        });
+        self.add_command(&command, WaiterKind::Resume { connection, slot, resume });
+    }
+
+    /// Attaches a session to the stream whose resume was applied, and queues everything that the client has missed.
+    pub(crate) fn continue_session(
+        &mut self,
+        (connection, slot): (ConnectionId, u64),
+        resume: &Resume,
+        outcome: &Outcome,
+    ) -> Result<Response, Failure> {
+        let gone = || failure(&Refusal::UnknownMember);
+        let Outcome::Joined { path, member } = *outcome else { return Err(gone()) };
+        let key = (path, member);
+        let destination = (connection, resume.subscription);
+
+        // The same batch may have ended the member.
+        let group = self.shard.state().paths.get(&path).filter(|group| group.members.contains_key(&member));
+        let group = group.ok_or_else(gone)?;
+        let settings = group.settings.clone();
+        let notices = group.assignment.iter().flat_map(|assignment| assignment.notices_for(member));
+        let (assigned, revoked): (Vec<_>, Vec<_>) = notices.partition(|notice| notice.kind == NoticeKind::Assign);
+
+        let owned: BTreeSet<u64> = assigned.iter().map(|notice| notice.ownership_epoch).collect();
+        if !resume.ownerships.iter().all(|epoch| owned.contains(epoch)) || !self.connections.is_open(connection) {
+            return Err(gone());
+        }
+
+        self.end_subscription(key);
+        let session = self.dispatch_mut().sessions.get_mut(key).ok_or_else(gone)?;
+        session.connection = Some(destination);
+        session.credit_epoch = resume.credit_epoch;
+        session.set_messages(u32::from(resume.credit_messages), resume.credit_messages == u16::MAX);
+        session.set_bytes(u64::from(resume.credit_bytes), resume.credit_bytes == u32::MAX);
+        session.follow(&settings);
+        self.connections.subscribe(connection, resume.subscription, key);
+        self.wake_path(path);
+
+        // As on an unbroken stream, a partition's messages come between its two notices.
+        self.consumers.sends.close_gate(destination, slot);
+        for notice in assigned {
+            self.consumers.sends.push(destination, Pending::Notice(notice));
+        }
+        self.resend_leases(key, destination, |id| id <= resume.last_delivery || resume.held.binary_search(&id).is_ok());
+        for notice in revoked {
+            self.consumers.sends.push(destination, Pending::Notice(notice));
+        }
+        if resume.has_pull {
+            self.consumers.sends.push(destination, Pending::PullEnded(Ok(0)));
+        }
+        Ok(Response::Heartbeat)
     }
 
     /// Ends a member's subscription on whichever connection it has. Queued messages are dropped, and the next request
@@ -63,52 +126,81 @@ impl Node {
         }
     }
 
-    /// Resends each live lease of a member that is not in `held`, unchanged except for the remaining lease time. Credit
+    /// Resends each live lease of a member that its client lacks, unchanged except for the remaining lease time. Credit
     /// does not limit this, because these leases already count against the window.
     ///
     /// # Source
     /// Wire rule 6; failure rule 7: a lease is released if it is not written within half of the time it had left at the resume.
-    pub(crate) fn resend_leases(&mut self, key: SessionKey, destination: Destination, held: &BTreeSet<DeliveryId>) {
+    pub(crate) fn resend_leases(
+        &mut self,
+        key: SessionKey,
+        destination: Destination,
+        is_held: impl Fn(DeliveryId) -> bool,
+    ) {
         let (id, member) = key;
         let state = self.shard.state();
-        let (now, begun) = (state.now(), self.clock.monotonic(state.time));
+        let applied_at = self.clock.monotonic(state.time);
         let Some(path) = state.paths.get(&id) else { return };
-        let topic = path.topic;
-        let mut batches = Vec::new();
+
+        let mut leases = Vec::new();
         for (number, partition) in path.partitions.made() {
-            let mut batch = Vec::new();
-            let mut bytes = 0;
             for (seq, entry) in partition.held_by(member) {
-                let Some(lease) = entry.lease().filter(|lease| !held.contains(&lease.delivery_id)) else { continue };
-                let left_ms = lease.deadline.since_ms(now.lease);
+                let Some(lease) = entry.lease().filter(|lease| !is_held(lease.delivery_id)) else { continue };
+                let left_ms = lease.deadline.since_ms(state.now().lease);
                 if left_ms == 0 {
                     // The lease has expired; the next batch ends it.
                     continue;
                 }
-                batch.push(Unread {
+                let unread = Unread {
                     lease: Leased::new(seq, entry, lease, partition.source_of(seq)),
-                    lease_until: begun.after_ms(left_ms),
-                    send_before: begun.after_ms(left_ms / 2),
+                    lease_until: applied_at.after_ms(left_ms),
+                    send_before: applied_at.after_ms(left_ms / 2),
                     position: partition.granted(lease).granted_at,
-                });
-                bytes += u64::from(entry.size_bytes);
-                if batch.len() >= STEPS_MAX as usize || bytes >= BATCH_BYTES {
-                    batches.push((Partition::from_index(number), std::mem::take(&mut batch)));
-                    bytes = 0;
-                }
-            }
-            if !batch.is_empty() {
-                batches.push((Partition::from_index(number), batch));
+                };
+                leases.push((Partition::from_index(number), unread));
             }
         }
 
-        if state.topics[&topic].has_priorities() {
-            batches.sort_by_key(|(partition, _)| std::cmp::Reverse(*partition));
-        }
-        for (partition, batch) in batches {
+        // In this order, one id tells the next resume how far this one got.
+        leases.sort_unstable_by_key(|(_, unread)| unread.lease.delivery_id);
+        mutant!(ResumeByPartition, leases.sort_by_key(|(partition, _)| *partition));
+
+        let topic = path.topic;
+        for (partition, batch) in into_batches(leases) {
             self.queue(destination, id, topic, partition, batch, None);
         }
     }
+}
+
+/// Groups consecutive leases of one partition.
+fn into_batches(leases: Vec<(Partition, Unread)>) -> Vec<(Partition, Vec<Unread>)> {
+    let mut batches: Vec<(Partition, Vec<Unread>)> = Vec::new();
+    let mut bytes = 0;
+    for (partition, unread) in leases {
+        match batches.last_mut() {
+            Some((last, batch)) if *last == partition && batch.len() < STEPS_MAX as usize && bytes < BATCH_BYTES => {
+                batch.push(unread);
+            }
+            _ => {
+                batches.push((partition, vec![unread]));
+                bytes = 0;
+            }
+        }
+        bytes += u64::from(unread.lease.size_bytes);
+    }
+    batches
+}
+
+/// The deliveries in `held` that a member still leases, ascending. `None` if the member cannot be resumed automatically.
+pub(super) fn resumable(path: &Path, member: MemberId, held: Option<&BTreeSet<DeliveryId>>) -> Option<Vec<DeliveryId>> {
+    if path.members[&member].subscribed_at == CommitIndex::ZERO {
+        return None;
+    }
+    let Some(held) = held else { return Some(Vec::new()) };
+
+    let entries = path.partitions.made().flat_map(|(_, partition)| partition.held_by(member));
+    let leased: BTreeSet<_> = entries.filter_map(|(_, entry)| Some(entry.lease()?.delivery_id)).collect();
+    Some(leased.intersection(held).copied().collect())
 }
 
 /// The hash of a secret, which the log stores instead of the secret.

@@ -86,6 +86,10 @@ impl Node {
 
     /// Returns the error for a request that is refused before it is proposed. Nothing is stored, so a retry is safe (P2).
     fn refuse_early(&mut self, request: &Request) -> Option<Failure> {
+        // A pipeline has no timer for a retry, so its resume waits for the quorum.
+        if matches!(request, Request::Resume(_)) && self.is_leader() {
+            return None;
+        }
         let is_local = matches!(request, Request::Ping | Request::Refused(_) | Request::Credit { .. });
         if !is_local && let Some(failure) = self.refusal_to_serve() {
             return Some(failure);
@@ -146,6 +150,7 @@ impl Node {
             }
             Request::Metadata { names } => self.await_read_index(PendingQuery::Metadata { connection, slot, names }),
             Request::Subscribe(subscribe) => self.add_subscribe(now, connection, slot, subscribe),
+            Request::Resume(resume) => self.add_auto_resume(connection, slot, resume),
             Request::Settle { items, .. } if deliveries(&items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX => {
                 // Such a command could not be decoded from the log.
                 let text = format!("a settle request may contain at most {ITEMS_MAX} deliveries");
@@ -267,7 +272,9 @@ impl Node {
         for waiter in waiters {
             match waiter.kind {
                 WaiterKind::Nobody => {}
-                WaiterKind::Connection { connection, slot } | WaiterKind::Join { connection, slot, .. } => {
+                WaiterKind::Connection { connection, slot }
+                | WaiterKind::Join { connection, slot, .. }
+                | WaiterKind::Resume { connection, slot, .. } => {
                     self.respond_all(connection, slot, u64::from(waiter.commands), failure);
                 }
                 WaiterKind::Admin { query } | WaiterKind::Change { query, .. } => {

@@ -77,6 +77,10 @@ impl Node {
                         let result = self.open_session(now, (*connection, *slot), session, outcome);
                         self.connections.respond_applied(*connection, *slot, Reply { position, result });
                     }
+                    WaiterKind::Resume { connection, slot, resume } => {
+                        let result = self.continue_session((*connection, *slot), resume, &outcome);
+                        self.connections.respond_applied(*connection, *slot, Reply { position, result });
+                    }
                     WaiterKind::Pull { pull_id } => self.pull_delivered(now, *pull_id, &outcome),
                     WaiterKind::Take { slot } => self.take_applied(*slot, outcome, position.commit_index),
                     WaiterKind::Feed(feed) => self.feed_applied(now, *feed, &outcome, position.commit_index),

@@ -39,6 +39,8 @@ pub(crate) enum WaiterKind {
     Connection { connection: ConnectionId, slot: u64 },
     /// Respond to a connection, and open a session for the member that joined or resumed.
     Join { connection: ConnectionId, slot: u64, session: NewSession },
+    /// An automatic resume.
+    Resume { connection: ConnectionId, slot: u64, resume: Box<mortarmq_calls::Resume> },
     /// Respond to an admin operation once all of its commands are applied.
     Admin { query: u64 },
     /// Continue a redrive or purge of dead letters.

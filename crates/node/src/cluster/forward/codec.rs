@@ -241,6 +241,7 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         | Request::Settle { .. }
         | Request::SettleGroup { .. }
         | Request::Transaction { .. }
+        | Request::Resume(_)
         | Request::ConfirmNotice { .. }
         | Request::Heartbeat { .. }) => panic!("{other:?} is not forwarded"),
     }

@@ -66,6 +66,7 @@ pub(crate) fn forwardable(request: &Request) -> Option<bool> {
         | Request::Settle { .. }
         | Request::SettleGroup { .. }
         | Request::Transaction { .. }
+        | Request::Resume(_)
         | Request::ConfirmNotice { .. }
         | Request::Heartbeat { .. } => None,
     }

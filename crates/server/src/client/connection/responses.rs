@@ -156,7 +156,7 @@ fn write_response(
             DeclareOk { topic_id: 0, partition_count: 0, existed, incarnation, position }.encode(out);
         }
         Response::Metadata(view) => return write_metadata(session, &view, position, out),
-        Response::Subscribed { subscription, member, secret, epochs: (membership_epoch, assignment_epoch) } => {
+        Response::Subscribed { subscription, member, secret, epochs: (membership_epoch, assignment_epoch), .. } => {
             if let Some(known) = session.subscriptions.get_mut(&subscription) {
                 known.member = Some(member);
             }
