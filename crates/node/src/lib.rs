@@ -9,6 +9,7 @@
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
 //! - `waiting`: the reasons why a group delivers nothing.
 //! - `calls`: routing and retries of [`Call`]s, the requests that belong to no connection.
+//! - `pipeline`: a client's [`Pipeline`], which resumes its subscriptions when the leader changes.
 //! - `read`: caches of records and index entries, read-ahead, and unreadable records.
 //! - `dead_letters`: building and reading dead letters, redrives, and move tasks.
 //! - `links`: copying a parent's messages into its children.
@@ -29,6 +30,7 @@ pub mod drive;
 mod inspect;
 mod links;
 mod node;
+mod pipeline;
 mod read;
 mod recovery;
 mod schedules;
@@ -62,6 +64,7 @@ pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, T
 pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};
 pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::{Node, TICK_MS};
+pub use pipeline::{Pipeline, PipelineEvent};
 pub use recovery::{NodeError, NodeRecovery};
 pub use tasks::disk_space::DiskState;
 pub use waiting::{Diagnosis, Wait, WaitReason};

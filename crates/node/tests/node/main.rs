@@ -6,6 +6,7 @@ mod dead_letters;
 mod disk;
 mod links;
 mod one_node;
+mod pipeline;
 mod random_runs;
 mod regressions;
 mod schedules;

@@ -1,0 +1,174 @@
+//! The end of a stream: which requests fail, which are sent again, and how subscriptions continue.
+
+use std::collections::VecDeque;
+use std::mem::take;
+
+use mortarmq_calls::{Failure, Reply, Request, Response, StreamInput};
+use mortarmq_shard::NoticeKind;
+use mortarmq_types::mutant;
+use mortarmq_wire::{ErrorCode, Outcome};
+
+use super::{Pending, Pipeline, PipelineEvent, Pull};
+use crate::api::output::StreamEnd;
+use crate::api::refusal::unknown;
+
+impl Pipeline {
+    /// Handles [`Output::StreamBroken`](crate::Output::StreamBroken), and opens the next stream.
+    pub fn handle_break(&mut self, end: StreamEnd) {
+        self.requeue(end.admitted);
+        self.sent = 0;
+        self.resumes = 0;
+        self.floor = self.reported;
+        self.inputs.push_back(StreamInput::Open);
+
+        self.reply_to_queued(end.refusal.as_ref());
+        if self.subscriptions.values().any(|found| end.is_isolated || self.is_evicted || !found.is_resumable()) {
+            return self.isolate(end.refusal);
+        }
+
+        let mut resumes = VecDeque::new();
+        for (id, subscription) in &mut self.subscriptions {
+            let mut resume = subscription.resume();
+            resume.has_pull = self.pulls.contains_key(id);
+            resumes.push_back(Pending::internal(Request::Resume(resume)));
+        }
+        self.resumes = resumes.len();
+        self.send(resumes);
+        self.send_queued();
+    }
+
+    /// Handles the reply to a resume.
+    pub(super) fn finish_resume(&mut self, subscription: u16, reply: &Reply) {
+        self.resumes -= 1;
+        let Err(failure) = &reply.result else { return };
+
+        if failure.code == ErrorCode::UnknownMember {
+            self.handle_pull_end(subscription, reply.position, Err(failure.clone()));
+            self.end_subscription(subscription);
+        } else if !self.subscriptions.is_empty() {
+            // The leader cannot commit.
+            self.isolate(None);
+        }
+    }
+
+    /// Puts the unanswered requests of a broken stream back at the front of the queue, in their order. A write among the first
+    /// `admitted` requests is replaced by its error.
+    fn requeue(&mut self, admitted: u64) {
+        let mut unanswered = Vec::from(take(&mut self.in_flight));
+        for pending in &unanswered {
+            if let Request::Heartbeat { subscription, leave: true } = pending.request
+                && pending.number < admitted
+            {
+                self.end_subscription(subscription);
+            }
+        }
+        unanswered.extend(self.interrupt_pulls(admitted));
+        unanswered.sort_by_key(|pending| pending.number);
+
+        for pending in unanswered.into_iter().rev() {
+            if matches!(pending.request, Request::Resume(_)) {
+                continue;
+            }
+            if pending.number >= admitted || pending.is_internal || !is_write(&pending.request) {
+                self.queued.push_front(pending);
+                continue;
+            }
+            for _ in 0..pending.slots {
+                self.queued.push_front(Pending::new(Request::Refused(lost_reply())));
+            }
+        }
+    }
+
+    /// Keeps each subscription's oldest pull for its resume, if it may have been granted leases. Returns the other pulls.
+    fn interrupt_pulls(&mut self, admitted: u64) -> Vec<Pending> {
+        let mut others = Vec::new();
+        for (id, mut pulls) in take(&mut self.pulls) {
+            let was_admitted = pulls.front().is_some_and(|pull| pull.is_interrupted || pull.pending.number < admitted);
+            if was_admitted
+                && self.subscriptions.contains_key(&id)
+                && let Some(oldest) = pulls.pop_front()
+            {
+                self.pulls.insert(id, VecDeque::from([Pull { is_interrupted: true, ..oldest }]));
+            }
+            others.extend(pulls.into_iter().map(|pull| pull.pending));
+        }
+        others
+    }
+
+    /// Answers the client's queued requests up to the first that needs a leader. With a refusal, it answers all.
+    fn reply_to_queued(&mut self, refusal: Option<&Failure>) {
+        let position = self.reported;
+        let mut replies = Vec::new();
+        let mut kept = VecDeque::new();
+
+        while let Some(pending) = self.queued.pop_front() {
+            match (&pending.request, refusal) {
+                _ if pending.is_internal => kept.push_back(pending),
+                (Request::Ping, _) => replies.push(Reply { position, result: Ok(Response::Pong) }),
+                (&Request::Pull { subscription, .. }, Some(failure)) => {
+                    self.events.push_back(PipelineEvent::PullEnded {
+                        subscription,
+                        position,
+                        result: Err(failure.clone()),
+                    });
+                }
+                (Request::Refused(failure), _) | (_, Some(failure)) => {
+                    replies.extend((0..pending.slots).map(|_| Reply { position, result: Err(failure.clone()) }));
+                }
+                (_, None) => {
+                    kept.push_back(pending);
+                    kept.append(&mut self.queued);
+                }
+            }
+        }
+
+        self.queued = kept;
+        if !replies.is_empty() {
+            self.events.push_back(PipelineEvent::Replies(replies));
+        }
+    }
+
+    /// Gives up the subscriptions, and refuses the requests that were waiting for them.
+    fn isolate(&mut self, refusal: Option<Failure>) {
+        let text = "this node has lost its connection to the leader; nothing was stored: reconnect and resume";
+        let refusal = refusal.unwrap_or_else(|| Failure::new(ErrorCode::ReadOnlyDegraded, text));
+        self.queued.extend(take(&mut self.pulls).into_values().flatten().map(|pull| pull.pending));
+        self.reply_to_queued(Some(&refusal));
+
+        self.queued.clear();
+        self.subscriptions.clear();
+        self.events.push_back(PipelineEvent::Isolated);
+    }
+}
+
+/// Whether a request's effect can outlast its stream. A change of credit cannot, because the resume restores the window.
+fn is_write(request: &Request) -> bool {
+    match request {
+        Request::Declare { .. }
+        | Request::Delete { .. }
+        | Request::DeclareOwned { .. }
+        | Request::DeleteOwned { .. }
+        | Request::Publish(_)
+        | Request::Subscribe(_)
+        | Request::Settle { .. }
+        | Request::SettleGroup { .. }
+        | Request::Transaction { .. } => true,
+        Request::Heartbeat { leave, .. } => *leave,
+        Request::ConfirmNotice { kind, .. } => *kind == NoticeKind::Revoke,
+        Request::Ping
+        | Request::Refused(_)
+        | Request::Metadata { .. }
+        | Request::Resume(_)
+        | Request::Credit { .. }
+        | Request::Pull { .. } => false,
+    }
+}
+
+/// The error for a write whose reply was lost with its stream (failure rule 6).
+fn lost_reply() -> Failure {
+    let text = "the leader did not report the result; a retry with the same sequence number or idempotency key is stored \
+        at most once";
+    let mut failure = unknown(ErrorCode::QuorumLost, text);
+    mutant!(SentWriteRefused, failure.outcome = Outcome::Refused);
+    failure
+}

@@ -1,0 +1,181 @@
+//! Goal: a pipeline follows the rules of docs/internals/pipelines.md that seeds rarely reach. Method: play the node's part by hand.
+
+use bytes::BytesMut;
+use mortarmq_node::{
+    CreditGranted, Delivery, ErrorCode, Failure, Outcome, Pipeline, PipelineEvent, Reply, Request, Response, StreamEnd,
+    StreamInput, Subscribe, Unsent,
+};
+use mortarmq_shard::StartPolicy;
+use mortarmq_shard::record::{NewRecord, open_record, write_record};
+use mortarmq_types::{
+    Attempt, Cause, CommitIndex, DeliveryId, MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq,
+    Seq, TopicIncarnation, WallTime,
+};
+
+const HEARTBEAT: Request = Request::Heartbeat { subscription: 1, leave: false };
+const SETTLE: Request = Request::Settle { subscription: 1, items: Vec::new() };
+const PULL: Request = Request::Pull { subscription: 1, max_messages: 9, max_bytes: 0, min_bytes: 1, wait_ms: 500 };
+
+fn subscribed(resumable: Option<Vec<DeliveryId>>) -> Pipeline {
+    let member = MemberId::new(7);
+    let subscribe = Subscribe {
+        topic: TopicIncarnation::new(1),
+        group: "g".to_owned(),
+        is_exclusive: false,
+        start: StartPolicy::Earliest,
+        credit_messages: 1,
+        credit_bytes: 1,
+        options: String::new(),
+        subscription: 1,
+        member,
+        secret: 8,
+    };
+
+    // The heartbeat reaches the leader before the SUB is committed, which must not end the subscription.
+    let mut pipeline = Pipeline::default();
+    pipeline.submit(vec![Request::Subscribe(subscribe), HEARTBEAT]);
+    reply(&mut pipeline, Ok(Response::Subscribed { subscription: 1, member, secret: 8, epochs: (0, 0), resumable }));
+    reply(&mut pipeline, Err(Failure::new(ErrorCode::UnknownMember, "")));
+    pipeline
+}
+
+fn reply(pipeline: &mut Pipeline, result: Result<Response, Failure>) {
+    pipeline.handle_replies(vec![Reply { position: Position::default(), result }]);
+}
+
+/// Discards the output so far, and breaks the stream. `admitted` leaves out the two requests of [`subscribed`].
+fn break_after(pipeline: &mut Pipeline, admitted: u64) {
+    sent(pipeline);
+    events(pipeline);
+    pipeline.handle_break(StreamEnd { admitted: admitted + 2, refusal: None, is_isolated: false });
+}
+
+fn sent(pipeline: &mut Pipeline) -> Vec<Request> {
+    let inputs = std::iter::from_fn(|| pipeline.poll_input());
+    inputs.flat_map(|input| if let StreamInput::Requests(requests) = input { requests } else { Vec::new() }).collect()
+}
+
+fn events(pipeline: &mut Pipeline) -> Vec<PipelineEvent> {
+    std::iter::from_fn(|| pipeline.poll_event()).collect()
+}
+
+fn release(pipeline: &mut Pipeline) {
+    pipeline.release(1, vec![Unsent { partition: Partition::ZERO, seq: Seq::FIRST, delivery_id: DeliveryId::new(1) }]);
+}
+
+fn delivery(id: u64, send_before_ms: u64) -> Delivery {
+    let record = NewRecord {
+        producer_id: ProducerId::ZERO,
+        producer_seq: ProducerSeq::ZERO,
+        key: &[],
+        has_headers: false,
+        body: &[0; 8],
+    };
+    let mut bytes = BytesMut::new();
+    write_record(&mut bytes, &record);
+
+    Delivery {
+        topic: TopicIncarnation::new(1),
+        partition: Partition::ZERO,
+        seq: Seq::new(id),
+        delivery_id: DeliveryId::new(id),
+        attempt: Attempt::ZERO,
+        cause: Cause::First,
+        previous: DeliveryId::ZERO,
+        lease_until: MonotonicTime::new(2000),
+        send_before: MonotonicTime::new(send_before_ms),
+        published_at: WallTime::ZERO,
+        position: Position { commit_index: CommitIndex::new(5), ..Position::default() },
+        first_received: 0,
+        record: open_record(&bytes.freeze()).unwrap(),
+        salt: None,
+    }
+}
+
+#[test]
+fn p2_only_sent_writes_become_unknown() {
+    let mut pipeline = subscribed(Some(Vec::new()));
+    release(&mut pipeline);
+    pipeline.submit(vec![HEARTBEAT, SETTLE, SETTLE]);
+
+    break_after(&mut pipeline, 3);
+    assert!(matches!(sent(&mut pipeline)[..], [Request::Resume(_)]));
+
+    reply(&mut pipeline, Ok(Response::Heartbeat));
+    let again = sent(&mut pipeline);
+    let [Request::Settle { .. }, Request::Heartbeat { .. }, Request::Refused(lost), Request::Settle { .. }] =
+        &again[..]
+    else {
+        panic!("{again:?}");
+    };
+    assert_eq!((lost.code, lost.outcome), (ErrorCode::QuorumLost, Outcome::Unknown));
+
+    reply(&mut pipeline, Err(Failure::new(ErrorCode::InSyncReplicasNotEnough, "")));
+    assert!(matches!(pipeline.poll_input(), Some(StreamInput::Unsent { .. })), "a refused release is not dropped");
+    assert!(events(&mut pipeline).is_empty(), "the client sent neither the resume nor the release");
+}
+
+#[test]
+fn resume_has_confirmed_credit() {
+    let mut pipeline = subscribed(Some(Vec::new()));
+    let credit = |add| Request::Credit { subscription: 1, add, messages: 5, bytes: u32::MAX };
+    let granted =
+        CreditGranted { window_messages: 5, window_bytes: 99, held_messages: 0, held_bytes: 0, credit_epoch: 1 };
+    pipeline.submit(vec![credit(false), credit(true)]);
+    reply(&mut pipeline, Ok(Response::Credit(granted)));
+
+    break_after(&mut pipeline, 2);
+    let Some(Request::Resume(resume)) = sent(&mut pipeline).pop() else { panic!("no resume") };
+    assert_eq!((resume.credit_messages, resume.credit_bytes, resume.credit_epoch), (5, u32::MAX, 1));
+
+    reply(&mut pipeline, Ok(Response::Heartbeat));
+    assert!(matches!(sent(&mut pipeline)[..], [Request::Credit { add: true, .. }]));
+}
+
+#[test]
+fn p8_resent_lease_keeps_send_deadline() {
+    let mut pipeline = subscribed(Some(Vec::new()));
+    pipeline.submit(vec![PULL]);
+    pipeline.handle_deliveries(1, 0, vec![delivery(1, 100)]);
+
+    break_after(&mut pipeline, 1);
+    reply(&mut pipeline, Ok(Response::Heartbeat));
+    pipeline.handle_deliveries(1, 0, vec![delivery(2, 900)]);
+    pipeline.handle_pull_end(1, Position::default(), Ok(0));
+
+    let events = events(&mut pipeline);
+    let [PipelineEvent::Deliveries { messages, .. }, PipelineEvent::PullEnded { result: Ok(2), .. }] = &events[..]
+    else {
+        panic!("{events:?}");
+    };
+    assert_eq!(messages[0].send_before, MonotonicTime::new(100));
+}
+
+#[test]
+fn lost_session_ends_pull_and_subscription() {
+    let mut pipeline = subscribed(Some(Vec::new()));
+    pipeline.submit(vec![PULL]);
+
+    break_after(&mut pipeline, 1);
+    reply(&mut pipeline, Err(Failure::new(ErrorCode::UnknownMember, "")));
+    assert!(matches!(
+        events(&mut pipeline)[..],
+        [PipelineEvent::PullEnded { result: Err(_), .. }, PipelineEvent::Ended(1)]
+    ));
+}
+
+#[test]
+fn isolation_answers_everything_first() {
+    for (resumable, is_isolated) in [(None, false), (Some(Vec::new()), true)] {
+        let mut pipeline = subscribed(resumable);
+        pipeline.submit(vec![PULL, HEARTBEAT]);
+
+        pipeline.handle_break(StreamEnd { admitted: 4, refusal: None, is_isolated });
+        let events = events(&mut pipeline);
+        assert!(matches!(
+            events[2..],
+            [PipelineEvent::PullEnded { .. }, PipelineEvent::Replies(_), PipelineEvent::Isolated]
+        ));
+        assert!(pipeline.is_idle());
+    }
+}
