@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use imbl::OrdMap;
-use mortarmq_types::{ClusterTime, DeliveryId, Seq};
+use mortarmq_types::{ClusterTime, DeliveryId, Seq, mutant};
 
 /// How a consumer ended a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,7 +186,8 @@ impl Run {
         at.since_ms(self.opened) <= OPEN_MS
     }
 
-    const fn is_over(&self, now: ClusterTime) -> bool {
+    fn is_over(&self, now: ClusterTime) -> bool {
+        mutant!(SettleForgottenEarly, return now.since_ms(self.opened) > KEEP_MS - 5000);
         now.since_ms(self.opened) > OPEN_MS + KEEP_MS
     }
 }

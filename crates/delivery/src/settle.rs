@@ -194,6 +194,8 @@ impl PathPartition {
         }
         match self.entries.get(&seq) {
             Some(entry) if entry.was_delivered_after(delivery_id) => Err(SettleError::Stale),
+            None if Mutant::UnknownSettleConfirmed.is_on() && remembered.is_none() => Ok(Settled::Again),
+            None if Mutant::NackAfterAckConfirmed.is_on() && remembered == Some(Kind::Ack) => Ok(Settled::Again),
             Some(_) | None => Err(SettleError::Unknown),
         }
     }

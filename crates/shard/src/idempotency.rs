@@ -5,7 +5,7 @@
 //! [profile](crate::profile) can make its keys strict instead.
 
 use imbl::OrdMap;
-use mortarmq_types::{ClusterTime, CommitIndex, Partition, Seq};
+use mortarmq_types::{ClusterTime, CommitIndex, Partition, Seq, mutant};
 
 /// A hashed idempotency key: the upper 96 bits of one hash, then the 32-bit hash that also partitions message keys.
 ///
@@ -73,7 +73,9 @@ impl Keys {
     /// The first use of a key, if it is within the window.
     #[must_use]
     pub fn find(&self, key: IdempotencyKey, now: ClusterTime, window_ms: u64) -> Option<FirstUse> {
-        let window_ms = if self.is_strict { STRICT_WINDOW_MS } else { window_ms.max(KEEP_LEAST_MS) };
+        let mut window_ms = if self.is_strict { STRICT_WINDOW_MS } else { window_ms.max(KEEP_LEAST_MS) };
+        mutant!(KeyWindowShort, window_ms -= 5000);
+
         self.uses
             .get(&key)
             .copied()
@@ -91,11 +93,13 @@ impl Keys {
     /// Evicts up to `limit` keys that are at least `age_ms` old, oldest first. Strict keys go when their window ends.
     /// Returns the number evicted.
     pub(crate) fn forget(&mut self, now: ClusterTime, age_ms: u64, limit: u32) -> u32 {
-        let age_ms = if self.is_strict { STRICT_WINDOW_MS } else { age_ms };
+        let mut kept_ms = if self.is_strict { STRICT_WINDOW_MS } else { age_ms };
+        mutant!(StrictKeyEvicted, kept_ms = age_ms);
+
         let mut gone = 0;
         while gone < limit
             && let Some((place, key)) = self.order.get_min().copied()
-            && now.since_ms(self.uses[&key].at) >= age_ms
+            && now.since_ms(self.uses[&key].at) >= kept_ms
         {
             self.order.remove(&place);
             self.uses.remove(&key);

@@ -4,7 +4,7 @@
 //! remembers where each message was stored and a hash of its content, so that a retry gets the original response and two
 //! producers that share an id are detected.
 
-use mortarmq_types::{ClusterTime, Partition, ProducerId, ProducerSeq, Seq};
+use mortarmq_types::{ClusterTime, Mutant, Partition, ProducerId, ProducerSeq, Seq};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -95,6 +95,9 @@ impl Producers {
         };
         if number > line.last {
             let expected = line.last.next();
+            if Mutant::SeqGapExpired.is_on() && number > expected {
+                return Standing::Expired;
+            }
             return if number == expected { Standing::Next } else { Standing::Gap { expected } };
         }
         let back = line.last.above(number);
@@ -102,6 +105,7 @@ impl Producers {
         match place.map(|place| line.window[place]) {
             None => Standing::Expired,
             Some(known) if known.content_hash == content_hash => Standing::Known(known),
+            Some(known) if Mutant::SeqReuseConfirmed.is_on() => Standing::Known(known),
             Some(_) => Standing::OtherContent,
         }
     }

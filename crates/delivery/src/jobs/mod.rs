@@ -14,7 +14,7 @@ mod deferrals;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use mortarmq_types::{ClusterTime, DeliveryId, Seq, mutant};
+use mortarmq_types::{ClusterTime, DeliveryId, Mutant, Seq, mutant};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::redrive::{MARKS_MAX, Refused};
@@ -189,6 +189,9 @@ impl PathPartition {
 
         let requests = &mut self.jobs_mut().requests;
         if requests.len() == REQUESTS_MAX {
+            requests.pop_front();
+        }
+        if Mutant::JobRequestsForgotten.is_on() && requests.len() == REQUESTS_MAX / 2 {
             requests.pop_front();
         }
         requests.push_back(id);

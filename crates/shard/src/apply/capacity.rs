@@ -9,6 +9,7 @@ use crate::command::STEPS_MAX;
 use crate::idempotency::KEEP_LEAST_MS;
 use crate::producer::Producers;
 use crate::state::{State, topic_of};
+use mortarmq_types::mutant;
 
 impl Shard {
     /// Forgets all producers, to implement [`Mutant::DedupLostInSnapshot`]. Never called in a build without mutants.
@@ -65,6 +66,7 @@ fn forget_producers(state: &mut State, steps: u32) -> Option<u32> {
     let producers = &mut topic_of(&mut state.topics, id)?.producers;
     let before = producers.entries();
     let lines = producers.forget_idle(state.time, IDLE_LEAST_MS, FORGET_MAX.min(steps as usize));
+    mutant!(ProducerEvictedEarly, producers.forget_idle(state.time, IDLE_LEAST_MS - 65_000, usize::MAX));
     state.producer_entries -= before - producers.entries();
     state.entries.producer_ages.set(id, producers.oldest_filed());
     (lines > 0).then(|| u32::try_from(lines).unwrap_or(u32::MAX))
@@ -73,7 +75,8 @@ fn forget_producers(state: &mut State, steps: u32) -> Option<u32> {
 fn forget_keys(state: &mut State, steps: u32) -> Option<u32> {
     let id = state.entries.key_ages.due(state.time)?;
     let keys = &mut topic_of(&mut state.topics, id)?.keys;
-    let gone = keys.forget(state.time, KEEP_LEAST_MS, steps.max(1));
+    let mut gone = keys.forget(state.time, KEEP_LEAST_MS, steps.max(1));
+    mutant!(KeyEvictedEarly, gone += keys.forget(state.time, KEEP_LEAST_MS - 5000, u32::MAX));
     state.entries.keys -= u64::from(gone);
     state.entries.key_ages.set(id, keys.oldest());
     (gone > 0).then_some(gone)

@@ -9,13 +9,16 @@ use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::settings::{GroupSettings, Setting, SettingsPatch, Source};
 use crate::state::State;
-use mortarmq_types::{Partition, PathId, TopicIncarnation};
+use mortarmq_types::{Mutant, Partition, PathId, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<Effect>) -> Outcome {
     let Some(path) = state.paths.get(&change.path) else { return Outcome::Refused(Refusal::UnknownGroup) };
     let other = |(setting, _): &&(Setting, u64)| setting.is_fixed() || *setting == Setting::Partitions;
     if let Some((fixed, _)) = change.settings.values.iter().find(other) {
         return Outcome::Refused(Refusal::Fixed { key: fixed.key() });
+    }
+    if Mutant::OrderChangeRefused.is_on() && change.settings.get(Setting::Order).is_some() {
+        return Outcome::Refused(Refusal::Fixed { key: Setting::Order.key() });
     }
     let has_limit = change.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0);
     if has_limit && state.topics[&path.topic].holds_dead_letters() {

@@ -10,7 +10,7 @@ use crate::state::path::limits::RateWindow;
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, Path, State, Topic, topic_of};
 use mortarmq_delivery::PathPartition;
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::BTreeMap;
 
 pub(super) fn apply(state: &mut State, create: CreateGroup) -> Outcome {
@@ -122,6 +122,7 @@ fn start(policy: &StartPolicy, topic: &Topic, number: usize) -> Seq {
     let next = topic.partitions[number].last_seq.next();
     match policy {
         StartPolicy::Earliest => Seq::FIRST,
+        StartPolicy::Latest if Mutant::LatestStartsEarly.is_on() => Seq::FIRST,
         StartPolicy::Latest => next,
         StartPolicy::At(places) => places
             .iter()

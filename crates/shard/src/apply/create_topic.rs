@@ -13,7 +13,7 @@ use crate::state::index_window::IndexWindow;
 use crate::state::path_partitions::ChangedPartitions;
 use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
 use imbl::OrdMap;
-use mortarmq_types::{Seq, TopicIncarnation};
+use mortarmq_types::{Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -25,7 +25,8 @@ const CACHED_ENTRIES_MAX_V1: usize = 65_536;
 pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, Refusal> {
     if let Some(incarnation) = find(state, &create.name)? {
         let topic = &state.topics[&incarnation];
-        let differences = create.settings.differences(|setting| topic.settings.get(setting));
+        let mut differences = create.settings.differences(|setting| topic.settings.get(setting));
+        mutant!(MismatchAccepted, differences.clear());
         if !differences.is_empty() {
             return Err(Refusal::TopicMismatch { differences });
         }

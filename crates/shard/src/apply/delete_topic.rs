@@ -9,10 +9,11 @@ use crate::effect::Effect;
 use crate::names::is_reserved;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{Mutant, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, name: &str, effects: &mut Vec<Effect>) -> Outcome {
     match state.topic_by_name(name) {
+        Some((topic, _)) if Mutant::DeleteKeepsTopic.is_on() => Outcome::TopicDeleted { topic: Some(topic) },
         Some((incarnation, _)) => apply_to(state, incarnation, effects),
         None => Outcome::TopicDeleted { topic: None },
     }

@@ -132,6 +132,7 @@ impl Budget {
             Grant::Take(take) => (messages, take.max_bytes, true),
         };
         let mut bytes = bytes.min(DELIVER_MAX_BYTES);
+        mutant!(PullBytesIgnored, bytes = DELIVER_MAX_BYTES);
         mutant!(ConfigInApply, bytes = bytes.min(mutants::leaked_config()));
 
         Self {

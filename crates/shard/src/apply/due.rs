@@ -6,7 +6,7 @@ use crate::command::{BatchTime, STEPS_MAX};
 use crate::effect::Effect;
 use crate::state::State;
 use mortarmq_delivery::PathPartition;
-use mortarmq_types::{MemberId, Partition, PathId};
+use mortarmq_types::{MemberId, Partition, PathId, mutant};
 
 /// After a shorter outage, a wall clock that runs ahead is taken to be wrong.
 const OUTAGE_MS: u64 = 10_000;
@@ -112,6 +112,7 @@ pub(super) fn finish_ending(state: &mut State, budget: &mut u32, effects: &mut V
             state.retime(id, number);
             ends::book(state, id, number, &ended, "", effects);
         }
+        mutant!(MemberEndUnfinished, all_done = true);
         if !all_done {
             return;
         }

@@ -48,6 +48,7 @@ pub(super) fn apply(state: &mut State, feed: &Feed, batch_bytes_left: &mut u64, 
 
         let events = events(state, &run);
         effects.push(Effect::Feed(Box::new(run)));
+        mutant!(LinkSwapsCopies, swap_copies(effects));
         effects.extend(events);
     }
     state.change_link(feed.link, |link, _| {
@@ -59,6 +60,16 @@ pub(super) fn apply(state: &mut State, feed: &Feed, batch_bytes_left: &mut u64, 
     });
     moves.into_iter().for_each(|(number, _)| deliver::forget_facts(state, parent, number));
     Outcome::Fed { copied: progress.copied, is_blocked: progress.is_blocked }
+}
+
+/// The planted bug `link-swaps-copies`: neighbors of the last run that have equal index entries get each other's records.
+fn swap_copies(effects: &mut Vec<Effect>) {
+    let Some(Effect::Feed(run)) = effects.pop() else { return };
+    for (index, copy) in run.copies.iter().enumerate() {
+        let has_twin = run.copies.get(index ^ 1).is_some_and(|other| other.fact == copy.fact);
+        let from = MessageLocation { seq: run.from.seq.plus(index as u64 ^ u64::from(has_twin)), ..run.from };
+        effects.push(Effect::Feed(Box::new(FeedEffect { from, copies: vec![*copy], ..*run })));
+    }
 }
 
 /// Stores copies of the next messages of one partition of the parent, as far as they are due and their index entries are known.
@@ -84,11 +95,13 @@ fn copy_run(
     while seq < due_below && !progress.is_spent() {
         let Some(fact) = index.fact(seq) else { break };
         let due = index.due_of(seq).filter(|due| *due > now);
-        let fixed = match priority {
+        let mut fixed = match priority {
             None if fact.key_hash == KeyHash::NONE => same_index,
             None => Some(state.topics[&child].partition_of_key(fact.key_hash)),
             Some(_) => priority,
         };
+        mutant!(LinkIgnoresKeys, fixed = priority.or(same_index));
+
         let Some(copy) = store(state, child, fixed, fact, due) else {
             progress.is_blocked = true;
             break;

@@ -7,7 +7,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::assignment::EXCLUSIVE_MEMBERS_MAX;
 use crate::state::{MEMBERS_MAX, Member, State};
-use mortarmq_types::{MemberId, PathId};
+use mortarmq_types::{MemberId, PathId, mutant};
 use std::collections::btree_map::Entry;
 
 pub(super) fn apply(state: &mut State, join: JoinGroup, effects: &mut Vec<Effect>) -> Outcome {
@@ -37,7 +37,8 @@ fn join_group(state: &mut State, join: JoinGroup, effects: &mut Vec<Effect>) -> 
 /// Checks that a member may join an existing group.
 fn check_join(state: &State, id: PathId, member: MemberId, settings: &SettingsPatch) -> Result<(), Refusal> {
     let path = &state.paths[&id];
-    let limit = if path.assignment.is_some() { EXCLUSIVE_MEMBERS_MAX } else { MEMBERS_MAX };
+    let mut limit = if path.assignment.is_some() { EXCLUSIVE_MEMBERS_MAX } else { MEMBERS_MAX };
+    mutant!(SecondMemberRefused, limit = 1);
     if path.members.len() >= limit {
         return Err(Refusal::MemberLimit { limit });
     }

@@ -15,7 +15,9 @@ use crate::state::path_partitions::PartitionSet;
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
 use mortarmq_delivery::{DuePosition, MessageMeta};
-use mortarmq_types::{ClusterTime, CommitIndex, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
+use mortarmq_types::{
+    ClusterTime, CommitIndex, Mutant, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 // This is the hot path. Its second caller, the move task, would otherwise keep it from being inlined.
@@ -38,7 +40,13 @@ pub(super) fn apply(state: &mut State, publish: Publish, effects: &mut Vec<Effec
 
 /// Stores all records or none: every record is validated before the first is stored. A batch may overlap the deduplication
 /// window; the duplicates get their original results.
-pub(super) fn apply_batch(state: &mut State, batch: PublishBatch, effects: &mut Vec<Effect>) -> Outcome {
+pub(super) fn apply_batch(state: &mut State, mut batch: PublishBatch, effects: &mut Vec<Effect>) -> Outcome {
+    if Mutant::WrongRecordStored.is_on()
+        && let [first, .., last] = &mut batch.records[..]
+    {
+        last.record = first.record.clone();
+    }
+
     capacity::make(state, ENTRIES_PER_RECORD * batch.records.len() as u64);
     let mut admission = match Admission::open(state, batch.topic, batch.requested, batch.producer_id) {
         Ok(admission) => admission,
@@ -103,7 +111,8 @@ impl Topic {
 
     /// Chooses the partition: the requested one, else priority 0, else by key, else by idempotency key, else round-robin.
     fn place(&self, requested: Partition, record: &PublishRecord, round_robin: &mut u64) -> Partition {
-        let requested = record.partition.unwrap_or(requested);
+        let mut requested = record.partition.unwrap_or(requested);
+        mutant!(PartitionIgnored, requested = Partition::ANY);
         if requested != Partition::ANY {
             return requested;
         }
@@ -329,13 +338,15 @@ impl<'a> Admission<'a> {
             state.kept.note_expiry(seq, expires_at_ms, self.now);
         }
         state.bytes += record.record.len() as u64;
-        let fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
+        let mut fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
+        mutant!(KeyNotIndexed, fact.key_hash = mortarmq_types::KeyHash::NONE);
         let facts_before = state.facts.len();
         state.facts.push(seq, fact, wanted);
         let facts = state.facts.len();
         self.entries.count_facts((self.incarnation, partition), facts_before, facts);
         if is_delayed {
-            let due = self.now.after_ms(record.times.delay_ms).after_ms(*self.missed_ms);
+            let mut due = self.now.after_ms(record.times.delay_ms).after_ms(*self.missed_ms);
+            mutant!(DelayHalved, due = self.now.after_ms(record.times.delay_ms.div_ceil(2)));
             state.schedule.add(DuePosition { due, seq }, fact);
             self.delays.set(self.incarnation, partition, state.schedule.next_due());
             *self.delayed += 1;
@@ -370,13 +381,16 @@ impl<'a> Admission<'a> {
         }
         // At the shard's limit, producer streams are capped at a small window to keep the state bounded (failure rule 9).
         let is_full = self.kept() >= self.limits.state_entries_max;
-        let window = if is_full { WINDOW_AT_LIMIT } else { self.limits.producer_window as usize };
+        let mut window = if is_full { WINDOW_AT_LIMIT } else { self.limits.producer_window as usize };
+        mutant!(ProducerWindowShort, window -= 1);
+
         let producers = &mut self.topic.producers;
         let before = producers.entries();
         let what = Remembered { partition, seq, content_hash: record.content_hash };
         producers.remember((self.requested, self.producer_id), record.producer_seq, what, window, self.now);
         // Evict only after the update: before it, the stream in use could itself be the longest idle.
         producers.forget_idle(self.now, self.limits.producer_idle_ms.max(IDLE_LEAST_MS), 1);
+        mutant!(ProducerForgottenEarly, producers.forget_idle(self.now, self.limits.producer_idle_ms / 100 * 99, 1));
         *self.producer_entries = *self.producer_entries + producers.entries() - before;
         self.entries.producer_ages.set(self.incarnation, producers.oldest_filed());
     }

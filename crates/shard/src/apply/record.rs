@@ -3,7 +3,7 @@
 use crate::effect::{Effect, LedgerEffect};
 use crate::ledger::{DETAIL_MAX_BYTES, LedgerEvent, LedgerKind, longest_start};
 use crate::state::State;
-use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, Seq};
+use mortarmq_types::{Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Seq};
 
 /// An event in the history of one delivery.
 pub(super) struct Happened<'a> {
@@ -30,6 +30,9 @@ pub(super) fn record<'a>(
     let topic = state.paths[&path].topic;
     let start = effects.len();
     for one in happened {
+        if Mutant::RetryNotInLedger.is_on() && one.attempt > Attempt::FIRST {
+            continue;
+        }
         let event = event(state, path, &one);
         if let [.., Effect::Ledger(last)] = &mut effects[start..]
             && last.event.absorb(&event)

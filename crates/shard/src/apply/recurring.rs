@@ -10,6 +10,7 @@ use crate::names::check_name;
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::recurring::{LastMessage, Recurring, RecurringError, Turn, Validation};
 use crate::state::State;
+use mortarmq_types::mutant;
 
 #[inline(never)]
 pub(super) fn apply(
@@ -93,6 +94,7 @@ fn publish_once(
     effects: &mut Vec<Effect>,
 ) -> Result<Outcome, Refusal> {
     let Occurrence { expected, at, missed, next_at, .. } = *occurrence;
+    mutant!(OccurrenceRepeated, stored.turn = expected);
     if expected != stored.turn || !(expected.at..next_at).contains(&at) || !stored.validation.is_valid {
         return Err(RecurringError::Outdated.into());
     }

@@ -15,7 +15,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::retention::TrimPace;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DuePosition, Ended};
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) -> Outcome {
     let Some(topic) = state.topics.get(&trim.topic) else { return Outcome::Refused(Refusal::UnknownTopic) };
@@ -28,7 +28,11 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
     let Some(target) = state.trim_target(trim.topic, trim.partition, state.time, TrimPace::Urgent) else {
         return Outcome::Done;
     };
-    let below = target.min(trim.below);
+    let mut below = target.min(trim.below);
+    if Mutant::TrimTakesUnsettled.is_on() && !state.retention(topic).keep_settled {
+        below = topic.partitions[number].last_seq.next();
+    }
+
     let mut steps = Steps { left: STEPS_MAX, ..Steps::default() };
     let paths: Vec<PathId> = state.topics[&trim.topic].paths.values().copied().collect();
     let mut lowest = below;

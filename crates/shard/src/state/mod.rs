@@ -56,7 +56,7 @@ use links::Links;
 use mortarmq_delivery::{Counters, DuePosition, Now, PathPartition};
 use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, Position, Seq,
-    TopicIncarnation, WallTime,
+    TopicIncarnation, WallTime, mutant,
 };
 use path_partitions::ChangedPartitions;
 use paths::Paths;
@@ -275,6 +275,7 @@ impl State {
     ) -> Option<PathId> {
         let path = *self.topics.get(&topic)?.paths.get(group)?;
         let found = self.paths[&path].members.get(&member)?;
+        mutant!(SecretIgnored, return Some(path));
         (found.secret_hash == secret_hash).then_some(path)
     }
 

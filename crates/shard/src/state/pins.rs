@@ -3,7 +3,7 @@
 use super::paths::Paths;
 use super::{PartitionState, State, Topic, topic_of};
 use imbl::OrdMap;
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 
 /// The pinned dead letters of one partition of one dead-letter topic, by sequence.
@@ -32,6 +32,7 @@ impl State {
         let Some(path) = self.paths.get_mut(&id) else { return };
         let Some(partition) = path.partitions.get_mut(number.index()) else { return };
         let (freed, topic) = (partition.take_freed(), path.topic);
+        mutant!(PinKept, return);
         self.unpin(topic, number, &freed);
     }
 
