@@ -288,5 +288,7 @@ impl GroupPlan {
     }
 }
 
+/// The most partitions that an operator adds to those of the plan.
+pub(crate) const ADDED_PARTITIONS_MAX: u64 = 4;
 /// The group that every dead-letter topic is created with.
 pub(crate) const LETTERS_GROUP: &str = "default";

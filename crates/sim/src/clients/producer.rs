@@ -184,6 +184,7 @@ impl World {
         }
         for _ in 0..count.clamp(1, 200) {
             self.last_message += 1;
+            self.originals.keys.insert(self.last_message, key_bytes(key));
             producer.last_seq += 1;
             producer.open.push_back(Sent {
                 message: self.last_message,

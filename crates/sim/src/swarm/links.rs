@@ -13,7 +13,7 @@ pub(super) fn add(plan: &mut Plan) {
     let mut rng = Rng::stream(settings.seed, 50);
     settings.children = *rng.pick(&[1, 1, 2, 3]);
     settings.created_children = rng.below(2);
-    settings.child_partitions = *rng.pick(&[0, 0, 1, 5]);
+    settings.child_partitions = *rng.pick(&[0, 6, 1, 5]);
     share_operations(plan, &mut rng);
     (0..plan.settings.children).for_each(|child| attach_and_detach(plan, child, &mut rng));
     // After an outage, a wrong wall clock may shorten a link's delay, and a history cannot show by how much.

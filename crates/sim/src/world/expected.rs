@@ -2,6 +2,7 @@
 //! invariants that span two parts of the state.
 
 pub(super) mod limits;
+pub(super) mod placement;
 mod reasons;
 pub(super) mod retention;
 mod waiting;

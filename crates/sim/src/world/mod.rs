@@ -83,6 +83,7 @@ pub(crate) struct World {
     keeps_former: bool,
     /// When clients first learned of each incarnation.
     pub(crate) topic_since: BTreeMap<TopicIncarnation, u64>,
+    pub(crate) originals: expected::placement::Originals,
     limit_watch: expected::limits::LimitWatch,
     /// Whether the plan sets a TTL or a retention limit.
     has_limits: bool,

@@ -76,6 +76,7 @@ impl World {
             delivered_from: BTreeMap::new(),
             keeps_former: plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { way: Way::Old, .. })),
             topic_since: BTreeMap::new(),
+            originals: super::expected::placement::Originals::default(),
             limit_watch: super::expected::limits::LimitWatch::default(),
             has_limits: super::expected::retention::has_limits(plan),
             missed_ms_of_ended: 0,

@@ -73,6 +73,7 @@ impl World {
             return self.fail(format!("message {} was delivered {early_us} us before its delay ended", known.message));
         }
         self.check_delivery(number, delivery);
+        self.check_placement(delivery, &known);
         self.check_follower(number, delivery);
         self.check_owner(number, delivery);
         let held = Held {

@@ -10,7 +10,7 @@ use mortarmq_util::Rng;
 
 use super::limits::random_limits;
 use crate::plan::Change;
-use crate::topics::GroupPlan;
+use crate::topics::{ADDED_PARTITIONS_MAX, GroupPlan};
 use crate::world::{Caller, World};
 
 impl World {
@@ -42,7 +42,7 @@ impl World {
             }
             Change::AddPartitions => {
                 plan.may_have_grown = true;
-                let count = u64::from(plan.partitions) + rng.between(1, 4);
+                let count = u64::from(plan.partitions) + rng.between(1, ADDED_PARTITIONS_MAX);
                 (of_topic(settings([(Setting::Partitions, count)]), Settings::new(), &mut rng), "partitions added")
             }
             Change::ChangeGroup => {

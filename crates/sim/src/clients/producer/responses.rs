@@ -56,6 +56,7 @@ impl World {
         if producer.confirmed.len() > REMEMBERED {
             producer.confirmed.pop_front();
         }
+        self.originals.partitions.insert(message, published.partition);
         self.record_publish(number, &sent, Some((published, position)), Outcome::Ok);
         if let Some(topic) = self.producers[number].confirmed_of {
             self.consider_job(topic, message, published);
