@@ -166,6 +166,7 @@ pub const RARE_STATES: &[&str] = &[
     "torn tail truncated",
     "recovered from a full disk",
     "redrive under load",
+    "retry at the end of its window",
     "job canceled",
     "job rescheduled",
     "job postponed",

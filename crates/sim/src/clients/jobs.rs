@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_history::{Mark, Operate, OperateKind, Outcome, Record};
 use mortarmq_node::{AdminOperation, Call, CallResponse, Delivery, JobAddress, JobChange, JobResponse, QueryResponse};
 use mortarmq_shard::Published;
-use mortarmq_shard::command::JobAction;
+use mortarmq_shard::command::{ChangeJob, JobAction};
 use mortarmq_types::{CommitIndex, DeliveryId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -172,6 +172,18 @@ impl World {
             epoch: position.map(|position| position.epoch.get()),
         });
         self.histories.record_marked(change.job.incarnation, &record, Some(mark));
+    }
+
+    /// The command of the last confirmed reschedule, and the number of planned changes in its group and partition.
+    pub(crate) fn last_reschedule(&self) -> Option<(ChangeJob, u64)> {
+        let index = self.jobs.changes.iter().rposition(|change| change.confirmed_at.is_some())?;
+        let Change { job, topic, action, .. } = self.jobs.changes[index];
+        let planned = self.jobs.changes.iter().filter(|other| Job { seq: job.seq, ..other.job } == job).count();
+
+        let Job { incarnation, group, partition, seq } = job;
+        let group = self.topics.get(topic).groups[group].name.clone();
+        let command = ChangeJob { topic: incarnation, group, partition, seq, action, request_id: index as u64 + 1 };
+        Some((command, planned as u64))
     }
 
     fn reschedule_of(&self, consumer: usize, delivery: &Delivery) -> Option<&Change> {

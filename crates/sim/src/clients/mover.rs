@@ -14,15 +14,15 @@ use mortarmq_node::{
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{NewRecord, Record};
 use mortarmq_shard::{
-    EndMove, IdempotencyKey, LeaseStyle, MoveStatus, MoveTask, Profile, PublishExtras, PublishRunBuilder, Published,
-    Setting, SettleKind, StartMove,
+    EndMove, IdempotencyKey, LeaseStyle, MoveStatus, MoveTask, Profile, PublishExtras, PublishRun, PublishRunBuilder,
+    Published, Setting, SettleKind, StartMove,
 };
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 
 use super::operator::changes::settings;
 use super::value::{body_of, hash_of, read_value, value_of};
-use crate::world::{Caller, Event, World};
+use crate::world::{Caller, Event, Retry, Window, World};
 
 /// The client's state.
 pub(crate) struct Mover {
@@ -43,7 +43,7 @@ pub(crate) struct Mover {
 /// A call of this client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MoverCall {
-    Publish { message: u64 },
+    Publish { message: u64, call_us: u64 },
     Receive { queue: usize },
     Ack { message: u64, place: (usize, Partition, Seq) },
 }
@@ -75,7 +75,10 @@ impl World {
             // It is recent, so its key is still known.
             messages.extend(self.mover.confirmed.last_key_value().map(|(message, _)| *message));
         }
-        messages.into_iter().for_each(|message| self.publish_job(source, message));
+        for message in messages {
+            let caller = Caller::Mover(MoverCall::Publish { message, call_us: self.now_us });
+            self.call(caller, Call::Publish(job_publish(source, message)));
+        }
         // At the end, a task must finish by itself, and not because its messages are consumed.
         let reads_dead = if self.is_healing { self.running_move().is_none() } else { self.mover.rng.one_in(30) };
         for (queue, is_read) in [(SOURCE, true), (DEAD, reads_dead), (DESTINATION, self.mover.rng.one_in(4))] {
@@ -113,20 +116,6 @@ impl World {
 
     fn change_catalog(&mut self, change: CatalogChange) {
         self.call(Caller::Nobody, Call::Admin(AdminOperation::Catalog(change)));
-    }
-
-    fn publish_job(&mut self, topic: TopicIncarnation, message: u64) {
-        let (key, value) = (key_of(message), value_of(message));
-        let body = body_of(key.as_bytes(), &value);
-        let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
-        let record = NewRecord { producer_id, producer_seq, key: key.as_bytes(), has_headers: false, body: &body };
-        let [payload_bytes, value_bytes] =
-            [key.len() + value.len(), value.len()].map(|size| u32::try_from(size).expect("small"));
-        let idempotency_key = Some(IdempotencyKey::of(&message.to_le_bytes()));
-        let extras = PublishExtras { idempotency_key, ..PublishExtras::default() };
-        let mut run = PublishRunBuilder::default();
-        run.add_asked(topic, Partition::ANY, (payload_bytes, value_bytes), &record, extras);
-        self.call(Caller::Mover(MoverCall::Publish { message }), Call::Publish(run.take().expect("one message")));
     }
 
     fn receive_jobs(&mut self, queue: usize, is_read: bool) {
@@ -194,11 +183,13 @@ impl World {
             self.mover.is_receiving[queue] = false;
         }
         match (call, result) {
-            (MoverCall::Publish { message }, Err(_)) => {
+            (MoverCall::Publish { message, .. }, Err(_)) => {
                 self.mover.unsent.extend((!self.mover.confirmed.contains_key(&message)).then_some(message));
             }
             (_, Err(_)) => {}
-            (MoverCall::Publish { message }, Ok(CallResponse::Published(all))) => self.job_confirmed(message, all[0]),
+            (MoverCall::Publish { message, call_us }, Ok(CallResponse::Published(all))) => {
+                self.job_confirmed(message, all[0], call_us)
+            }
             (MoverCall::Receive { queue }, Ok(CallResponse::Received(received))) => self.settle_jobs(queue, &received),
             (MoverCall::Ack { message, place }, Ok(CallResponse::Settled(results))) => {
                 let is_acked = matches!(results[0], Settlement::Done | Settlement::Retried | Settlement::Duplicate);
@@ -210,7 +201,11 @@ impl World {
         }
     }
 
-    fn job_confirmed(&mut self, message: u64, published: Published) {
+    fn job_confirmed(&mut self, message: u64, published: Published, call_us: u64) {
+        if let (Some(topic), false) = (self.mover.topics[SOURCE], published.deduplicated) {
+            self.retries.keep(Window::StrictKey, call_us, Retry::Publish(job_publish(topic, message), published));
+        }
+
         let place = (published.partition, published.seq);
         self.tally.reach_times("strict key deduplicated", u64::from(published.deduplicated));
         if *self.mover.confirmed.entry(message).or_insert(place) != place {
@@ -250,6 +245,20 @@ impl World {
     pub(crate) fn reach_with_move(&mut self, what: &'static str) {
         self.tally.reach_times(what, u64::from(self.running_move().is_some()));
     }
+}
+
+fn job_publish(topic: TopicIncarnation, message: u64) -> PublishRun {
+    let (key, value) = (key_of(message), value_of(message));
+    let body = body_of(key.as_bytes(), &value);
+    let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
+    let record = NewRecord { producer_id, producer_seq, key: key.as_bytes(), has_headers: false, body: &body };
+    let [payload_bytes, value_bytes] =
+        [key.len() + value.len(), value.len()].map(|size| u32::try_from(size).expect("small"));
+    let idempotency_key = Some(IdempotencyKey::of(&message.to_le_bytes()));
+    let extras = PublishExtras { idempotency_key, ..PublishExtras::default() };
+    let mut run = PublishRunBuilder::default();
+    run.add_asked(topic, Partition::ANY, (payload_bytes, value_bytes), &record, extras);
+    run.take().expect("one message")
 }
 
 /// The key of a message; empty for none.

@@ -1,7 +1,9 @@
 //! Message payloads: a message number, which identifies a delivery without trusting the broker, followed by padding.
 
 use bytes::BytesMut;
-use mortarmq_shard::record::Record;
+use mortarmq_shard::record::{NewRecord, Record};
+use mortarmq_shard::{PublishExtras, PublishRun, PublishRunBuilder};
+use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::RecordBody;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -23,6 +25,23 @@ pub(crate) fn body_of(key: &[u8], value: &[u8]) -> BytesMut {
     let mut body = BytesMut::new();
     mortarmq_wire::write_body(&mut body, key, None, value).expect("the body is within the size limits");
     body
+}
+
+/// The publish of an empty message, which no consumer may ever receive.
+pub(crate) fn filler(
+    topic: TopicIncarnation,
+    requested: Partition,
+    producer_id: ProducerId,
+    seq: u64,
+    extras: PublishExtras,
+) -> PublishRun {
+    let body = body_of(&[], &[]);
+    let record =
+        NewRecord { producer_id, producer_seq: ProducerSeq::new(seq), key: &[], has_headers: false, body: &body };
+
+    let mut run = PublishRunBuilder::default();
+    run.add_asked(topic, requested, (0, 0), &record, extras);
+    run.take().expect("one message")
 }
 
 /// The contents of a delivery.

@@ -6,6 +6,7 @@ pub(super) mod placement;
 mod reasons;
 pub(super) mod retention;
 mod waiting;
+pub(super) mod windows;
 
 use std::collections::BTreeSet;
 

@@ -30,6 +30,7 @@ use mortarmq_util::Rng;
 
 pub(crate) use calls::{Caller, Replied};
 pub(crate) use event::{Client, Event, Input, ToClient};
+pub(crate) use expected::windows::{Retry, Window};
 pub(crate) use faults::damage::NEWEST;
 pub(crate) use link::Link;
 pub(crate) use node::{Machine, MachineClock};
@@ -84,6 +85,7 @@ pub(crate) struct World {
     /// When clients first learned of each incarnation.
     pub(crate) topic_since: BTreeMap<TopicIncarnation, u64>,
     pub(crate) originals: expected::placement::Originals,
+    pub(crate) retries: expected::windows::Retries,
     limit_watch: expected::limits::LimitWatch,
     /// Whether the plan sets a TTL or a retention limit.
     has_limits: bool,

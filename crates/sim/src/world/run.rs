@@ -77,6 +77,7 @@ impl World {
             keeps_former: plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { way: Way::Old, .. })),
             topic_since: BTreeMap::new(),
             originals: super::expected::placement::Originals::default(),
+            retries: super::expected::windows::Retries::default(),
             limit_watch: super::expected::limits::LimitWatch::default(),
             has_limits: super::expected::retention::has_limits(plan),
             missed_ms_of_ended: 0,
@@ -310,6 +311,7 @@ impl World {
             self.drained_looks += 1;
             if self.drained_looks == 2 {
                 self.scrape_end();
+                self.expect_retries_recognized(self.next_in_use(0));
                 for node in 0..self.nodes.len() {
                     self.expect_readable_children(node);
                     self.compare_copies(node);

@@ -353,6 +353,7 @@ impl World {
     fn look_closely(&mut self, node: usize) {
         let Some(process) = &mut self.nodes[node].process else { return };
         let commit = process.node.position().commit_index;
+        self.retries.note_time(self.now_us, process.node.shard().state().time);
         if commit.get() >= process.checked_at.get() + CHECK_EVERY {
             process.checked_at = commit;
             self.check_all(node);
@@ -382,6 +383,9 @@ impl World {
                     "P1, P10: leader {} is at {position:?}, but clients have already seen {told:?}",
                     node + 1
                 ));
+            } else if !is_replaced && self.era().is_power_of_two() {
+                // Each check applies thousands of commands, so later leaders are sampled.
+                self.expect_retries_recognized(node);
             }
         }
     }

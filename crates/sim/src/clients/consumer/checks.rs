@@ -10,7 +10,7 @@ use mortarmq_types::{Cause, ClusterTime, CommitIndex, LeaseTime, Position, Topic
 
 use super::{PendingSettle, What};
 use crate::topics::GroupPlan;
-use crate::world::World;
+use crate::world::{Retry, Window, World};
 
 /// The facts that a consumer keeps for these checks.
 #[derive(Default)]
@@ -50,6 +50,17 @@ impl World {
         if said.held.served_until_us.is_some() {
             let due_us = said.held.received_us + delay_ms * 1000;
             self.consumers[number].expected.ends.insert(said.delivery_id, End::Postponed { due_us });
+        }
+    }
+
+    /// Keeps a confirmed settle that has ended its delivery, for a retry at the end of its window.
+    pub(super) fn keep_settle(&mut self, number: usize, said: &PendingSettle) {
+        let topic = said.held.topic;
+        if matches!(said.what, What::Ack | What::Nack { .. } | What::Dead | What::Release)
+            && let Some((state, group)) = self.group_of(number, topic)
+        {
+            let retry = Retry::Settle(topic, state.topics[&topic].paths[&group.group], said.single());
+            self.retries.keep(Window::Settle, said.held.received_us, retry);
         }
     }
 

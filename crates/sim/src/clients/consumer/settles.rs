@@ -242,6 +242,7 @@ impl World {
                     if outcome == Outcome::Ok {
                         self.check_extend(number, &said, position);
                         self.note_postponed(number, &said);
+                        self.keep_settle(number, &said);
                     }
                     self.check_handle(&said, outcome);
                     let is_extended =

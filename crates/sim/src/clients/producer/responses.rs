@@ -6,7 +6,7 @@ use mortarmq_shard::Published;
 use mortarmq_types::Position;
 
 use super::{Confirmed, Identity, REMEMBERED, Sent};
-use crate::world::World;
+use crate::world::{Retry, Window, World};
 
 impl World {
     pub(super) fn producer_published(&mut self, number: usize, messages: &[u64], reply: Reply) {
@@ -57,9 +57,25 @@ impl World {
             producer.confirmed.pop_front();
         }
         self.originals.partitions.insert(message, published.partition);
+        self.keep_publish(number, &sent, published);
         self.record_publish(number, &sent, Some((published, position)), Outcome::Ok);
         if let Some(topic) = self.producers[number].confirmed_of {
             self.consider_job(topic, message, published);
+        }
+    }
+
+    /// Keeps the attempt that stored a message, for a retry at the end of its window.
+    fn keep_publish(&mut self, number: usize, sent: &Sent, published: Published) {
+        let producer = &self.producers[number];
+        let window = match producer.identity {
+            Identity::Numbered => Window::Producer,
+            Identity::Keyed => Window::Key,
+            Identity::Plain => return,
+        };
+
+        if let (Some(topic), Some(call_ns), false) = (producer.confirmed_of, sent.call, published.deduplicated) {
+            let run = producer.run(topic, std::slice::from_ref(sent), false, self.topics.get(producer.topic));
+            self.retries.keep(window, call_ns / 1000, Retry::Publish(run, published));
         }
     }
 
