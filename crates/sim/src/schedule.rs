@@ -127,7 +127,7 @@ fn step(words: &[&str]) -> Result<Step, String> {
         "delete" => Deed::Delete { topic: fields.take("topic") },
         "attach" => Deed::Attach { child: fields.take("child"), delay_ms: fields.take("delay_ms") },
         "detach" => Deed::Detach { child: fields.take("child") },
-        other => match Change::ALL.into_iter().chain(Change::OF_LIMITS).find(|change| change.word() == other) {
+        other => match Change::ALL.into_iter().chain(Change::OPTIONAL).find(|change| change.word() == other) {
             Some(change) => Deed::Change { change, topic: fields.take("topic"), seed: fields.take("seed") },
             None => return Err(format!("unknown action {other}")),
         },

@@ -8,6 +8,7 @@ mod links;
 mod losses;
 mod operations;
 mod priorities;
+mod schedules;
 mod transactions;
 mod visibility;
 
@@ -29,6 +30,7 @@ pub fn draw(seed: u64) -> Plan {
     limits::add(&mut plan);
     transactions::add(&mut plan);
     priorities::add(&mut plan);
+    schedules::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

@@ -167,6 +167,8 @@ pub const RARE_STATES: &[&str] = &[
     "recovered from a full disk",
     "redrive under load",
     "retry at the end of its window",
+    "schedule was on time",
+    "schedule reported a gap",
     "job canceled",
     "job rescheduled",
     "job postponed",

@@ -6,4 +6,5 @@ pub(crate) mod jobs;
 pub(crate) mod mover;
 pub(crate) mod operator;
 pub(crate) mod producer;
+pub(crate) mod schedules;
 pub(crate) mod value;

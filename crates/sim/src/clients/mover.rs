@@ -114,7 +114,7 @@ impl World {
         self.change_catalog(change);
     }
 
-    fn change_catalog(&mut self, change: CatalogChange) {
+    pub(super) fn change_catalog(&mut self, change: CatalogChange) {
         self.call(Caller::Nobody, Call::Admin(AdminOperation::Catalog(change)));
     }
 

@@ -63,12 +63,14 @@ pub(crate) fn read_value(record: &Record) -> Option<Held> {
     let digits = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let message = String::from_utf8_lossy(&value[..digits]).into_owned();
     let key = (!body.key().is_empty()).then(|| String::from_utf8_lossy(body.key()).into_owned());
-    let header = |wanted: &str| {
-        let found = body.headers()?.into_iter().find(|(name, _)| *name == wanted.as_bytes())?;
-        Some(String::from_utf8_lossy(found.1).into_owned())
-    };
+    let header = |name| header(&body, name);
     let origin_place = || Some((header(DIED_IN)?.parse().ok()?, header(DIED_AT)?.parse().ok()?));
     Some(Held { message, key, hash: hash_of(value), origin: header(DIED_ON), origin_place: origin_place() })
+}
+
+pub(crate) fn header(body: &RecordBody<'_>, wanted: &str) -> Option<String> {
+    let (_, value) = body.headers()?.find(|(name, _)| *name == wanted.as_bytes())?;
+    Some(String::from_utf8_lossy(value).into_owned())
 }
 
 /// Returns a hash that identifies a value.

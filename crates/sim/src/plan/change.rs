@@ -22,11 +22,13 @@ pub enum Change {
     ResumeGroup,
     /// Sets a group's rate and lease limit.
     LimitGroup,
+    /// Sets two recurring schedules, or first creates their own topic.
+    SetSchedules,
 }
 
 impl Change {
-    /// The changes that only plans with limits have.
-    pub const OF_LIMITS: [Self; 3] = [Self::PauseGroup, Self::ResumeGroup, Self::LimitGroup];
+    /// The changes that only some plans have.
+    pub const OPTIONAL: [Self; 4] = [Self::SetSchedules, Self::PauseGroup, Self::ResumeGroup, Self::LimitGroup];
 
     /// Every other change.
     pub const ALL: [Self; 6] = [

@@ -86,6 +86,7 @@ pub(crate) struct World {
     pub(crate) topic_since: BTreeMap<TopicIncarnation, u64>,
     pub(crate) originals: expected::placement::Originals,
     pub(crate) retries: expected::windows::Retries,
+    pub(crate) occurrences: crate::clients::schedules::Occurrences,
     limit_watch: expected::limits::LimitWatch,
     /// Whether the plan sets a TTL or a retention limit.
     has_limits: bool,

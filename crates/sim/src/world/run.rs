@@ -78,6 +78,7 @@ impl World {
             topic_since: BTreeMap::new(),
             originals: super::expected::placement::Originals::default(),
             retries: super::expected::windows::Retries::default(),
+            occurrences: crate::clients::schedules::Occurrences::default(),
             limit_watch: super::expected::limits::LimitWatch::default(),
             has_limits: super::expected::retention::has_limits(plan),
             missed_ms_of_ended: 0,
@@ -354,6 +355,7 @@ impl World {
             open.push("an admin operation is pending".to_owned());
         }
         open.extend(self.open_moves());
+        open.extend(self.open_schedule());
         open.extend(self.resizer.is_changing.then(|| self.describe_change()));
         open.extend(self.look_equal());
         let Some(node) = self.main_node() else { return open.join("; ") };

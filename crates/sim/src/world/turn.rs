@@ -157,6 +157,7 @@ impl World {
         let output = self.nodes[node].process.as_mut()?.node.poll_output(now)?;
         self.tally_links(node, &output);
         self.identify_copies(&output);
+        self.note_occurrences(node, &output);
         self.note_change(node, &output);
         self.note_checkpoint(&output);
         Some(output)

@@ -61,6 +61,7 @@ impl World {
                 let group = rng.pick(&plan.groups).name.clone();
                 (AdminOperation::ChangeGroup { topic: name, group, settings: random_limits(&mut rng) }, "group limited")
             }
+            Change::SetSchedules => return self.set_schedules(),
             Change::CreateGroup => return self.receive_scratch(id, &mut rng),
             Change::DeleteGroup => (delete_scratch(name), "group deleted"),
             Change::ChangeUser => (change_user(&mut rng), "user changed"),
