@@ -168,7 +168,7 @@ fn paths_of(topics: &Topics, topic: TopicIncarnation, parents: &BTreeSet<TopicIn
             topic: Cow::Owned(known.name.clone()),
             lease_ms: Some(group.least_lease_ms),
             max_attempts: Some(group.max_attempts),
-            order: Some(if group.by_key { Order::Key } else { Order::None }),
+            order: Some(if group.by_key && !group.is_variable { Order::Key } else { Order::None }),
             dlq: Some(Cow::Owned(letters.clone())),
             source: None,
         })

@@ -175,6 +175,10 @@ settings! {
     transactions_percent = 0;
     /// Whether each topic's last group with members is exclusive.
     exclusive_groups = 0;
+    /// Whether clients also send unusual and invalid requests, and the operator inspects messages. Needs apply version 2.
+    probes = 0;
+    /// The credit of the members of each topic's first group; 0 for a random one.
+    credit = 0;
 }
 
 /// The complete input of a run.

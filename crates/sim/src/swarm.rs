@@ -8,6 +8,7 @@ mod links;
 mod losses;
 mod operations;
 mod priorities;
+mod probes;
 mod schedules;
 mod transactions;
 mod visibility;
@@ -31,6 +32,7 @@ pub fn draw(seed: u64) -> Plan {
     transactions::add(&mut plan);
     priorities::add(&mut plan);
     schedules::add(&mut plan);
+    probes::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_node::Request;
 use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::settings::LEASE_MIN_MS;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_util::Rng;
 
@@ -22,8 +23,8 @@ pub(crate) struct TopicPlan {
     pub(crate) options: String,
     pub(crate) partitions: u16,
     pub(crate) has_priorities: bool,
-    /// Whether retention can remove none of its messages during a run.
-    pub(crate) keeps_everything: bool,
+    /// Whether retention can remove none of its unsettled messages during a run.
+    pub(crate) keeps_unsettled: bool,
     pub(crate) groups: Vec<GroupPlan>,
     /// The incarnation that clients know.
     pub(crate) current: Option<TopicIncarnation>,
@@ -55,6 +56,8 @@ pub(crate) struct GroupPlan {
     pub(crate) is_idle: bool,
     /// Whether each partition belongs to one member.
     pub(crate) is_exclusive: bool,
+    /// Whether an operator changes its order and shortens its leases. A history then states no order for it.
+    pub(crate) is_variable: bool,
     /// The shortest lease that any of its consumers gets.
     pub(crate) least_lease_ms: u64,
     /// The incarnation in which a consumer last found it.
@@ -185,6 +188,15 @@ impl TopicPlan {
         let options = if options.is_empty() { String::new() } else { format!("{{{}}}", options.join(",")) };
         let mut groups: Vec<_> =
             (0..settings.groups.max(1)).map(|group| GroupPlan::new(group, rng)).chain(queue).collect();
+        if settings.credit > 0 {
+            groups[0].window = u16::try_from(settings.credit).unwrap_or(u16::MAX - 1);
+        }
+        if settings.probes > 0 && settings.groups > 1 && settings.visibility_percent == 0 {
+            groups[1].is_variable = true;
+            groups[1].by_key = true;
+            groups[1].is_unlimited = false;
+            groups[1].least_lease_ms = LEASE_MIN_MS;
+        }
         if has_calls && settings.idle_members > 0 {
             (groups[0].is_idle, groups[0].window) = (true, 0);
         }
@@ -199,7 +211,7 @@ impl TopicPlan {
             options,
             partitions,
             has_priorities,
-            keeps_everything: !lets_go && settings.retention_bytes == 0,
+            keeps_unsettled: settings.retention_bytes == 0,
             groups,
             current: None,
             is_ending: false,
@@ -257,6 +269,7 @@ impl GroupPlan {
             window,
             is_idle: false,
             is_exclusive: false,
+            is_variable: false,
             least_lease_ms: lease_ms,
             made_in: None,
             may_have_changed: false,
@@ -290,5 +303,7 @@ impl GroupPlan {
 
 /// The most partitions that an operator adds to those of the plan.
 pub(crate) const ADDED_PARTITIONS_MAX: u64 = 4;
+/// The group of second subscriptions. It starts at `latest`, and histories do not include it.
+pub(crate) const LATE_GROUP: &str = "late";
 /// The group that every dead-letter topic is created with.
 pub(crate) const LETTERS_GROUP: &str = "default";

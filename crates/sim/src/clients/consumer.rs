@@ -6,6 +6,8 @@ mod checks;
 mod ends;
 mod join;
 mod ownership;
+mod probes;
+mod pulls;
 mod records;
 mod settles;
 mod transactions;
@@ -41,7 +43,11 @@ pub(crate) struct Consumer {
     /// Planned actions, by token.
     plans: BTreeMap<u64, (u64, What)>,
     last_token: u64,
-    pull_is_open: bool,
+    pull: Option<pulls::Pull>,
+    /// The era in which the member joined, unless it has resumed or a pull has timed out since.
+    joined_era: Option<u64>,
+    /// The connection on which it has opened a second subscription.
+    second_on: Option<ConnectionId>,
     /// Pulls by former members whose responses are still outstanding.
     forgotten_pulls: u64,
     /// Acks without a response, to be resent.
@@ -105,6 +111,7 @@ enum Expect {
     Settled(Vec<PendingSettle>),
     Transacted(transactions::Transaction),
     Confirmed,
+    Probed(probes::Probe),
     Heartbeat { call: u64 },
     Left { call: u64 },
 }
@@ -112,7 +119,10 @@ enum Expect {
 impl Expect {
     /// Whether the response is to a request of a member, as opposed to a join or leave.
     const fn is_of_a_member(&self) -> bool {
-        matches!(self, Self::Settled(_) | Self::Transacted(_) | Self::Confirmed | Self::Heartbeat { .. })
+        matches!(
+            self,
+            Self::Settled(_) | Self::Transacted(_) | Self::Confirmed | Self::Probed(_) | Self::Heartbeat { .. }
+        )
     }
 }
 
@@ -146,7 +156,9 @@ impl Consumer {
             held: BTreeMap::new(),
             plans: BTreeMap::new(),
             last_token: CONFIRM,
-            pull_is_open: false,
+            pull: None,
+            joined_era: None,
+            second_on: None,
             forgotten_pulls: 0,
             unanswered: Vec::new(),
             open_transactions: Vec::new(),
@@ -201,7 +213,8 @@ impl World {
         let topic = consumer.incarnation.take();
         consumer.connection = None;
         consumer.is_joined = false;
-        (consumer.pull_is_open, consumer.forgotten_pulls) = (false, 0);
+        consumer.pull = None;
+        consumer.forgotten_pulls = 0;
         for expect in std::mem::take(&mut consumer.expects) {
             match expect {
                 Expect::Settled(said) => {
@@ -221,7 +234,11 @@ impl World {
                 // The join may have succeeded, and leased messages that never arrived.
                 Expect::Joined { is_resume: false } => self.joined_in_vain(number, topic),
                 Expect::Transacted(transaction) => self.transaction_lost(number, transaction),
-                Expect::Found | Expect::Joined { is_resume: true } | Expect::Heartbeat { .. } | Expect::Confirmed => {}
+                Expect::Found
+                | Expect::Joined { is_resume: true }
+                | Expect::Heartbeat { .. }
+                | Expect::Confirmed
+                | Expect::Probed(_) => {}
             }
         }
     }
@@ -236,7 +253,9 @@ impl World {
                     self.consumer_told(number, expect, reply);
                 }
             }
-            ToClient::Delivery { delivery, lease_ms, served_until_us } => {
+            ToClient::Delivery { subscription: probes::SECOND, delivery, .. } => self.delivered_late(&delivery),
+            ToClient::Delivery { delivery, lease_ms, served_until_us, .. } => {
+                self.count_delivery(number, &delivery);
                 self.delivered(number, &delivery, lease_ms, served_until_us);
             }
             ToClient::Notice(notice) => self.noticed(number, notice),
@@ -244,7 +263,7 @@ impl World {
                 self.consumers[number].forgotten_pulls -= 1;
             }
             ToClient::PullEnded { result } => {
-                self.consumers[number].pull_is_open = false;
+                self.end_pull(number, &result);
                 if let Err(failure) = &result
                     && let Some(()) = self.leave_if_not_served(number, failure)
                 {
@@ -262,10 +281,13 @@ impl World {
             Expect::Joined { is_resume } => self.consumer_joined(number, is_resume, reply),
             Expect::Settled(said) => self.settled(number, said, reply),
             Expect::Transacted(transaction) => self.transacted(number, transaction, reply, false),
+            Expect::Probed(probe) => self.probed(number, probe, &reply),
             Expect::Confirmed => self.revocation_confirmed(number, &reply),
             Expect::Heartbeat { call } => {
                 if reply.result.is_ok() {
                     self.consumers[number].heard_ns = call;
+                    self.check_pull_deadline(number, call / 1000);
+                    self.probe(number);
                 }
                 if let Err(failure) = &reply.result {
                     self.leave_if_not_served(number, failure);
@@ -303,20 +325,6 @@ impl World {
         )
     }
 
-    fn pull(&mut self, number: usize) {
-        let consumer = &mut self.consumers[number];
-        let pulls = consumer.group.is_some_and(|group| self.topics.get(consumer.topic).groups[group].pulls());
-        let Some(connection) = consumer.connection.filter(|_| pulls && consumer.is_joined && !consumer.pull_is_open)
-        else {
-            return;
-        };
-        consumer.pull_is_open = true;
-        let max_messages = *consumer.rng.pick(&[1, 5, 50]);
-        let wait_ms = *consumer.rng.pick(&[0, 20, 300]);
-        let request = Request::Pull { subscription: SUBSCRIPTION, max_messages, max_bytes: 0, min_bytes: 1, wait_ms };
-        self.send(connection, vec![request]);
-    }
-
     pub(crate) fn consumer_acts(&mut self, number: usize, token: u64) {
         match token {
             FIND => {
@@ -339,7 +347,7 @@ impl World {
     }
 }
 
-/// Each connection has one subscription.
+/// The subscription to the consumer's own group.
 const SUBSCRIPTION: u16 = 1;
 const FIND: u64 = 1;
 const PULL: u64 = 2;

@@ -2,9 +2,29 @@
 //! their operations and observations in the history.
 
 pub(crate) mod consumer;
+pub(crate) mod inspector;
 pub(crate) mod jobs;
 pub(crate) mod mover;
 pub(crate) mod operator;
 pub(crate) mod producer;
 pub(crate) mod schedules;
 pub(crate) mod value;
+
+use mortarmq_node::{ErrorCode, Failure, Outcome};
+
+/// Whether a fault or a concurrent delete can make any request fail in this way.
+fn is_transient(failure: &Failure) -> bool {
+    let codes = [
+        ErrorCode::Backpressure,
+        ErrorCode::StorageHighWatermark,
+        ErrorCode::QuorumLost,
+        ErrorCode::ReadOnlyDegraded,
+        ErrorCode::InSyncReplicasNotEnough,
+        ErrorCode::UpgradeRequired,
+        ErrorCode::UnknownTopic,
+        ErrorCode::UnknownGroup,
+    ];
+
+    // An expired sequence number has an unknown outcome too.
+    (failure.outcome == Outcome::Unknown && failure.code != ErrorCode::SeqExpired) || codes.contains(&failure.code)
+}

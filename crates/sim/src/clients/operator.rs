@@ -187,6 +187,7 @@ impl World {
             })
         };
         let act = match deed {
+            Deed::Redrive { count, .. } if self.is_bulk_redrive(deed) => letters(DeadLetterAction::Redrive, count * 10),
             // Redrive one at a time: a response carries the last one's index, and the first could be delivered before that.
             Deed::Redrive { .. } => letters(DeadLetterAction::Redrive, 1),
             Deed::PurgeLetters { count, .. } => letters(DeadLetterAction::Purge, count),
@@ -209,6 +210,7 @@ impl World {
         }
         if let Deed::Redrive { topic, count } = deed
             && count > 1
+            && !self.is_bulk_redrive(deed)
         {
             self.operator.queue.push_front(Deed::Redrive { topic, count: count - 1 });
         }
@@ -221,11 +223,21 @@ impl World {
         self.operator.act = Some(PendingOperation { query, node, deed, topic, incarnation, call });
     }
 
+    /// Whether a redrive takes many dead letters at once. It has no single position, so a history lists it as unconfirmed.
+    fn is_bulk_redrive(&self, deed: Deed) -> bool {
+        self.settings.probes > 0 && matches!(deed, Deed::Redrive { count: 4.., .. })
+    }
+
     /// Handles a response to the operator.
     pub(crate) fn answered(&mut self, query: u64, reply: QueryReply) {
         if let Some((call, node)) = self.operator.scrapes.remove(&query) {
             self.scraped(call, node, &reply);
         } else if let Some(asked) = self.operator.act.take_if(|asked| asked.query == query) {
+            if let Ok(QueryResponse::DeadLetterCounts(counts)) = &reply.result
+                && counts.matched != counts.done + counts.refused.values().sum::<u64>()
+            {
+                return self.fail(format!("P9: the counts of dead letters do not add up: {counts:?}"));
+            }
             self.done(&asked, Some(reply));
             self.next_act();
         }
@@ -284,7 +296,10 @@ impl World {
         if moves_paths(asked.deed) {
             self.operator.moved_us.insert(asked.topic, self.now_us);
         }
-        let answer: Option<Position> = reply.as_ref().filter(|reply| reply.result.is_ok()).map(|reply| reply.position);
+        let answer: Option<Position> = reply
+            .as_ref()
+            .filter(|reply| reply.result.is_ok() && !self.is_bulk_redrive(asked.deed))
+            .map(|reply| reply.position);
         // A failed operation may have been partly applied.
         let outcome = if answer.is_some() { Outcome::Ok } else { Outcome::Unknown };
         let plan = self.topics.get(asked.topic);

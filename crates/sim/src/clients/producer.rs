@@ -2,6 +2,7 @@
 //! publish with an unknown outcome is retried where that is safe.
 
 mod calls;
+mod probes;
 mod records;
 mod responses;
 
@@ -11,7 +12,7 @@ use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Reply, Request, Response};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRun, PublishRunBuilder, Published, Times};
-use mortarmq_types::{ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_util::Rng;
 
 use super::value::{body_of, value_of};
@@ -49,6 +50,10 @@ pub(crate) struct Producer {
     /// Recently confirmed messages: sequence number, message, key and position.
     confirmed: VecDeque<Confirmed>,
     retry_is_planned: bool,
+    /// The partition that its requests name. Its messages have keys only if that is [`Partition::ANY`].
+    pub(crate) requested: Partition,
+    /// The commit index of the last response on a connection.
+    last_commit: CommitIndex,
     rng: Rng,
 }
 
@@ -83,6 +88,8 @@ pub(crate) enum Expect {
     Published(Vec<u64>),
     /// A previously confirmed message that was republished, and the call time.
     Repeated(u64, u64),
+    /// A publish that must not be stored, and its right result.
+    Probed(Result<Published, ErrorCode>),
 }
 
 impl Producer {
@@ -106,6 +113,8 @@ impl Producer {
             last_seq: 0,
             confirmed: VecDeque::new(),
             retry_is_planned: false,
+            requested: Partition::ANY,
+            last_commit: CommitIndex::ZERO,
             rng,
         }
     }
@@ -165,10 +174,10 @@ impl Producer {
             })
             .collect();
         if is_batch {
-            run.add_asked_batch(topic, Partition::ANY, producer_id, records.into_iter());
+            run.add_asked_batch(topic, self.requested, producer_id, records.into_iter());
         } else {
             for (sizes, record, asked) in records {
-                run.add_asked(topic, Partition::ANY, sizes, &record, asked);
+                run.add_asked(topic, self.requested, sizes, &record, asked);
             }
         }
         run.take().expect("at least one message")
@@ -182,6 +191,8 @@ impl World {
         if producer.open.len() > OPEN_MAX {
             return;
         }
+
+        let key = if producer.requested == Partition::ANY { key } else { 0 };
         for _ in 0..count.clamp(1, 200) {
             self.last_message += 1;
             self.originals.keys.insert(self.last_message, key_bytes(key));
@@ -253,6 +264,9 @@ impl World {
         let now_ns = self.now_ns();
         let Some(producer) = self.producers.get_mut(number) else { return };
         let Some(topic) = producer.incarnation else { return };
+        if self.settings.probes > 0 && !producer.rng.one_in(3) {
+            return self.probe_publish(number, topic);
+        }
         if producer.identity != Identity::Numbered || producer.confirmed.is_empty() {
             return;
         }
@@ -329,7 +343,9 @@ impl World {
             let Some(expect) = self.producers[number].expects.pop_front() else {
                 return self.fail(format!("producer {number} received an unsolicited response: {reply:?}"));
             };
+            self.check_publish_order(number, &reply);
             match expect {
+                Expect::Probed(expected) => self.publish_probed(expected, &reply),
                 Expect::Declared => self.producer_declared(number, reply),
                 Expect::Published(messages) => self.producer_published(number, &messages, reply),
                 Expect::Repeated(message, call) => self.producer_repeated(number, message, call, reply),
@@ -378,7 +394,8 @@ impl World {
                     return self.plan_retry(number);
                 }
                 self.begin_anew_if_other(number, incarnation);
-                self.send_open(number, false);
+                // As one batch, the retries and the new messages overlap the window.
+                self.send_open(number, self.settings.probes > 0);
             }
             Ok(other) => self.fail(format!("unexpected response to a declare: {other:?}")),
             Err(failure) => {

@@ -24,11 +24,14 @@ pub enum Change {
     LimitGroup,
     /// Sets two recurring schedules, or first creates their own topic.
     SetSchedules,
+    /// Changes the order or shortens the leases of a topic's second group, `keep_settled`, or the defaults. Needs `probes`.
+    ChangeRules,
 }
 
 impl Change {
     /// The changes that only some plans have.
-    pub const OPTIONAL: [Self; 4] = [Self::SetSchedules, Self::PauseGroup, Self::ResumeGroup, Self::LimitGroup];
+    pub const OPTIONAL: [Self; 5] =
+        [Self::ChangeRules, Self::SetSchedules, Self::PauseGroup, Self::ResumeGroup, Self::LimitGroup];
 
     /// Every other change.
     pub const ALL: [Self; 6] = [

@@ -195,6 +195,7 @@ pub(crate) enum ToClient {
     Notice(mortarmq_shard::Notice),
     /// A delivery, with the lease time that remained when it was sent.
     Delivery {
+        subscription: u16,
         delivery: Box<Delivery>,
         lease_ms: u64,
         /// The end of the lease on the [`World::served_us`](super::World::served_us) clock, or `None` if unknown.

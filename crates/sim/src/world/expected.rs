@@ -87,7 +87,12 @@ impl World {
 
     /// Checks that each sent delivery has a live lease (P5, P8). The lease may have ended if the turn applied entries.
     pub(super) fn expect_live(&mut self, node: usize, output: &Output) {
-        let (Output::Deliveries { messages, .. }, Some(process)) = (output, &self.nodes[node].process) else { return };
+        let Output::Deliveries { messages, .. } = output else { return };
+        for delivery in messages {
+            self.note_sent(delivery);
+        }
+
+        let Some(process) = &self.nodes[node].process else { return };
         if process.node.position().commit_index != process.turn_began_at {
             return;
         }

@@ -225,7 +225,7 @@ impl World {
                         let lease_ms = delivery.lease_until.since_ms(now);
                         // The node's clock counts milliseconds.
                         let served_until_us = served_us.map(|served_us| served_us + lease_ms.saturating_sub(1) * 1000);
-                        ToClient::Delivery { delivery: Box::new(delivery), lease_ms, served_until_us }
+                        ToClient::Delivery { subscription, delivery: Box::new(delivery), lease_ms, served_until_us }
                     }));
                     if !spent.is_empty() {
                         self.tally.reach("lease half expired before sending");

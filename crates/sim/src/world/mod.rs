@@ -25,7 +25,7 @@ mod turn;
 
 use std::collections::{BTreeMap, BinaryHeap};
 
-use mortarmq_types::{ConnectionId, PathId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, PathId, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 
 pub(crate) use calls::{Caller, Replied};
@@ -87,6 +87,9 @@ pub(crate) struct World {
     pub(crate) originals: expected::placement::Originals,
     pub(crate) retries: expected::windows::Retries,
     pub(crate) occurrences: crate::clients::schedules::Occurrences,
+    pub(crate) deliveries: crate::clients::inspector::Deliveries,
+    /// The last sequence of each partition before the first join of a topic's late group.
+    pub(crate) before_late_group: BTreeMap<TopicIncarnation, Vec<Seq>>,
     limit_watch: expected::limits::LimitWatch,
     /// Whether the plan sets a TTL or a retention limit.
     has_limits: bool,

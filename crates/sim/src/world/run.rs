@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use mortarmq_shard::Times;
 use mortarmq_storage::MemoryDisk;
-use mortarmq_types::{CommitIndex, ConnectionId, Position};
+use mortarmq_types::{CommitIndex, ConnectionId, Partition, Position};
 use mortarmq_util::Rng;
 
 use super::backup::{BACKUP_QUERIES, Backups};
@@ -79,6 +79,8 @@ impl World {
             originals: super::expected::placement::Originals::default(),
             retries: super::expected::windows::Retries::default(),
             occurrences: crate::clients::schedules::Occurrences::default(),
+            deliveries: crate::clients::inspector::Deliveries::default(),
+            before_late_group: BTreeMap::new(),
             limit_watch: super::expected::limits::LimitWatch::default(),
             has_limits: super::expected::retention::has_limits(plan),
             missed_ms_of_ended: 0,
@@ -449,6 +451,9 @@ fn producers(topics: &Topics, settings: &Settings) -> Vec<Producer> {
         let (index, rng) = (usize::try_from(number).expect("few"), Rng::stream(settings.seed, 500 + number));
         let mut producer = Producer::new(index, index % topics.parents(), rng);
         producer.calls = (number >= settings.producers).then(Default::default);
+        if settings.probes > 0 && number == 1 {
+            producer.requested = Partition::ZERO;
+        }
         producer
     };
     (0..settings.producers + settings.call_producers).map(producer).collect()

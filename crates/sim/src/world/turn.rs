@@ -400,6 +400,11 @@ impl World {
             let counters = state.counters(path);
             let sum = counters.delivered + counters.dropped + counters.dlq + counters.depth;
             assert_eq!(counters.produced, sum, "P9: {counters:?}");
+
+            for (_, partition) in path.partitions.made() {
+                self.tally.reach_times("hot key packed", partition.packed().min(1));
+                self.tally.reach_times("message delivered in isolation", partition.alone_with().count() as u64);
+            }
         }
         check_letters(state);
         self.expect_work_retained(node);

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 
 use mortarmq_delivery::DropReason;
-use mortarmq_node::Delivery;
+use mortarmq_node::{Delivery, ErrorCode, Failure};
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{Cause, ClusterTime, CommitIndex, LeaseTime, Position, TopicIncarnation};
 
 use super::{PendingSettle, What};
+use crate::clients::is_transient;
 use crate::topics::GroupPlan;
 use crate::world::{Retry, Window, World};
 
@@ -22,14 +23,26 @@ pub(super) struct Expectations {
 }
 
 enum End {
-    Nacked { call_ns: u64, delay_ms: u64 },
-    Postponed { due_us: u64 },
-    Left,
+    Nacked {
+        call_ns: u64,
+        delay_ms: u64,
+    },
+    Postponed {
+        due_us: u64,
+    },
+    /// Its member left, at a time when the lease was certainly live or may have expired.
+    Left {
+        was_live: bool,
+    },
 }
 
 impl World {
     /// Notes a settle that is about to be sent, and returns a lease time that is not after it.
     pub(super) fn note_settle(&mut self, number: usize, delivery_id: u64, what: &What) -> LeaseTime {
+        if matches!(what, What::Ack | What::AckLate | What::AckTwice | What::AckMessage | What::AckHidden) {
+            self.deliveries.note_ack(delivery_id, None);
+        }
+
         let call_ns = self.now_ns();
         let now = self.newest_state().map(|state| (state.commit_index, state.now()));
         let expected = &mut self.consumers[number].expected;
@@ -66,15 +79,21 @@ impl World {
 
     /// Notes a confirmed leave, which releases the member's deliveries.
     pub(super) fn note_leave(&mut self, number: usize) {
+        let served_us = self.served_us();
         let consumer = &mut self.consumers[number];
         // A retried ack may belong to an earlier member.
-        for (id, _) in consumer.held.iter().filter(|(_, held)| !held.was_retried) {
-            consumer.expected.ends.entry(*id).or_insert(End::Left);
+        for (id, held) in consumer.held.iter().filter(|(_, held)| !held.was_retried) {
+            consumer.expected.ends.entry(*id).or_insert(End::Left { was_live: held.served_until_us > served_us });
         }
     }
 
     /// Checks a delivery against the group's settings and the end of the previous delivery.
     pub(super) fn check_delivery(&mut self, number: usize, delivery: &Delivery) {
+        let consumer = &self.consumers[number];
+        if let Some(group) = consumer.group {
+            self.inspect(delivery, group, consumer.member.map(|member| member.id));
+        }
+
         let previous = delivery.previous.get();
         let end = self.consumers.iter_mut().find_map(|consumer| consumer.expected.ends.remove(&previous));
         let violation = end
@@ -83,6 +102,11 @@ impl World {
         if let Some(text) = violation {
             self.fail(format!("{text} (delivery {})", delivery.delivery_id));
         }
+    }
+
+    pub(super) fn may_refuse_join(&self, number: usize, failure: &Failure) -> bool {
+        is_transient(failure)
+            || (failure.code == ErrorCode::GroupExistsMismatch && self.fixed_plan_of(number).is_none())
     }
 
     /// Checks that a confirmed extend moved the deadline (P5).
@@ -116,7 +140,10 @@ impl World {
 
     fn wrong_retry(&self, number: usize, delivery: &Delivery, end: &End) -> Option<String> {
         match *end {
-            End::Left if delivery.cause == Cause::ConsumerLost => {
+            End::Left { was_live: true } if delivery.cause == Cause::LeaseExpired => {
+                Some("P4: a lease outlasted the leave of its member".to_owned())
+            }
+            End::Left { .. } if delivery.cause == Cause::ConsumerLost => {
                 Some("P7: a consumer that left its group was reported as lost".to_owned())
             }
             _ if self.is_rescheduled(number, delivery) => None,
@@ -129,7 +156,7 @@ impl World {
                 (waited_ms + ROUNDING_MS < wait_ms)
                     .then(|| format!("a nacked message came back after {waited_ms} ms instead of at least {wait_ms}"))
             }
-            End::Left | End::Nacked { .. } => None,
+            End::Left { .. } | End::Nacked { .. } => None,
         }
     }
 
@@ -144,7 +171,7 @@ impl World {
         if limit > 0 && partition.in_flight() > limit {
             return Some(format!("a partition has {} leases, but max_in_flight is {limit}", partition.in_flight()));
         }
-        if self.topics.get(consumer.topic).keeps_everything && partition.dropped_by(DropReason::Retention) > 0 {
+        if self.topics.get(consumer.topic).keeps_unsettled && partition.dropped_by(DropReason::Retention) > 0 {
             return Some("P4: retention dropped a message of a topic that has reached no limit".to_owned());
         }
         let entry = partition.lease_of(delivery.seq)?;

@@ -35,7 +35,7 @@ impl World {
         consumer.plans.clear();
         consumer.unanswered.clear();
         consumer.open_transactions.clear();
-        consumer.forgotten_pulls += u64::from(std::mem::take(&mut consumer.pull_is_open));
+        consumer.forgotten_pulls += u64::from(consumer.pull.take().is_some());
     }
 
     /// Crashes a consumer without settling its deliveries.
@@ -56,7 +56,11 @@ impl World {
                     self.joined_in_vain(number, topic);
                 }
                 Expect::Transacted(transaction) => self.record_transaction(number, &transaction, Outcome::Unknown),
-                Expect::Found | Expect::Joined { is_resume: true } | Expect::Heartbeat { .. } | Expect::Confirmed => {}
+                Expect::Found
+                | Expect::Joined { is_resume: true }
+                | Expect::Heartbeat { .. }
+                | Expect::Confirmed
+                | Expect::Probed(_) => {}
             }
         }
         self.record_left(number, now_ns, None);

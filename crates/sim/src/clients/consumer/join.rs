@@ -132,6 +132,11 @@ impl World {
                 let life = self.era();
                 let consumer = &mut self.consumers[number];
                 let Some(topic) = consumer.incarnation else { return };
+                if is_resume && consumer.member.is_some_and(|known| (known.id, known.secret) != (member, secret)) {
+                    return self.fail(format!("consumer {number} was resumed as another member"));
+                }
+
+                consumer.joined_era = (!is_resume).then_some(life);
                 consumer.is_joined = true;
                 consumer.heard_ns = consumer.joined_call_ns;
                 consumer.member = Some(Member { id: member, secret, topic });
@@ -161,6 +166,9 @@ impl World {
                     return self.fail(format!("a new consumer was rejected: {failure:?}"));
                 }
                 self.member_is_gone(number);
+            }
+            Err(failure) if !self.may_refuse_join(number, &failure) => {
+                self.fail(format!("a valid join was rejected: {failure:?}"))
             }
             Err(failure) => {
                 let topic = self.consumers[number].incarnation.take();

@@ -122,6 +122,7 @@ impl World {
     /// Decides how and when to settle a delivery.
     pub(super) fn decide(&mut self, number: usize, id: u64, lease_ms: u64) {
         let settings = &self.settings;
+        let is_variable = self.plan_of(number).is_some_and(|plan| plan.is_variable);
         let is_healing = self.is_healing;
         let consumer = &mut self.consumers[number];
         let mut at_us = self.now_us + consumer.rng.delay(10, settings.work_us);
@@ -151,7 +152,8 @@ impl World {
                 What::AckLate
             }
             Some(5) => What::AckTwice,
-            Some(6) => What::Extend,
+            // The checker assumes that an extend never shortens a lease.
+            Some(6) if !is_variable => What::Extend,
             _ if is_healing || is_letter => What::Ack,
             _ => self
                 .jobs
@@ -243,6 +245,7 @@ impl World {
                         self.check_extend(number, &said, position);
                         self.note_postponed(number, &said);
                         self.keep_settle(number, &said);
+                        self.note_acked(number, &said, position);
                     }
                     self.check_handle(&said, outcome);
                     let is_extended =
@@ -258,10 +261,11 @@ impl World {
         }
     }
 
-    /// Checks that an ack within the lease is accepted (P5). Node downtime does not count against the lease, and a live
+    /// Checks that a settle within the lease is accepted (P5). Node downtime does not count against the lease, and a live
     /// consumer keeps its leases. Deliveries that an admin operation may have revoked are exempt.
     fn expect_lease_over(&mut self, number: usize, said: &PendingSettle, outcome: Outcome) {
-        let is_plain = outcome == Outcome::Refused && said.what == What::Ack && !said.held.was_retried;
+        let is_timely = matches!(said.what, What::Ack | What::Nack { .. } | What::Dead | What::Release | What::Extend);
+        let is_plain = outcome == Outcome::Refused && is_timely && !said.held.was_retried;
         let (Some(until_us), Some(served_us)) = (said.held.served_until_us.filter(|_| is_plain), self.served_us())
         else {
             return;
@@ -272,7 +276,7 @@ impl World {
             && !self.operator.may_move(self.consumers[number].topic, said.held.received_us)
         {
             let id = said.delivery_id;
-            self.fail(format!("P5: the ack of delivery {id} was rejected with {left_us} us of its lease left"));
+            self.fail(format!("P5: the settle of delivery {id} was rejected with {left_us} us of its lease left"));
         }
     }
 

@@ -1,16 +1,18 @@
 //! The operator's configuration changes. They are calls, and run alongside its other operations.
 //!
-//! A history states each group's settings once. So `order` and `max_attempts` never change, and `lease_ms` only grows.
+//! A history states each group's settings once. So `max_attempts` never changes, and only a
+//! [variable](GroupPlan::is_variable) group gets another `order` or a shorter `lease_ms`.
 
-use mortarmq_node::{AdminOperation, Call, CatalogChange, GroupName, Receive, Settings};
-use mortarmq_shard::settings::LEASE_MAX_MS;
+use mortarmq_node::{AdminOperation, Call, CallReply, CatalogChange, ErrorCode, GroupName, Receive, Settings};
+use mortarmq_shard::settings::{LEASE_MAX_MS, LEASE_MIN_MS};
 use mortarmq_shard::{ChangeUser, LeaseStyle, Setting, UserChange};
 use mortarmq_types::{Partition, TopicIncarnation};
 use mortarmq_util::Rng;
 
 use super::limits::random_limits;
+use crate::clients::is_transient;
 use crate::plan::Change;
-use crate::topics::{ADDED_PARTITIONS_MAX, GroupPlan};
+use crate::topics::{ADDED_PARTITIONS_MAX, GroupPlan, LATE_GROUP, TopicPlan};
 use crate::world::{Caller, World};
 
 impl World {
@@ -43,7 +45,7 @@ impl World {
             Change::AddPartitions => {
                 plan.may_have_grown = true;
                 let count = u64::from(plan.partitions) + rng.between(1, ADDED_PARTITIONS_MAX);
-                (of_topic(settings([(Setting::Partitions, count)]), Settings::new(), &mut rng), "partitions added")
+                (of_topic(settings([(Setting::Partitions, count)]), Settings::new(), &mut rng), PARTITIONS_ADDED)
             }
             Change::ChangeGroup => {
                 let group = usize::try_from(rng.below(plan.groups.len() as u64)).expect("few");
@@ -61,6 +63,7 @@ impl World {
                 let group = rng.pick(&plan.groups).name.clone();
                 (AdminOperation::ChangeGroup { topic: name, group, settings: random_limits(&mut rng) }, "group limited")
             }
+            Change::ChangeRules => change_rules(id, plan, &mut rng),
             Change::SetSchedules => return self.set_schedules(),
             Change::CreateGroup => return self.receive_scratch(id, &mut rng),
             Change::DeleteGroup => (delete_scratch(name), "group deleted"),
@@ -93,12 +96,59 @@ impl World {
     /// Deletes the scratch groups, which nobody drains.
     pub(crate) fn delete_scratch_groups(&mut self) {
         let topics = self.main_node().into_iter().flat_map(|node| node.shard().state().topics.values());
-        let names: Vec<_> =
-            topics.filter(|topic| topic.paths.contains_key(SCRATCH_GROUP)).map(|topic| topic.name.clone()).collect();
-        for name in names {
-            self.call(Caller::Nobody, Call::Admin(delete_scratch(name)));
+        let mut deletes = Vec::new();
+        for topic in topics {
+            for group in topic.paths.keys().filter(|group| [SCRATCH_GROUP, LATE_GROUP].contains(&group.as_str())) {
+                deletes.push(AdminOperation::DeleteGroup { topic: topic.name.clone(), group: group.clone() });
+            }
+        }
+
+        for delete in deletes {
+            self.call(Caller::Nobody, Call::Admin(delete));
         }
     }
+
+    /// Counts a change, and checks that only a fault or another change made it fail.
+    pub(crate) fn changed(&mut self, reached: &'static str, reply: &CallReply) {
+        let Err(failure) = &reply.result else { return self.tally.reach(reached) };
+        let is_conflict =
+            matches!(failure.code, ErrorCode::UserExists | ErrorCode::UnknownUser | ErrorCode::LinkConflict)
+                || (failure.code == ErrorCode::InvalidTopic && reached == PARTITIONS_ADDED);
+
+        if !is_conflict && !is_transient(failure) {
+            self.fail(format!("a valid change was rejected: {failure:?}"));
+        }
+    }
+}
+
+fn change_rules(topic: TopicIncarnation, plan: &mut TopicPlan, rng: &mut Rng) -> (AdminOperation, &'static str) {
+    if let Some(group) = plan.groups.iter_mut().find(|group| group.is_variable)
+        && rng.coin()
+    {
+        group.may_have_changed = true;
+        let settings = settings([
+            (Setting::Order, rng.below(2)),
+            (Setting::LeaseMs, rng.between(LEASE_MIN_MS, group.lease_ms)),
+            (Setting::MaxPassedOver, *rng.pick(&[1, 2, 65_536])),
+            (Setting::MaxAckedAhead, *rng.pick(&[0, 2, 10])),
+        ]);
+        return (
+            AdminOperation::ChangeGroup { topic: plan.name.clone(), group: group.name.clone(), settings },
+            "order changed",
+        );
+    }
+
+    // Clients go on declaring the topic with its options.
+    if rng.coin() && !plan.options.contains(Setting::KeepSettled.key()) {
+        let settings = settings([(Setting::KeepSettled, rng.below(2))]);
+        let change =
+            CatalogChange::ChangeTopic { topic, settings, queue: Settings::new(), schema: None, profile: None };
+        return (AdminOperation::Catalog(change), "keep_settled changed");
+    }
+
+    let mut values = settings([(Setting::LeaseMs, rng.between(20_000, 30_000))]);
+    values.insert("idempotency_window_ms".to_owned(), rng.between(240_000, 600_000).into());
+    (AdminOperation::ChangeDefaults { values }, "defaults changed")
 }
 
 fn delete_scratch(topic: String) -> AdminOperation {
@@ -135,4 +185,5 @@ pub(crate) fn settings<const N: usize>(values: [(Setting, u64); N]) -> Settings 
     values.into_iter().map(|(setting, value)| (setting.key().to_owned(), setting.show(value))).collect()
 }
 
+const PARTITIONS_ADDED: &str = "partitions added";
 const SCRATCH_GROUP: &str = "scratch";

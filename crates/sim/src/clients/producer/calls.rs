@@ -74,6 +74,7 @@ impl World {
         };
         let (is_ok, reply) = (result.is_ok(), Reply { position: reply.position, result });
         match expect {
+            Expect::Probed(expected) => self.publish_probed(expected, &reply),
             Expect::Published(messages) => {
                 let of_call = producer.open.iter_mut().filter(|sent| messages.contains(&sent.message));
                 of_call.for_each(|sent| sent.may_be_stored |= may_be_retried && is_ok);

@@ -3,7 +3,7 @@
 use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Failure, Reply, Response};
 use mortarmq_shard::Published;
-use mortarmq_types::Position;
+use mortarmq_types::{Partition, Position};
 
 use super::{Confirmed, Identity, REMEMBERED, Sent};
 use crate::world::{Retry, Window, World};
@@ -16,6 +16,8 @@ impl World {
                 self.confirmed(number, messages[0], published, position);
             }
             Ok(Response::PublishedBatch(all)) if all.len() == messages.len() => {
+                let overlaps = all.windows(2).any(|pair| pair[0].deduplicated && !pair[1].deduplicated);
+                self.tally.reach_times("batch overlapped its window", u64::from(overlaps));
                 for (message, published) in messages.iter().zip(all) {
                     self.confirmed(number, *message, published, position);
                 }
@@ -46,8 +48,9 @@ impl World {
             return self.fail(format!("P3: message {message} was sent once but reported as a duplicate"));
         }
         let plan = self.topics.get(producer.topic);
-        let asked =
-            producer.partition_of(&sent, plan).or(plan.has_priorities.then_some(mortarmq_types::Partition::ZERO));
+        let asked = producer
+            .partition_of(&sent, plan)
+            .or((plan.has_priorities || producer.requested == Partition::ZERO).then_some(Partition::ZERO));
         if let Some(asked) = asked.filter(|asked| *asked != published.partition) {
             return self.fail(format!("message {message} asked for partition {asked}, but is at {published:?}"));
         }

@@ -11,6 +11,7 @@ use mortarmq_util::Rng;
 
 use super::World;
 use super::event::{Client, Event, Input};
+use crate::clients::inspector::Inspection;
 use crate::clients::mover::MoverCall;
 use crate::clients::operator::limits::PauseCall;
 use checks::Available;
@@ -45,6 +46,7 @@ pub(crate) enum Caller {
     },
     Mover(MoverCall),
     Pause(PauseCall),
+    Inspector(Inspection),
     /// Only the checks of every call look at the reply.
     Nobody,
 }
@@ -239,7 +241,8 @@ impl World {
                 };
                 self.answered(query, QueryReply { position, is_stale, result });
             }
-            Caller::Change { reached } => self.tally.reach_times(reached, u64::from(replied.reply.result.is_ok())),
+            Caller::Change { reached } => self.changed(reached, &replied.reply),
+            Caller::Inspector(inspection) => self.inspected(inspection, &replied.reply),
             Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Pause(call) => self.pause_replied(call, &replied.reply),
