@@ -1,16 +1,19 @@
 //! One shard on one node: joins Raft, the state machine and storage. [`Node`] is sans-I/O: no sockets, clocks or threads.
 //!
 //! A driver replays the journal through [`NodeRecovery`] to get a [`Node`]. It then passes each input and the current time to
-//! a `handle_*` method, and calls [`Node::poll_output`] until it returns `None`. Start reading at `node.rs` (the order of
-//! processing), then follow a publish through `write/admission.rs` and `write/commit.rs`.
+//! a `handle_*` method, and calls [`Node::poll_output`] until it returns `None`. Start reading at `node/mod.rs` (the order of
+//! processing), then follow a publish through `node/admission.rs`, `node/batch.rs` and `node/commit.rs`.
 //!
 //! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
-//! - `write`: admission, group commit (one batch collects commands while the journal writes the previous one), and apply.
+//! - `base`: the configuration, the state machine, the Raft replica, the clock, the node's role and the output queue.
+//! - `connections`: the order of responses, and subscriptions.
+//! - `read`: caches of records and index entries, read-ahead, and Raft read indexes.
+//! - `write`: group commit (one batch collects commands while the journal writes the previous one).
+//! - `engine`: those four together, which the subsystems that follow borrow.
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
 //! - `waiting`: the reasons why a group delivers nothing.
 //! - `calls`: routing and retries of [`Call`]s, the requests that belong to no connection.
 //! - `pipeline`: a client's [`Pipeline`], which resumes its subscriptions when the leader changes.
-//! - `read`: caches of records and index entries, read-ahead, and unreadable records.
 //! - `dead_letters`: building and reading dead letters, redrives, and move tasks.
 //! - `links`: copying a parent's messages into its children.
 //! - `admin`: queries and operations of the admin API, and backups.
@@ -22,38 +25,41 @@
 
 mod admin;
 mod api;
+mod base;
 mod calls;
 mod cluster;
+mod connections;
 mod consume;
 mod dead_letters;
 pub mod drive;
-mod inspect;
+mod engine;
 mod links;
 mod node;
 mod pipeline;
 mod read;
-mod recovery;
 mod schedules;
 mod tasks;
 mod waiting;
 mod write;
 
-pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError};
+pub use api::catch_up::{CatchUpDone, CatchUpWork};
+pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError, TICK_MS};
+pub use api::copies::{Copied, CopyWork};
+pub use api::fold::{SingleSettle, fold};
 pub use api::handles::Handles;
 pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd};
 pub use api::refusal::{settle_code, upgrade_required};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::request::{Request, Source, StreamInput, Subscribe, Unsent};
 pub use api::views;
+pub use base::disk::DiskState;
+pub use base::fence::{ForeignPeer, PeerFindings};
 pub use calls::CallCounts;
 pub use calls::frame::{CallFrame, CallFrameError};
-pub use cluster::catch_up::{CatchUpDone, CatchUpWork};
-pub use cluster::fence::{ForeignPeer, PeerFindings};
 pub use cluster::forward::codec::ForwardBytesError;
 pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
 pub use cluster::peer_frame::{PeerFrame, PeerFrameError};
 pub use cluster::peers::{PeerState, PeerView};
-pub use inspect::Gauges;
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NodeChange, NodeEdit, PinnedBackup,
@@ -63,10 +69,8 @@ pub use mortarmq_calls::{Resume, ScheduleChange, ScheduleList, ScheduleSelection
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};
 pub use mortarmq_wire::{ErrorCode, Outcome};
-pub use node::{Node, TICK_MS};
+pub use node::Node;
+pub use node::inspect::Gauges;
+pub use node::recovery::{NodeError, NodeRecovery};
 pub use pipeline::{Pipeline, PipelineEvent};
-pub use recovery::{NodeError, NodeRecovery};
-pub use tasks::disk_space::DiskState;
 pub use waiting::{Diagnosis, Wait, WaitReason};
-pub use write::copies::{Copied, CopyWork};
-pub use write::fold::{SingleSettle, fold};

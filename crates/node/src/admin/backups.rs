@@ -41,13 +41,13 @@ impl Backups {
 impl Node {
     /// Queues the start of a backup, whose read index is confirmed.
     pub(crate) fn begin_backup(&mut self, query: u64) {
-        let (applied, backups) = (self.replica.applied_log_index(), &self.leader_state().backups);
-        if let Some(failure) = self.refusal_for_version() {
-            self.reply(query, Err(failure));
+        let (applied, backups) = (self.engine.base.replica.applied_log_index(), &self.leader_state().backups);
+        if let Some(failure) = self.engine.base.refusal_for_version() {
+            self.engine.base.reply(query, Err(failure));
         } else if backups.pins.len() + backups.waiting.len() >= BACKUPS_MAX {
             let text =
                 format!("{BACKUPS_MAX} backups are in progress; an abandoned one ends after a minute: retry later");
-            self.reply(query, Err(back_pressure(&text)));
+            self.engine.base.reply(query, Err(back_pressure(&text)));
         } else {
             self.leader_state_mut().backups.waiting.insert(query, applied);
         }
@@ -55,24 +55,24 @@ impl Node {
 
     /// Reads a piece of a backup or ends it. Neither needs a read index, because pinned files do not change.
     pub(crate) fn continue_backup(&mut self, now: Now, query: u64, id: BackupId, operation: BackupOperation) {
-        let is_of_epoch = id.epoch == self.replica.epoch();
+        let is_of_epoch = id.epoch == self.engine.base.replica.epoch();
         let leader = self.leading.as_mut().filter(|_| is_of_epoch);
         let Some((_, used)) = leader.and_then(|leader| leader.backups.pins.get_mut(&id.serial)) else {
-            return self.reply(query, Err(Failure::new(ErrorCode::UnknownBackup, ENDED)));
+            return self.engine.base.reply(query, Err(Failure::new(ErrorCode::UnknownBackup, ENDED)));
         };
         *used = now.monotonic;
         match operation {
             BackupOperation::End => {
                 self.leader_state_mut().backups.pins.remove(&id.serial);
                 self.unpinned(now);
-                self.reply(query, Ok(QueryResponse::Done));
+                self.engine.base.reply(query, Ok(QueryResponse::Done));
             }
             BackupOperation::Read { bytes, .. } if bytes > PIECE_BYTES => {
                 let text = format!("at most {PIECE_BYTES} bytes can be read at once");
-                self.reply(query, Err(Failure::new(ErrorCode::MalformedPayload, text)));
+                self.engine.base.reply(query, Err(Failure::new(ErrorCode::MalformedPayload, text)));
             }
             BackupOperation::Read { file, offset, bytes } => {
-                let ticket = self.read(0, ReadJob::File { file, offset, bytes });
+                let ticket = self.engine.read(0, ReadJob::File { file, offset, bytes });
                 self.leader_state_mut().backups.reads.insert(ticket, (query, id.serial));
             }
         }
@@ -95,13 +95,13 @@ impl Node {
             ReadResult::Failed(reason) => Err(refused(reason)),
             _ => Err(refused("unexpected kind of read result".to_owned())),
         };
-        self.reply(query, response);
+        self.engine.base.reply(query, response);
         None
     }
 
     /// Ends pins (invariant 3), and takes a checkpoint if a request waits for one.
     pub(crate) fn tick_backups(&mut self, now: Now) {
-        let is_disk_low = self.tasks.is_disk_low();
+        let is_disk_low = self.engine.base.disk.is_low;
         let Some(backups) = self.leading.as_mut().map(|leader| &mut leader.backups) else { return };
         let before = backups.pins.len();
         backups.pins.retain(|_, (_, used)| !is_disk_low && now.monotonic.since_ms(*used) < IDLE_MS);
@@ -132,14 +132,14 @@ impl Node {
             let serial = backups.last_serial;
             backups.pins.insert(serial, (snapshot.log_index, now.monotonic));
             let pinned = PinnedBackup {
-                id: BackupId { epoch: self.replica.epoch(), serial },
+                id: BackupId { epoch: self.engine.base.replica.epoch(), serial },
                 log_index: snapshot.log_index,
                 checkpoint_bytes: snapshot.bytes,
                 commit_index,
-                apply_version: self.shard.state().defaults().apply_version,
+                apply_version: self.engine.base.state().defaults().apply_version,
                 taken_at: now.wall,
             };
-            self.reply(query, Ok(QueryResponse::Backup(pinned)));
+            self.engine.base.reply(query, Ok(QueryResponse::Backup(pinned)));
         }
     }
 
@@ -153,13 +153,13 @@ impl Node {
     pub(crate) fn end_backups(&mut self, failure: &Failure) {
         self.fail_waiting_backups(failure);
         for (query, _) in std::mem::take(&mut self.leader_state_mut().backups.reads).into_values() {
-            self.reply(query, Err(failure.clone()));
+            self.engine.base.reply(query, Err(failure.clone()));
         }
     }
 
     fn fail_waiting_backups(&mut self, failure: &Failure) {
         for query in std::mem::take(&mut self.leader_state_mut().backups.waiting).into_keys() {
-            self.reply(query, Err(failure.clone()));
+            self.engine.base.reply(query, Err(failure.clone()));
         }
     }
 

@@ -1,39 +1,27 @@
 //! Admin operations on the catalog: builds the commands that create and change queues, links, move tasks and users.
 
-use crate::{ErrorCode, Settings};
 use mortarmq_calls::{CatalogChange, Failure};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
 
-use crate::admin::changes::Change;
 use crate::api::options;
 use crate::api::refusal::failure;
 use crate::node::Node;
+use crate::write::waiter::Change;
+use crate::{ErrorCode, Settings};
 
 impl Node {
-    /// Rejects a preset or priorities before their apply version. Version 0.2.0 responds with the same code and quoted key, so that
-    /// clients need only one fallback.
-    pub(crate) fn check_preset(&self, settings: &SettingsPatch) -> Result<(), Failure> {
-        for setting in [Setting::MaxPriority, Setting::Preset] {
-            if settings.get(setting).is_some() && !self.shard.state().defaults().has_presets() {
-                let text = format!("{:?} needs apply_version 3; upgrade every node first", setting.key());
-                return Err(Failure::new(ErrorCode::InvalidTopic, text));
-            }
-        }
-        Ok(())
-    }
-
     pub(super) fn catalog_change(&self, change: CatalogChange) -> Result<(Command, Change), Failure> {
-        if let Some(failure) = self.refusal_for_version() {
+        if let Some(failure) = self.engine.base.refusal_for_version() {
             return Err(failure);
         }
         Ok(match change {
             CatalogChange::CreateTopic { name, settings, queue, omits_queue, owner, schema, link, profile } => {
                 let read = |settings: &_| SettingsPatch::from_json(settings, Scope::Topic).map_err(options::refused);
                 let settings = topic_settings(settings, profile.as_deref(), read)?;
-                self.check_preset(&settings)?;
+                self.engine.base.check_preset(&settings)?;
                 let queue = options::change(&queue, Scope::Group)?;
                 (
                     Command::CreateQueue(CreateQueue {

@@ -4,10 +4,9 @@ use mortarmq_admin_api::Moved;
 use mortarmq_calls::{AdminOperation, Failure, QueryResponse, Settings};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{Command, DefaultsPatch, Outcome, Refusal, SettingsPatch};
+use mortarmq_shard::{Command, DefaultsPatch, Outcome, Refusal};
 use mortarmq_types::{NodeId, PathId, Position, TopicIncarnation};
 
-use crate::admin::jobs::ProposedChange;
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::unknown_topic;
 use crate::api::options;
@@ -15,34 +14,7 @@ use crate::api::refusal::{failure, unknown};
 use crate::api::views::{defaults, groups, topics};
 use crate::node::Node;
 use crate::waiting::Diagnosis;
-use crate::write::open_batch::WaiterKind;
-
-/// A change in flight.
-#[derive(Clone, Debug)]
-pub(crate) enum Change {
-    /// Changes a topic's settings, or attaches a child to it.
-    Topic { topic: TopicIncarnation },
-    /// Changes a group's settings.
-    Group { path: PathId },
-    /// Pauses or resumes a group.
-    Pause,
-    /// Creates a group, or compares its settings with these.
-    CreateGroup { settings: SettingsPatch },
-    /// Deletes a topic.
-    Delete { name: String },
-    /// Cancels or reschedules a job.
-    Job(ProposedChange),
-    /// Changes the cluster defaults.
-    Defaults,
-    /// Changes the node table.
-    Nodes,
-    /// Sets a schedule.
-    Schedule { topic: String, name: String },
-    /// Creates a topic.
-    Create,
-    /// A change of a link, a user or a move task, whose response describes nothing.
-    Other,
-}
+use crate::write::waiter::{Change, WaiterKind};
 
 impl Node {
     /// Proposes `operation` if it is one of these changes, and returns whether it is.
@@ -72,24 +44,24 @@ impl Node {
             | AdminOperation::Backup(..)
             | AdminOperation::Readmit { .. } => return false,
         };
-        match prepared.and_then(|prepared| self.check_apply_version(&prepared.0).map(|()| prepared)) {
+        match prepared.and_then(|prepared| self.engine.base.check_apply_version(&prepared.0).map(|()| prepared)) {
             Ok((command, change)) => {
-                self.add_command(&command, WaiterKind::Change { query, change: Box::new(change) });
+                self.engine.writes.add_command(&command, WaiterKind::Change { query, change: Box::new(change) });
             }
-            Err(failure) => self.reply(query, Err(failure)),
+            Err(failure) => self.engine.base.reply(query, Err(failure)),
         }
         true
     }
 
     fn topic_change(&self, name: &str, settings: &Settings) -> Result<(Command, Change), Failure> {
         let settings = options::change(settings, Scope::Topic)?;
-        let (topic, _) = self.shard.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
+        let (topic, _) = self.engine.base.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         Ok((Command::ChangeTopic(ChangeTopic { topic, settings }), Change::Topic { topic }))
     }
 
     fn group_change(&self, name: &str, group: &str, settings: &Settings) -> Result<(Command, Change), Failure> {
         let settings = options::change(settings, Scope::Group)?;
-        let (_, topic) = self.shard.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
+        let (_, topic) = self.engine.base.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group))?;
         Ok((Command::ChangeGroup(ChangeGroup { path, settings }), Change::Group { path }))
     }
@@ -107,24 +79,24 @@ impl Node {
             (outcome, Change::Pause) => self.pause_applied(&outcome),
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
-            (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
+            (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),
             (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster_view())),
             (outcome, Change::Schedule { topic, name }) => self.schedule_set(&topic, &name, &outcome),
             (_, Change::Topic { topic }) => self.describe_topic(topic),
             (_, Change::Group { path }) => self.describe_group(path),
         };
-        self.reply_at(query, position, response);
+        self.engine.base.reply_at(query, position, response);
     }
 
     /// Describes the topic including later commands of the same batch, which may have deleted it.
     fn describe_topic(&self, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
         Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.leader().map(NodeId::get))))
     }
 
     pub(super) fn describe_group(&self, path: PathId) -> Result<QueryResponse, Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
         let diagnosis = Diagnosis::for_topic(self, &state.topics[&found.topic]);
         Ok(QueryResponse::Group(groups::group(self, path, &self.admin.ages, &diagnosis)))

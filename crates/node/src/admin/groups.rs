@@ -8,12 +8,13 @@ use mortarmq_shard::{Command, CreateGroup, Outcome, Refusal, SettingsPatch, Star
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::changes::Change;
 use crate::admin::operations::{check_positions, unknown_group};
 use crate::admin::queries::unknown_topic;
 use crate::api::options;
 use crate::api::refusal::{failure, unknown};
+use crate::consume::join::compare_group;
 use crate::node::Node;
+use crate::write::waiter::Change;
 
 impl Node {
     pub(super) fn group_creation(
@@ -29,7 +30,7 @@ impl Node {
         let settings = SettingsPatch::from_json(&given, Scope::Group).map_err(options::refused)?;
 
         if let StartPolicy::At(positions) = &start {
-            let found = self.shard.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+            let found = self.engine.base.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
             check_positions(positions, found.partitions.len())?;
         }
 
@@ -43,7 +44,7 @@ impl Node {
             unreachable!("CreateGroup ends in GroupDeclared or Refused, not {outcome:?}")
         };
         if existed {
-            self.compare_group(path, settings)?;
+            compare_group(&self.engine.base, path, settings)?;
             return self.describe_group(path);
         }
 
@@ -54,9 +55,8 @@ impl Node {
     }
 
     pub(super) fn pause_change(&self, name: &str, group: &str, is_paused: bool) -> Result<(Command, Change), Failure> {
-        let (topic, found) = self.shard.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-        // Beside other groups, a new queue would look like a pause while their workers continue.
-        let creates_queue = is_paused && group == QUEUE_GROUP && found.paths.is_empty();
+        let (topic, found) = self.engine.base.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
+        let creates_queue = is_paused && group == QUEUE_GROUP;
         if !creates_queue && !found.paths.contains_key(group) {
             return Err(unknown_group(name, group));
         }

@@ -9,7 +9,6 @@ pub(crate) mod jobs;
 pub(crate) mod operations;
 pub(crate) mod queries;
 pub(crate) mod traces;
-pub(crate) mod workers;
 
 use std::collections::BTreeMap;
 
@@ -19,11 +18,9 @@ use mortarmq_types::{MonotonicTime, PathId};
 use crate::admin::ages::Ages;
 use crate::admin::queries::PendingRead;
 
-/// Admin state that outlives a leadership. The leader's own is in [`queries::ReadIndexQueue`].
+/// Admin state that outlives a leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Admin {
-    /// The token of the last read index. It is never reused, so a late confirmation matches no newer request.
-    last_token: u64,
     /// Peeks and traces that wait for a disk read, by read ticket.
     reading: BTreeMap<u64, PendingRead>,
     /// Responses about a job that wait for its history, by read ticket.

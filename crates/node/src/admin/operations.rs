@@ -6,12 +6,13 @@ use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget};
 use mortarmq_types::{Partition, Position, Seq, WallTime};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::queries::{PendingQuery, unknown_topic};
+use crate::admin::queries::unknown_topic;
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{failure, not_leader};
 use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::read::read_index::PendingQuery;
+use crate::write::waiter::WaiterKind;
 
 impl Node {
     /// Handles an admin operation. It is answered like a query and shares the sequence of query numbers.
@@ -34,14 +35,14 @@ impl Node {
         // Under version 1 a follower cannot pass these on, and the leader would only reject them.
         if matches!(operation, AdminOperation::Catalog(_))
             && self.leader().is_some()
-            && let Some(failure) = self.refusal_for_version()
+            && let Some(failure) = self.engine.base.refusal_for_version()
         {
-            return self.reply(id, Err(failure));
+            return self.engine.base.reply(id, Err(failure));
         }
 
-        match self.refusal_to_serve() {
-            None => self.await_read_index(PendingQuery::Operation { query_id: id, operation }),
-            Some(failure) => self.reply(id, Err(failure)),
+        match self.engine.refusal_to_serve() {
+            None => self.engine.reads.await_read_index(PendingQuery::Operation { query_id: id, operation }),
+            Some(failure) => self.engine.base.reply(id, Err(failure)),
         }
     }
 
@@ -50,7 +51,7 @@ impl Node {
         match operation {
             AdminOperation::SeekTime { topic, group, time } => {
                 if let Err(failure) = self.begin_seek(query_id, topic, group, *time) {
-                    self.reply(query_id, Err(failure));
+                    self.engine.base.reply(query_id, Err(failure));
                 }
                 return;
             }
@@ -63,16 +64,18 @@ impl Node {
             return;
         }
         match self.commands_of(operation) {
-            Err(failure) => self.reply(query_id, Err(failure)),
+            Err(failure) => self.engine.base.reply(query_id, Err(failure)),
             // A topic without groups has nothing to purge.
-            Ok(commands) if commands.is_empty() => self.reply(query_id, Ok(QueryResponse::Moved(Moved::default()))),
-            Ok(commands) => self.add_commands(&commands, WaiterKind::Admin { query: query_id }),
+            Ok(commands) if commands.is_empty() => {
+                self.engine.base.reply(query_id, Ok(QueryResponse::Moved(Moved::default())))
+            }
+            Ok(commands) => self.engine.writes.add_commands(&commands, WaiterKind::Admin { query: query_id }),
         }
     }
 
     /// Builds the commands of an operation, one per group.
     fn commands_of(&self, operation: &AdminOperation) -> Result<Vec<Command>, Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let name = operation.topic().unwrap_or_default();
         let (_, topic) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = |group: &str| topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group));
@@ -112,11 +115,11 @@ impl Node {
 
     /// Looks up each partition's sequence for `time`, off the loop. Messages published meanwhile come after all of them.
     fn begin_seek(&mut self, query_id: u64, name: &str, group: &str, time: WallTime) -> Result<(), Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = found.paths.get(group).copied().ok_or_else(|| unknown_group(name, group))?;
         let ends = found.partitions.iter().map(|partition| partition.last_seq.next()).collect();
-        let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Since { topic, ends, time });
+        let ticket = self.engine.read(self.engine.base.segments.last_ticket(), ReadJob::Since { topic, ends, time });
         self.admin.seeking.insert(ticket, (query_id, path));
         Ok(())
     }
@@ -125,19 +128,19 @@ impl Node {
     pub(crate) fn propose_seek(&mut self, ticket: u64, result: &ReadResult) -> bool {
         let Some((query_id, path)) = self.admin.seeking.remove(&ticket) else { return false };
         match result {
-            _ if !self.is_leader() => self.reply(query_id, Err(not_leader(self.leader()))),
+            _ if !self.is_leader() => self.engine.base.reply(query_id, Err(not_leader(self.leader()))),
             ReadResult::Since(seqs) => {
                 let positions = seqs.iter().enumerate().map(|(number, seq)| (Partition::from_index(number), *seq));
                 let command = Command::SeekPath { path, target: SeekTarget::At(positions.collect()) };
-                self.add_commands(&[command], WaiterKind::Admin { query: query_id });
+                self.engine.writes.add_commands(&[command], WaiterKind::Admin { query: query_id });
             }
-            ReadResult::Failed(reason) => self.reply(query_id, Err(unreadable(reason))),
+            ReadResult::Failed(reason) => self.engine.base.reply(query_id, Err(unreadable(reason))),
             ReadResult::Records(_)
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::File(_)
             | ReadResult::Range(_) => {
-                self.reply(query_id, Err(unreadable("unexpected kind of read result")));
+                self.engine.base.reply(query_id, Err(unreadable("unexpected kind of read result")));
             }
         }
         true
@@ -156,11 +159,13 @@ impl Node {
                 }
                 // In a purge of several groups, one deleted meanwhile has nothing to purge. No other refusal is possible.
                 Outcome::Refused(Refusal::UnknownGroup) if !is_one => {}
-                Outcome::Refused(refusal) => return self.reply_at(query_id, position, Err(failure(&refusal))),
+                Outcome::Refused(refusal) => {
+                    return self.engine.base.reply_at(query_id, position, Err(failure(&refusal)));
+                }
                 other => unreachable!("a purge or seek ends in Moved or Refused, not {other:?}"),
             }
         }
-        self.reply_at(query_id, position, Ok(QueryResponse::Moved(sum)));
+        self.engine.base.reply_at(query_id, position, Ok(QueryResponse::Moved(sum)));
     }
 }
 

@@ -1,66 +1,29 @@
 //! Linearizable queries via a Raft read index. Waiting queries share one; peeks and traces then read the records.
 
-use crate::views;
 use mortarmq_admin_api::{LeaderView, StatsView};
-use mortarmq_calls::{AdminOperation, Failure, PeekView, PeekedMessage, Query, QueryResponse};
+use mortarmq_calls::{Failure, PeekView, PeekedMessage, Query, QueryResponse};
 use mortarmq_shard::Topic;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
-use mortarmq_types::{ClusterTime, ConnectionId, Mutant, NodeId, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_types::{Mutant, NodeId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::ages::lease_scan_limit;
 use crate::api::config::Now;
-use crate::api::output::{Output, ReadJob, ReadResult};
-use crate::api::reply::{QueryReply, Response};
+use crate::api::output::{ReadJob, ReadResult};
+use crate::api::refusal::check_partition;
+use crate::api::reply::Response;
 use crate::api::views::{balance, dead_letters, defaults, groups, links, metadata, stats, summary, topics};
-use crate::cluster::leadership::LeaderState;
+use crate::base::Freshness;
 use crate::node::Node;
+use crate::read::read_index::PendingQuery;
 use crate::read::recent::Stored;
+use crate::views;
 use crate::waiting::Diagnosis;
 
 /// Limits of one peek: messages, and approximate bytes.
 pub(super) const PEEK_MAX: u32 = 1000;
 const PEEK_BYTES: u64 = 4 << 20;
-
-/// Queries that wait for a read index. Only a leader has any.
-#[derive(Debug, Default)]
-pub(crate) struct ReadIndexQueue {
-    /// Queries that wait for the next read index.
-    waiting: Vec<PendingQuery>,
-    /// The token of the read index in flight, and the queries that wait for it.
-    confirming: Option<(u64, Vec<PendingQuery>)>,
-}
-
-#[derive(Debug)]
-pub(crate) enum PendingQuery {
-    Query {
-        query_id: u64,
-        query: Query,
-    },
-    Operation {
-        query_id: u64,
-        operation: AdminOperation,
-    },
-    Metadata {
-        connection: ConnectionId,
-        slot: u64,
-        names: Vec<String>,
-    },
-    /// A pull that has ended without messages.
-    EmptyPull {
-        pull_id: u64,
-    },
-    /// A receive whose wait has ended without messages.
-    EmptyTake {
-        slot: u64,
-    },
-    /// A consumer heartbeat, which counts from its arrival and not from the confirmation, or a [`crate::Call::Sync`].
-    Heartbeat {
-        connection: ConnectionId,
-        slot: u64,
-    },
-}
 
 /// A query that waits for a disk read.
 #[derive(Debug)]
@@ -74,15 +37,6 @@ pub(crate) struct PendingRead {
     pub(crate) kind: ResponseKind,
 }
 
-/// The consistency of a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
-    /// Confirmed by a read index of the current epoch.
-    Confirmed,
-    /// Taken from the local state, which may lag the committed state.
-    Stale,
-}
-
 /// The kind of response to build from a read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ResponseKind {
@@ -91,40 +45,23 @@ pub(crate) enum ResponseKind {
     Trace(Seq),
 }
 
-impl ReadIndexQueue {
-    /// Removes a queued query or operation whose requester has gone.
-    fn forget(&mut self, gone: u64) {
-        let is_other = |asked: &PendingQuery| match asked {
-            PendingQuery::Query { query_id, .. } | PendingQuery::Operation { query_id, .. } => *query_id != gone,
-            PendingQuery::Metadata { .. }
-            | PendingQuery::EmptyPull { .. }
-            | PendingQuery::EmptyTake { .. }
-            | PendingQuery::Heartbeat { .. } => true,
-        };
-        self.waiting.retain(is_other);
-        if let Some((_, asked)) = &mut self.confirming {
-            asked.retain(is_other);
-        }
-    }
-}
-
 impl Node {
     /// Handles an admin query.
     pub fn handle_query(&mut self, now: Now, query_id: u64, query: Query) {
         self.turn(now);
         if Mutant::StaleRead.is_on() || (Mutant::ReadWithoutIndex.is_on() && self.is_leader()) {
             if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
-                self.reply(query_id, result);
+                self.engine.base.reply(query_id, result);
             }
             return;
         }
         if query == Query::Leader && !self.is_leader() && self.leader().is_some() {
             // The leader is known from its heartbeats, so this needs no read index.
             let view = self.leader_view();
-            return self.reply(query_id, Ok(QueryResponse::Leader(view)));
+            return self.engine.base.reply(query_id, Ok(QueryResponse::Leader(view)));
         }
-        match self.refusal_to_serve() {
-            None => self.await_read_index(PendingQuery::Query { query_id, query }),
+        match self.engine.refusal_to_serve() {
+            None => self.engine.reads.await_read_index(PendingQuery::Query { query_id, query }),
             Some(failure) => self.respond_without_index(query_id, &query, failure),
         }
     }
@@ -134,10 +71,10 @@ impl Node {
     fn respond_without_index(&mut self, query_id: u64, query: &Query, failure: Failure) {
         let has_other_leader = !self.is_leader() && self.leader().is_some();
         if has_other_leader || (!self.has_peers() && self.fence().is_none()) {
-            return self.reply(query_id, Err(failure));
+            return self.engine.base.reply(query_id, Err(failure));
         }
         if let Some(result) = self.look_up(query_id, query, Freshness::Stale) {
-            self.reply_with(query_id, self.position(), Freshness::Stale, result);
+            self.engine.base.reply_with(query_id, self.position(), Freshness::Stale, result);
         }
     }
 
@@ -146,67 +83,49 @@ impl Node {
         self.turn(now);
         self.forget_cluster_query(query_id);
         if let Some(leader) = &mut self.leading {
-            leader.queries.forget(query_id);
+            self.engine.reads.forget_query(query_id);
             leader.redrives.forget(query_id);
             leader.backups.forget(query_id);
         }
     }
 
-    /// Queues a query until this leader has confirmed the next read index.
-    pub(crate) fn await_read_index(&mut self, query_id: PendingQuery) {
-        self.leader_state_mut().queries.waiting.push(query_id);
-    }
-
-    /// Requests one read index for all waiting queries. Returns whether it did.
-    pub(crate) fn poll_queries(&mut self) -> bool {
-        let Some(LeaderState { queries, .. }) = &mut self.leading else { return false };
-        if queries.waiting.is_empty() || queries.confirming.is_some() {
-            return false;
-        }
-        self.admin.last_token += 1;
-        if self.replica.request_read(self.admin.last_token).is_err() {
-            return false;
-        }
-        queries.confirming = Some((self.admin.last_token, std::mem::take(&mut queries.waiting)));
-        true
-    }
-
     /// Serves the queries whose read index is confirmed from the current state.
     pub(crate) fn serve_queries(&mut self, token: u64) {
-        let Some(leader) = &mut self.leading else { return };
-        let Some((_, asked)) = leader.queries.confirming.take_if(|(asked, _)| *asked == token) else { return };
-        for asked in asked {
+        for asked in self.engine.reads.take_confirmed(token) {
             match asked {
-                PendingQuery::Metadata { connection, slot, names } => {
-                    let view = metadata::view(self.shard.state(), self.config.node_id, self.replica.epoch(), &names);
-                    self.respond(connection, slot, Ok(Response::Metadata(view)));
+                PendingQuery::Metadata { to, names } => {
+                    let view = metadata::view(
+                        self.engine.base.state(),
+                        self.engine.base.config.node_id,
+                        self.engine.base.replica.epoch(),
+                        &names,
+                    );
+                    self.engine.respond(to, Ok(Response::Metadata(view)));
                 }
                 PendingQuery::Query { query_id, query } => {
                     if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
-                        self.reply(query_id, result);
+                        self.engine.base.reply(query_id, result);
                     }
                 }
                 PendingQuery::Operation { query_id, operation } => self.propose_operation(query_id, &operation),
-                PendingQuery::EmptyPull { pull_id } => self.empty_pull_confirmed(pull_id),
-                PendingQuery::EmptyTake { slot } => self.empty_take_confirmed(slot),
-                PendingQuery::Heartbeat { connection, slot } => self.respond(connection, slot, Ok(Response::Heartbeat)),
+                PendingQuery::EmptyPull { pull_id } => self.consumers.empty_pull_confirmed(&mut self.engine, pull_id),
+                PendingQuery::EmptyTake { slot } => self.consumers.empty_take_confirmed(slot),
+                PendingQuery::Heartbeat(to) => self.engine.respond(to, Ok(Response::Heartbeat)),
             }
         }
     }
 
     /// Responds to the queries of a leadership that has ended.
-    pub(crate) fn fail_queries(&mut self, queries: ReadIndexQueue, failure: &Failure) {
-        let mut asked = queries.waiting;
-        asked.extend(queries.confirming.into_iter().flat_map(|(_, asked)| asked));
-        for asked in asked {
+    pub(crate) fn fail_queries(&mut self, failure: &Failure) {
+        for asked in self.engine.reads.take_queries() {
             match asked {
-                PendingQuery::Metadata { connection, slot, .. } | PendingQuery::Heartbeat { connection, slot } => {
-                    self.respond(connection, slot, Err(failure.clone()));
+                PendingQuery::Metadata { to, .. } | PendingQuery::Heartbeat(to) => {
+                    self.engine.respond(to, Err(failure.clone()));
                 }
                 PendingQuery::Query { query_id, query } => {
                     self.respond_without_index(query_id, &query, failure.clone())
                 }
-                PendingQuery::Operation { query_id, .. } => self.reply(query_id, Err(failure.clone())),
+                PendingQuery::Operation { query_id, .. } => self.engine.base.reply(query_id, Err(failure.clone())),
                 // All pulls and receives end with the leadership.
                 PendingQuery::EmptyPull { .. } | PendingQuery::EmptyTake { .. } => {}
             }
@@ -237,31 +156,11 @@ impl Node {
                 Err(Failure::new(ErrorCode::Internal, "unexpected kind of read result"))
             }
         };
-        self.reply_with(reading.query_id, reading.position, reading.freshness, response);
-    }
-
-    pub(crate) fn reply(&mut self, query_id: u64, result: Result<QueryResponse, Failure>) {
-        self.reply_at(query_id, self.position(), result);
-    }
-
-    pub(crate) fn reply_at(&mut self, query_id: u64, position: Position, result: Result<QueryResponse, Failure>) {
-        self.reply_with(query_id, position, Freshness::Confirmed, result);
-    }
-
-    pub(super) fn reply_with(
-        &mut self,
-        query_id: u64,
-        position: Position,
-        freshness: Freshness,
-        result: Result<QueryResponse, Failure>,
-    ) {
-        let is_stale = freshness == Freshness::Stale;
-        let reply = Box::new(QueryReply { position, is_stale, result });
-        self.outputs.push_back(Output::Query { query: query_id, reply });
+        self.engine.base.reply_with(reading.query_id, reading.position, reading.freshness, response);
     }
 
     pub(crate) fn leader_view(&self) -> LeaderView {
-        let (leader_id, leader_epoch) = (self.leader().map(NodeId::get), self.replica.epoch().get());
+        let (leader_id, leader_epoch) = (self.leader().map(NodeId::get), self.engine.base.replica.epoch().get());
         LeaderView { leader_id, leader_epoch, quorum_state: self.quorum_state() }
     }
 
@@ -273,7 +172,7 @@ impl Node {
         freshness: Freshness,
     ) -> Option<Result<QueryResponse, Failure>> {
         let leader = self.leader().map(NodeId::get);
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let topic = match query.topic().map(|name| state.topic_by_name(name).ok_or(name)).transpose() {
             Ok(topic) => topic,
             Err(name) => return Some(Err(unknown_topic(name))),
@@ -281,7 +180,9 @@ impl Node {
         let named = || topic.expect("an unknown topic was rejected above");
         let response = match query {
             Query::Stats { .. } => QueryResponse::Stats(self.stats(topic, freshness)),
-            Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), self.time())),
+            Query::Balance { topic } => {
+                QueryResponse::Balance(balance::view(state, topic.as_deref(), self.engine.base.time()))
+            }
             Query::Summary(selection) => QueryResponse::Summary(summary::view(self, selection)),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
             Query::Schedules(selection) => QueryResponse::Schedules(self.list_schedules(selection)),
@@ -335,38 +236,33 @@ impl Node {
     }
 
     fn stats(&self, only: Option<(TopicIncarnation, &Topic)>, freshness: Freshness) -> StatsView {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let leader = self.leader().map(NodeId::get);
         let every = || state.topics.iter().map(|(id, topic)| (*id, &**topic)).collect();
         let shown: Vec<_> = only.map_or_else(every, |one| vec![one]);
         let lease_scan_limit = lease_scan_limit(shown.iter().map(|(_, topic)| *topic));
         let diagnosis = Diagnosis::new(self, lease_scan_limit);
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
-            let mut row = stats::topic_stats(state, id, topic, leader, self.time());
+            let mut row = stats::topic_stats(state, id, topic, leader, self.engine.base.time());
             row.schedules = self.schedule_stats(&topic.name);
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
                 self.admin.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
                 group.waiting_by = diagnosis.counts(*path);
-                self.fill_consumers(*path, group);
+                self.consumers.fill_consumers(&self.engine.base, *path, group);
             }
             row
         };
         StatsView {
-            node: self.config.node_id.get(),
-            shard: self.config.shard.get(),
+            node: self.engine.base.config.node_id.get(),
+            shard: self.engine.base.config.shard.get(),
             epoch: state.epoch.get(),
             commit_index: state.commit_index.get(),
             quorum_state: self.quorum_state(),
             stale: freshness == Freshness::Stale,
-            groups_expired: self.shard.state().groups_expired,
+            groups_expired: self.engine.base.state().groups_expired,
             topics: shown.into_iter().map(row).collect(),
-            links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), self.time()),
+            links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), self.engine.base.time()),
         }
-    }
-
-    /// The cluster time at the last input. The time in the state advances only when a batch is applied.
-    pub(crate) fn time(&self) -> ClusterTime {
-        self.clock.time(self.clock.last_turn())
     }
 
     fn peek(
@@ -380,13 +276,13 @@ impl Node {
     ) -> Option<Result<QueryResponse, Failure>> {
         // The start comes from the request and may be close to `u64::MAX`.
         let end = Seq::new(range.start.get().saturating_add(u64::from(max.min(PEEK_MAX)))).min(range.end);
-        let in_memory = self.reads.recent().first(topic, partition).unwrap_or(range.end);
+        let in_memory = self.engine.reads.recent().first(topic, partition).unwrap_or(range.end);
         if range.start >= in_memory || range.start >= end {
             let mut messages = Vec::new();
             let mut bytes = 0;
             let mut seq = range.start;
             while seq < end && bytes < PEEK_BYTES {
-                let Some(stored) = self.reads.recent().get(topic, partition, seq) else { break };
+                let Some(stored) = self.engine.reads.recent().get(topic, partition, seq) else { break };
                 bytes += stored.record.len() as u64;
                 messages.extend(peeked(partition, stored));
                 seq = seq.next();
@@ -394,8 +290,8 @@ impl Node {
             return Some(Ok(self.messages_response(kind, topic, name, messages)));
         }
         let (from, to) = (range.start, end.min(in_memory));
-        let needed = self.reads.recent().needed_ticket(topic, partition);
-        let ticket = self.read(needed, ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES });
+        let needed = self.engine.reads.recent().needed_ticket(topic, partition);
+        let ticket = self.engine.read(needed, ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES });
         let reading = PendingRead { query_id, position: self.position(), freshness, topic, name, partition, kind };
         self.admin.reading.insert(ticket, reading);
         None
@@ -410,7 +306,7 @@ impl Node {
     ) -> QueryResponse {
         match kind {
             ResponseKind::DeadLetters => {
-                QueryResponse::DeadLetters(dead_letters::view(self.shard.state(), topic, name, messages))
+                QueryResponse::DeadLetters(dead_letters::view(self.engine.base.state(), topic, name, messages))
             }
             ResponseKind::Messages | ResponseKind::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
         }
@@ -422,15 +318,6 @@ pub(crate) fn unknown_topic(name: &str) -> Failure {
         ErrorCode::UnknownTopic,
         format!("topic {name:?} does not exist; create it: mortarmq topics create {name}"),
     )
-}
-
-pub(crate) fn check_partition(topic: &Topic, partition: Partition) -> Result<(), Failure> {
-    let count = topic.partitions.len();
-    if partition.index() < count {
-        return Ok(());
-    }
-    let text = format!("topic {:?} has no partition {partition}: it has {count}, numbered from 0", topic.name);
-    Err(Failure::new(ErrorCode::UnknownPartition, text))
 }
 
 /// The retained sequences of an existing partition, starting at `from`.

@@ -12,10 +12,11 @@ use mortarmq_types::{KeyHash, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::jobs;
-use crate::admin::queries::{Freshness, PendingRead, ResponseKind};
+use crate::admin::queries::{PendingRead, ResponseKind};
+use crate::api::envelope::key_and_size;
 use crate::api::output::ReadJob;
 use crate::api::views::trace;
-use crate::dead_letters::envelope::key_and_size;
+use crate::base::Freshness;
 use crate::node::Node;
 use crate::read::recent::Stored;
 use crate::waiting::Diagnosis;
@@ -23,7 +24,7 @@ use crate::waiting::Diagnosis;
 impl Node {
     /// The first retained sequence of a partition, or `Seq::FIRST` if the topic does not exist.
     fn first_retained(&self, topic: TopicIncarnation, partition: Partition) -> Seq {
-        let topic = self.shard.state().topics.get(&topic);
+        let topic = self.engine.base.state().topics.get(&topic);
         topic.map_or(Seq::FIRST, |topic| topic.partitions[partition.index()].kept.first_seq)
     }
 
@@ -35,7 +36,8 @@ impl Node {
         partition: Partition,
         seq: Seq,
     ) {
-        let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Trace { topic, partition, seq });
+        let ticket =
+            self.engine.read(self.engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
         let (position, kind) = (self.position(), ResponseKind::Trace(seq));
         let reading = PendingRead { query_id, position, freshness, topic, name, partition, kind };
         self.admin.reading.insert(ticket, reading);
@@ -63,19 +65,20 @@ impl Node {
         let unreadable = |error| Failure::new(ErrorCode::Internal, format!("cannot read the ledger: {error}"));
         for payload in payloads {
             if let Some(event) = LinkEvent::decode(&payload).map_err(unreadable)? {
-                events.push(link_event(self.shard.state(), &reading.name, &event, seq));
+                events.push(link_event(self.engine.base.state(), &reading.name, &event, seq));
                 continue;
             }
             let event = LedgerEvent::decode(payload).map_err(unreadable)?;
             let Some(event) = event.of_message(seq) else { continue };
-            events.push(ledger_event(self.shard.state(), &reading.name, &event));
+            events.push(ledger_event(self.engine.base.state(), &reading.name, &event));
         }
-        let mut status = trace::statuses(self.shard.state(), (reading.topic, reading.partition, seq), self.time());
+        let mut status =
+            trace::statuses(self.engine.base.state(), (reading.topic, reading.partition, seq), self.engine.base.time());
         for row in &mut status {
             trace::resolve_settled(row, &events, seq >= kept_from);
         }
 
-        if let Some(topic) = self.shard.state().topics.get(&reading.topic) {
+        if let Some(topic) = self.engine.base.state().topics.get(&reading.topic) {
             let diagnosis = Diagnosis::for_topic(self, topic);
             for (row, id) in status.iter_mut().zip(topic.paths.values()) {
                 row.waiting = diagnosis.message_view(*id, reading.partition, seq, key);
@@ -84,7 +87,7 @@ impl Node {
 
         let PendingRead { topic, partition, .. } = *reading;
         let location = mortarmq_shard::MessageLocation { topic, partition, seq };
-        let cluster_id = self.shard.state().catalog.lineage.cluster_of(location);
+        let cluster_id = self.engine.base.state().catalog.lineage.cluster_of(location);
         let message_id = cluster_id.map(|id| MessageId::new(id, topic.get(), partition.get(), seq.get()).to_string());
 
         let mut view = TraceView { events, standing: status, message_id, due_at_ms: None };
@@ -93,10 +96,11 @@ impl Node {
     }
 
     fn add_due_times(&self, view: &mut TraceView, at: mortarmq_shard::MessageLocation) {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let Some(topic) = state.topics.get(&at.topic) else { return };
-        let due_in =
-            |group: &str| jobs::due_at_ms(state, state.job(at.topic, group, at.partition, at.seq, self.time()).ok()?);
+        let due_in = |group: &str| {
+            jobs::due_at_ms(state, state.job(at.topic, group, at.partition, at.seq, self.engine.base.time()).ok()?)
+        };
 
         if topic.paths.is_empty() {
             view.due_at_ms = due_in(QUEUE_GROUP);

@@ -213,6 +213,9 @@ pub enum PeersError {
 /// Maximum number of voters in a shard. Beyond ten, two of them could repeatedly start elections at the same moment.
 pub const PEERS_MAX: usize = 9;
 
+/// The interval between the driver's ticks, in milliseconds.
+pub const TICK_MS: u64 = 50;
+
 const FIRST_DATA_INCARNATION: u32 = 1;
 
 /// The driver's clocks at the moment of an input.

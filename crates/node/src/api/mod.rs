@@ -1,6 +1,11 @@
 //! The types that a driver exchanges with a node: configuration, requests, replies and outputs.
 
+pub(crate) mod address;
+pub(crate) mod catch_up;
 pub(crate) mod config;
+pub(crate) mod copies;
+pub(crate) mod envelope;
+pub(crate) mod fold;
 pub(crate) mod handles;
 pub(crate) mod options;
 pub(crate) mod output;

@@ -7,12 +7,12 @@ use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
 use mortarmq_types::{ConnectionId, Epoch, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime};
 
+use crate::api::catch_up::CatchUpWork;
 use crate::api::config::Peer;
+use crate::api::copies::CopyWork;
 use crate::api::reply::{QueryReply, Reply};
 use crate::calls::frame::CallFrame;
-use crate::cluster::catch_up::CatchUpWork;
 use crate::cluster::forward::message::ForwardMessage;
-use crate::write::copies::CopyWork;
 
 /// An action for the driver to execute.
 #[derive(Debug)]

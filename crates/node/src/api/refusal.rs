@@ -2,8 +2,8 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::recurring::RecurringError;
-use mortarmq_shard::{LinkError, Refusal, SettleCode};
-use mortarmq_types::NodeId;
+use mortarmq_shard::{LinkError, Refusal, SettleCode, Topic};
+use mortarmq_types::{NodeId, Partition};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 /// The client error for a rejected command.
@@ -105,6 +105,15 @@ pub(crate) fn not_leader(leader: Option<NodeId>) -> Failure {
 /// Back-pressure: nothing was stored, and a retry is likely to succeed soon.
 pub(crate) fn back_pressure(message: &str) -> Failure {
     Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::Backpressure, message) }
+}
+
+pub(crate) fn check_partition(topic: &Topic, partition: Partition) -> Result<(), Failure> {
+    let count = topic.partitions.len();
+    if partition.index() < count {
+        return Ok(());
+    }
+    let text = format!("topic {:?} has no partition {partition}: it has {count}, numbered from 0", topic.name);
+    Err(Failure::new(ErrorCode::UnknownPartition, text))
 }
 
 /// The registry's code for one item of a settle; `None` is OK.

@@ -2,7 +2,10 @@
 
 pub use mortarmq_calls::{CreditGranted, Reply, Response};
 use mortarmq_calls::{Failure, QueryResponse};
+use mortarmq_shard::{Outcome, State};
 use mortarmq_types::Position;
+
+use crate::api::refusal::failure;
 
 /// The reply to one query.
 #[derive(Clone, Debug)]
@@ -13,4 +16,31 @@ pub struct QueryReply {
     pub is_stale: bool,
     /// The result of the query.
     pub result: Result<QueryResponse, Failure>,
+}
+
+/// The result of an applied command, as far as all protocols agree on it.
+pub(crate) fn common_response(outcome: Outcome, state: &State) -> Result<Response, Failure> {
+    match outcome {
+        Outcome::Published(published) => Ok(Response::Published(published)),
+        Outcome::PublishedBatch(published) => Ok(Response::PublishedBatch(published)),
+        Outcome::TopicDeclared { topic, partitions, existed } => {
+            // The name is empty if the same batch also deleted the topic.
+            let name = state.topics.get(&topic).map_or_else(String::new, |topic| topic.name.clone());
+            Ok(Response::Declared { topic, name, partitions, existed })
+        }
+        Outcome::TopicDeleted { topic } => Ok(Response::Deleted { existed: topic.is_some() }),
+        Outcome::Settled(codes) => Ok(Response::Settled(codes)),
+        Outcome::Refused(refusal) => Err(failure(&refusal)),
+        // Apart from the commands above, a connection only waits for the end of its own member or of a revocation.
+        Outcome::Done
+        | Outcome::GroupDeclared { .. }
+        | Outcome::RecurringSet { .. }
+        | Outcome::Joined { .. }
+        | Outcome::Delivered { .. }
+        | Outcome::Fed { .. }
+        | Outcome::Moved { .. }
+        | Outcome::Letters(_)
+        | Outcome::Job { .. }
+        | Outcome::Changed => Ok(Response::Heartbeat),
+    }
 }

@@ -12,11 +12,11 @@ pub(crate) mod serve;
 use mortarmq_calls::StreamInput;
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId};
 
-use crate::api::config::Now;
+use crate::api::config::{Now, TICK_MS};
 use crate::calls::origin::Origin;
 use crate::calls::remote::LeaderChannel;
 use crate::calls::serve::ServedCalls;
-use crate::node::{Node, TICK_MS};
+use crate::node::Node;
 
 /// The state of calls that outlives a leadership. The leader's own is in [`remote::FollowerChannels`] and in `consume`.
 #[derive(Debug, Default)]
@@ -76,13 +76,13 @@ impl Node {
 
     /// Moves calls along that can make progress. Returns whether any did.
     pub(crate) fn poll_calls(&mut self, now: Now) -> bool {
-        self.poll_served(now) || self.poll_origin(now) || self.poll_overdue_takes(now)
+        self.poll_served(now) || self.poll_origin(now) || self.consumers.poll_overdue_takes(&mut self.engine, now)
     }
 
     /// Returns the counters of calls.
     #[must_use]
     pub const fn call_counts(&self) -> CallCounts {
-        self.calls.counts
+        CallCounts { leases_recovered: self.consumers.leases_recovered, ..self.calls.counts }
     }
 
     /// Whether this node has accepted a call, or is serving one, that is not finished.

@@ -108,7 +108,7 @@ impl Node {
         self.turn(now);
         // A query is answered from the local state, so that an operator can read the messages that only this node has.
         if let Some(failure) = self.divergence().filter(|_| !matches!(call, Call::Query(_))) {
-            return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
+            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
         }
         // An older leader could not decode it.
         if matches!(
@@ -122,22 +122,23 @@ impl Node {
                             | CatalogChange::CreateTopic { omits_queue: true, .. }
                     )
             ) | Call::Query(crate::Query::Schedules(_))
-        ) && let Some(failure) = self.refusal_for_owners()
+        ) && let Some(failure) = self.engine.base.refusal_for_owners()
         {
-            return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
+            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
         }
         if is_job_call(&call)
-            && let Some(failure) = self.refusal_for_owners()
+            && let Some(failure) = self.engine.base.refusal_for_owners()
         {
-            return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
+            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
         }
         let backlog = self.calls.leader_channel.as_ref().map_or(0, |uplink| uplink.channel.backlog());
         let pending = self.calls.origin.bytes.max(backlog) + call.held_bytes();
         // Other calls are small, and refusing a settle would only keep memory in use for longer.
-        if matches!(call, Call::Publish(_) | Call::Transaction { .. }) && pending as u64 > self.config.max_pending_bytes
+        if matches!(call, Call::Publish(_) | Call::Transaction { .. })
+            && pending as u64 > self.engine.base.config.max_pending_bytes
         {
             let failure = back_pressure("too many writes are waiting for the leader; nothing was stored: retry");
-            return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
+            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
         }
         self.open_call(now, id, call, true);
     }
@@ -172,7 +173,7 @@ impl Node {
     fn open_call(&mut self, now: Now, id: u64, call: Call, is_awaited: bool) {
         let wait_ms = if let Call::Receive(receive) = &call { receive.wait_ms } else { 0 };
         let (accepted_at, origin) = (now.monotonic, &mut self.calls.origin);
-        let deadline = accepted_at.after_ms(wait_ms.saturating_add(self.config.publish_timeout_ms));
+        let deadline = accepted_at.after_ms(wait_ms.saturating_add(self.engine.base.config.publish_timeout_ms));
         origin.bytes += call.held_bytes();
         origin.deadlines.insert((deadline, id));
         let open = PendingCall {
@@ -223,12 +224,6 @@ impl Node {
             Some(uplink) if is_remote => uplink.channel.send(&ToLeader::Call { id, call, is_retry }),
             _ => self.serve_call(now, Caller { channel: None, id }, call, is_retry),
         }
-    }
-
-    /// Whether apply version 2 is in force, which all calls but queries and the older admin operations need.
-    #[must_use]
-    pub fn supports_calls(&self) -> bool {
-        self.shard.state().defaults().apply_version >= 2
     }
 
     /// Whether a write is in flight, whose caller would not learn its outcome if this node or the leader stopped now.
@@ -328,7 +323,7 @@ impl Node {
             }
             Err(_) | Ok(_) => {}
         }
-        self.outputs.push_back(Output::Call { id, reply });
+        self.engine.base.outputs.push(Output::Call { id, reply });
     }
 
     /// Drops a reply, and releases its messages (invariant 3).
@@ -367,13 +362,13 @@ impl Node {
     }
 
     fn time_out(&mut self, now: Now, id: u64) {
-        let active = self.shard.state().defaults().apply_version;
+        let active = self.engine.base.state().defaults().apply_version;
         let needs_upgrade = !self.supports_calls() && self.leader().is_some();
         let open = self.calls.origin.open.get_mut(&id).expect("a deadline is removed with its call");
         let failure = match (open.attempt, &open.call) {
             // These may take long, as a redrive does. They end with a reply or with the link, and may then be retried briefly.
             (Some(_), Call::Query(_) | Call::Admin(_)) => {
-                open.deadline = now.monotonic.after_ms(self.config.publish_timeout_ms);
+                open.deadline = now.monotonic.after_ms(self.engine.base.config.publish_timeout_ms);
                 self.calls.origin.deadlines.insert((open.deadline, id));
                 return;
             }
@@ -391,7 +386,8 @@ impl Node {
         let retry_after_ms = if failure.outcome == Outcome::Refused { RETRY_AFTER_MS } else { 0 };
         self.finish_call(now, id, self.failed(Failure { retry_after_ms, ..failure }));
         if let Some((call, attempt)) = cleanup {
-            let (origin, deadline) = (&mut self.calls.origin, now.monotonic.after_ms(self.config.publish_timeout_ms));
+            let (origin, deadline) =
+                (&mut self.calls.origin, now.monotonic.after_ms(self.engine.base.config.publish_timeout_ms));
             origin.bytes += call.held_bytes();
             origin.deadlines.insert((deadline, id));
             origin.unsent.extend(attempt.is_none().then_some(id));

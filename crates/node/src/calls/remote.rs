@@ -53,8 +53,11 @@ impl Node {
     /// Handles a frame of calls or replies. Drops it if it is for another node or epoch.
     pub fn handle_call_frame(&mut self, now: Now, frame: CallFrame) {
         self.turn(now);
-        let is_known = self.replica.members().may_speak(frame.from);
-        if frame.to != self.config.raft_id() || !is_known || frame.channel_id.epoch != self.replica.epoch() {
+        let is_known = self.engine.base.replica.members().may_speak(frame.from);
+        if frame.to != self.engine.base.config.raft_id()
+            || !is_known
+            || frame.channel_id.epoch != self.engine.base.replica.epoch()
+        {
             return;
         }
         match frame.kind {
@@ -80,7 +83,7 @@ impl Node {
         let follower = self.leader_state_mut().follower_channels.0.get_mut(&key).expect("inserted above");
         let Some(channel) = follower.channel.as_mut().filter(|_| follower.id == frame.channel_id) else {
             let closed = self.frame_to(frame.from, FrameKind::Closed, frame.channel_id, Segment::default());
-            return self.outputs.push_back(closed);
+            return self.engine.base.outputs.push(closed);
         };
         channel.handle(&frame.segment);
         follower.silent_ticks = 0;
@@ -111,11 +114,16 @@ impl Node {
 
     /// The link to the leader, opened if necessary; `None` unless another node is known to lead.
     pub(super) fn leader_channel(&mut self) -> Option<&mut LeaderChannel> {
-        let to = self.replica.leader().filter(|to| *to != self.replica.id() && self.leader() == Some(node_of(*to)))?;
+        let to = self
+            .engine
+            .base
+            .replica
+            .leader()
+            .filter(|to| *to != self.engine.base.replica.id() && self.leader() == Some(node_of(*to)))?;
         if self.calls.leader_channel.is_none() {
             self.calls.channels_opened += 1;
-            let (incarnation, serial) = (self.config.node_incarnation, self.calls.channels_opened);
-            let id = ChannelId { epoch: self.replica.epoch(), incarnation, serial };
+            let (incarnation, serial) = (self.engine.base.config.node_incarnation, self.calls.channels_opened);
+            let id = ChannelId { epoch: self.engine.base.replica.epoch(), incarnation, serial };
             self.calls.leader_channel = Some(LeaderChannel { to, id, channel: Channel::default() });
         }
         self.calls.leader_channel.as_mut()
@@ -166,7 +174,7 @@ impl Node {
     fn frame_to(&self, to: u64, kind: FrameKind, channel_id: ChannelId, segment: Segment) -> Output {
         Output::SendCalls {
             to: node_of(to),
-            frame: CallFrame { from: self.config.raft_id(), to, kind, channel_id, segment },
+            frame: CallFrame { from: self.engine.base.config.raft_id(), to, kind, channel_id, segment },
         }
     }
 }

@@ -3,29 +3,27 @@
 //! Each served call gets a slot. The slot stands in for the response slot of a connection, the id of a query, or the destination
 //! of deliveries, so calls need no paths of their own through admission, queries and sending.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use mortarmq_calls::{Call, CallReply, CallResponse, Failure, GroupName, Receipt, Received, Settlement};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
-use mortarmq_shard::{LeaseStyle, Refusal, SettleCode, SettleItem, SettleKind};
-use mortarmq_types::{ConnectionId, DeliveryId, MonotonicTime, PathId, Position};
+use mortarmq_shard::{LeaseStyle, Outcome, Refusal, SettleCode, SettleItem, SettleKind, State};
+use mortarmq_types::{DeliveryId, MonotonicTime, PathId, Position};
 use mortarmq_wire::ErrorCode;
 
 use super::frame::ChannelId;
-use crate::admin::queries::PendingQuery;
+use crate::api::address::{ReplySlot, StreamOutput};
 use crate::api::config::Now;
+use crate::api::fold::{SingleSettle, fold};
 use crate::api::output::Output;
 use crate::api::refusal::{failure, not_leader};
-use crate::api::reply::{Reply, Response};
+use crate::api::reply::{QueryReply, Reply, Response, common_response};
 use crate::api::request::{Request, Source};
-use crate::consume::sends::Destination;
+use crate::connections::Connections;
 use crate::node::Node;
-use crate::write::fold::{SingleSettle, fold};
-
-/// The connection on which all calls are admitted. Its responses are not ordered.
-pub(crate) const CALLS: ConnectionId = ConnectionId::MAX;
+use crate::read::read_index::PendingQuery;
 
 /// The calls that this node is serving.
 #[derive(Debug, Default)]
@@ -34,7 +32,6 @@ pub(super) struct ServedCalls {
     last_slot: u64,
     /// The slots of calls that can be abandoned, by [`Caller::key`].
     abandonable: BTreeMap<CallerKey, u64>,
-    finished: VecDeque<(u64, CallReply)>,
 }
 
 /// A [`Caller`] in a form that can be ordered.
@@ -107,35 +104,39 @@ impl Node {
             // A new leader's state may lack topics and groups that exist. A call that a leader held during its transfer would
             // lose its reply with the link, and so end with an unknown outcome.
             _ if !self.is_ready() || self.is_transferring() => Some(not_leader(None)),
-            _ => self.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
+            _ => self.engine.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
         };
         self.calls.served.slots.insert(slot, ServedCall { caller, arrived_at: now.monotonic, kind });
         if let Some(failure) = refusal {
-            return self.fail_served(slot, failure);
+            return self.engine.fail_call(slot, failure);
         }
         if call.needs_batch() {
-            self.connections.note_call_arrived();
+            self.engine.connections.note_call_arrived();
         }
         match call {
-            Call::Publish(run) => self.admit_at(now, CALLS, slot, Request::Publish(run)),
+            Call::Publish(run) => self.admit_at(now, ReplySlot::call(slot), Request::Publish(run)),
             // The caller knows the incarnation, so it was committed before this ready leader's state and has been deleted since.
             Call::Settle { group, .. } | Call::Transaction { group, .. }
-                if !self.shard.state().topics.contains_key(&group.topic) =>
+                if !self.engine.base.state().topics.contains_key(&group.topic) =>
             {
-                self.fail_served(slot, failure(&Refusal::UnknownTopic));
+                self.engine.fail_call(slot, failure(&Refusal::UnknownTopic));
             }
             Call::Settle { group, items } => {
                 let (path, items) = self.settle_items(&group, items);
-                self.admit_at(now, CALLS, slot, Request::SettleGroup { path, items });
+                self.admit_at(now, ReplySlot::call(slot), Request::SettleGroup { path, items });
             }
             Call::Transaction { group, acks, run } => {
                 let (path, acks) = self.settle_items(&group, acks.into_iter().map(|ack| (ack, SettleKind::Ack)));
-                self.admit_at(now, CALLS, slot, Request::Transaction { source: Source::Group(path), acks, run });
+                self.admit_at(
+                    now,
+                    ReplySlot::call(slot),
+                    Request::Transaction { source: Source::Group(path), acks, run },
+                );
             }
-            Call::Receive(receive) => self.admit_take(now, slot, receive, is_retry),
+            Call::Receive(receive) => self.consumers.admit_take(&mut self.engine, now, slot, receive, is_retry),
             Call::Query(query) => self.handle_query(now, FIRST_ID + slot, query),
             Call::Admin(operation) => self.handle_admin(now, FIRST_ID + slot, operation),
-            Call::Sync => self.await_read_index(PendingQuery::Heartbeat { connection: CALLS, slot }),
+            Call::Sync => self.engine.reads.await_read_index(PendingQuery::Heartbeat(ReplySlot::call(slot))),
         }
     }
 
@@ -146,7 +147,7 @@ impl Node {
         group: &GroupName,
         items: impl IntoIterator<Item = (Receipt, SettleKind)>,
     ) -> (PathId, Vec<SettleItem>) {
-        let topic = self.shard.state().topics.get(&group.topic);
+        let topic = self.engine.base.state().topics.get(&group.topic);
         let path = topic.and_then(|topic| topic.paths.get(&group.name)).copied().unwrap_or_default();
         let single = |(receipt, kind): (Receipt, SettleKind)| SingleSettle {
             partition: receipt.partition,
@@ -159,7 +160,7 @@ impl Node {
     }
 
     fn delivery_of(&self, group: &GroupName, receipt: Receipt) -> Option<DeliveryId> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         state.catalog.lineage.unsalt(group.delivery_id(receipt), state.last_delivery)
     }
 
@@ -167,10 +168,10 @@ impl Node {
     pub(super) fn abandon_served(&mut self, now: Now, caller: Caller) {
         let Some(slot) = self.calls.served.abandonable.remove(&caller.key()) else { return };
         if matches!(self.calls.served.slots[&slot].kind, Kind::Receive { .. }) {
-            return self.abandon_take(slot);
+            return self.consumers.abandon_take(&mut self.engine, slot);
         }
         self.handle_query_abandoned(now, FIRST_ID + slot);
-        self.fail_served(slot, not_leader(None));
+        self.engine.fail_call(slot, not_leader(None));
     }
 
     /// Abandons the calls of a link that has closed. Their leases stay, because the replies may have arrived.
@@ -181,45 +182,50 @@ impl Node {
         ids.into_iter().for_each(|id| self.abandon_served(now, Caller { channel: Some(channel), id }));
     }
 
-    pub(crate) fn fail_served(&mut self, slot: u64, failure: Failure) {
-        self.calls.served.finished.push_back((slot, self.failed(failure)));
-    }
-
-    /// Keeps an output that belongs to a call, and returns any other.
+    /// Keeps the response to a call's query, and returns any other output.
     pub(crate) fn divert(&mut self, output: Output) -> Option<Output> {
-        let served = &mut self.calls.served;
         match output {
             Output::Query { query, reply } if let Some(slot) = slot_of(query) => {
-                let result = reply.result.map(|response| CallResponse::Query(Box::new(response)));
-                served
-                    .finished
-                    .push_back((slot, CallReply { position: reply.position, is_stale: reply.is_stale, result }));
+                let QueryReply { position, is_stale, result } = *reply;
+                let result = result.map(|response| CallResponse::Query(Box::new(response)));
+                self.engine.connections.finish_call(slot, CallReply { position, is_stale, result });
+                None
             }
-            Output::Deliveries { connection, messages, .. } if let Some(slot) = slot_of(connection.get()) => {
-                if let Some(ServedCall { kind: Kind::Receive { received }, .. }) = served.slots.get_mut(&slot) {
-                    for mut message in messages {
-                        message.salt =
-                            NonZeroU64::new(self.shard.state().catalog.lineage.delivery_salt(message.delivery_id));
-                        received.messages.push(message);
-                    }
-                }
-            }
-            Output::PullEnded { connection, position, .. } if let Some(slot) = slot_of(connection.get()) => {
-                let count = served.received_count(slot);
-                if !self.take_waits_again(slot, count) {
-                    self.calls.served.finish_receive(slot, position);
-                }
-            }
-            other => return Some(other),
+            other => Some(other),
         }
-        None
+    }
+
+    /// Collects the messages of a receive, and finishes it after the last.
+    pub(crate) fn collect_received(&mut self, slot: u64, output: StreamOutput) {
+        let served = &mut self.calls.served;
+        match output {
+            StreamOutput::Deliveries { messages, .. } => {
+                let Some(ServedCall { kind: Kind::Receive { received }, .. }) = served.slots.get_mut(&slot) else {
+                    return;
+                };
+                let lineage = &self.engine.base.state().catalog.lineage;
+                for mut message in messages {
+                    message.salt = NonZeroU64::new(lineage.delivery_salt(message.delivery_id));
+                    received.messages.push(message);
+                }
+            }
+            StreamOutput::PullEnded { position, .. } => {
+                if !self.consumers.take_waits_again(&self.engine.base, slot, served.received_count(slot)) {
+                    served.finish_receive(&mut self.engine.connections, slot, position);
+                }
+            }
+            StreamOutput::Replies(_) | StreamOutput::Notice { .. } => unreachable!("a call has no connection"),
+        }
     }
 
     /// Passes one finished call to its caller. Returns whether there was one.
     pub(super) fn poll_served(&mut self, now: Now) -> bool {
         let served = &mut self.calls.served;
-        let applied = self.connections.poll_call_reply().map(|(slot, reply)| (slot, served.reply_of(slot, reply)));
-        let Some((slot, reply)) = applied.or_else(|| served.finished.pop_front()) else { return false };
+        let applied =
+            self.engine.connections.poll_call_reply().map(|(slot, reply)| (slot, served.reply_of(slot, reply)));
+        let Some((slot, reply)) = applied.or_else(|| self.engine.connections.poll_finished_call()) else {
+            return false;
+        };
         // An abandoned query may still be answered.
         let Some(ServedCall { caller, kind, .. }) = served.slots.remove(&slot) else { return true };
         if matches!(kind, Kind::Query | Kind::Receive { .. }) {
@@ -245,7 +251,7 @@ impl ServedCalls {
         received.messages.len()
     }
 
-    fn finish_receive(&mut self, slot: u64, position: Position) {
+    fn finish_receive(&mut self, connections: &mut Connections, slot: u64, position: Position) {
         let Some(ServedCall { kind: Kind::Receive { received }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
             return;
         };
@@ -256,7 +262,7 @@ impl ServedCalls {
             message.send_before = MonotonicTime::new(message.send_before.since_ms(*arrived_at));
         }
         let result = Ok(CallResponse::Received(Received { messages, ..received.clone() }));
-        self.finished.push_back((slot, CallReply { position, is_stale: false, result }));
+        connections.finish_call(slot, CallReply { position, is_stale: false, result });
     }
 
     /// Converts the reply to a publish, settle or sync.
@@ -289,17 +295,18 @@ impl ServedCalls {
     }
 }
 
-/// The send queue of a receive.
-pub(crate) const fn destination(slot: u64) -> Destination {
-    (ConnectionId::new(FIRST_ID + slot), 0)
+/// The result of a call's command. A transaction whose leases were all acked before is no error.
+pub(crate) fn to_response(outcome: Outcome, state: &State) -> Result<Response, Failure> {
+    let Outcome::Refused(Refusal::LeaseGone { are_all_acked: true, is_committed, .. }) = outcome else {
+        return common_response(outcome, state);
+    };
+    Ok(match is_committed {
+        Some(is_committed) => Response::AlreadyAcked { is_committed },
+        None => Response::Settled(vec![SettleCode::Again]),
+    })
 }
 
-/// Whether the messages for this destination answer a call.
-pub(crate) fn is_call((connection, _): Destination) -> bool {
-    slot_of(connection.get()).is_some()
-}
-
-/// The slot that a query id or a destination's connection id stands for, if any.
+/// The slot that a query id stands for, if any.
 fn slot_of(id: u64) -> Option<u64> {
     id.checked_sub(FIRST_ID).filter(|slot| *slot < FIRST_ID)
 }
@@ -326,6 +333,6 @@ fn malformed(call: &Call, is_remote: bool) -> Option<Failure> {
     Some(Failure::new(ErrorCode::MalformedPayload, text))
 }
 
-/// Drivers use lower ids for their queries and connections.
+/// Drivers use lower ids for their queries.
 const FIRST_ID: u64 = 1 << 62;
 const LEASE_TOO_LONG: &str = "a lease may last at most 12 hours";

@@ -21,12 +21,13 @@ pub(crate) struct Drain {
 impl Node {
     /// Whether every node understands `Drain`.
     pub(super) fn supports_drain(&self) -> bool {
-        self.shard.state().defaults().apply_version >= 3
+        self.engine.base.state().defaults().apply_version >= 3
     }
 
     /// Asks every follower to hold its writes.
     pub(super) fn request_drain(&mut self) {
-        let followers: Vec<u64> = self.replica.members().ids().filter(|id| *id != self.replica.id()).collect();
+        let followers: Vec<u64> =
+            self.engine.base.replica.members().ids().filter(|id| *id != self.engine.base.replica.id()).collect();
         for follower in followers {
             self.send_catch_up(follower, Snapshot::default(), CatchUpBody::Drain);
         }

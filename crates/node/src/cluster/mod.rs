@@ -3,7 +3,6 @@
 pub(crate) mod catch_up;
 mod conflict;
 mod drain;
-pub(crate) mod fence;
 pub(crate) mod forward;
 pub(crate) mod leadership;
 pub(crate) mod membership;
@@ -13,24 +12,20 @@ pub(crate) mod rejoin;
 pub(crate) mod repair;
 pub(crate) mod transfer;
 
-use mortarmq_replica::Conflict;
 use mortarmq_types::MonotonicTime;
 
+use crate::base::clock::Ticks;
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::drain::Drain;
-use crate::cluster::fence::PeerFindings;
 use crate::cluster::forward::requests::ForwardedRequests;
-use crate::cluster::leadership::Leadership;
 use crate::cluster::membership::Readmissions;
 use crate::cluster::repair::Repairs;
 use crate::cluster::transfer::Transfers;
 use crate::node::Node;
-use crate::write::clock::Ticks;
 
 /// Cluster state that every node has, whether it leads or not.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
-    leadership: Leadership,
     ticks: Ticks,
     next_raft_tick: MonotonicTime,
     transfers: Transfers,
@@ -40,8 +35,6 @@ pub(crate) struct Cluster {
     forwarded: ForwardedRequests,
     catch_up: CatchUp,
     repairs: Repairs,
-    conflict: Option<Conflict>,
-    findings: PeerFindings,
 }
 
 impl Cluster {
@@ -58,11 +51,6 @@ impl Node {
         if let Some(leader) = &mut self.leading {
             leader.membership.forget(query);
         }
-    }
-
-    /// The number of virtual connections that represent forwarding nodes.
-    pub(crate) fn forwarding_connections(&self) -> usize {
-        self.leading.as_ref().map_or(0, |leader| leader.streams.len())
     }
 
     /// Asserts the invariants of forwarding.

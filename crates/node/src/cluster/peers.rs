@@ -1,15 +1,12 @@
 //! Peers: incoming Raft messages, follower and quorum health, and the driver's entry points for leadership transfer.
 
-use mortarmq_calls::Failure;
 use mortarmq_replica::{Entry, Follower, PeerMessage, TransferError};
 use mortarmq_shard::command::Batch;
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
-use mortarmq_wire::ErrorCode;
 
-use crate::api::config::{Now, node_of};
-use crate::api::refusal::not_leader;
-use crate::node::{Node, TICK_MS};
-use crate::write::clock::STALL_MS;
+use crate::api::config::{Now, TICK_MS, node_of};
+use crate::base::NO_MAJORITY_TICKS;
+use crate::node::Node;
 
 /// The replication state of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
@@ -61,38 +58,38 @@ impl Node {
     /// Handles a Raft message from a peer. Drops it if it is addressed to another node.
     pub fn handle_peer(&mut self, now: Now, message: PeerMessage) {
         self.turn(now);
-        if self.is_installing() || self.has_diverged() {
+        if self.is_installing() || self.engine.base.has_diverged() {
             return;
         }
         if self.is_rejoining() && !Mutant::RejoinVotes.is_on() {
             return self.handle_peer_while_rejoining(now, &message);
         }
-        if let Some(conflict) = self.replica.conflict(&message) {
+        if let Some(conflict) = self.engine.base.replica.conflict(&message) {
             return self.handle_conflict(conflict);
         }
         // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
-        let is_behind = self.is_segment_writer_behind() || self.expects_too_many_copies();
+        let is_behind = self.engine.base.is_segment_writer_behind() || self.engine.base.expects_too_many_copies();
         if message.has_entries() && (is_behind || self.waits_for_checkpoint(now, message.commit())) {
             return self.report_if_stuck();
         }
         self.clear_lost(message.from());
         let epoch = message.epoch();
         // A node that drops the leader's entries has no evidence that consumers could settle.
-        if self.replica.handle_message(message) && !is_behind {
-            self.clock.note_contact(epoch, now.monotonic);
+        if self.engine.base.replica.handle_message(message) && !is_behind {
+            self.engine.base.clock.note_contact(epoch, now.monotonic);
         }
     }
 
     /// Records the timestamps of entries received from the leader, whether or not they are committed.
     pub(crate) fn note_timestamps(&mut self, now: Now, entries: &[Entry]) {
         if let Some(first) = entries.first() {
-            self.clock.replaced(first.log_index);
+            self.engine.base.clock.replaced(first.log_index);
         }
         for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
             // An entry that this build cannot decode stops the node later, when it is committed.
             if let Ok(batch) = Batch::open(entry.data.clone()) {
                 let (time, epoch) = (batch.stamp.time, Epoch::new(entry.term));
-                self.clock.received(entry.log_index, time, epoch, now.monotonic);
+                self.engine.base.clock.received(entry.log_index, time, epoch, now.monotonic);
             }
         }
     }
@@ -114,20 +111,8 @@ impl Node {
         match self.is_leader() {
             // Requests in flight are finished first.
             true => self.start_transfer(now, None),
-            false => self.replica.stand_aside(),
+            false => self.engine.base.replica.stand_aside(),
         }
-    }
-
-    /// Whether the applied membership has other nodes.
-    #[must_use]
-    pub fn has_peers(&self) -> bool {
-        !self.replica.members().is_alone()
-    }
-
-    /// The leader, if known.
-    #[must_use]
-    pub fn leader(&self) -> Option<NodeId> {
-        self.cluster.leadership.leader
     }
 
     /// The state of each follower; empty unless this node is the leader.
@@ -140,7 +125,7 @@ impl Node {
                 _ if self.is_rebuilding(follower.id) => PeerState::CatchUpRequired,
                 _ if is_silent => PeerState::Silent,
                 None => PeerState::CatchUpRequired,
-                Some(bytes) if bytes > self.config.peer_lag_bytes => PeerState::Lagging,
+                Some(bytes) if bytes > self.engine.base.config.peer_lag_bytes => PeerState::Lagging,
                 Some(_) => PeerState::Current,
             };
             PeerView {
@@ -152,7 +137,7 @@ impl Node {
                 silent_ms: follower.silent_ticks.map(|ticks| ticks * TICK_MS),
             }
         };
-        self.replica.followers().into_iter().map(view).collect()
+        self.engine.base.replica.followers().into_iter().map(view).collect()
     }
 
     /// 0 healthy, 1 soft (a follower lags), 2 read-only.
@@ -162,65 +147,32 @@ impl Node {
             return 2;
         }
         if !self.is_leader() {
-            return if self.cluster.leadership.leader.is_some() { 0 } else { 2 };
+            return if self.engine.base.leadership.leader.is_some() { 0 } else { 2 };
         }
-        if !self.has_majority() || self.is_halted(self.clock.last_turn()) {
+        if !self.engine.base.has_majority()
+            || self.engine.writes.is_halted(&self.engine.base, self.engine.base.clock.last_turn())
+        {
             return 2;
         }
-        let lags = |follower: &Follower| follower.lag_bytes.is_none_or(|bytes| bytes > self.config.peer_lag_bytes);
-        u8::from(self.replica.followers().iter().any(lags))
-    }
-
-    /// Whether a majority of nodes that can acknowledge writes has responded recently.
-    pub(crate) fn has_majority(&self) -> bool {
-        !self.has_peers() || self.replica.ticks_without_majority() < NO_MAJORITY_TICKS
-    }
-
-    /// Whether a proposal has waited so long for a majority that silent consumers must not be timed out.
-    pub(crate) fn is_halted(&self, now: MonotonicTime) -> bool {
-        let waits = |since: MonotonicTime| now.since_ms(since) > STALL_MS;
-        self.has_peers()
-            && self.leading.as_ref().and_then(|leader| leader.proposer.oldest_proposed_at()).is_some_and(waits)
+        let lags =
+            |follower: &Follower| follower.lag_bytes.is_none_or(|bytes| bytes > self.engine.base.config.peer_lag_bytes);
+        u8::from(self.engine.base.replica.followers().iter().any(lags))
     }
 
     /// The last time at which consumers could settle, as far as this leader knows.
     pub(crate) fn last_contact(&self) -> MonotonicTime {
-        let heard = self.cluster.ticks.ago(self.replica.ticks_without_majority());
-        self.leader_state().proposer.oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
-    }
-
-    /// The reason to reject requests that need the log, if any: this node is fenced or not the leader, has no majority, or a
-    /// proposal has waited too long for one.
-    pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
-        if let Some(failure) = self.fence() {
-            return Some(failure);
-        }
-        if !self.is_leader() {
-            return self.divergence().or_else(|| Some(not_leader(self.cluster.leadership.leader)));
-        }
-        let text = if !self.has_majority() {
-            "no quorum: too few nodes are reachable and able to accept writes; nothing was stored: retry shortly"
-        } else if self.is_halted(self.clock.last_turn()) {
-            "no quorum: too few nodes have acknowledged earlier writes; nothing was stored: retry shortly"
-        } else {
-            return None;
-        };
-        Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::InSyncReplicasNotEnough, text) })
+        let heard = self.cluster.ticks.ago(self.engine.base.replica.ticks_without_majority());
+        self.engine.writes.proposer().oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
     }
 
     /// Ticks the replica, except while it receives no messages: during an install or a rebuild, and once it has diverged.
     pub(crate) fn tick_replica(&mut self, now: MonotonicTime) {
         if now >= self.cluster.next_raft_tick {
-            if !self.is_installing() && !self.is_rejoining() && !self.has_diverged() {
-                self.replica.handle_tick();
+            if !self.is_installing() && !self.is_rejoining() && !self.engine.base.has_diverged() {
+                self.engine.base.replica.handle_tick();
                 self.cluster.ticks.note(now);
             }
             self.cluster.next_raft_tick = now.after_ms(TICK_MS);
         }
     }
 }
-
-/// Silence after which the majority counts as lost: three heartbeats, 300 ms. The replica steps down later.
-pub(crate) const NO_MAJORITY_TICKS: u64 = 6;
-/// About the duration of an election.
-const RETRY_AFTER_MS: u32 = 500;

@@ -47,12 +47,12 @@ impl Node {
 
     /// Handles a Raft message during a rebuild: notes the leader and ignores the rest.
     pub(crate) fn handle_peer_while_rejoining(&mut self, now: Now, message: &PeerMessage) {
-        let is_outdated = message.is_a_leaders() && message.epoch() < self.replica.epoch();
+        let is_outdated = message.is_a_leaders() && message.epoch() < self.engine.base.replica.epoch();
         if is_outdated && !Mutant::LaterEpochUntold.is_on() {
             // This node raised its epoch in an election no peer saw. It cannot follow an older leader, so it sends its epoch.
             return self.send_catch_up(message.from(), Snapshot::default(), CatchUpBody::Lost);
         }
-        if self.is_installing() || !self.replica.follow(message) {
+        if self.is_installing() || !self.engine.base.replica.follow(message) {
             return;
         }
         let found = Contact { leader: message.from(), epoch: message.epoch(), last_log_index: None };
@@ -73,7 +73,7 @@ impl Node {
 
     /// Handles the leader's reply to `Lost`: its last log index when it first received `Lost` from this node.
     pub(crate) fn handle_lost_reply(&mut self, from: u64, last_log_index: u64) {
-        let epoch = self.replica.epoch();
+        let epoch = self.engine.base.replica.epoch();
         if let Some(contact) = self.cluster.catch_up.rejoin.as_mut().and_then(|rejoin| rejoin.contact.as_mut())
             && (contact.leader, contact.epoch) == (from, epoch)
         {
@@ -93,7 +93,7 @@ impl Node {
     pub(crate) fn end_rejoin(&mut self) {
         assert!(self.installed_snapshots() > 0, "invariant 2: no snapshot was installed");
         if self.cluster.catch_up.rejoin.take().is_some() {
-            self.cluster.conflict = None;
+            self.engine.base.conflict = None;
         }
     }
 }

@@ -21,15 +21,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_storage::{DamagedRange, RepairOutcome};
-use mortarmq_types::{MonotonicTime, Mutant, Partition, PathId, Seq};
+use mortarmq_types::{MonotonicTime, Mutant};
 
+use crate::api::catch_up::CatchUpWork;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::request::Unsent;
-use crate::cluster::catch_up::CatchUpWork;
 use crate::cluster::transfer::ineligibility;
 use crate::node::Node;
-use crate::read::index_ranges::PathPartitionId;
+use crate::read::Held;
 
 /// Open repairs of this node, and repair reads for peers.
 #[derive(Debug, Default)]
@@ -43,9 +43,6 @@ pub(crate) struct Repairs {
     /// Since when only a checkpoint can unblock the segment writer.
     needs_checkpoint_since: Option<MonotonicTime>,
 }
-
-/// A message that is held because its record is unreadable.
-pub(crate) type Held = (PathId, Partition, Seq);
 
 /// The repair of one damaged range.
 #[derive(Debug, Default)]
@@ -158,7 +155,7 @@ impl Node {
         if let Some(repair) = self.cluster.repairs.open.get_mut(&range) {
             repair.copy = copy.or(repair.copy);
         } else if copy.is_some() {
-            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
+            self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
     }
 
@@ -178,13 +175,6 @@ impl Node {
             repair.step = Step::Idle;
         }
         repair.held.extend(held);
-    }
-
-    /// Requests repair of a message whose index entry and record are both unreadable.
-    pub(crate) fn request_message_repair(&mut self, (path, partition): PathPartitionId, seq: Seq) {
-        if let Some(topic) = self.shard.state().topic_read_by(path) {
-            self.request_repair(DamagedRange::Records { topic, partition, seq }, None);
-        }
     }
 
     /// Advances all open repairs.
@@ -209,7 +199,7 @@ impl Node {
 
     fn advance_repair(&mut self, now: Now, range: DamagedRange, in_flight: &mut usize) {
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
-        let exists = |range: DamagedRange| self.shard.state().topics.contains_key(&range.topic());
+        let exists = |range: DamagedRange| self.engine.base.state().topics.contains_key(&range.topic());
         let is_there = exists(range) || repair.copy.is_some_and(exists);
         match repair.step {
             Step::Writing { .. } => return,
@@ -256,7 +246,9 @@ impl Node {
             return;
         }
         let able = self.peers().into_iter().filter(|peer| ineligibility(peer).is_none());
-        if let Some(transferee) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.config.node_id, *id)) {
+        if let Some(transferee) =
+            able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.engine.base.config.node_id, *id))
+        {
             self.leader_state_mut().transfer_not_before = now.monotonic;
             self.start_transfer(now, Some(transferee));
         }
@@ -273,23 +265,23 @@ impl Node {
             return false;
         }
         // Two such nodes must not hold back in step.
-        let period_ms = HOLD_BACK_EVERY_MS + u64::from(self.config.node_id.get() % 16) * HOLD_BACK_MS;
+        let period_ms = HOLD_BACK_EVERY_MS + u64::from(self.engine.base.config.node_id.get() % 16) * HOLD_BACK_MS;
         let since = *repairs.needs_checkpoint_since.get_or_insert(now.monotonic);
-        commit > self.replica.last_log_index() || now.monotonic.since_ms(since) % period_ms < HOLD_BACK_MS
+        commit > self.engine.base.replica.last_log_index() || now.monotonic.since_ms(since) % period_ms < HOLD_BACK_MS
     }
 
     /// The next peer to try: the leader first, then the others.
     fn next_peer(&self, range: DamagedRange) -> Option<u64> {
         let tried = &self.cluster.repairs.open.get(&range)?.tried;
-        let (me, leader) = (self.replica.id(), self.replica.leader());
-        let others = self.replica.members().ids();
+        let (me, leader) = (self.engine.base.replica.id(), self.engine.base.replica.leader());
+        let others = self.engine.base.replica.members().ids();
         leader.into_iter().chain(others).find(|peer| *peer != me && !tried.contains_key(peer))
     }
 
     /// Whether retention has removed the record and nothing waits for it. Peers delete it too, so the repair would never end.
     fn is_obsolete(&self, range: DamagedRange) -> bool {
         let DamagedRange::Records { topic, partition, seq } = range else { return false };
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let is_settled = |(path, partition, seq): &Held| {
             state.paths.get(path).and_then(|path| path.partitions.get(partition.index())?.lease_of(*seq)).is_none()
         };
@@ -304,7 +296,7 @@ impl Node {
     /// Ends a round in which no peer could help. Requests the copy next, if one is waiting, and otherwise retries with backoff.
     /// Gives up on the copy if the source is damaged on every peer and none has the copy.
     fn end_round(&mut self, now: Now, range: DamagedRange) {
-        let others = self.replica.members().ids().count() - 1;
+        let others = self.engine.base.replica.members().ids().count() - 1;
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
         if repair.target == RepairTarget::Source && repair.copy.is_some() {
             let is_source_lost = repair.all_failed_with(others, |failure| failure == PeerFailure::Damaged);
@@ -314,7 +306,7 @@ impl Node {
         let needs_checkpoint = repair.target == RepairTarget::Copy { is_source_lost: true }
             && repair.all_failed_with(others, |failure| failure != PeerFailure::NoResponse);
         if needs_checkpoint && repair.copy.take().is_some() {
-            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
+            self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
         (repair.target, repair.is_copy_unavailable) = (RepairTarget::Source, repair.copy.is_some());
         repair.tried.clear();
@@ -325,11 +317,11 @@ impl Node {
     /// Abandons a repair that nothing needs any more.
     fn end_repair(&mut self, range: DamagedRange) {
         let Some(repair) = self.cluster.repairs.open.remove(&range) else { return };
-        let paths = &self.shard.state().paths;
+        let paths = &self.engine.base.state().paths;
         let hold = |&(id, partition, seq): &Held| paths.get(&id)?.partitions.get(partition.index())?.hold_of(seq);
         assert_eq!(repair.held.iter().find_map(hold), None, "invariant 2: {range:?} is abandoned with a held message");
         if repair.copy.is_some() {
-            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
+            self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
     }
 
@@ -340,7 +332,7 @@ impl Node {
             // The next leader retries all held messages.
             return BTreeSet::new();
         }
-        let paths = &self.shard.state().paths;
+        let paths = &self.engine.base.state().paths;
         let mut resumed = Vec::new();
         held.retain(|&(id, partition, seq)| {
             let Some(found) = paths.get(&id).and_then(|path| path.partitions.get(partition.index())) else {
@@ -350,8 +342,8 @@ impl Node {
             found.lease_of(seq).is_some_and(|entry| entry.lease().is_some())
         });
         if !resumed.is_empty() {
-            self.leader_state_mut().retries.add(resumed.into_iter());
-            self.add_retries();
+            self.consumers.retry_held(resumed.into_iter());
+            self.consumers.add_retries(&mut self.engine);
         }
         held
     }
@@ -370,7 +362,7 @@ impl Node {
                         RepairTarget::Source => CatchUpWork::Repair { range, data },
                         RepairTarget::Copy { .. } => CatchUpWork::AppendCopy { source: range, data },
                     };
-                    self.outputs.push_back(Output::CatchUp { work });
+                    self.engine.base.outputs.push(Output::CatchUp { work });
                 }
                 return None;
             }
@@ -410,7 +402,7 @@ impl Node {
             RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
                 repair.step = Step::Repaired;
                 // Wake the groups that were blocked on the unreadable entry.
-                self.wake_topic(range.topic());
+                self.consumers.wake_topic(&self.engine.base, range.topic());
             }
         }
         self.advance_repairs(now);

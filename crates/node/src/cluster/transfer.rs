@@ -11,11 +11,13 @@ use mortarmq_replica::TransferError;
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
+use crate::api::address::ReplySlot;
 use crate::api::config::{Now, node_of};
 use crate::api::refusal::not_leader;
+use crate::base::NO_MAJORITY_TICKS;
 use crate::cluster::forward::is_streams;
 use crate::cluster::forward::message::forwardable;
-use crate::cluster::peers::{NO_MAJORITY_TICKS, PeerState, PeerView};
+use crate::cluster::peers::{PeerState, PeerView};
 use crate::node::Node;
 use crate::write::proposer::Parked;
 
@@ -78,9 +80,9 @@ impl Node {
     /// Handles an operator's transfer request, and responds once `to` is the leader.
     pub(crate) fn begin_transfer(&mut self, now: Now, query: u64, to: NodeId) {
         if let Err(failure) = self.check_transferee(to) {
-            return self.reply(query, Err(failure));
+            return self.engine.base.reply(query, Err(failure));
         }
-        if self.cluster.leadership.leader == Some(to) {
+        if self.engine.base.leadership.leader == Some(to) {
             return self.reply_with_leader(query);
         }
         self.cluster.transfers.waiting.push(Waiting { query, to, since: now.monotonic });
@@ -90,7 +92,10 @@ impl Node {
     /// Starts a planned transfer: once the requests in flight are answered, the transferee is asked to lead.
     pub(crate) fn start_transfer(&mut self, now: Now, to: Option<NodeId>) {
         // A node that is stopping transfers to any node, which overrides an earlier choice.
-        if !self.is_leader() || self.replica.is_only_voter() || (self.outgoing_transfer().is_some() && to.is_some()) {
+        if !self.is_leader()
+            || self.engine.base.replica.is_only_voter()
+            || (self.outgoing_transfer().is_some() && to.is_some())
+        {
             return;
         }
 
@@ -114,7 +119,7 @@ impl Node {
 
     /// Whether this leader has begun a planned transfer that can still succeed.
     pub(crate) fn has_planned_transfer(&self) -> bool {
-        self.outgoing_transfer().is_some() && self.has_majority()
+        self.outgoing_transfer().is_some() && self.engine.base.has_majority()
     }
 
     /// Whether this leader is transferring leadership, and parks new requests for the next leader.
@@ -131,8 +136,11 @@ impl Node {
     /// A leader whose disk is nearly full transfers leadership to a node that has free space.
     pub(crate) fn transfer_if_disk_low(&mut self, now: Now) {
         let Some(leader) = &mut self.leading else { return };
-        let may = self.tasks.is_disk_low() && now.monotonic >= leader.transfer_not_before;
-        if may && self.replica.has_transferee_with_room(NO_MAJORITY_TICKS) && self.replica.transfer(None).is_ok() {
+        let may = self.engine.base.disk.is_low && now.monotonic >= leader.transfer_not_before;
+        if may
+            && self.engine.base.replica.has_transferee_with_room(NO_MAJORITY_TICKS)
+            && self.engine.base.replica.transfer(None).is_ok()
+        {
             leader.transfer_not_before = now.monotonic.after_ms(TRANSFER_RETRY_MS);
         }
     }
@@ -152,7 +160,7 @@ impl Node {
 
         transfer.stage = Stage::Started;
         match transfer.to {
-            None => self.replica.stand_aside(),
+            None => self.engine.base.replica.stand_aside(),
             // An error needs no handling: `tick_transfers` soon ends the transfer.
             to => _ = self.transfer_now(to),
         }
@@ -168,7 +176,8 @@ impl Node {
                 elapsed_ms >= DRAIN_FOLLOWERS_MS || self.peers().iter().all(is_drained)
             }
             Stage::DrainingLeader => {
-                elapsed_ms >= DRAIN_MS || (self.batch().is_empty() && !self.leader_state().proposer.has_proposed())
+                elapsed_ms >= DRAIN_MS
+                    || (self.engine.writes.batch().is_empty() && !self.engine.writes.proposer().has_proposed())
             }
             Stage::Started => false,
         }
@@ -176,12 +185,12 @@ impl Node {
 
     /// Forwards a parked request to the next leader when leadership ends. Returns the request if it cannot be forwarded.
     pub(crate) fn forward_to_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
-        let Parked { connection, slot, ref request, .. } = parked;
+        let Parked { to: ReplySlot { address: connection, slot }, ref request, .. } = parked;
         if !self.cluster.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
             return Some(parked);
         }
         let Some(is_repeatable) = forwardable(request) else { return Some(parked) };
-        if !self.cluster.forwarded.has_room(request, self.config.max_pending_bytes) {
+        if !self.cluster.forwarded.has_room(request, self.engine.base.config.max_pending_bytes) {
             return Some(parked);
         }
         self.cluster.forwarded.push(now.monotonic, (connection, slot), parked.request, is_repeatable);
@@ -195,7 +204,7 @@ impl Node {
                 self.cluster.transfers.await_transferee(now.monotonic)
             }
             // This stopping node lost leadership before the transfer started, and must not be re-elected.
-            Some(OutgoingTransfer { to: None, .. }) => self.replica.stand_aside(),
+            Some(OutgoingTransfer { to: None, .. }) => self.engine.base.replica.stand_aside(),
             Some(_) | None => {}
         }
     }
@@ -203,22 +212,22 @@ impl Node {
     /// Starts the Raft transfer immediately, without draining.
     pub(crate) fn transfer_now(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         // An unknown node maps to id 0, which the replica rejects.
-        let to = to.map(|node| self.replica.members().life_of(node.get().into()).unwrap_or(0));
-        self.replica.transfer(to).map(node_of)
+        let to = to.map(|node| self.engine.base.replica.members().life_of(node.get().into()).unwrap_or(0));
+        self.engine.base.replica.transfer(to).map(node_of)
     }
 
     /// Responds to waiting operators after the leader has changed or become known.
     pub(crate) fn respond_to_transfers(&mut self) {
-        let Some(leader) = self.cluster.leadership.leader else { return };
+        let Some(leader) = self.engine.base.leadership.leader else { return };
         self.cluster.transfers.transferee_awaited_until = None;
         for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
             match leader {
                 leader if leader == waiting.to => self.reply_with_leader(waiting.query),
                 // The transfer has not happened yet.
-                leader if leader == self.config.node_id => self.cluster.transfers.waiting.push(waiting),
+                leader if leader == self.engine.base.config.node_id => self.cluster.transfers.waiting.push(waiting),
                 leader => {
                     let text = format!("node {leader} was elected instead of node {}", waiting.to);
-                    self.reply(waiting.query, Err(transfer_failed(&text)));
+                    self.engine.base.reply(waiting.query, Err(transfer_failed(&text)));
                 }
             }
         }
@@ -228,8 +237,9 @@ impl Node {
     pub(crate) fn tick_transfers(&mut self, now: Now) {
         self.poll_transfer(now);
         let is_over = |transfer: &OutgoingTransfer| {
-            let is_given_up =
-                transfer.stage == Stage::Started && transfer.to.is_some() && !self.replica.is_transferring();
+            let is_given_up = transfer.stage == Stage::Started
+                && transfer.to.is_some()
+                && !self.engine.base.replica.is_transferring();
             is_given_up || now.monotonic.since_ms(transfer.since) >= TRANSFER_TIMEOUT_MS
         };
         if self.is_transferring() && self.outgoing_transfer().is_some_and(is_over) {
@@ -247,10 +257,10 @@ impl Node {
             if is_kept {
                 let text =
                     format!("node {} did not become the leader in time; this node is still the leader", waiting.to);
-                self.reply(waiting.query, Err(transfer_failed(&text)));
+                self.engine.base.reply(waiting.query, Err(transfer_failed(&text)));
             } else if now.monotonic.since_ms(waiting.since) >= REQUEST_TIMEOUT_MS {
                 let text = format!("this node knows of no leader after {REQUEST_TIMEOUT_MS} ms");
-                self.reply(waiting.query, Err(transfer_failed(&text)));
+                self.engine.base.reply(waiting.query, Err(transfer_failed(&text)));
             } else {
                 self.cluster.transfers.waiting.push(waiting);
             }
@@ -259,17 +269,17 @@ impl Node {
 
     fn reply_with_leader(&mut self, query: u64) {
         let view = self.leader_view();
-        self.reply(query, Ok(QueryResponse::Leader(view)));
+        self.engine.base.reply(query, Ok(QueryResponse::Leader(view)));
     }
 
     /// Checks that `to` could become the leader.
     fn check_transferee(&self, to: NodeId) -> Result<(), Failure> {
         self.raft_id_of(to, ErrorCode::MalformedPayload)?;
-        if self.cluster.leadership.leader == Some(to) {
+        if self.engine.base.leadership.leader == Some(to) {
             return Ok(());
         }
         if !self.is_leader() {
-            return Err(not_leader(self.cluster.leadership.leader));
+            return Err(not_leader(self.engine.base.leadership.leader));
         }
         let view = self.peers().into_iter().find(|view| view.node_id == to);
         view.and_then(|view| ineligibility(&view)).map_or(Ok(()), |text| Err(transfer_failed(&text)))

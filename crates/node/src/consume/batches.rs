@@ -6,9 +6,9 @@ use mortarmq_shard::Path;
 use mortarmq_shard::record::open_record;
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
+use crate::api::envelope::unwrapped;
 use crate::api::request::Unsent;
 use crate::consume::sends::{Batch, Slot, Unread};
-use crate::dead_letters::envelope::unwrapped;
 use crate::read::Reads;
 use crate::read::read_ahead::AHEAD_RECORDS;
 use crate::read::recent::Stored;

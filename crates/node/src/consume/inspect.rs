@@ -1,35 +1,22 @@
 //! Introspection of waiting consumers, for the reasons why messages wait and the simulator's liveness check.
 
-use mortarmq_types::{MemberId, Partition, PathId};
+use mortarmq_types::{MemberId, MonotonicTime, Partition, PathId};
 
 use crate::consume::sessions::Session;
-use crate::node::Node;
+use crate::consume::{Consumers, Dispatch};
+use crate::engine::Engine;
 
-impl Node {
-    /// Whether this node is a leader that could propose a batch now, and has none open or in flight. Reads that the driver
-    /// has started are not considered.
-    #[must_use]
-    pub fn is_idle_leader(&self) -> bool {
-        self.is_ready()
-            && self.can_propose()
-            && !self.is_transferring()
-            && !self.is_collecting()
-            && !self.leader_state().proposer.has_proposed()
-            && !self.is_segment_writer_behind()
-            && !self.reads.has_deferred()
-    }
-
+impl Consumers {
     /// The members that have unused credit or a parked pull, on a connection that is not congested.
-    #[must_use]
-    pub fn waiting_members(&self) -> Vec<(PathId, MemberId)> {
-        let Some(leader) = &self.leading else { return Vec::new() };
-        let is_clear = |connection| !self.connections.is_congested(connection);
-        let pulls = leader.dispatch.pulls.iter().filter(|pull| is_clear(pull.connection));
+    pub(crate) fn waiting_members(&self, engine: &Engine) -> Vec<(PathId, MemberId)> {
+        let Some(dispatch) = &self.dispatch else { return Vec::new() };
+        let is_clear = |address| !engine.connections.is_congested(address);
+        let pulls = dispatch.pulls.iter().filter(|pull| is_clear(pull.destination.0));
         let mut waiting: Vec<_> = pulls.filter(|pull| pull.unsent == 0).map(|pull| (pull.path, pull.member)).collect();
-        for (id, path) in &self.shard.state().paths {
-            for (member, session) in leader.dispatch.sessions.pushable(*id) {
+        for (id, path) in &engine.base.state().paths {
+            for (member, session) in dispatch.sessions.pushable(*id) {
                 let has_credit = path.members.get(&member).is_some_and(|held| session.has_credit(held));
-                if has_credit && session.connection.is_some_and(|(connection, _)| is_clear(connection)) {
+                if has_credit && session.connection.is_some_and(|(address, _)| is_clear(address)) {
                     waiting.push((*id, member));
                 }
             }
@@ -39,16 +26,46 @@ impl Node {
 
     /// A member's session, on the leader.
     pub(crate) fn session_of(&self, path: PathId, member: MemberId) -> Option<&Session> {
-        self.leading.as_ref()?.dispatch.sessions.get((path, member))
+        self.dispatch.as_ref()?.sessions.get((path, member))
     }
 
     /// The group and member of each parked pull.
     pub(crate) fn parked_pulls(&self) -> impl Iterator<Item = (PathId, MemberId)> {
-        self.leading.iter().flat_map(|leader| leader.dispatch.pulls.iter()).map(|pull| (pull.path, pull.member))
+        self.dispatch.iter().flat_map(|dispatch| dispatch.pulls.iter()).map(|pull| (pull.path, pull.member))
     }
 
     /// The group of each parked receive, and its partition or [`Partition::ANY`].
-    pub fn waiting_receives(&self) -> impl Iterator<Item = (PathId, Partition)> {
-        self.leading.iter().flat_map(|leader| leader.dispatch.takes.queues())
+    pub(crate) fn waiting_receives(&self) -> impl Iterator<Item = (PathId, Partition)> {
+        self.dispatch.iter().flat_map(|dispatch| dispatch.takes.queues())
+    }
+
+    /// When the next session expires.
+    pub(crate) fn next_session_deadline(&self) -> Option<MonotonicTime> {
+        self.dispatch.as_ref()?.sessions.next_deadline()
+    }
+
+    /// When the wait of the next pull or receive is over.
+    pub(crate) fn next_pull_deadline(&self) -> Option<MonotonicTime> {
+        let Dispatch { pulls, takes, .. } = self.dispatch.as_ref()?;
+        pulls.next_deadline().into_iter().chain(takes.next_deadline()).min()
+    }
+
+    /// Whether a subscription waits for the read with this ticket.
+    pub(crate) fn is_reading(&self, ticket: u64) -> bool {
+        self.sends.reads.contains_key(&ticket)
+    }
+
+    /// The number of sessions and of parked pulls and receives.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        let Some(Dispatch { sessions, pulls, takes, .. }) = &self.dispatch else { return (0, 0) };
+        (sessions.len() as u64, (pulls.len() + takes.len()) as u64)
+    }
+
+    /// Asserts the invariants of the sessions, pulls and receives.
+    pub(crate) fn check(&self) {
+        let Some(Dispatch { sessions, pulls, takes, .. }) = &self.dispatch else { return };
+        sessions.check();
+        pulls.check();
+        takes.check();
     }
 }

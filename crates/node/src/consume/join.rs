@@ -2,37 +2,40 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Setting, SettingsPatch, StartPolicy};
-use mortarmq_types::{ConnectionId, MemberId, Mutant, PathId};
+use mortarmq_types::{MemberId, Mutant, PathId};
 use mortarmq_wire::ErrorCode;
 
+use crate::api::address::ReplySlot;
 use crate::api::config::Now;
 use crate::api::options;
 use crate::api::options::GroupOptions;
 use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::api::request::Subscribe;
+use crate::base::Base;
+use crate::consume::Consumers;
 use crate::consume::resume::{resumable, secret_hash};
 use crate::consume::sessions::Session;
-use crate::node::Node;
-use crate::write::open_batch::{NewSession, WaiterKind};
+use crate::engine::Engine;
+use crate::write::waiter::{NewSession, WaiterKind};
 
-impl Node {
-    pub(crate) fn add_subscribe(&mut self, now: Now, connection: ConnectionId, slot: u64, subscribe: Subscribe) {
+impl Consumers {
+    pub(crate) fn add_subscribe(&mut self, engine: &mut Engine, now: Now, to: ReplySlot, subscribe: Subscribe) {
         let GroupOptions { settings, start, resume, joins } =
             match options::group(&subscribe.options, subscribe.is_exclusive) {
                 Ok(read) => read,
-                Err(failure) => return self.respond(connection, slot, Err(failure)),
+                Err(failure) => return engine.respond(to, Err(failure)),
             };
-        if let Some(failure) = self.refusal_for_version().filter(|_| subscribe.is_exclusive || !joins) {
-            return self.respond(connection, slot, Err(failure));
+        if let Some(failure) = engine.base.refusal_for_version().filter(|_| subscribe.is_exclusive || !joins) {
+            return engine.respond(to, Err(failure));
         }
         if let Some(resume) = resume {
-            return self.add_resume(now, connection, slot, subscribe, resume);
+            return self.add_resume(engine, now, to, subscribe, resume);
         }
         let names_none = matches!(&subscribe.start, StartPolicy::At(positions) if positions.is_empty());
         if start.is_none() && names_none {
             let text = "start_policy 2 requires sequences: add \"start\": {\"PARTITION\": SEQUENCE} to the options";
-            return self.respond(connection, slot, Err(Failure::new(ErrorCode::InvalidTopic, text)));
+            return engine.respond(to, Err(Failure::new(ErrorCode::InvalidTopic, text)));
         }
         let join = JoinGroup {
             topic: subscribe.topic,
@@ -56,16 +59,17 @@ impl Node {
             let JoinGroup { topic, group, settings, start, .. } = join;
             Command::CreateGroup(CreateGroup { topic, group, settings, start })
         };
-        match self.check_apply_version(&command) {
-            Ok(()) => self.add_command(&command, WaiterKind::Join { connection, slot, session }),
-            Err(failure) => self.respond(connection, slot, Err(failure)),
+        match engine.base.check_apply_version(&command) {
+            Ok(()) => engine.writes.add_command(&command, WaiterKind::Join { to, session }),
+            Err(failure) => engine.respond(to, Err(failure)),
         }
     }
 
     pub(crate) fn open_session(
         &mut self,
+        engine: &mut Engine,
         now: Now,
-        (connection, slot): (ConnectionId, u64),
+        to: ReplySlot,
         wanted: &NewSession,
         outcome: Outcome,
     ) -> Result<Response, Failure> {
@@ -75,7 +79,7 @@ impl Node {
                 if existed {
                     let settings =
                         wanted.declared.clone().expect("only a request that does not join proposes CreateGroup");
-                    self.compare_group(path, *settings)?;
+                    compare_group(&engine.base, path, *settings)?;
                 }
                 // No member has this id, so no session opens.
                 (path, MemberId::ZERO)
@@ -84,7 +88,7 @@ impl Node {
             other => unreachable!("a join ends in Joined or Refused, not {other:?}"),
         };
         // The batch that created or resumed the member may also have ended it or deleted its topic. Then no session is needed.
-        let found = self.shard.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
+        let found = engine.base.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
         let assignment = found.and_then(|found| found.assignment.as_ref());
         let epochs = assignment.map_or((0, 0), |found| (found.membership_epoch, found.assignment_epoch));
         let resumable = found.and_then(|found| resumable(found, member, wanted.resumed.as_deref()));
@@ -97,10 +101,10 @@ impl Node {
         };
         let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(response) };
         if wanted.resumed.is_some() {
-            self.end_subscription((path, member));
+            self.end_subscription(engine, (path, member));
         }
-        let is_open = self.connections.subscribe(connection, wanted.subscription, (path, member));
-        let destination = is_open.then_some((connection, wanted.subscription));
+        let is_open = engine.connections.subscribe(to.address, wanted.subscription, (path, member));
+        let destination = is_open.then_some((to.address, wanted.subscription));
         let mut session = Session::new(destination, settings.get(Setting::SessionMs), now.monotonic);
         session.set_messages(u32::from(wanted.credit_messages), wanted.credit_messages == u16::MAX);
         session.set_bytes(u64::from(wanted.credit_bytes), wanted.credit_bytes == u32::MAX);
@@ -108,38 +112,38 @@ impl Node {
         self.dispatch_mut().sessions.open((path, member), session);
         self.wake_path(path);
         if let Some(destination) = destination {
-            self.consumers.sends.close_gate(destination, slot);
-            self.notify_again((path, member), destination);
+            self.sends.close_gate(destination, to.slot);
+            self.notify_again(&engine.base, (path, member), destination);
             if let Some(held) = wanted.resumed.as_ref().filter(|_| !Mutant::ResumeSendsNothing.is_on()) {
-                self.resend_leases((path, member), destination, |id| held.contains(&id));
+                self.resend_leases(engine, (path, member), destination, |id| held.contains(&id));
             }
         }
         Ok(response)
     }
 
-    /// Checks that an existing group has the settings of a request that does not join.
-    pub(crate) fn compare_group(&self, path: PathId, mut settings: SettingsPatch) -> Result<(), Failure> {
-        settings.add(Setting::Type, 0);
-
-        // The same batch may have deleted the group.
-        if let Some(group) = self.shard.state().paths.get(&path) {
-            let differences = settings.differences(|setting| group.settings.get(setting));
-            if !differences.is_empty() {
-                return Err(failure(&Refusal::GroupMismatch { differences }));
-            }
-        }
-        Ok(())
-    }
-
     /// Opens a session for a member whose join has no waiter any more, so that the member expires instead of staying forever.
-    pub(crate) fn adopt(&mut self, now: Now, outcome: &Outcome) {
+    pub(crate) fn adopt(&mut self, base: &Base, now: Now, outcome: &Outcome) {
         let Outcome::Joined { path, member } = outcome else { return };
         let key = (*path, *member);
-        let found = self.shard.state().paths.get(path).filter(|found| found.members.contains_key(member));
-        let Some(found) = found.filter(|_| self.is_leader()) else { return };
+        let found = base.state().paths.get(path).filter(|found| found.members.contains_key(member));
+        let Some(found) = found.filter(|_| base.is_leader()) else { return };
         let session_ms = found.settings.get(Setting::SessionMs);
         if self.dispatch().sessions.get(key).is_none() {
             self.dispatch_mut().sessions.open(key, Session::new(None, session_ms, now.monotonic));
         }
     }
+}
+
+/// Checks that an existing group has the settings of a request that does not join.
+pub(crate) fn compare_group(base: &Base, path: PathId, mut settings: SettingsPatch) -> Result<(), Failure> {
+    settings.add(Setting::Type, 0);
+
+    // The same batch may have deleted the group.
+    if let Some(group) = base.state().paths.get(&path) {
+        let differences = settings.differences(|setting| group.settings.get(setting));
+        if !differences.is_empty() {
+            return Err(failure(&Refusal::GroupMismatch { differences }));
+        }
+    }
+    Ok(())
 }

@@ -6,17 +6,21 @@
 //! A pull counts a message when it is sent, not when it is leased, because its record may turn out to be unreadable or its
 //! lease may end first. The pull stays parked until then, and goes on waiting if it is not filled.
 
-use mortarmq_calls::Failure;
-use mortarmq_shard::{DeliverEffect, Outcome};
-use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, PathId};
-use mortarmq_wire::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::queries::PendingQuery;
+use mortarmq_calls::Failure;
+use mortarmq_shard::{DeliverEffect, Outcome};
+use mortarmq_types::{MemberId, MonotonicTime, PathId};
+use mortarmq_wire::ErrorCode;
+
+use crate::api::address::{Address, Destination};
 use crate::api::config::Now;
-use crate::consume::sends::Destination;
+use crate::consume::Consumers;
+use crate::consume::deadline::{Confirmation, Deadline};
+use crate::consume::scheduler::supply::has_supply;
 use crate::consume::sessions::SessionKey;
-use crate::node::Node;
+use crate::engine::Engine;
+use crate::read::read_index::PendingQuery;
 
 /// The parked pulls, by id.
 ///
@@ -42,14 +46,13 @@ struct Index {
 /// One pull.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pull {
-    pub(crate) connection: ConnectionId,
-    pub(crate) subscription: u16,
+    pub(crate) destination: Destination,
     pub(crate) path: PathId,
     pub(crate) member: MemberId,
     pub(crate) max_messages: u32,
     pub(crate) max_bytes: u64,
     pub(crate) min_bytes: u64,
-    pub(crate) deadline: MonotonicTime,
+    pub(crate) deadline: Deadline,
     /// The messages sent to it so far.
     pub(crate) sent_messages: u32,
     /// The bytes leased to it so far.
@@ -60,12 +63,7 @@ pub(crate) struct Pull {
     pub(crate) unsent: u32,
     /// Whether a completed check of its path found nothing more for it. An empty response is based on a check, not only on a timeout.
     pub(crate) is_checked: bool,
-    /// Whether it waits for a read index, which an empty response needs because no command produces it.
-    pub(crate) awaits_read_index: bool,
 }
-
-/// How long an expired pull or receive may still wait for messages that exist, when the disk is slow.
-pub(super) const CHECK_GRACE_MS: u64 = 1000;
 
 impl Pull {
     /// Whether the pull has reached its minimum or one of its limits.
@@ -82,7 +80,7 @@ impl Pull {
 
     /// When its wait ends. An empty pull waits longer while its path is being checked.
     fn ends_at(&self) -> MonotonicTime {
-        if self.is_checked || self.sent_messages > 0 { self.deadline } else { self.deadline.after_ms(CHECK_GRACE_MS) }
+        if self.is_checked || self.sent_messages > 0 { self.deadline.at } else { self.deadline.latest() }
     }
 }
 
@@ -95,7 +93,7 @@ impl Index {
         if !pull.is_checked {
             self.unchecked.insert((pull.path, id));
         }
-        if pull.is_idle() && !pull.awaits_read_index {
+        if pull.is_idle() && pull.deadline.confirmation != Confirmation::Requested {
             self.deadlines.insert((pull.ends_at(), id));
         }
     }
@@ -160,7 +158,7 @@ impl Pulls {
     /// The id and the destination of the pull that the `Deliver` with this id serves.
     pub(crate) fn by_deliver_id(&self, path: PathId, number: u64) -> Option<(u64, Destination)> {
         let id = *self.index.proposed.get(&(path, number))?;
-        self.waiting.get(&id).map(|pull| (id, (pull.connection, pull.subscription)))
+        self.waiting.get(&id).map(|pull| (id, pull.destination))
     }
 
     /// Records that the leases of one partition are queued for a pull.
@@ -188,9 +186,9 @@ impl Pulls {
     }
 
     /// Ends the wait of a connection's pulls. They still get the messages that are available when their path is checked.
-    pub(crate) fn end_waits(&mut self, connection: ConnectionId, now: MonotonicTime) {
-        for id in self.matching(|pull| pull.connection == connection) {
-            self.update(id, |pull| pull.deadline = pull.deadline.min(now));
+    pub(crate) fn end_waits(&mut self, address: Address, now: MonotonicTime) {
+        for id in self.matching(|pull| pull.destination.0 == address) {
+            self.update(id, |pull| pull.deadline.at = pull.deadline.at.min(now));
         }
     }
 
@@ -209,11 +207,6 @@ impl Pulls {
     /// Sets [`Pull::is_checked`], and returns the pull.
     pub(crate) fn set_checked(&mut self, id: u64, is_checked: bool) -> Option<Pull> {
         self.update(id, |pull| pull.is_checked = is_checked)
-    }
-
-    /// Records whether a pull waits for a read index.
-    pub(crate) fn set_awaits_read_index(&mut self, id: u64, awaits_read_index: bool) {
-        self.update(id, |pull| pull.awaits_read_index = awaits_read_index);
     }
 
     /// The idle pulls whose wait is over and that have no read index in flight.
@@ -239,11 +232,11 @@ impl Pulls {
     }
 }
 
-impl Node {
+impl Consumers {
     /// One batch of a pull has left the send queue, and `count` of its messages were sent.
-    pub(super) fn pull_sent(&mut self, pull_id: u64, count: usize) {
-        let Some(leader) = &mut self.leading else { return };
-        let updated = leader.dispatch.pulls.update(pull_id, |pull| {
+    pub(super) fn pull_sent(&mut self, engine: &mut Engine, pull_id: u64, count: usize) {
+        let Some(dispatch) = &mut self.dispatch else { return };
+        let updated = dispatch.pulls.update(pull_id, |pull| {
             pull.unsent -= 1;
             pull.sent_messages += u32::try_from(count).expect("at most STEPS_MAX messages");
             if pull.sent_messages == 0 && pull.unsent == 0 {
@@ -254,80 +247,76 @@ impl Node {
         if let Some(pull) = updated.filter(Pull::is_idle) {
             // Checks of the path have skipped the pull while its messages were queued.
             self.wake_path(pull.path);
-            self.finish_pull_if_done(self.clock.last_turn(), pull_id);
+            self.finish_pull_if_done(engine, engine.base.clock.last_turn(), pull_id);
         }
     }
 
     /// Handles a pull's applied `Deliver`. The pull ends if it is filled or its wait is over; otherwise it stays parked.
-    pub(crate) fn pull_delivered(&mut self, now: Now, pull_id: u64, outcome: &Outcome) {
+    pub(crate) fn pull_delivered(&mut self, engine: &mut Engine, now: Now, pull_id: u64, outcome: &Outcome) {
         self.dispatch_mut().pulls.applied(pull_id);
         let Some(pull) = self.dispatch().pulls.get(pull_id) else { return };
         if let Outcome::Delivered { too_large: Some(size_bytes), .. } = outcome
             && pull.sent_messages == 0
         {
-            let (connection, subscription) = (pull.connection, pull.subscription);
             let text = format!(
                 "the next message has {size_bytes} bytes, but max_bytes is {}: raise max_bytes, or set it to 0 for \
                  no limit",
                 pull.max_bytes
             );
-            self.dispatch_mut().pulls.remove(pull_id);
-            return self.end_pull(connection, subscription, Err(Failure::new(ErrorCode::MessageExceedsCredit, text)));
+            return self.fail_pull(engine, pull_id, &Failure::new(ErrorCode::MessageExceedsCredit, text));
         }
         if matches!(outcome, Outcome::Delivered { too_large: Some(_), .. }) {
             // The next message does not fit into the remaining bytes, so waiting longer would gain nothing.
-            return self.finish_pull(pull_id);
+            return self.finish_pull(engine, pull_id);
         }
-        self.finish_pull_if_done(now.monotonic, pull_id);
+        self.finish_pull_if_done(engine, now.monotonic, pull_id);
     }
 
     /// Ends a pull that has had a `Deliver`, if it is idle and either filled or past its wait.
-    fn finish_pull_if_done(&mut self, now: MonotonicTime, pull_id: u64) {
+    fn finish_pull_if_done(&mut self, engine: &mut Engine, now: MonotonicTime, pull_id: u64) {
         let Some(id) = self.dispatch().pulls.get(pull_id).filter(|pull| pull.is_idle()).map(|pull| pull.path) else {
             return;
         };
         // A `Deliver` can miss stored messages: it may have lacked their index entries, or run out of steps.
-        let may_find_more = self.will_check_again(id) && self.has_supply(id);
+        let may_find_more = self.will_check_again(engine, id) && has_supply(engine, id);
         let pull = self.dispatch_mut().pulls.set_checked(pull_id, !may_find_more).expect("looked up above");
         if pull.is_filled() || pull.ends_at() <= now {
-            self.finish_pull(pull_id);
+            self.finish_pull(engine, pull_id);
         }
     }
 
-    pub(crate) fn finish_pull(&mut self, pull_id: u64) {
+    pub(crate) fn finish_pull(&mut self, engine: &mut Engine, pull_id: u64) {
         let Some(pull) = self.dispatch_mut().pulls.remove(pull_id) else { return };
         let count = u16::try_from(pull.sent_messages).expect("max_messages has 16 bits");
-        self.end_pull(pull.connection, pull.subscription, Ok(count));
+        self.end_pull(engine, pull.destination, Ok(count));
     }
 
-    /// Ends the pulls whose wait is over. In a cluster, an empty response first needs a read index: a deposed leader does
-    /// not know what has been published since.
-    pub(crate) fn expire_pulls(&mut self, now: Now) {
-        let Some(leader) = &self.leading else { return };
-        for id in leader.dispatch.pulls.expired(now.monotonic) {
-            let is_empty = self.dispatch().pulls.get(id).is_some_and(|pull| pull.sent_messages == 0);
-            if is_empty && self.has_peers() {
-                self.dispatch_mut().pulls.set_awaits_read_index(id, true);
-                self.await_read_index(PendingQuery::EmptyPull { pull_id: id });
+    /// Ends the pulls whose wait is over.
+    pub(crate) fn expire_pulls(&mut self, engine: &mut Engine, now: Now) {
+        let Some(dispatch) = &self.dispatch else { return };
+        for pull_id in dispatch.pulls.expired(now.monotonic) {
+            let Some(&Pull { sent_messages, mut deadline, .. }) = self.dispatch().pulls.get(pull_id) else { continue };
+            if sent_messages > 0 || deadline.confirm_empty(engine, PendingQuery::EmptyPull { pull_id }) {
+                self.finish_pull(engine, pull_id);
             } else {
-                self.finish_pull(id);
+                self.dispatch_mut().pulls.update(pull_id, |pull| pull.deadline = deadline);
             }
         }
     }
 
     /// The read index of an empty pull is confirmed. If a `Deliver` was proposed for it meanwhile, that one ends it.
-    pub(crate) fn empty_pull_confirmed(&mut self, pull_id: u64) {
-        self.dispatch_mut().pulls.set_awaits_read_index(pull_id, false);
-        let now = self.clock.last_turn();
+    pub(crate) fn empty_pull_confirmed(&mut self, engine: &mut Engine, pull_id: u64) {
+        self.dispatch_mut().pulls.update(pull_id, |pull| pull.deadline.confirmation = Confirmation::Missing);
+        let now = engine.base.clock.last_turn();
         if self.dispatch().pulls.get(pull_id).is_some_and(|pull| pull.is_idle() && pull.ends_at() <= now) {
-            self.finish_pull(pull_id);
+            self.finish_pull(engine, pull_id);
         }
     }
 
     /// Ends a pull with an error, if it is still parked.
-    pub(crate) fn fail_pull(&mut self, pull_id: u64, failure: &Failure) {
+    pub(crate) fn fail_pull(&mut self, engine: &mut Engine, pull_id: u64, failure: &Failure) {
         if let Some(pull) = self.dispatch_mut().pulls.remove(pull_id) {
-            self.end_pull(pull.connection, pull.subscription, Err(failure.clone()));
+            self.end_pull(engine, pull.destination, Err(failure.clone()));
         }
     }
 }

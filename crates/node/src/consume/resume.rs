@@ -11,31 +11,33 @@ use mortarmq_calls::{Failure, Resume};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::{ResumeMember, STEPS_MAX};
 use mortarmq_shard::{Command, NoticeKind, Outcome, Path, Refusal};
-use mortarmq_types::{CommitIndex, ConnectionId, DeliveryId, MemberId, Partition, mutant};
+use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Partition, mutant};
 
+use crate::api::address::{Destination, ReplySlot};
 use crate::api::config::Now;
 use crate::api::options;
 use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::api::request::Subscribe;
-use crate::consume::sends::{Destination, Pending, Unread};
+use crate::consume::Consumers;
+use crate::consume::sends::{Pending, Unread};
 use crate::consume::sessions::SessionKey;
-use crate::node::Node;
-use crate::write::open_batch::{NewSession, WaiterKind};
+use crate::engine::Engine;
+use crate::write::waiter::{NewSession, WaiterKind};
 
-impl Node {
+impl Consumers {
     /// Proposes a resume, so that the log decides whether the member still exists. A valid secret renews the session meanwhile.
     pub(crate) fn add_resume(
         &mut self,
+        engine: &mut Engine,
         now: Now,
-        connection: ConnectionId,
-        slot: u64,
+        to: ReplySlot,
         subscribe: Subscribe,
         resume: options::Resume,
     ) {
         let (topic, group, member) = (subscribe.topic, subscribe.group, resume.member);
         let secret_hash = secret_hash(resume.secret);
-        if let Some(path) = self.shard.state().path_of_member(topic, &group, member, secret_hash) {
+        if let Some(path) = engine.base.state().path_of_member(topic, &group, member, secret_hash) {
             self.dispatch_mut().sessions.renew((path, member), now.monotonic);
         }
         let session = NewSession {
@@ -47,82 +49,73 @@ impl Node {
             declared: None,
         };
         let command = Command::ResumeMember(ResumeMember { topic, group, member, secret_hash, subscribed_at: None });
-        self.add_command(&command, WaiterKind::Join { connection, slot, session });
-    }
-
-    /// Proposes a pipeline's resume. It does not renew the session, because the client may be long gone.
-    pub(crate) fn add_auto_resume(&mut self, connection: ConnectionId, slot: u64, resume: Box<Resume>) {
-        let command = Command::ResumeMember(ResumeMember {
-            topic: resume.topic,
-            group: resume.group.clone(),
-            member: resume.member,
-            secret_hash: secret_hash(resume.secret),
-            subscribed_at: Some(resume.subscribed_at),
-        });
-        self.add_command(&command, WaiterKind::Resume { connection, slot, resume });
+        engine.writes.add_command(&command, WaiterKind::Join { to, session });
     }
 
     /// Attaches a session to the stream whose resume was applied, and queues everything that the client has missed.
     pub(crate) fn continue_session(
         &mut self,
-        (connection, slot): (ConnectionId, u64),
+        engine: &mut Engine,
+        to: ReplySlot,
         resume: &Resume,
         outcome: &Outcome,
     ) -> Result<Response, Failure> {
         let gone = || failure(&Refusal::UnknownMember);
         let Outcome::Joined { path, member } = *outcome else { return Err(gone()) };
         let key = (path, member);
-        let destination = (connection, resume.subscription);
+        let destination = (to.address, resume.subscription);
 
         // The same batch may have ended the member.
-        let group = self.shard.state().paths.get(&path).filter(|group| group.members.contains_key(&member));
+        let group = engine.base.state().paths.get(&path).filter(|group| group.members.contains_key(&member));
         let group = group.ok_or_else(gone)?;
         let settings = group.settings.clone();
         let notices = group.assignment.iter().flat_map(|assignment| assignment.notices_for(member));
         let (assigned, revoked): (Vec<_>, Vec<_>) = notices.partition(|notice| notice.kind == NoticeKind::Assign);
 
         let owned: BTreeSet<u64> = assigned.iter().map(|notice| notice.ownership_epoch).collect();
-        if !resume.ownerships.iter().all(|epoch| owned.contains(epoch)) || !self.connections.is_open(connection) {
+        if !resume.ownerships.iter().all(|epoch| owned.contains(epoch)) || !engine.connections.is_open(to.address) {
             return Err(gone());
         }
 
-        self.end_subscription(key);
+        self.end_subscription(engine, key);
         let session = self.dispatch_mut().sessions.get_mut(key).ok_or_else(gone)?;
         session.connection = Some(destination);
         session.credit_epoch = resume.credit_epoch;
         session.set_messages(u32::from(resume.credit_messages), resume.credit_messages == u16::MAX);
         session.set_bytes(u64::from(resume.credit_bytes), resume.credit_bytes == u32::MAX);
         session.follow(&settings);
-        self.connections.subscribe(connection, resume.subscription, key);
+        engine.connections.subscribe(to.address, resume.subscription, key);
         self.wake_path(path);
 
         // As on an unbroken stream, a partition's messages come between its two notices.
-        self.consumers.sends.close_gate(destination, slot);
+        self.sends.close_gate(destination, to.slot);
         for notice in assigned {
-            self.consumers.sends.push(destination, Pending::Notice(notice));
+            self.sends.push(destination, Pending::Notice(notice));
         }
-        self.resend_leases(key, destination, |id| id <= resume.last_delivery || resume.held.binary_search(&id).is_ok());
+        self.resend_leases(engine, key, destination, |id| {
+            id <= resume.last_delivery || resume.held.binary_search(&id).is_ok()
+        });
         for notice in revoked {
-            self.consumers.sends.push(destination, Pending::Notice(notice));
+            self.sends.push(destination, Pending::Notice(notice));
         }
         if resume.has_pull {
-            self.consumers.sends.push(destination, Pending::PullEnded(Ok(0)));
+            self.sends.push(destination, Pending::PullEnded(Ok(0)));
         }
         Ok(Response::Heartbeat)
     }
 
     /// Ends a member's subscription on whichever connection it has. Queued messages are dropped, and the next request
     /// that names the subscription is told that it has ended.
-    pub(crate) fn end_subscription(&mut self, key: SessionKey) {
+    pub(crate) fn end_subscription(&mut self, engine: &mut Engine, key: SessionKey) {
         let gone = failure(&Refusal::UnknownMember);
         if let Some(destination) = self.dispatch().sessions.get(key).and_then(|session| session.connection) {
-            let (connection, subscription) = destination;
-            self.connections.unsubscribe(connection, subscription);
-            self.consumers.sends.end(destination, &gone);
-            self.advance(destination);
+            let (address, subscription) = destination;
+            engine.connections.unsubscribe(address, subscription);
+            self.sends.end(destination, &gone);
+            self.advance(engine, destination);
         }
         if let Some((id, _)) = self.dispatch().pulls.of_member(key) {
-            self.fail_pull(id, &gone);
+            self.fail_pull(engine, id, &gone);
         }
     }
 
@@ -133,13 +126,14 @@ impl Node {
     /// Wire rule 6; failure rule 7: a lease is released if it is not written within half of the time it had left at the resume.
     pub(crate) fn resend_leases(
         &mut self,
+        engine: &mut Engine,
         key: SessionKey,
         destination: Destination,
         is_held: impl Fn(DeliveryId) -> bool,
     ) {
         let (id, member) = key;
-        let state = self.shard.state();
-        let applied_at = self.clock.monotonic(state.time);
+        let state = engine.base.state();
+        let applied_at = engine.base.clock.monotonic(state.time);
         let Some(path) = state.paths.get(&id) else { return };
 
         let mut leases = Vec::new();
@@ -167,9 +161,21 @@ impl Node {
 
         let topic = path.topic;
         for (partition, batch) in into_batches(leases) {
-            self.queue(destination, id, topic, partition, batch, None);
+            self.queue(engine, destination, topic, (id, partition), batch, None);
         }
     }
+}
+
+/// Proposes a pipeline's resume. It does not renew the session, because the client may be long gone.
+pub(crate) fn add_auto_resume(engine: &mut Engine, to: ReplySlot, resume: Box<Resume>) {
+    let command = Command::ResumeMember(ResumeMember {
+        topic: resume.topic,
+        group: resume.group.clone(),
+        member: resume.member,
+        secret_hash: secret_hash(resume.secret),
+        subscribed_at: Some(resume.subscribed_at),
+    });
+    engine.writes.add_command(&command, WaiterKind::Resume { to, resume });
 }
 
 /// Groups consecutive leases of one partition.

@@ -1,22 +1,24 @@
 //! Per-subscription send queues for leased messages, in lease order. A message whose record is in memory is sent
 //! immediately; the others wait for a read.
 
-use mortarmq_calls::{Delivery, Failure};
-use mortarmq_types::{ConnectionId, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::api::request::Unsent;
-use crate::read::unreadable::HeldBack;
+use mortarmq_calls::{Delivery, Failure};
+use mortarmq_shard::State;
+use mortarmq_storage::DamagedRange;
+use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
 
-/// A connection and a subscription id on it.
-pub(crate) type Destination = (ConnectionId, u16);
+use crate::api::address::{Address, Destination};
+use crate::api::request::Unsent;
+use crate::read::Held;
+use crate::read::unreadable::HeldBack;
 
 /// The send queues: messages that wait for a read, and everything queued after them.
 #[derive(Debug, Default)]
 pub(crate) struct Sends {
     queues: BTreeMap<Destination, VecDeque<Pending>>,
     /// The queue that each in-flight read belongs to, by ticket.
-    reads: BTreeMap<u64, Destination>,
+    pub(super) reads: BTreeMap<u64, Destination>,
     /// Subscriptions that are blocked until their SUB response is sent, with the slot of that response. The client does
     /// not know a subscription before then.
     gates: BTreeMap<Destination, u64>,
@@ -83,6 +85,16 @@ pub(crate) struct Missing {
     pub(crate) to: Seq,
 }
 
+impl RecordLocation {
+    /// The range to repair for a message that is held because this record is corrupt; `None` if its topic or group is gone.
+    pub(super) fn damage(self, state: &State, held: Held) -> Option<(DamagedRange, Held)> {
+        let (path, partition, _) = held;
+        let own = state.paths.get(&path).map(|path| path.topic).filter(|topic| state.topics.contains_key(topic))?;
+        let topic = if self.in_dlq { state.dead_letters_of(own)? } else { own };
+        Some((DamagedRange::Records { topic, partition, seq: self.seq }, held))
+    }
+}
+
 impl Unread {
     /// The location of its record. A redriven message is read from its dead letter.
     pub(crate) fn location(&self) -> RecordLocation {
@@ -139,8 +151,8 @@ impl Sends {
     }
 
     /// Whether anything is queued for a connection.
-    pub(crate) fn has_unsent(&self, connection: ConnectionId) -> bool {
-        self.queues.range((connection, 0)..=(connection, u16::MAX)).any(|(_, queue)| !queue.is_empty())
+    pub(crate) fn has_unsent(&self, address: Address) -> bool {
+        self.queues.range((address, 0)..=(address, u16::MAX)).any(|(_, queue)| !queue.is_empty())
     }
 
     /// Records that the last item in a subscription's queue was not sent immediately.
@@ -160,8 +172,8 @@ impl Sends {
     }
 
     /// The subscriptions of a connection that have a queue, including those that have ended.
-    pub(crate) fn queued_destinations(&self, connection: ConnectionId) -> Vec<Destination> {
-        self.queues.range((connection, 0)..=(connection, u16::MAX)).map(|(destination, _)| *destination).collect()
+    pub(crate) fn queued_destinations(&self, address: Address) -> Vec<Destination> {
+        self.queues.range((address, 0)..=(address, u16::MAX)).map(|(destination, _)| *destination).collect()
     }
 
     /// Forgets a queue that is empty.
@@ -194,8 +206,8 @@ impl Sends {
         self.gates.contains_key(&destination)
     }
 
-    pub(crate) fn gates_of(&self, connection: ConnectionId) -> Vec<(Destination, u64)> {
-        let gates = self.gates.range((connection, 0)..=(connection, u16::MAX));
+    pub(crate) fn gates_of(&self, address: Address) -> Vec<(Destination, u64)> {
+        let gates = self.gates.range((address, 0)..=(address, u16::MAX));
         gates.map(|(destination, slot)| (*destination, *slot)).collect()
     }
 
@@ -209,9 +221,9 @@ impl Sends {
     }
 
     /// Drops all queues and gates of a connection, and returns the unsent batches.
-    pub(crate) fn drop_connection(&mut self, connection: ConnectionId) -> Vec<Batch> {
-        self.gates.retain(|destination, _| destination.0 != connection);
-        let keys: Vec<_> = self.queues.range((connection, 0)..=(connection, u16::MAX)).map(|(key, _)| *key).collect();
+    pub(crate) fn drop_connection(&mut self, address: Address) -> Vec<Batch> {
+        self.gates.retain(|destination, _| destination.0 != address);
+        let keys: Vec<_> = self.queues.range((address, 0)..=(address, u16::MAX)).map(|(key, _)| *key).collect();
         let mut unsent = Vec::new();
         for key in keys {
             for pending in self.queues.remove(&key).into_iter().flatten() {

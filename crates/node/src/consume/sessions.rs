@@ -3,15 +3,19 @@
 //! The replicated state only records which members exist. Sessions are local to the leader, and a new leader gives
 //! every member a full session timeout.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mortarmq_shard::command::EndMember;
 use mortarmq_shard::state::Member;
 use mortarmq_shard::{Command, GroupSettings, Setting};
-use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, Mutant, PathId};
-use std::collections::{BTreeMap, BTreeSet};
+use mortarmq_types::{MemberId, MonotonicTime, Mutant, PathId};
 
+use crate::api::address::Destination;
 use crate::api::config::Now;
-use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::base::Base;
+use crate::consume::Consumers;
+use crate::engine::Engine;
+use crate::write::waiter::WaiterKind;
 
 /// A member of a path.
 pub(crate) type SessionKey = (PathId, MemberId);
@@ -34,7 +38,7 @@ pub(crate) struct Sessions {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Session {
     /// The destination of its messages; `None` while disconnected.
-    pub(crate) connection: Option<(ConnectionId, u16)>,
+    pub(crate) connection: Option<Destination>,
     /// The push credit window, in messages.
     pub(crate) window_messages: u32,
     /// The push credit window, in bytes.
@@ -154,7 +158,7 @@ impl Sessions {
 
 impl Session {
     /// A session that begins now.
-    pub(crate) fn new(connection: Option<(ConnectionId, u16)>, session_ms: u64, now: MonotonicTime) -> Self {
+    pub(crate) fn new(connection: Option<Destination>, session_ms: u64, now: MonotonicTime) -> Self {
         let deadline = now.after_ms(session_ms);
         Self {
             connection,
@@ -201,12 +205,12 @@ impl Session {
     }
 }
 
-impl Node {
+impl Consumers {
     /// Gives every member without a session a full session time on this leader.
-    pub(crate) fn begin_sessions(&mut self, now: Now) {
-        let Some(leader) = &mut self.leading else { return };
-        let sessions = &mut leader.dispatch.sessions;
-        for (id, path) in &self.shard.state().paths {
+    pub(crate) fn begin_sessions(&mut self, base: &Base, now: Now) {
+        let Some(dispatch) = &mut self.dispatch else { return };
+        let sessions = &mut dispatch.sessions;
+        for (id, path) in &base.state().paths {
             let session_ms =
                 if Mutant::MembersLostOnFailover.is_on() { 0 } else { path.settings.get(Setting::SessionMs) };
             for member in path.members.keys() {
@@ -218,17 +222,17 @@ impl Node {
     }
 
     /// Applies the changed settings of a path to its sessions.
-    pub(crate) fn follow_settings(&mut self, now: Now, path: PathId) {
-        if let (Some(leader), Some(found)) = (&mut self.leading, self.shard.state().paths.get(&path)) {
-            leader.dispatch.sessions.change(path, &found.settings, now.monotonic);
+    pub(crate) fn follow_settings(&mut self, base: &Base, now: Now, path: PathId) {
+        if let (Some(dispatch), Some(found)) = (&mut self.dispatch, base.state().paths.get(&path)) {
+            dispatch.sessions.change(path, &found.settings, now.monotonic);
         }
     }
 
     /// Proposes the end of each member that was silent for its session time. Heartbeats themselves are not logged.
-    pub(crate) fn add_lost_members(&mut self, now: Now) {
-        while !self.batch().is_full() {
+    pub(crate) fn add_lost_members(&mut self, engine: &mut Engine, now: Now) {
+        while !engine.writes.batch().is_full() {
             let Some((path, member)) = self.dispatch_mut().sessions.poll_lost(now.monotonic) else { return };
-            self.add_command(&Command::EndMember(EndMember { path, member, lost: true }), WaiterKind::Nobody);
+            engine.writes.add_command(&Command::EndMember(EndMember { path, member, lost: true }), WaiterKind::Nobody);
         }
     }
 }

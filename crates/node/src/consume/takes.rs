@@ -16,15 +16,19 @@ use mortarmq_shard::{
 };
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Partition, PathId, TopicIncarnation};
 
-use crate::admin::queries::{PendingQuery, check_partition};
+use crate::api::address::Address;
 use crate::api::config::Now;
-use crate::api::refusal::failure;
-use crate::calls::serve::destination;
-use crate::consume::pulls::CHECK_GRACE_MS;
-use crate::consume::scheduler::supply::{PartitionSupply, Supply, lagging};
+use crate::api::refusal::{check_partition, failure};
+use crate::base::Base;
+use crate::consume::deadline::{Confirmation, Deadline};
+use crate::consume::scheduler::limits::allowance;
+use crate::consume::scheduler::supply::{PartitionSupply, Supply, lagging, supplies};
 use crate::consume::scheduler::{DELIVERS_MAX, Round};
-use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::consume::{Consumers, Dispatch};
+use crate::engine::Engine;
+use crate::read::index_ranges::RangeRequest;
+use crate::read::read_index::PendingQuery;
+use crate::write::waiter::WaiterKind;
 
 /// The receives that wait at the leader, by the slot of their call. Slots ascend in order of arrival.
 #[derive(Debug, Default)]
@@ -53,18 +57,9 @@ struct Wait {
     receive: Receive,
     /// The group is 0 until it is created.
     queue: QueueKey,
-    deadline: MonotonicTime,
+    deadline: Deadline,
     /// The number of messages that its command in flight is expected to lease.
     proposed: Option<u64>,
-    confirmation: Confirmation,
-}
-
-/// The evidence that this node was still the leader after a receive's wait had ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Confirmation {
-    Missing,
-    Requested,
-    Present,
 }
 
 impl Takes {
@@ -139,6 +134,13 @@ impl Takes {
         Some(wait)
     }
 
+    fn requeue(&mut self, slot: u64) {
+        if let Some(queue) = self.clear_in_flight(slot).map(|wait| wait.queue) {
+            self.queued.insert((queue, slot));
+            self.is_check_due = true;
+        }
+    }
+
     fn insert(&mut self, slot: u64, wait: Wait) {
         if wait.receive.style == LeaseStyle::Repeatable {
             self.repeatable.insert((wait.receive.holder, slot));
@@ -150,7 +152,7 @@ impl Takes {
         self.clear_in_flight(slot);
         let wait = self.waits.remove(&slot)?;
         self.queued.remove(&(wait.queue, slot));
-        self.deadlines.remove(&(wait.deadline, slot));
+        self.deadlines.remove(&(wait.deadline.at, slot));
         self.overdue.remove(&slot);
         self.repeatable.remove(&(wait.receive.holder, slot));
         Some(wait)
@@ -163,19 +165,19 @@ impl Takes {
     }
 }
 
-impl Node {
+impl Consumers {
     /// Parks a receive on a leader that is ready.
-    pub(crate) fn admit_take(&mut self, now: Now, slot: u64, receive: Receive, is_retry: bool) {
-        let state = self.shard.state();
+    pub(crate) fn admit_take(&mut self, engine: &mut Engine, now: Now, slot: u64, receive: Receive, is_retry: bool) {
+        let state = engine.base.state();
         let Some(topic) = state.topics.get(&receive.group.topic) else {
-            return self.fail_served(slot, failure(&Refusal::UnknownTopic));
+            return engine.fail_call(slot, failure(&Refusal::UnknownTopic));
         };
         if let Some(Err(failure)) = receive.partition.map(|partition| check_partition(topic, partition)) {
-            return self.fail_served(slot, failure);
+            return engine.fail_call(slot, failure);
         }
         let path = topic.paths.get(&receive.group.name).copied();
         if path.is_some_and(|path| state.paths[&path].assignment.is_some()) {
-            return self.fail_served(slot, failure(&Refusal::ExclusiveGroup));
+            return engine.fail_call(slot, failure(&Refusal::ExclusiveGroup));
         }
         let create = path.is_none().then(|| {
             let group = receive.group.name.clone();
@@ -190,38 +192,40 @@ impl Node {
         // Only a command counts as activity, so a group that is polled but empty needs one now and then.
         let may_expire = path.map(|path| &state.paths[&path]).is_some_and(|path| {
             let after_ms = path.settings.get(Setting::ExpireIdleMs);
-            let idle_ms = path.idle_since.map_or(0, |since| self.clock.time(now.monotonic).since_ms(since));
+            let idle_ms = path.idle_since.map_or(0, |since| engine.base.clock.time(now.monotonic).since_ms(since));
             after_ms != 0 && !path.is_paused && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
         });
         // The log must show that the group has had a consumer, because retention depends on it.
         let is_first = path.is_some_and(|path| state.paths[&path].is_unread);
         let is_retry = is_retry || receive.style == LeaseStyle::Repeatable;
         let queue = (path.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
-        let (deadline, takes) = (now.monotonic.after_ms(receive.wait_ms), self.takes_mut());
+        let deadline = Deadline::new(now.monotonic.after_ms(receive.wait_ms));
+
+        let takes = self.takes_mut();
         if receive.wait_ms == 0 {
             takes.overdue.insert(slot);
         } else {
-            takes.deadlines.insert((deadline, slot));
+            takes.deadlines.insert((deadline.at, slot));
         }
-        takes.insert(slot, Wait { receive, queue, deadline, proposed: Some(0), confirmation: Confirmation::Missing });
+        takes.insert(slot, Wait { receive, queue, deadline, proposed: Some(0) });
         match create {
-            Some(create) => self.add_command(&create, WaiterKind::Take { slot }),
+            Some(create) => engine.writes.add_command(&create, WaiterKind::Take { slot }),
             // A retry must reach the log even if nothing is ready, in order to collect the leases of its first attempt.
             None if is_retry || may_expire || is_first => {
-                let range = self.lookahead_range(slot);
-                self.propose_take(slot, 0, range);
+                let range = self.lookahead_range(engine, slot);
+                self.propose_take(engine, slot, 0, range);
                 self.wake_path(queue.0);
             }
             None => {
-                self.requeue(slot);
+                self.takes_mut().requeue(slot);
                 self.wake_path(queue.0);
             }
         }
     }
 
     /// The number of index entries that a FIFO receive needs besides those of its messages, to fill its batch key by key.
-    fn lookahead(&self, slot: u64, lagging: &[Partition]) -> u64 {
-        let state = self.shard.state();
+    fn lookahead(&self, base: &Base, slot: u64, lagging: &[Partition]) -> u64 {
+        let state = base.state();
         let wait = &self.takes().waits[&slot];
         if lagging.is_empty() || wait.receive.style == LeaseStyle::Plain || state.defaults().apply_version < 3 {
             return 0;
@@ -233,24 +237,18 @@ impl Node {
     }
 
     /// The index entries for a receive that is proposed without being scheduled.
-    fn lookahead_range(&mut self, slot: u64) -> Option<IndexRange> {
+    fn lookahead_range(&mut self, engine: &mut Engine, slot: u64) -> Option<IndexRange> {
         let (path, _) = self.takes().waits[&slot].queue;
-        let lagging = lagging(&self.supplies(path).collect::<Vec<_>>());
-        let entries = usize::try_from(self.lookahead(slot, &lagging)).ok().filter(|entries| *entries > 0)?;
+        let lagging = lagging(&supplies(engine, path).collect::<Vec<_>>());
+        let entries =
+            usize::try_from(self.lookahead(&engine.base, slot, &lagging)).ok().filter(|entries| *entries > 0)?;
 
         // Slots ascend, so they rotate the partitions as the turns of the scheduler do.
-        self.ranges_among(path, slot, entries, 1, &lagging).pop()
+        let request = RangeRequest { path, turn: slot, messages: entries, ranges_max: 1, lagging: &lagging };
+        engine.reads.ranges_among(&mut engine.base, request).pop()
     }
 
-    fn requeue(&mut self, slot: u64) {
-        let takes = self.takes_mut();
-        if let Some(queue) = takes.clear_in_flight(slot).map(|wait| wait.queue) {
-            takes.queued.insert((queue, slot));
-            takes.is_check_due = true;
-        }
-    }
-
-    fn propose_take(&mut self, slot: u64, expected: u64, range: Option<IndexRange>) {
+    fn propose_take(&mut self, engine: &mut Engine, slot: u64, expected: u64, range: Option<IndexRange>) {
         let takes = self.takes_mut();
         let wait = takes.waits.get_mut(&slot).expect("the caller found the receive");
         wait.proposed = Some(expected);
@@ -261,24 +259,25 @@ impl Node {
         let Receive { holder, max_messages, max_bytes, lease_ms, partition, style, .. } = wait.receive;
         let grant = Grant::Take(Take { max_bytes, lease_ms, partition, style });
         let command = Command::Deliver(Deliver { path: wait.queue.0, member: holder, grant, max_messages, range });
-        self.add_command(&command, WaiterKind::Take { slot });
+        engine.writes.add_command(&command, WaiterKind::Take { slot });
     }
 
     /// Adds commands for the receives that a group has messages for, and returns how many.
-    pub(super) fn add_takes(&mut self, round: &Round) -> usize {
+    pub(super) fn add_takes(&mut self, engine: &mut Engine, round: &Round) -> usize {
         if !self.takes().has_queued(round.path) {
             return 0;
         }
 
         let mut added = 0;
         for supply in &round.supplies {
-            added += self.serve_queue(round, supply.partition, std::slice::from_ref(supply), DELIVERS_MAX - added);
+            added +=
+                self.serve_queue(engine, round, supply.partition, std::slice::from_ref(supply), DELIVERS_MAX - added);
         }
-        added + self.serve_queue(round, Partition::ANY, &round.supplies, DELIVERS_MAX - added)
+        added + self.serve_queue(engine, round, Partition::ANY, &round.supplies, DELIVERS_MAX - added)
     }
 
     /// As [`Self::add_takes`], but the queue with the oldest receive goes first, because they compete for one allowance.
-    pub(super) fn add_limited_takes(&mut self, round: &Round) -> usize {
+    pub(super) fn add_limited_takes(&mut self, engine: &mut Engine, round: &Round) -> usize {
         let pinned = round.supplies.iter().map(|supply| (supply.partition, std::slice::from_ref(supply)));
         let queues: BTreeMap<_, _> = pinned
             .chain([(Partition::ANY, round.supplies.as_slice())])
@@ -287,13 +286,20 @@ impl Node {
 
         let mut added = 0;
         for (partition, supplies) in queues.into_values() {
-            added += self.serve_queue(round, partition, supplies, DELIVERS_MAX - added);
+            added += self.serve_queue(engine, round, partition, supplies, DELIVERS_MAX - added);
         }
         added
     }
 
     /// Adds at most `most` commands for the oldest receives of one queue, and returns how many.
-    fn serve_queue(&mut self, round: &Round, partition: Partition, supplies: &[PartitionSupply], most: usize) -> usize {
+    fn serve_queue(
+        &mut self,
+        engine: &mut Engine,
+        round: &Round,
+        partition: Partition,
+        supplies: &[PartitionSupply],
+        most: usize,
+    ) -> usize {
         let queue = (round.path, partition);
         let supply: Supply = supplies.iter().sum();
         let reserved = self.takes().reserved.get(&queue).copied().unwrap_or(0);
@@ -309,7 +315,7 @@ impl Node {
             && (added as u64) < receives
             && let Some(slot) = self.takes().first_in(queue)
         {
-            if added >= most || self.batch().is_full() {
+            if added >= most || engine.writes.batch().is_full() {
                 self.wake_path(round.path);
                 break;
             }
@@ -318,52 +324,53 @@ impl Node {
             let expected = u64::from(wanted).min(messages - planned);
             planned += expected;
 
-            let entries = usize::try_from(reserved + planned + self.lookahead(slot, &lagging)).unwrap_or(usize::MAX);
-            let range = self.ranges_among(round.path, round.turn, entries, 1, &lagging).pop();
-            self.propose_take(slot, expected, range);
+            let entries = usize::try_from(reserved + planned + self.lookahead(&engine.base, slot, &lagging))
+                .unwrap_or(usize::MAX);
+            let range = engine.reads.ranges_among(&mut engine.base, round.range_request(entries, 1, &lagging)).pop();
+            self.propose_take(engine, slot, expected, range);
             added += 1;
         }
         added
     }
 
     /// Handles the applied command of a receive: sends its messages, or parks it again.
-    pub(crate) fn take_applied(&mut self, slot: u64, outcome: Outcome, commit_index: CommitIndex) {
+    pub(crate) fn take_applied(&mut self, engine: &mut Engine, slot: u64, outcome: Outcome, commit_index: CommitIndex) {
         let takes = self.takes_mut();
         let granted = takes.granted.remove(&commit_index);
         let was_scheduled = takes.waits.get(&slot).is_some_and(|wait| wait.proposed != Some(0));
         let Some(wait) = takes.clear_in_flight(slot) else { return };
         let topic = wait.receive.group.topic;
         match (outcome, granted) {
-            (Outcome::Refused(refusal), _) => self.fail_take(slot, self.take_failure(topic, &refusal)),
+            (Outcome::Refused(refusal), _) => self.fail_take(engine, slot, take_failure(&engine.base, topic, &refusal)),
             (Outcome::GroupDeclared { path, .. }, _) => {
                 // Later commands of the same batch may have deleted the group. A take then reports that.
                 wait.queue.0 = path;
-                self.propose_take(slot, 0, None);
+                self.propose_take(engine, slot, 0, None);
                 self.wake_path(path);
             }
             (_, Some(granted)) => {
-                self.record_worker(slot, &granted);
+                self.record_worker(&engine.base, slot, &granted);
                 let takes = self.takes_mut();
                 let wait = takes.remove(slot);
                 let repeats = wait.as_ref().map(|wait| takes.repeats_of(wait)).unwrap_or_default();
                 takes.sending.extend(wait.map(|wait| (slot, wait)));
-                self.connections.note_call_acked();
+                engine.connections.note_call_acked();
                 let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
-                self.calls.counts.leases_recovered += u64::from(is_recovered);
+                self.leases_recovered += u64::from(is_recovered);
                 if is_recovered {
                     // Other receives can have the messages that this one was expected to lease.
                     self.wake_path(granted[0].path);
                 }
-                repeats.into_iter().for_each(|slot| self.propose_take(slot, 0, None));
-                granted.into_iter().for_each(|deliver| self.send_to(destination(slot), deliver, None));
-                self.end_pull(destination(slot).0, 0, Ok(0));
+                repeats.into_iter().for_each(|slot| self.propose_take(engine, slot, 0, None));
+                granted.into_iter().for_each(|deliver| self.send_to(engine, (Address::Call(slot), 0), deliver, None));
+                self.end_pull(engine, (Address::Call(slot), 0), Ok(0));
             }
-            _ if wait.receive.max_messages == 0 => self.finish_empty(slot),
+            _ if wait.receive.max_messages == 0 => self.finish_empty(engine, slot),
             _ => {
                 let path = wait.queue.0;
-                self.requeue(slot);
-                if self.shard.state().paths.get(&path).is_none() {
-                    self.fail_take(slot, self.take_failure(topic, &Refusal::UnknownGroup));
+                self.takes_mut().requeue(slot);
+                if engine.base.state().paths.get(&path).is_none() {
+                    self.fail_take(engine, slot, take_failure(&engine.base, topic, &Refusal::UnknownGroup));
                 } else if !was_scheduled {
                     // The command carried no index entries, so it may have missed stored messages.
                     self.wake_path(path);
@@ -374,82 +381,78 @@ impl Node {
 
     /// The messages of a receive have been read, and `count` of them can be sent. If all were unreadable or their leases have
     /// ended, the receive waits for others. Returns whether it does.
-    pub(crate) fn take_waits_again(&mut self, slot: u64, count: usize) -> bool {
-        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return false };
+    pub(crate) fn take_waits_again(&mut self, base: &Base, slot: u64, count: usize) -> bool {
+        let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return false };
         let Some(wait) = takes.sending.remove(&slot) else { return false };
-        let (path, is_late) = (wait.queue.0, wait.deadline.after_ms(CHECK_GRACE_MS) <= self.clock.last_turn());
+        let (path, is_late) = (wait.queue.0, wait.deadline.latest() <= base.clock.last_turn());
         // A lease of 0 ms ends before its message can be held, so the receive would get the same message again.
         let wants_more = wait.receive.max_messages > 0 && wait.receive.lease_ms != Some(0);
-        if count > 0 || is_late || !wants_more || !self.shard.state().paths.contains_key(&path) {
+        if count > 0 || is_late || !wants_more || !base.state().paths.contains_key(&path) {
             return false;
         }
-        takes.deadlines.insert((wait.deadline, slot));
+        takes.deadlines.insert((wait.deadline.at, slot));
         takes.insert(slot, wait);
-        self.requeue(slot);
+        self.takes_mut().requeue(slot);
         self.wake_path(path);
         true
     }
 
-    /// The error for a refusal. A missing group is reported as a missing topic if that is the cause.
-    fn take_failure(&self, topic: TopicIncarnation, refusal: &Refusal) -> Failure {
-        failure(if self.shard.state().topics.contains_key(&topic) { refusal } else { &Refusal::UnknownTopic })
-    }
-
     /// Ends a receive with an error. Other receives may get the messages that it was promised.
-    pub(crate) fn fail_take(&mut self, slot: u64, failure: Failure) {
+    pub(crate) fn fail_take(&mut self, engine: &mut Engine, slot: u64, failure: Failure) {
         if let Some(wait) = self.takes_mut().remove(slot) {
             self.wake_path(wait.queue.0);
-            self.fail_served(slot, failure);
+            engine.fail_call(slot, failure);
         }
     }
 
-    fn record_worker(&mut self, slot: u64, granted: &[DeliverEffect]) {
-        if let Some(dispatch) = self.leading.as_mut().map(|leader| &mut leader.dispatch)
+    fn record_worker(&mut self, base: &Base, slot: u64, granted: &[DeliverEffect]) {
+        if let Some(dispatch) = &mut self.dispatch
             && let Some(wait) = dispatch.takes.waits.get(&slot)
             && let Some(worker) = &wait.receive.worker
         {
-            dispatch.workers.record(self.shard.state(), wait.queue.0, worker, granted, self.clock.last_turn());
+            dispatch.workers.record(base.state(), wait.queue.0, worker, granted, base.clock.last_turn());
         }
     }
 
-    fn finish_empty(&mut self, slot: u64) {
-        self.record_worker(slot, &[]);
+    fn finish_empty(&mut self, engine: &mut Engine, slot: u64) {
+        self.record_worker(&engine.base, slot, &[]);
         if self.takes_mut().remove(slot).is_some() {
-            self.end_pull(destination(slot).0, 0, Ok(0));
+            self.end_pull(engine, (Address::Call(slot), 0), Ok(0));
         }
     }
 
     /// Ends a receive whose caller has gone. If its command is in flight, the caller's node releases what that leases.
-    pub(crate) fn abandon_take(&mut self, slot: u64) {
-        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return };
+    pub(crate) fn abandon_take(&mut self, engine: &mut Engine, slot: u64) {
+        let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return };
         takes.sending.remove(&slot);
         match takes.waits.get_mut(&slot) {
             Some(wait) if wait.proposed.is_some() => wait.receive.max_messages = 0,
-            Some(_) => self.finish_empty(slot),
+            Some(_) => self.finish_empty(engine, slot),
             None => {}
         }
     }
 
     /// Ends the queued receives of a group that was deleted.
-    pub(super) fn end_takes_of(&mut self, path: PathId) {
+    pub(super) fn end_takes_of(&mut self, engine: &mut Engine, path: PathId) {
         while let Some((_, slot)) = self.takes().first_from((path, Partition::ZERO)) {
             self.fail_take(
+                engine,
                 slot,
-                self.take_failure(self.takes().waits[&slot].receive.group.topic, &Refusal::UnknownGroup),
+                take_failure(&engine.base, self.takes().waits[&slot].receive.group.topic, &Refusal::UnknownGroup),
             );
         }
     }
 
     /// Ends all receives when leadership ends. Those with a command in flight have already failed with its batch.
-    pub(super) fn end_takes(&mut self, failure: &Failure) {
+    pub(super) fn end_takes(&mut self, engine: &mut Engine, failure: &Failure) {
         while let Some(slot) = self.takes().waits.keys().next().copied() {
-            self.fail_take(slot, failure.clone());
+            self.fail_take(engine, slot, failure.clone());
         }
     }
 
     /// Marks the receives whose wait is over.
     pub(crate) fn expire_takes(&mut self, now: Now) {
-        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return };
+        let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return };
         while let Some(&(_, slot)) = takes.deadlines.first().filter(|(deadline, _)| *deadline <= now.monotonic) {
             takes.deadlines.pop_first();
             takes.overdue.insert(slot);
@@ -458,50 +461,42 @@ impl Node {
     }
 
     /// Ends the overdue receives for which there is nothing. Returns whether any was checked.
-    pub(crate) fn poll_overdue_takes(&mut self, now: Now) -> bool {
-        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return false };
+    pub(crate) fn poll_overdue_takes(&mut self, engine: &mut Engine, now: Now) -> bool {
+        let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return false };
         if !std::mem::take(&mut takes.is_check_due) || takes.overdue.is_empty() {
             return false;
         }
         let mut is_empty: BTreeMap<QueueKey, bool> = BTreeMap::new();
         for slot in takes.overdue.clone() {
-            let Wait { queue, deadline, proposed: None, confirmation, .. } = self.takes().waits[&slot] else {
+            let Wait { queue, deadline, proposed: None, .. } = self.takes().waits[&slot] else {
                 continue;
             };
-            let is_late = deadline.after_ms(CHECK_GRACE_MS) <= now.monotonic;
-            if !is_late && !*is_empty.entry(queue).or_insert_with(|| self.has_nothing_for(queue)) {
+            let is_late = deadline.latest() <= now.monotonic;
+            if !is_late && !*is_empty.entry(queue).or_insert_with(|| self.has_nothing_for(engine, queue)) {
                 continue;
             }
-            match confirmation {
-                Confirmation::Requested => {}
-                // A deposed leader does not know what has been published since.
-                Confirmation::Missing if self.has_peers() => {
-                    self.confirm_take(slot, Confirmation::Requested);
-                    self.await_read_index(PendingQuery::EmptyTake { slot });
-                }
-                Confirmation::Missing | Confirmation::Present => self.finish_empty(slot),
+
+            let wait = self.takes_mut().waits.get_mut(&slot).expect("looked up above");
+            if wait.deadline.confirm_empty(engine, PendingQuery::EmptyTake { slot }) {
+                self.finish_empty(engine, slot);
             }
         }
         true
     }
 
     /// Whether a queue has no messages, or the scheduler has done all that it can to lease them.
-    fn has_nothing_for(&self, queue: QueueKey) -> bool {
-        let is_busy = self.takes().reserved.contains_key(&queue) || self.will_check_again(queue.0);
+    fn has_nothing_for(&self, engine: &Engine, queue: QueueKey) -> bool {
+        let is_busy = self.takes().reserved.contains_key(&queue) || self.will_check_again(engine, queue.0);
         let (path, only) = queue;
         !is_busy
-            || self.allowance(path) == 0
-            || !self.supplies(path).any(|supply| only == Partition::ANY || only == supply.partition)
+            || allowance(engine, path) == 0
+            || !supplies(engine, path).any(|supply| only == Partition::ANY || only == supply.partition)
     }
 
     /// The read index that an overdue receive asked for is confirmed.
     pub(crate) fn empty_take_confirmed(&mut self, slot: u64) {
-        self.confirm_take(slot, Confirmation::Present);
+        self.takes_mut().waits.entry(slot).and_modify(|wait| wait.deadline.confirmation = Confirmation::Present);
         self.takes_mut().is_check_due = true;
-    }
-
-    fn confirm_take(&mut self, slot: u64, confirmation: Confirmation) {
-        self.takes_mut().waits.entry(slot).and_modify(|wait| wait.confirmation = confirmation);
     }
 
     fn takes(&self) -> &Takes {
@@ -511,4 +506,9 @@ impl Node {
     fn takes_mut(&mut self) -> &mut Takes {
         &mut self.dispatch_mut().takes
     }
+}
+
+/// The error for a refusal. A missing group is reported as a missing topic if that is the cause.
+fn take_failure(base: &Base, topic: TopicIncarnation, refusal: &Refusal) -> Failure {
+    failure(if base.state().topics.contains_key(&topic) { refusal } else { &Refusal::UnknownTopic })
 }

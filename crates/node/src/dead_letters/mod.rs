@@ -1,7 +1,6 @@
 //! Dead letters: building and reading their records, and redrives.
 
 mod capacity;
-pub(crate) mod envelope;
 pub(crate) mod moves;
 pub(crate) mod redrives;
 mod run;

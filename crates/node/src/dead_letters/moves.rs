@@ -18,8 +18,8 @@ use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::{RecordBody, write_body};
 
-use super::envelope::encode_record;
-use crate::write::open_batch::WaiterKind;
+use crate::api::envelope::encode_record;
+use crate::write::waiter::WaiterKind;
 use crate::{Node, Now, ReadJob, ReadResult};
 
 /// The leader's progress with each running task, by source.
@@ -71,15 +71,15 @@ impl Node {
     /// Advances every running move task. Like links, they wait while the disk is full or behind.
     pub(crate) fn add_moves(&mut self, now: Now) {
         let Some(leader) = &mut self.leading else { return };
-        let tasks = &self.shard.state().move_tasks;
+        let tasks = &self.engine.base.state().move_tasks;
         leader.movers.0.retain(|source, _| tasks.running_of(*source).is_some());
         if tasks.running().len() == 0 || !self.may_copy() {
             return;
         }
         for source in tasks.running().collect::<Vec<_>>() {
-            let task = self.shard.state().move_tasks.running_of(source).expect("listed as running").clone();
+            let task = self.engine.base.state().move_tasks.running_of(source).expect("listed as running").clone();
             let cursor =
-                (task.id, task.ranges[0].0, task.ranges[0].1.start, self.shard.state().move_awaits_due(source));
+                (task.id, task.ranges[0].0, task.ranges[0].1.start, self.engine.base.state().move_awaits_due(source));
             let mut mover =
                 self.movers().remove(&source).unwrap_or(Mover { cursor, step: Step::Idle, next_at: now.monotonic });
             if std::mem::replace(&mut mover.cursor, cursor) != cursor {
@@ -93,7 +93,7 @@ impl Node {
                         let pause_ms = (next.messages.len() as u64 * 1000).div_ceil(u64::from(rate));
                         mover.next_at = now.monotonic.after_ms(pause_ms);
                     }
-                    self.add_command(&command, WaiterKind::Nobody);
+                    self.engine.writes.add_command(&command, WaiterKind::Nobody);
                     Step::Proposed { at: now.monotonic }
                 }
                 Step::Proposed { at } if at.after_ms(REPEAT_AFTER_MS) <= now.monotonic => Step::Idle,
@@ -105,7 +105,7 @@ impl Node {
 
     /// Starts reading at the task's next visible message. If there is none nearby, the task skips ahead.
     fn read_page(&mut self, now: Now, topic: TopicIncarnation, task: &MoveTask) -> Step {
-        let (state, (partition, range)) = (self.shard.state(), task.ranges[0].clone());
+        let (state, (partition, range)) = (self.engine.base.state(), task.ranges[0].clone());
         let found = &state.topics[&topic].partitions[partition.index()];
         let queue =
             state.topics[&topic].paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[partition.index()]);
@@ -121,14 +121,14 @@ impl Node {
         let mut nearby = (start.get()..limit.get()).map(Seq::new);
         let Some(from) = nearby.find(|seq| is_visible(state, topic, partition, *seq)) else {
             let skip = MoveMessages { topic, task: task.id, partition, end: limit, messages: Vec::new() };
-            self.add_command(&Command::MoveMessages(skip), WaiterKind::Nobody);
+            self.engine.writes.add_command(&Command::MoveMessages(skip), WaiterKind::Nobody);
             return Step::Proposed { at: now.monotonic };
         };
         let count = task.rate.map_or(u64::MAX, |rate| u64::from(rate).div_ceil(STEPS_PER_SECOND));
         let end = from.plus(count.min(ITEMS_MAX as u64)).min(range.end);
         let job = ReadJob::Records { topic, partition, from, to: end, max_bytes: PAGE_BYTES };
         // The newest records are readable only after the segment writer has written them.
-        Step::Reading { ticket: self.read(self.writes.segments().last_ticket(), job), from, end }
+        Step::Reading { ticket: self.engine.read(self.engine.base.segments.last_ticket(), job), from, end }
     }
 
     /// Keeps the result of a read if a move task started it, and returns whether one did.
@@ -150,7 +150,7 @@ impl Node {
 
     /// The command that moves a page, up to the first message that cannot be moved. If that one is next, the task fails.
     fn next_command(&mut self, topic: TopicIncarnation, task: &MoveTask, page: &Page, wall: WallTime) -> Command {
-        let (state, partition) = (self.shard.state(), task.ranges[0].0);
+        let (state, partition) = (self.engine.base.state(), task.ranges[0].0);
         let (mut messages, mut end) = (Vec::new(), page.range.end);
         for seq in
             (page.range.start.get()..end.get()).map(Seq::new).filter(|seq| is_visible(state, topic, partition, *seq))
@@ -176,7 +176,7 @@ impl Node {
     /// Whether the open batch and the log can take a command with this page.
     fn has_space_for(&self, page: &Page) -> bool {
         let bytes = page.records.values().map(|record| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
-        !self.batch().is_full() && self.log_has_capacity(bytes)
+        !self.engine.writes.batch().is_full() && self.engine.writes.log_has_capacity(&self.engine.base, bytes)
     }
 
     fn movers(&mut self) -> &mut BTreeMap<TopicIncarnation, Mover> {

@@ -18,14 +18,14 @@ use mortarmq_shard::{DeadLetterCode, Outcome};
 use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::queries::{check_partition, unknown_topic};
+use crate::admin::queries::unknown_topic;
 use crate::api::config::Now;
+use crate::api::envelope::parse_dead_letter;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{back_pressure, failure, unknown};
-use crate::dead_letters::envelope::parse_dead_letter;
+use crate::api::refusal::{back_pressure, check_partition, failure, unknown};
 use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Run, SeqRange, count, refuse};
 use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::write::waiter::WaiterKind;
 
 /// The runs in progress, by query number.
 #[derive(Debug, Default)]
@@ -58,15 +58,15 @@ impl Node {
             Ok(None) => {
                 let mut view = DeadLetterCounts::default();
                 operation.sequences.iter().for_each(|_| refuse(&mut view, DeadLetterCode::Unknown));
-                self.reply(query, Ok(QueryResponse::DeadLetterCounts(view)));
+                self.engine.base.reply(query, Ok(QueryResponse::DeadLetterCounts(view)));
             }
-            Err(failure) => self.reply(query, Err(failure)),
+            Err(failure) => self.engine.base.reply(query, Err(failure)),
         }
     }
 
     /// Validates the request and plans the run; `None` if the topic has no dead letters.
     fn new_run(&self, operation: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let (topic, found) = state.topic_by_name(&operation.topic).ok_or_else(|| unknown_topic(&operation.topic))?;
         if let Some(partition) = operation.partition {
             check_partition(found, partition)?;
@@ -129,9 +129,9 @@ impl Node {
         for query in queries {
             self.read_dead_letters(query);
             let run = self.leading.as_mut().and_then(|leader| leader.redrives.runs.get_mut(&query));
-            let command = run.and_then(|run| run.next_command(self.shard.state(), now.monotonic));
+            let command = run.and_then(|run| run.next_command(self.engine.base.state(), now.monotonic));
             if let Some(command) = command {
-                self.add_command(&command, WaiterKind::Redrive { query });
+                self.engine.writes.add_command(&command, WaiterKind::Redrive { query });
             }
             self.finish_run(query);
         }
@@ -149,7 +149,7 @@ impl Node {
         let to = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
         let job = ReadJob::Records { topic, partition, from, to, max_bytes: PAGE_BYTES };
         // Dead letters are copies, so they are readable only after the segment writer has built them.
-        let ticket = self.read(self.reads.recent().needed_ticket(topic, partition), job);
+        let ticket = self.engine.read(self.engine.reads.recent().needed_ticket(topic, partition), job);
         self.redrives().reads.insert(ticket, query);
     }
 
@@ -161,7 +161,7 @@ impl Node {
         assert!(std::mem::take(&mut run.is_reading), "invariant 1: a read ended that the run did not start");
         let Some(&SeqRange { partition, from, to }) = run.ranges.front() else { return };
         let end = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let group =
             state.topics.get(&run.dead_letters).and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
         let Some(group) = group.map(|group| &group.partitions[partition.index()]) else {
@@ -218,7 +218,7 @@ impl Node {
     fn check_dry_run(&mut self, query: u64) {
         let Some(leader) = &mut self.leading else { return };
         let Some(run) = leader.redrives.runs.get_mut(&query).filter(|run| run.operation.dry_run) else { return };
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         for found in std::mem::take(&mut run.found) {
             let code = run.code_of(state, &found);
             if let Some(code) =
@@ -236,7 +236,7 @@ impl Node {
         assert!(!run.proposed.is_empty(), "invariant 1: a command was applied that the run did not propose");
         run.position = Some(position);
         match outcome {
-            Outcome::Letters(codes) => run.handle_codes(self.shard.state(), codes),
+            Outcome::Letters(codes) => run.handle_codes(self.engine.base.state(), codes),
             Outcome::Refused(refusal) => self.end_run(query, failure(&refusal)),
             other => unreachable!("a dead-letter command ends in result codes or Refused, not {other:?}"),
         }
@@ -245,7 +245,7 @@ impl Node {
     /// The progress of a topic's run.
     pub(crate) fn run_progress(&self, topic: TopicIncarnation) -> DeadLetterProgress {
         let run = self.leading.iter().flat_map(|leader| leader.redrives.runs.values()).find(|run| run.topic == topic);
-        DeadLetterProgress { running: run.map(|run| run.progress(self.shard.state())) }
+        DeadLetterProgress { running: run.map(|run| run.progress(self.engine.base.state())) }
     }
 
     /// Responds to a run that has nothing left to do.
@@ -259,20 +259,20 @@ impl Node {
         }
         let run = self.redrives().runs.remove(&query).expect("looked up above");
         let position = run.position.unwrap_or_else(|| self.position());
-        self.reply_at(query, position, Ok(QueryResponse::DeadLetterCounts(run.view)));
+        self.engine.base.reply_at(query, position, Ok(QueryResponse::DeadLetterCounts(run.view)));
     }
 
     /// Stops a run with an error.
     pub(crate) fn end_run(&mut self, query: u64, failure: Failure) {
         if let Some(run) = self.redrives().runs.remove(&query) {
-            self.reply(query, Err(run.stopped(failure)));
+            self.engine.base.reply(query, Err(run.stopped(failure)));
         }
     }
 
     /// Stops the runs of a leadership that has ended.
     pub(crate) fn end_runs(&mut self, redrives: Redrives) {
         for (query, run) in redrives.runs {
-            self.reply(
+            self.engine.base.reply(
                 query,
                 Err(run.stopped(unknown(ErrorCode::ReadOnlyDegraded, "this node is no longer the leader; retry"))),
             );

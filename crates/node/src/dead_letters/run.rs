@@ -9,7 +9,7 @@ use mortarmq_shard::{Command, DeadLetterCode, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::dead_letters::envelope::ParsedDeadLetter;
+use crate::api::envelope::ParsedDeadLetter;
 
 /// One redrive or purge.
 #[derive(Debug)]

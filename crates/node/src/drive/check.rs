@@ -26,7 +26,7 @@ use super::identity::{ForeignData, find_as_peer};
 use super::nodes_file::{NODES_FILE, read_nodes};
 use super::recover::{RecoverError, stop};
 use crate::api::config::{NodeConfig, Now};
-use crate::recovery::{NodeError, NodeRecovery};
+use crate::node::recovery::{NodeError, NodeRecovery};
 
 /// Reads every file of a data directory or a backup, and calls `on_finding` for each problem. Nothing is changed. If there is no
 /// damage, the node that owns the directory can start with it, or the backup can be restored.

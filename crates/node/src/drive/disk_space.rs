@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use mortarmq_storage::{Disk, Reserve, ReserveOptions};
 
 use super::STEP_BYTES;
-use crate::tasks::disk_space::DiskState;
+use crate::base::disk::DiskState;
 
 /// Manages the free space of one data directory. Shared between threads.
 pub struct DiskSpace {

@@ -19,7 +19,7 @@ use super::{FLUSH_BYTES, rejoin};
 use crate::api::config::{NodeConfig, Now};
 use crate::api::output::SegmentWork;
 use crate::node::Node;
-use crate::recovery::{NodeError, NodeRecovery};
+use crate::node::recovery::{NodeError, NodeRecovery};
 
 /// A node's storage options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use mortarmq_util::error_chain;
 use super::recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode};
 use super::segments::Segments;
 use crate::api::config::NodeConfig;
-use crate::recovery::{NodeError, NodeRecovery};
+use crate::node::recovery::{NodeError, NodeRecovery};
 
 /// Sets the corrupt files aside if `error` indicates corruption and the vote survives. Otherwise returns an error.
 pub(super) fn begin(

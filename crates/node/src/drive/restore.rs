@@ -27,9 +27,10 @@ use super::check::{check_log, config_of};
 use super::identity::ForeignData;
 use super::recover::{RecoverError, stop};
 use crate::api::config::{NodeConfig, Peer};
-use crate::dead_letters::envelope::key_and_size;
-use crate::recovery::{NodeError, from_journal, to_journal};
+use crate::api::envelope::key_and_size;
+use crate::node::recovery::NodeError;
 use crate::tasks::apply_version::check_supported;
+use crate::write::journal_queue::{from_journal, to_journal};
 use crate::write::open_batch::BATCH_MAX_BYTES;
 
 /// The result of a restore.

@@ -17,8 +17,8 @@ use mortarmq_storage::{
 use super::FLUSH_BYTES;
 use super::disk_space::{DiskSpace, WriteKind};
 use super::segments::{SegmentError, Segments, Stuck, UnreadableCopy};
+use crate::api::catch_up::{CatchUpDone, CatchUpWork};
 use crate::api::output::SegmentWork;
-use crate::cluster::catch_up::{CatchUpDone, CatchUpWork};
 
 /// The segment writer, with the last ticket that it has accepted but not written.
 pub struct SegmentWorkWriter {

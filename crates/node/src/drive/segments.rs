@@ -14,8 +14,8 @@ use mortarmq_storage::{
 use mortarmq_util::error_chain;
 
 use super::disk_space::{DiskSpace, WriteKind};
+use crate::api::copies::{Copied, CopyWork};
 use crate::api::output::SegmentWork;
-use crate::write::copies::{Copied, CopyWork};
 
 /// Why segment work could not be done.
 #[derive(Debug, thiserror::Error)]
@@ -379,9 +379,9 @@ fn bytes(item: &SegmentWork) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::Segments;
+    use crate::api::copies::CopyWork;
     use crate::api::output::SegmentWork;
     use crate::drive::{DiskSpace, WriteKind};
-    use crate::write::copies::CopyWork;
     use bytes::BytesMut;
     use mortarmq_delivery::Death;
     use mortarmq_shard::record::{NewRecord, write_record};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use mortarmq_types::{ConnectionId, MonotonicTime};
 
-use crate::api::config::Now;
-use crate::node::{Node, TICK_MS};
+use crate::api::config::{Now, TICK_MS};
+use crate::node::Node;
 
 /// The thresholds at which a connection counts as slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

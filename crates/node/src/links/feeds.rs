@@ -14,7 +14,8 @@ use mortarmq_types::{ClusterTime, CommitIndex, MonotonicTime, Partition, PathId,
 use crate::api::config::Now;
 use crate::node::Node;
 use crate::read::index_ranges::{PathPartitionId, READ_ENTRIES};
-use crate::write::open_batch::WaiterKind;
+use crate::write::proposer::FEED_COMMAND_BYTES;
+use crate::write::waiter::{RoundFeed, WaiterKind};
 
 /// The leader's rounds.
 #[derive(Debug, Default)]
@@ -37,14 +38,6 @@ struct Rounds {
     paused_until: MonotonicTime,
     /// The start and time of the last index read in each partition. An unreadable index is not read again at once.
     reads: BTreeMap<Partition, (Seq, MonotonicTime)>,
-}
-
-/// Identifies a command of a round.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RoundFeed {
-    link: PathId,
-    /// Whether it is the first such command of its batch.
-    is_first: bool,
 }
 
 /// The remaining capacity of the batch that is being closed.
@@ -99,21 +92,23 @@ impl Node {
     /// Whether the leader may copy messages in the background: it is ready, and its disk is neither full nor behind.
     pub(crate) fn may_copy(&self) -> bool {
         self.is_ready()
-            && self.writes.segments().unwritten_bytes() <= self.config.unwritten_bytes_max / BACKLOG_SHARE
-            && self.refusal_for_space().is_none()
+            && self.engine.base.segments.unwritten_bytes()
+                <= self.engine.base.config.unwritten_bytes_max / BACKLOG_SHARE
+            && self.engine.base.refusal_for_space().is_none()
     }
 
     /// Adds a `Feed` for every link that has messages to copy, or will have once the open batch is applied.
     pub(crate) fn add_feeds(&mut self, now: Now) {
-        let (state, backlog_max) = (self.shard.state(), self.config.unwritten_bytes_max / BACKLOG_SHARE);
+        let (state, backlog_max) =
+            (self.engine.base.state(), self.engine.base.config.unwritten_bytes_max / BACKLOG_SHARE);
         if state.links.is_empty() || !self.may_copy() {
             return;
         }
-        let (feeds, time) = (&self.leader_state().feeds, state.delay_time(self.clock.time(now.monotonic)));
+        let (feeds, time) = (&self.leader_state().feeds, state.delay_time(self.engine.base.clock.time(now.monotonic)));
         let mut lagging: Vec<PathId> = state.links.due(time).filter(|id| feeds.is_ready(*id, now.monotonic)).collect();
         lagging.sort_by_key(|id| feeds.links.get(id).map(|rounds| rounds.served));
         let is_link = |id| state.links.get(id).is_some();
-        let held_entries = if lagging.is_empty() { 0 } else { self.reads.index_entries_held(is_link) };
+        let held_entries = if lagging.is_empty() { 0 } else { self.engine.reads.index_entries_held(is_link) };
         let mut budget = Budget {
             command_bytes: FEED_COMMAND_BYTES,
             copy_bytes: BATCH_COPY_BYTES,
@@ -125,8 +120,8 @@ impl Node {
             let link = &state.links[*id];
             link.delay_ms == 0 && link.lag(&state.topics[&link.parent]) == 0
         };
-        let pending_bytes = self.leader_state().proposer.pending_bytes();
-        let parents = self.batch().published().keys().filter_map(|topic| state.topics.get(topic));
+        let pending_bytes = self.engine.writes.proposer().pending_bytes();
+        let parents = self.engine.writes.batch().published().keys().filter_map(|topic| state.topics.get(topic));
         let children = parents.filter(|topic| pending_bytes * topic.children.len() as u64 <= backlog_max);
         let current = children.flat_map(|topic| &topic.children).copied().filter(keeps_up);
         let current: Vec<PathId> = current.collect();
@@ -145,20 +140,21 @@ impl Node {
 
     /// Feeds the open batch's publishes, and in a round, this many older messages whose index entries the state caches.
     fn add_cached_feeds(&mut self, id: PathId, of_round: Option<u64>, budget: &mut Budget) {
-        let link = &self.shard.state().links[id];
-        let published = self.batch().published().get(&link.parent).copied().filter(|_| link.delay_ms == 0);
+        let link = &self.engine.base.state().links[id];
+        let published =
+            self.engine.writes.batch().published().get(&link.parent).copied().filter(|_| link.delay_ms == 0);
         let (child, messages) = (link.child, of_round.unwrap_or(0) + published.unwrap_or(0));
         for _ in 0..messages.div_ceil(u64::from(STEPS_MAX)).min(FEEDS_MAX) {
             self.add_feed(id, None, of_round.is_some(), budget);
         }
         // The child's consumers can then be served in this batch too.
-        published.into_iter().for_each(|count| self.expect_copies(child, count));
+        published.into_iter().for_each(|count| self.engine.writes.expect_copies(child, count));
     }
 
     /// Feeds the due messages whose index entries the state does not cache, and returns the number of the other due messages.
     fn start_round(&mut self, id: PathId, now: MonotonicTime, time: ClusterTime, budget: &mut Budget) -> u64 {
         self.rounds(id).has_copied = false;
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let link = &state.links[id];
         let (topic, mut cached, mut uncached) = (link.parent, 0, Vec::new());
         let parent = &state.topics[&topic];
@@ -172,10 +168,16 @@ impl Node {
         }
         for (key, due) in uncached {
             if budget.read_entries > 0
-                && let Some(from) = self.reads.next_index_read(topic, key, due.start, due.end)
+                && let Some(from) = self.engine.reads.next_index_read(topic, key, due.start, due.end)
                 && self.rounds(id).may_read(key.1, from, now)
             {
-                self.read_index(topic, key, from, due.end.above(from).min(u64::from(READ_ENTRIES)) as u32);
+                self.engine.reads.read_index(
+                    &mut self.engine.base,
+                    topic,
+                    key,
+                    from,
+                    due.end.above(from).min(u64::from(READ_ENTRIES)) as u32,
+                );
                 budget.read_entries = budget.read_entries.saturating_sub(u64::from(READ_ENTRIES));
             }
             self.add_ranged_feeds(topic, key, due, budget);
@@ -193,7 +195,7 @@ impl Node {
     ) {
         for _ in 0..FEEDS_MAX {
             let most = due.end.above(due.start).min(u64::from(STEPS_MAX)) as usize;
-            let entries = self.reads.index_entries(topic, key, due.start).take(most).take_while(|entry| {
+            let entries = self.engine.reads.index_entries(topic, key, due.start).take(most).take_while(|entry| {
                 let has_capacity = !budget.is_spent();
                 budget.copy_bytes = budget.copy_bytes.saturating_sub(u64::from(entry.size_bytes) + COPY_OVERHEAD_BYTES);
                 has_capacity
@@ -215,16 +217,16 @@ impl Node {
             self.rounds(link).in_flight += 1;
             waiter = WaiterKind::Feed(RoundFeed { link, is_first });
         }
-        let before = self.batch().len();
-        self.add_command(&Command::Feed(Feed { link, max_messages: STEPS_MAX, range }), waiter);
-        budget.command_bytes = budget.command_bytes.saturating_sub(self.batch().len() - before);
+        let before = self.engine.writes.batch().len();
+        self.engine.writes.add_command(&Command::Feed(Feed { link, max_messages: STEPS_MAX, range }), waiter);
+        budget.command_bytes = budget.command_bytes.saturating_sub(self.engine.writes.batch().len() - before);
     }
 
     /// Handles the outcome of a round's command.
     pub(crate) fn feed_applied(&mut self, now: Now, feed: RoundFeed, outcome: &Outcome, commit_index: CommitIndex) {
         let Some(leader) = &mut self.leading else { return };
         leader.feeds.end(feed);
-        let (rounds, link) = (leader.feeds.links.get_mut(&feed.link), self.shard.state().links.get(feed.link));
+        let (rounds, link) = (leader.feeds.links.get_mut(&feed.link), self.engine.base.state().links.get(feed.link));
         let Some((rounds, link)) = rounds.zip(link) else { return };
         match outcome {
             Outcome::Fed { copied: 1.., .. } => {
@@ -238,9 +240,9 @@ impl Node {
         if rounds.in_flight == 0 && rounds.paused_until > now.monotonic {
             // A blocked link must not hold the memory that other links need for their reads.
             rounds.reads.clear();
-            self.reads.forget_path(feed.link);
+            self.engine.reads.forget_path(feed.link);
         } else if rounds.in_flight == 0 {
-            self.reads.forget_index_below(feed.link, |partition| link.partitions[partition.index()].position);
+            self.engine.reads.forget_index_below(feed.link, |partition| link.partitions[partition.index()].position);
         }
     }
 
@@ -249,9 +251,6 @@ impl Node {
     }
 }
 
-/// How far feeds can grow a batch, apart from the last command. They are added even to a full batch, or links would never be fed
-/// under full load.
-pub(crate) const FEED_COMMAND_BYTES: usize = 256 << 10;
 /// The most commands in one batch for a link's cached messages, and for each of its lagging partitions.
 const FEEDS_MAX: u64 = 8;
 /// Links wait once the segment writer's backlog exceeds this fraction of its limit.

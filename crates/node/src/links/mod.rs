@@ -1,4 +1,3 @@
 //! Links: the leader proposes the `Feed` commands, and every node copies the records from its own data.
 
 pub(crate) mod feeds;
-pub(crate) mod records;

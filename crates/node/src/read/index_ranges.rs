@@ -1,14 +1,15 @@
 //! Read-ahead of segment index entries for backlogs. When a path lags beyond the index entries that the state keeps,
 //! its `Deliver` commands carry the entries that they need, and so do the `Feed` commands of a link.
 
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
 use mortarmq_delivery::{MessageMeta, PathPartition, PathRules};
 use mortarmq_shard::IndexRange;
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_types::{ClusterTime, Mutant, Partition, PathId, Seq, TopicIncarnation};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::api::output::ReadJob;
-use crate::node::Node;
+use crate::base::Base;
 use crate::read::Reads;
 use crate::read::scan::{FULL_STEP, Scan};
 
@@ -35,6 +36,19 @@ pub(crate) struct IndexRanges {
 struct PendingRead {
     key: PathPartitionId,
     from: Seq,
+}
+
+/// The index ranges that a path needs for one receiver.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RangeRequest<'a> {
+    pub(crate) path: PathId,
+    /// Rotates the partitions.
+    pub(crate) turn: u64,
+    /// The ranges cover only a little more than this many leasable messages, because all entries are written, synced and reread.
+    pub(crate) messages: usize,
+    /// Each range needs a command.
+    pub(crate) ranges_max: usize,
+    pub(crate) lagging: &'a [Partition],
 }
 
 /// The consequence of a failed read for its path.
@@ -264,31 +278,21 @@ impl Reads {
         let read = ahead.map(|ahead| ahead.entries.iter().copied().skip(first.above(ahead.first) as usize));
         recent.into_iter().flatten().chain(read.into_iter().flatten())
     }
-}
 
-impl Node {
-    /// Returns index ranges for these partitions, in which the path lags beyond the state's entries, and starts reads where
-    /// the cache runs low. They cover only a little more than `most` leasable messages, if available, because a command's entries are
-    /// written, synced and reread even if they are not leased. At most `ranges_max` are returned, as each needs a command.
-    pub(crate) fn ranges_among(
-        &mut self,
-        id: PathId,
-        turn: u64,
-        mut most: usize,
-        ranges_max: usize,
-        lagging: &[Partition],
-    ) -> Vec<IndexRange> {
-        let path = &self.shard.state().paths[&id];
-        let (topic, now) = (path.topic, self.shard.state().time);
+    /// Returns index ranges for a path that lags beyond the state's entries, and starts reads where the cache runs low.
+    pub(crate) fn ranges_among(&mut self, base: &mut Base, request: RangeRequest<'_>) -> Vec<IndexRange> {
+        let RangeRequest { path: id, turn, messages: mut most, ranges_max, lagging } = request;
+        let path = &base.state().paths[&id];
+        let (topic, now) = (path.topic, base.state().time);
         let rules = path.settings.rules();
-        let stored = &self.shard.state().topics[&topic].partitions;
+        let stored = &base.state().topics[&topic].partitions;
         let describe = |partition: &Partition| {
             let own = &path.partitions[partition.index()];
             (*partition, own.position(), stored[partition.index()].facts.base(), is_blocked(own, &rules))
         };
 
         let mut lagging: Vec<_> = lagging.iter().map(describe).collect();
-        let has_priorities = self.shard.state().topics[&topic].has_priorities();
+        let has_priorities = base.state().topics[&topic].has_priorities();
         if has_priorities {
             lagging.reverse();
         } else if !lagging.is_empty() {
@@ -300,26 +304,26 @@ impl Node {
         lagging.sort_by_key(|(.., is_blocked)| *is_blocked);
 
         let mut ranges = Vec::new();
-        for (partition, position, base, is_blocked) in lagging {
+        for (partition, position, end, is_blocked) in lagging {
             if ranges.len() >= ranges_max || (has_priorities && most == 0 && !ranges.is_empty()) {
                 break;
             }
             let key = (id, partition);
-            let scan = self.reads.ranges.scans.entry(key).or_insert_with(|| Scan::new(position));
+            let scan = self.ranges.scans.entry(key).or_insert_with(|| Scan::new(position));
             let stride = if is_blocked { 1 } else { scan.start_range(position, turn) };
             let entries_max = most.max(1).saturating_mul(stride).clamp(RANGE_MIN, FULL_STEP);
 
             // Records in memory need no read, and may not be written yet.
-            if let Some(entries) = self.reads.recent.index_entries(topic, partition, position) {
+            if let Some(entries) = self.recent.index_entries(topic, partition, position) {
                 let entries = take_leasable(entries, entries_max, now);
                 most = most.saturating_sub(entries.len() / stride);
                 ranges.push(IndexRange { partition, first: position, facts: entries });
                 continue;
             }
-            if let Some(from) = self.reads.ranges.next_read(key, position, base) {
-                self.read_index(topic, key, from, READ_ENTRIES);
+            if let Some(from) = self.ranges.next_read(key, position, end) {
+                self.read_index(base, topic, key, from, READ_ENTRIES);
             }
-            if let Some(range) = self.reads.ranges.range(key, position, entries_max, now) {
+            if let Some(range) = self.ranges.range(key, position, entries_max, now) {
                 most = most.saturating_sub(range.facts.len() / stride);
                 ranges.push(range);
             } else if has_priorities {
@@ -331,16 +335,23 @@ impl Node {
     }
 
     /// Starts reading index entries for a path or link.
-    pub(crate) fn read_index(&mut self, topic: TopicIncarnation, key: PathPartitionId, from: Seq, max: u32) {
+    pub(crate) fn read_index(
+        &mut self,
+        base: &mut Base,
+        topic: TopicIncarnation,
+        key: PathPartitionId,
+        from: Seq,
+        max: u32,
+    ) {
         let partition = key.1;
         // Entries that the state has evicted may not be written yet, and reading too early would repeatedly
         // find nothing. A record that is not in memory is either written or a copy in flight, so wait only for
         // copies: written records stay readable while the segment writer waits for disk space.
-        let is_written = self.reads.recent.first(topic, partition).is_none_or(|first| from < first);
-        let copied = self.reads.recent.needed_ticket(topic, partition);
-        let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
-        let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max });
-        self.reads.ranges.reading(ticket, key, from);
+        let is_written = self.recent.first(topic, partition).is_none_or(|first| from < first);
+        let copied = self.recent.needed_ticket(topic, partition);
+        let needed = if is_written { copied } else { base.segments.last_ticket() };
+        let ticket = self.start(base, needed, ReadJob::Index { topic, partition, from, max });
+        self.ranges.reading(ticket, key, from);
     }
 }
 

@@ -2,19 +2,21 @@
 
 pub(crate) mod index_ranges;
 pub(crate) mod read_ahead;
+pub(crate) mod read_index;
 pub(crate) mod recent;
 mod scan;
 pub(crate) mod unreadable;
 
 use std::collections::VecDeque;
 
-use mortarmq_types::{MonotonicTime, PathId, Seq, TopicIncarnation};
+use mortarmq_storage::DamagedRange;
+use mortarmq_types::{MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
 
-use crate::api::config::Now;
 use crate::api::output::{Output, ReadJob, ReadResult};
-use crate::node::Node;
-use crate::read::index_ranges::{FailedRead, IndexRanges, PathPartitionId};
+use crate::base::Base;
+use crate::read::index_ranges::{IndexRanges, PathPartitionId};
 use crate::read::read_ahead::{AHEAD_RECORDS, ReadAhead};
+use crate::read::read_index::ReadIndexQueue;
 use crate::read::recent::{Recent, Stored};
 use crate::read::unreadable::index_of;
 
@@ -24,6 +26,7 @@ pub(crate) struct Reads {
     recent: Recent,
     ranges: IndexRanges,
     ahead: ReadAhead,
+    queries: ReadIndexQueue,
     last_ticket: u64,
     /// Reads that cannot start yet: the segment ticket that each needs, its own ticket, and the job.
     deferred: VecDeque<(u64, u64, ReadJob)>,
@@ -31,10 +34,23 @@ pub(crate) struct Reads {
     unreadable: u64,
 }
 
+/// The consequence of a finished read for the layers above.
+pub(crate) enum ReadEffect {
+    /// A path that waited for index entries can continue.
+    Wake(PathId),
+    /// A range is corrupt.
+    Repair(DamagedRange),
+    /// Another subsystem started the read.
+    Unclaimed(ReadResult),
+}
+
+/// A message that is held because its record is unreadable.
+pub(crate) type Held = (PathId, Partition, Seq);
+
 impl Reads {
     pub(crate) fn new(recent_bytes: u64) -> Self {
-        let (ranges, ahead, deferred) = Default::default();
-        Self { recent: Recent::new(recent_bytes), ranges, ahead, last_ticket: 0, deferred, unreadable: 0 }
+        let (ranges, ahead, queries, deferred) = Default::default();
+        Self { recent: Recent::new(recent_bytes), ranges, ahead, queries, last_ticket: 0, deferred, unreadable: 0 }
     }
 
     /// The newest records.
@@ -100,68 +116,50 @@ impl Reads {
     pub(crate) const fn unreadable(&self) -> u64 {
         self.unreadable
     }
-}
 
-impl Node {
-    /// Takes the result of a read, and passes it to the subsystem that started it.
-    pub fn handle_read(&mut self, now: Now, ticket: u64, result: ReadResult) {
-        self.turn(now);
-        let Some(result) = self.served(ticket, result) else { return };
-        let Some(result) = self.range_read(ticket, result) else { return };
-        let Some(result) = self.backup_read(ticket, result) else { return };
-        let Some(result) = self.reads.ahead.refilled(ticket, result) else { return };
-        match result {
-            ReadResult::Index(entries) => {
-                if let Some((path, _)) = self.reads.ranges.read_done(ticket, &entries) {
-                    self.wake_path(path);
-                }
-            }
-            ReadResult::Records(records) if self.reads.ranges.is_record_read(ticket) => {
-                if let Some((path, _)) = self.reads.ranges.read_done(ticket, &index_of(&records)) {
-                    self.wake_path(path);
-                }
-            }
-            ReadResult::Failed(reason) => match self.reads.ranges.read_failed(ticket) {
-                Some(FailedRead::Index(key)) => self.read_index_from_records(key),
-                // Neither the index nor the record gives the message's key, so no later message may overtake it (P8, P11).
-                Some(FailedRead::Records(key, from)) => {
-                    self.reads.unreadable += 1;
-                    self.request_message_repair(key, from);
-                }
-                Some(FailedRead::Moved(path)) => {
-                    self.wake_path(path);
-                }
-                None => self.handle_read_records(now, ticket, ReadResult::Failed(reason)),
-            },
-            other => self.handle_read_records(now, ticket, other),
-        }
+    pub(crate) const fn note_unreadable(&mut self, count: u64) {
+        self.unreadable += count;
     }
 
     /// Starts a read once the segment work `needed_ticket` is written. Returns the ticket of the read.
-    pub(crate) fn read(&mut self, needed_ticket: u64, job: ReadJob) -> u64 {
-        self.reads.last_ticket += 1;
-        let ticket = self.reads.last_ticket;
-        if needed_ticket <= self.writes.segments().written_ticket() {
-            self.outputs.push_back(Output::Read { ticket, job });
+    pub(crate) fn start(&mut self, base: &mut Base, needed_ticket: u64, job: ReadJob) -> u64 {
+        self.last_ticket += 1;
+        let ticket = self.last_ticket;
+        if needed_ticket <= base.segments.written_ticket() {
+            base.outputs.push(Output::Read { ticket, job });
         } else {
-            self.reads.deferred.push_back((needed_ticket, ticket, job));
+            self.deferred.push_back((needed_ticket, ticket, job));
         }
         ticket
     }
 
-    /// Segment work is written up to a ticket: starts the reads that waited for it, and trims the cache.
-    pub(crate) fn resume_reads(&mut self, written_ticket: u64) {
-        self.reads.recent.trim(written_ticket);
-        while let Some((_, ticket, job)) = self.reads.deferred.pop_front_if(|(needed, ..)| *needed <= written_ticket) {
-            self.outputs.push_back(Output::Read { ticket, job });
+    /// More segment work is written: starts the reads that waited for it, and trims the cache.
+    pub(crate) fn resume_reads(&mut self, base: &mut Base) {
+        let written_ticket = base.segments.written_ticket();
+        self.recent.trim(written_ticket);
+        while let Some((_, ticket, job)) = self.deferred.pop_front_if(|(needed, ..)| *needed <= written_ticket) {
+            base.outputs.push(Output::Read { ticket, job });
         }
     }
 
     /// Starts the next read-ahead of a path if its records run low.
-    pub(crate) fn refill_read_ahead(&mut self, topic: TopicIncarnation, key: PathPartitionId) {
-        let Some(from) = self.reads.ahead.take_refill(key) else { return };
-        let (partition, to, max_bytes) = (key.1, from.plus(AHEAD_RECORDS), self.config.read_ahead_bytes);
-        let ticket = self.read(0, ReadJob::Records { topic, partition, from, to, max_bytes });
-        self.reads.ahead.refilling(ticket, key);
+    pub(crate) fn refill_read_ahead(&mut self, base: &mut Base, topic: TopicIncarnation, key: PathPartitionId) {
+        let Some(from) = self.ahead.take_refill(key) else { return };
+        let (partition, to, max_bytes) = (key.1, from.plus(AHEAD_RECORDS), base.config.read_ahead_bytes);
+        let ticket = self.start(base, 0, ReadJob::Records { topic, partition, from, to, max_bytes });
+        self.ahead.refilling(ticket, key);
+    }
+
+    /// Takes the result of a read, and caches it if it is a read-ahead.
+    pub(crate) fn finish(&mut self, base: &mut Base, ticket: u64, result: ReadResult) -> Option<ReadEffect> {
+        let entries = match self.ahead.refilled(ticket, result)? {
+            ReadResult::Index(entries) => entries,
+            ReadResult::Records(records) if self.ranges.is_record_read(ticket) => index_of(&records),
+            ReadResult::Failed(_) if let Some(failed) = self.ranges.read_failed(ticket) => {
+                return self.handle_failed(base, failed);
+            }
+            other => return Some(ReadEffect::Unclaimed(other)),
+        };
+        self.ranges.read_done(ticket, &entries).map(|(path, _)| ReadEffect::Wake(path))
     }
 }

@@ -12,8 +12,8 @@ use mortarmq_types::{TopicIncarnation, WallTime};
 
 use super::publisher::obstacle;
 use super::{calendar, message};
-use crate::admin::changes::Change;
 use crate::api::refusal::{failure, unknown};
+use crate::write::waiter::Change;
 use crate::{ErrorCode, Node};
 
 impl Node {
@@ -23,7 +23,7 @@ impl Node {
         name: String,
         change: ScheduleChange,
     ) -> Result<(Command, Change), Failure> {
-        let found = self.shard.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+        let found = self.engine.base.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
         let (action, change) = match change {
             ScheduleChange::Set { editor, definition, schema_version } => {
                 let first_at = self.first_occurrence(found, &name, &definition)?;
@@ -39,7 +39,7 @@ impl Node {
 
     /// Checks that a definition can be published, and returns when it first will be.
     fn first_occurrence(&self, topic: &Topic, name: &str, definition: &Arc<Definition>) -> Result<WallTime, Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
         definition.check_target(topic).map_err(|refusal| failure(&refusal))?;
 
@@ -54,7 +54,7 @@ impl Node {
 
         // The last message may come from a leader whose clock was ahead.
         let last = state.recurring.get(&topic.name, name).and_then(|stored| stored.last);
-        let start = last.map(|last| last.at).unwrap_or_default().max(self.tasks.wall());
+        let start = last.map(|last| last.at).unwrap_or_default().max(self.engine.base.wall);
         let first_ms = calendar(&definition.timing).and_then(|calendar| calendar.first_after(start.get()));
         first_ms.map(WallTime::new).map_err(|error| invalid(error.to_string()))
     }
@@ -63,14 +63,14 @@ impl Node {
     pub(crate) fn schedule_set(&self, topic: &str, name: &str, outcome: &Outcome) -> Result<QueryResponse, Failure> {
         let gone =
             || unknown(ErrorCode::UnknownSchedule, "the schedule was set, and another request deleted it at once");
-        let stored = self.shard.state().recurring.get(topic, name).ok_or_else(gone)?;
+        let stored = self.engine.base.state().recurring.get(topic, name).ok_or_else(gone)?;
 
         let existed = matches!(outcome, Outcome::RecurringSet { existed: true });
         Ok(QueryResponse::ScheduleSet { status: self.schedule_status(stored), existed })
     }
 
     pub(crate) fn list_schedules(&self, selection: &ScheduleSelection) -> ScheduleList {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let start = selection.start.clone().max((selection.topic.clone().unwrap_or_default(), String::new()));
 
         let mut list = ScheduleList::default();
@@ -103,7 +103,7 @@ impl Node {
             missed: stored.missed,
             blocked: self.blocked_reason(stored),
         };
-        self.shard.state().recurring.of_topic(topic).map(row).collect()
+        self.engine.base.state().recurring.of_topic(topic).map(row).collect()
     }
 
     fn schedule_status(&self, stored: &Arc<Recurring>) -> ScheduleStatus {
@@ -112,7 +112,7 @@ impl Node {
 
     fn blocked_reason(&self, stored: &Recurring) -> Option<String> {
         let reached = stored.last.map_or(stored.updated_at, |last| last.at.max(stored.updated_at));
-        let behind_s = reached.get().saturating_sub(self.tasks.wall().get()) / 1000;
+        let behind_s = reached.get().saturating_sub(self.engine.base.wall.get()) / 1000;
         if behind_s > CLOCK_SKEW_S {
             return Some(format!(
                 "the leader's clock is {behind_s} s behind this schedule's last message or change; correct the clock, \
@@ -120,8 +120,8 @@ impl Node {
             ));
         }
 
-        obstacle(self.shard.state(), stored)
-            .or_else(|| self.refusal_for_space().map(|failure| failure.message))
+        obstacle(self.engine.base.state(), stored)
+            .or_else(|| self.engine.base.refusal_for_space().map(|failure| failure.message))
             .or_else(|| self.leading.as_ref()?.schedules.error(stored.turn))
     }
 }

@@ -12,7 +12,8 @@ use mortarmq_shard::{Command, State};
 use mortarmq_types::{MonotonicTime, WallTime};
 
 use super::{calendar, message};
-use crate::write::open_batch::{BATCH_MAX_BYTES, WaiterKind};
+use crate::write::open_batch::BATCH_MAX_BYTES;
+use crate::write::waiter::WaiterKind;
 use crate::{Node, Now, TICK_MS};
 
 /// The leader's progress with the schedules that are due.
@@ -109,20 +110,20 @@ impl Attempt {
 impl Node {
     /// Adds the messages of due schedules. They may join a full batch, so that busy producers cannot starve them.
     pub(crate) fn add_scheduled_messages(&mut self, now: Now) {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         if state.recurring.is_empty()
             || !self.is_ready()
             || now.monotonic < self.leader_state().schedules.next_scan_at
-            || self.refusal_for_space().is_some()
-            || self.batch().len() > 2 * BATCH_MAX_BYTES
-            || !self.log_has_capacity(2 * SCAN_BYTES)
+            || self.engine.base.refusal_for_space().is_some()
+            || self.engine.writes.batch().len() > 2 * BATCH_MAX_BYTES
+            || !self.engine.writes.log_has_capacity(&self.engine.base, 2 * SCAN_BYTES)
         {
             return;
         }
 
         let Some(leader) = &mut self.leading else { return };
         for command in leader.schedules.scan(state, now) {
-            self.add_command(&command, WaiterKind::Nobody);
+            self.engine.writes.add_command(&command, WaiterKind::Nobody);
         }
     }
 }

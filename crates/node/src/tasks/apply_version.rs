@@ -17,9 +17,9 @@ use mortarmq_types::{MonotonicTime, NodeId};
 
 use crate::api::config::{NodeConfig, Now, node_of};
 use crate::node::Node;
-use crate::recovery::NodeError;
+use crate::node::recovery::NodeError;
 use crate::tasks::Tasks;
-use crate::write::open_batch::WaiterKind;
+use crate::write::waiter::WaiterKind;
 
 /// The apply versions that other nodes have reported.
 #[derive(Debug, Default)]
@@ -48,12 +48,14 @@ impl Tasks {
 impl Node {
     /// On a follower, reports the highest supported version to the leader if it exceeds the one in effect.
     pub(super) fn report_apply_version(&mut self, now: Now) {
-        if let Some(leader) = self.replica.leader().filter(|_| !self.is_leader() && self.wants_later_version(now)) {
+        if let Some(leader) =
+            self.engine.base.replica.leader().filter(|_| !self.is_leader() && self.wants_later_version(now))
+        {
             self.tasks.apply_versions.not_before = now.monotonic.after_ms(RETRY_MS);
             self.send_catch_up(
                 leader,
                 Snapshot::default(),
-                CatchUpBody::Supports { apply_version: self.config.apply_version_max },
+                CatchUpBody::Supports { apply_version: self.engine.base.config.apply_version_max },
             );
         }
     }
@@ -63,25 +65,26 @@ impl Node {
         if !self.wants_later_version(now) {
             return;
         }
-        let others = || self.replica.members().ids().filter(|member| *member != self.replica.id());
-        let of_all = others().try_fold(self.config.apply_version_max, |least, member| {
+        let others =
+            || self.engine.base.replica.members().ids().filter(|member| *member != self.engine.base.replica.id());
+        let of_all = others().try_fold(self.engine.base.config.apply_version_max, |least, member| {
             Some(least.min(self.tasks.apply_versions.supported_by(now, member)?))
         });
-        if let Some(version) = of_all.filter(|version| *version > active_version(&self.shard)) {
+        if let Some(version) = of_all.filter(|version| *version > active_version(&self.engine.base.shard)) {
             self.tasks.apply_versions.not_before = now.monotonic.after_ms(RETRY_MS);
-            self.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
+            self.engine.writes.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
             // In the same batch, so that every receipt of this version is salted.
-            if let Some(command) = self.config.cluster_id.map(Command::SetClusterId)
+            if let Some(command) = self.engine.base.config.cluster_id.map(Command::SetClusterId)
                 && command.apply_version() <= version
             {
-                self.add_command(&command, WaiterKind::Nobody);
+                self.engine.writes.add_command(&command, WaiterKind::Nobody);
             }
             self.pin_initial_defaults(version);
         }
     }
 
     fn wants_later_version(&self, now: Now) -> bool {
-        self.config.apply_version_max > active_version(&self.shard)
+        self.engine.base.config.apply_version_max > active_version(&self.engine.base.shard)
             && now.monotonic >= self.tasks.apply_versions.not_before
     }
 }

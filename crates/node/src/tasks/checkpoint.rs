@@ -85,7 +85,9 @@ impl Node {
     pub(crate) fn count_applied(&mut self, log_index: u64, term: u64, bytes: u64) {
         self.tasks.checkpoints.note_applied(log_index, term, bytes);
         let Checkpoints { journal_bytes, copied_bytes, .. } = self.tasks.checkpoints;
-        if journal_bytes >= self.checkpoint_after_bytes() || copied_bytes >= self.config.checkpoint_after_bytes {
+        if journal_bytes >= self.checkpoint_after_bytes()
+            || copied_bytes >= self.engine.base.config.checkpoint_after_bytes
+        {
             self.take_checkpoint();
         }
     }
@@ -119,7 +121,8 @@ impl Node {
     /// which the replica never outputs, and no further entry may be able to commit until a follower has this checkpoint.
     pub(crate) fn take_checkpoint_to_offer(&mut self) {
         if !Mutant::CheckpointShortOfLog.is_on() {
-            self.tasks.checkpoints.applied = (self.replica.applied_log_index(), self.replica.applied_epoch().get());
+            self.tasks.checkpoints.applied =
+                (self.engine.base.replica.applied_log_index(), self.engine.base.replica.applied_epoch().get());
         }
         self.take_checkpoint();
     }
@@ -135,21 +138,21 @@ impl Node {
             return;
         }
         let log_index = if Mutant::CheckpointIndexApart.is_on() { log_index - 1 } else { log_index };
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let meta = CheckpointMeta {
-            shard: self.config.shard,
+            shard: self.engine.base.config.shard,
             log_index,
             term,
             commit_index: state.commit_index,
-            membership: self.replica.members().encode(),
+            membership: self.engine.base.replica.members().encode(),
             last_stamp_ms: state.time.get(),
         };
-        let snapshot = Box::new(self.shard.snapshot());
+        let snapshot = Box::new(self.engine.base.shard.snapshot());
         (self.tasks.checkpoints.journal_bytes, self.tasks.checkpoints.copied_bytes) = (0, 0);
         self.tasks.checkpoints.writing = Some(log_index);
         (self.tasks.checkpoints.terms.0, self.tasks.checkpoints.commits.0) = (term, state.commit_index);
         let holds = self.pinned_checkpoint().into_iter().chain(self.backup_checkpoints()).collect();
-        self.outputs.push_back(Output::Checkpoint { meta, snapshot, holds });
+        self.engine.base.outputs.push(Output::Checkpoint { meta, snapshot, holds });
     }
 
     /// A follower could not use a checkpoint. If it is the durable one, it is written again even if nothing was applied since.

@@ -4,12 +4,14 @@ use mortarmq_shard::defaults::PIN;
 use mortarmq_shard::{Command, DefaultKey, DefaultsPatch, Setting};
 
 use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::write::waiter::WaiterKind;
 
 impl Node {
     pub(super) fn add_defaults(&mut self) {
-        if self.leader_state().proposer.is_forced() && self.shard.state().defaults.is_none() {
-            self.add_command(&Command::SetDefaults(self.config.initial.clone()), WaiterKind::Nobody);
+        if self.engine.writes.proposer().is_forced() && self.engine.base.state().defaults.is_none() {
+            self.engine
+                .writes
+                .add_command(&Command::SetDefaults(self.engine.base.config.initial.clone()), WaiterKind::Nobody);
         }
     }
 
@@ -19,15 +21,17 @@ impl Node {
         let mut values = Vec::new();
         for &setting in Setting::ALL {
             let key = DefaultKey::Setting(setting);
-            if self.config.initial_set.contains(&key) && self.config.initial.get(key) == setting.default_value() {
+            if self.engine.base.config.initial_set.contains(&key)
+                && self.engine.base.config.initial.get(key) == setting.default_value()
+            {
                 values.push((key, PIN));
-            } else if self.config.initial_set.contains(&key) && setting.is_of_version_3() {
-                values.push((key, self.config.initial.get(key)));
+            } else if self.engine.base.config.initial_set.contains(&key) && setting.is_of_version_3() {
+                values.push((key, self.engine.base.config.initial.get(key)));
             }
         }
 
-        if version >= 3 && !self.shard.state().defaults().has_presets() && !values.is_empty() {
-            self.add_command(&Command::ChangeDefaults(DefaultsPatch { values }), WaiterKind::Nobody);
+        if version >= 3 && !self.engine.base.state().defaults().has_presets() && !values.is_empty() {
+            self.engine.writes.add_command(&Command::ChangeDefaults(DefaultsPatch { values }), WaiterKind::Nobody);
         }
     }
 }

@@ -3,37 +3,12 @@
 //!
 //! The driver measures free space; this module holds the policy.
 
-use mortarmq_calls::Failure;
 use mortarmq_types::MonotonicTime;
-use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::cluster::peers::NO_MAJORITY_TICKS;
+use crate::base::disk::DiskState;
 use crate::node::Node;
-
-/// The driver's measurement of free disk space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskState {
-    /// Whether space is low. It has hysteresis: the driver sets it at a threshold, and clears it only well above that.
-    pub is_low: bool,
-    /// Free space, excluding the reserve.
-    ///
-    /// # Units
-    /// Bytes.
-    pub free_bytes: u64,
-    /// While space is low, the bytes that must be freed to end that.
-    pub missing_bytes: u64,
-}
-
-impl DiskState {
-    /// What an operator can do about low space.
-    #[must_use]
-    pub fn remedy(&self) -> String {
-        let missing_mib = self.missing_bytes.div_ceil(1 << 20);
-        format!("free {missing_mib} MiB on the data directory's disk, delete topics, or lower disk_reserve_bytes")
-    }
-}
 
 impl Node {
     /// Reports a change in free disk space.
@@ -42,8 +17,8 @@ impl Node {
     /// that is normally retained. It also trims settled messages immediately in topics that allow it.
     pub fn handle_disk(&mut self, now: Now, disk: DiskState) {
         self.turn(now);
-        let was_low = std::mem::replace(&mut self.tasks.disk, disk).is_low;
-        self.replica.handle_room(disk.is_low);
+        let was_low = std::mem::replace(&mut self.engine.base.disk, disk).is_low;
+        self.engine.base.replica.handle_room(disk.is_low);
         if disk.is_low && !was_low {
             if self.tasks.checkpoints.durable > 0 {
                 self.release_journal();
@@ -78,16 +53,17 @@ impl Node {
 
     /// The next checkpoint removes a deleted topic's files. If space is low, requests that checkpoint immediately.
     pub(crate) fn note_topic_deleted(&mut self) {
-        if self.tasks.disk.is_low {
+        if self.engine.base.disk.is_low {
             self.request_checkpoint(MonotonicTime::ZERO);
         }
     }
 
     /// Releases the journal that the last durable checkpoint covers.
     pub(crate) fn release_journal(&mut self) {
-        let (log_index, frees_spares) = (self.tasks.checkpoints.durable, self.tasks.disk.is_low);
-        let keep_bytes = if self.tasks.disk.is_low { 0 } else { self.config.kept_journal_bytes(self.has_peers()) };
-        self.outputs.push_back(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
+        let (log_index, frees_spares) = (self.tasks.checkpoints.durable, self.engine.base.disk.is_low);
+        let keep_bytes =
+            if self.engine.base.disk.is_low { 0 } else { self.engine.base.config.kept_journal_bytes(self.has_peers()) };
+        self.engine.base.outputs.push(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
     }
 
     /// The journal bytes after which the next checkpoint is taken. The journal is the space that the node can free by itself.
@@ -95,30 +71,12 @@ impl Node {
     /// Small checkpoints are taken early, so that few journal files are ever zero-filled, they are recycled soon, and a
     /// restart has little to replay.
     pub(super) fn checkpoint_after_bytes(&self) -> u64 {
-        let most = self.config.checkpoint_after_bytes;
-        if self.tasks.disk.is_low {
+        let most = self.engine.base.config.checkpoint_after_bytes;
+        if self.engine.base.disk.is_low {
             return most / LOW_CHECKPOINT_SHARE;
         }
         let last = &self.tasks.checkpoints;
         early_checkpoint(last.last_bytes + last.last_synced * SYNC_BYTES).min(most)
-    }
-
-    /// The error for a publish while disk space is low; nothing of the publish is stored.
-    pub(crate) fn refusal_for_space(&self) -> Option<Failure> {
-        let text = if self.tasks.disk.is_low {
-            let (free_mib, remedy) = (self.tasks.disk.free_bytes >> 20, self.tasks.disk.remedy());
-            format!(
-                "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: {remedy}; acks \
-                 and deliveries continue"
-            )
-        } else if self.is_leader() && self.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS) {
-            "too few nodes have free disk space to form a majority; nothing was stored: free space on the full \
-             nodes, or delete topics; acks and deliveries continue"
-                .to_owned()
-        } else {
-            return None;
-        };
-        Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::StorageHighWatermark, text) })
     }
 }
 
@@ -128,8 +86,6 @@ const fn early_checkpoint(last_bytes: u64) -> u64 {
     if amortised > EARLY_CHECKPOINT_BYTES { amortised } else { EARLY_CHECKPOINT_BYTES }
 }
 
-/// The driver checks free space once a second.
-const RETRY_AFTER_MS: u32 = 1000;
 /// Journal bytes written between checkpoints, as a multiple of the last one's size: checkpoints add at most 25% to the writes.
 const CHECKPOINT_SHARE: u64 = 4;
 /// Syncing a partition file costs at least one page, however little was appended.

@@ -14,7 +14,7 @@ use mortarmq_types::{MonotonicTime, Partition, TopicIncarnation};
 use crate::api::config::Now;
 use crate::node::Node;
 use crate::tasks::Tasks;
-use crate::write::open_batch::WaiterKind;
+use crate::write::waiter::WaiterKind;
 
 type TopicPartition = (TopicIncarnation, Partition);
 
@@ -81,20 +81,20 @@ impl Node {
         }
         let mut partitions = std::mem::take(&mut self.tasks.retention.unfinished);
         if partitions.is_empty() {
-            partitions = self.tasks.retention.next_partitions(now, self.shard.state());
+            partitions = self.tasks.retention.next_partitions(now, self.engine.base.state());
         }
         if partitions.is_empty() {
             return;
         }
         // Use the clock, not the last command's timestamp, which can be old on an idle shard.
-        let time = self.clock.time(now.monotonic);
-        let pace = if self.refusal_for_space().is_some() { TrimPace::Urgent } else { TrimPace::Normal };
+        let time = self.engine.base.clock.time(now.monotonic);
+        let pace = if self.engine.base.refusal_for_space().is_some() { TrimPace::Urgent } else { TrimPace::Normal };
         let mut left = TRIMS_MAX;
         for (topic, partition) in partitions {
-            let Some(below) = self.shard.state().trimmable(topic, partition, time, pace) else { continue };
-            if left > 0 && !self.batch().is_full() {
+            let Some(below) = self.engine.base.state().trimmable(topic, partition, time, pace) else { continue };
+            if left > 0 && !self.engine.writes.batch().is_full() {
                 left -= 1;
-                self.add_command(&Command::Trim(Trim { topic, partition, below }), WaiterKind::Nobody);
+                self.engine.writes.add_command(&Command::Trim(Trim { topic, partition, below }), WaiterKind::Nobody);
             }
             self.tasks.retention.unfinished.push((topic, partition));
         }
@@ -103,7 +103,7 @@ impl Node {
     /// Schedules a checkpoint to remove the files that trims have freed: immediately if space is low, otherwise after a delay.
     pub(super) fn schedule_file_removal(&mut self, now: Now) {
         if std::mem::take(&mut self.tasks.retention.has_freed) {
-            let wait_ms = if self.tasks.disk.is_low { 0 } else { FILE_REMOVAL_DELAY_MS };
+            let wait_ms = if self.engine.base.disk.is_low { 0 } else { FILE_REMOVAL_DELAY_MS };
             self.request_checkpoint(now.monotonic.after_ms(wait_ms));
         }
     }

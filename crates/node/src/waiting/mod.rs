@@ -36,14 +36,14 @@ impl<'a> Diagnosis<'a> {
     /// Examines a node. A search for the message to name gives up after `scan_limit` messages of a partition.
     #[must_use]
     pub fn new(node: &'a Node, scan_limit: usize) -> Self {
-        let outage = if node.refusal_to_serve().is_some() {
+        let outage = if node.engine.refusal_to_serve().is_some() {
             Some(WaitReason::Unavailable)
         } else {
-            node.is_segment_writer_behind().then_some(WaitReason::Disk)
+            node.engine.base.is_segment_writer_behind().then_some(WaitReason::Disk)
         };
 
-        let pulls = node.parked_pulls().collect();
-        let receives = node.waiting_receives().collect();
+        let pulls = node.consumers.parked_pulls().collect();
+        let receives = node.consumers.waiting_receives().collect();
         Self { node, scan_limit, outage, pulls, receives }
     }
 
@@ -58,7 +58,7 @@ impl<'a> Diagnosis<'a> {
     /// If the group does not exist.
     #[must_use]
     pub fn waits(&self, id: PathId) -> Vec<Wait> {
-        let state = self.node.shard.state();
+        let state = self.node.engine.base.state();
         let path = &state.paths[&id];
 
         let mut demand = None;

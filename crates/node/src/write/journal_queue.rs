@@ -7,14 +7,14 @@
 
 use std::collections::VecDeque;
 
-use mortarmq_replica::{Entry, HardState};
-use mortarmq_storage::{Clock, JournalBatch};
+use mortarmq_replica::{Entry, EntryKind, HardState};
+use mortarmq_storage::{Clock, JournalBatch, JournalEntry};
 use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::node::Node;
-use crate::recovery::to_journal;
+use crate::base::Base;
+use crate::write::Writes;
 use crate::write::open_batch::BATCH_MAX_BYTES;
 
 /// Appends that are not written yet.
@@ -102,46 +102,72 @@ impl JournalQueue {
     }
 }
 
-impl Node {
-    /// The journal has written and synced everything up to an append number.
-    pub fn handle_journal_written(&mut self, now: Now, ready_number: u64) {
-        self.turn(now);
-        let since = self.writes.journal.writing_since.take().expect("invariant 3: a write was in flight");
-        if !self.has_peers() {
+impl Writes {
+    /// The write in flight has ended, and completes the appends up to this number.
+    pub(crate) fn journal_written(&mut self, base: &mut Base, now: Now, ready_number: u64) {
+        let since = self.journal.writing_since.take().expect("invariant 3: a write was in flight");
+        if !base.has_peers() {
             // Nothing was committed meanwhile, so no consumer could settle.
-            self.clock.note_journal_latency(now.monotonic.since_ms(since));
+            base.clock.note_journal_latency(now.monotonic.since_ms(since));
         }
-        self.replica.handle_persisted(ready_number);
-        self.end_install();
-        self.write_journal(now);
+        base.replica.handle_persisted(ready_number);
     }
 
     /// Queues an append of the replica, and starts writing if the journal is idle.
-    pub(crate) fn append_to_journal(&mut self, now: Now, number: u64, hard_state: HardState, entries: Vec<Entry>) {
-        self.writes.journal.push(number, hard_state, entries);
-        self.write_journal(now);
+    pub(crate) fn append_to_journal(
+        &mut self,
+        base: &mut Base,
+        now: Now,
+        number: u64,
+        hard_state: HardState,
+        entries: Vec<Entry>,
+    ) {
+        self.journal.push(number, hard_state, entries);
+        self.write_journal(base, now);
     }
 
     /// Whether no journal write is queued or in flight.
     pub(crate) fn is_journal_idle(&self) -> bool {
-        !self.writes.journal.is_writing() && self.writes.journal.waiting.is_empty()
+        !self.journal.is_writing() && self.journal.waiting.is_empty()
     }
 
     /// Starts the next journal write, unless one is in flight.
-    fn write_journal(&mut self, now: Now) {
-        if self.writes.journal.is_writing() {
+    pub(crate) fn write_journal(&mut self, base: &mut Base, now: Now) {
+        if self.journal.is_writing() {
             return;
         }
-        let Some(Piece { number, hard_state, entries }) = self.writes.journal.pop() else { return };
+        let Some(Piece { number, hard_state, entries }) = self.journal.pop() else { return };
         let vote = if Mutant::VoteNotPersisted.is_on() { 0 } else { hard_state.vote };
         let hard_state = mortarmq_storage::HardState { term: hard_state.term, vote, commit: hard_state.commit };
-        let clock = Clock { boot_id: self.config.boot_id, boot_ms: now.monotonic.get() };
+        let clock = Clock { boot_id: base.config.boot_id, boot_ms: now.monotonic.get() };
         let entries = entries.into_iter().map(to_journal).collect();
-        self.writes.journal.writing_since = Some(now.monotonic);
+        self.journal.writing_since = Some(now.monotonic);
         let batch = JournalBatch { number: 0, hard_state, clock, entries };
-        self.outputs.push_back(Output::Journal { ready_number: number, batch });
+        base.outputs.push(Output::Journal { ready_number: number, batch });
     }
 }
+
+pub(crate) fn from_journal(entry: JournalEntry) -> Entry {
+    let kind = match entry.kind {
+        KIND_NORMAL => EntryKind::Normal,
+        KIND_SNAPSHOT => EntryKind::Snapshot,
+        _ => EntryKind::ConfChange,
+    };
+    Entry { log_index: entry.index, term: entry.term, kind, data: entry.data }
+}
+
+pub(crate) fn to_journal(entry: Entry) -> JournalEntry {
+    let kind = match entry.kind {
+        EntryKind::Normal => KIND_NORMAL,
+        EntryKind::Snapshot => KIND_SNAPSHOT,
+        EntryKind::ConfChange => KIND_CONF_CHANGE,
+    };
+    JournalEntry { index: entry.log_index, term: entry.term, kind, data: entry.data }
+}
+
+const KIND_NORMAL: u8 = 0;
+const KIND_CONF_CHANGE: u8 = 1;
+const KIND_SNAPSHOT: u8 = 2;
 
 #[cfg(test)]
 mod tests {

@@ -3,14 +3,13 @@
 //! # Invariants
 //! 1. Every command of the batch has exactly one waiter, which may be [`WaiterKind::Nobody`].
 
+use std::collections::BTreeMap;
+
 use mortarmq_shard::command::Settle;
 use mortarmq_shard::{BatchBuilder, Command, PublishRun, SettleItem, SettleKind};
-use mortarmq_types::{ConnectionId, DeliveryId, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use mortarmq_types::{MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
 
-use crate::admin::changes::Change;
-use crate::links::feeds::RoundFeed;
+use crate::write::waiter::{Waiter, WaiterKind};
 
 /// A batch is full at this size; further requests wait for the next one.
 ///
@@ -20,53 +19,6 @@ pub(crate) const BATCH_MAX_BYTES: usize = 4 << 20;
 
 /// A batch keeps its runs until it has this many publishes. Under a higher load, the next batch follows at once anyway.
 const KEPT_PUBLISHES_MAX: u64 = 64;
-
-/// The recipient of the outcomes of one or more consecutive commands.
-#[derive(Clone, Debug)]
-pub(crate) struct Waiter {
-    /// The number of commands.
-    pub(crate) commands: u32,
-    /// How to handle their outcomes.
-    pub(crate) kind: WaiterKind,
-}
-
-/// How to handle the outcome of a command.
-#[derive(Clone, Debug)]
-pub(crate) enum WaiterKind {
-    /// No response: the leader proposed the command itself, or its waiter has timed out.
-    Nobody,
-    /// Respond to a connection, in consecutive slots starting at `slot`.
-    Connection { connection: ConnectionId, slot: u64 },
-    /// Respond to a connection, and open a session for the member that joined or resumed.
-    Join { connection: ConnectionId, slot: u64, session: NewSession },
-    /// An automatic resume.
-    Resume { connection: ConnectionId, slot: u64, resume: Box<mortarmq_calls::Resume> },
-    /// Respond to an admin operation once all of its commands are applied.
-    Admin { query: u64 },
-    /// Continue a redrive or purge of dead letters.
-    Redrive { query: u64 },
-    /// Respond to an admin request with the result of its change.
-    Change { query: u64, change: Box<Change> },
-    /// Update a parked pull with the result of its `Deliver`.
-    Pull { pull_id: u64 },
-    /// Update a waiting receive with the result of its command.
-    Take { slot: u64 },
-    /// Update the round of a link with the result of its `Feed`.
-    Feed(RoundFeed),
-}
-
-/// Session parameters that are not part of the join's outcome.
-#[derive(Clone, Debug)]
-pub(crate) struct NewSession {
-    pub(crate) subscription: u16,
-    pub(crate) secret: u64,
-    pub(crate) credit_messages: u16,
-    pub(crate) credit_bytes: u32,
-    /// For a resume: the deliveries that the client already has. The member's other leases are sent again.
-    pub(crate) resumed: Option<Arc<BTreeSet<DeliveryId>>>,
-    /// For a request that does not join: the settings that the group must have.
-    pub(crate) declared: Option<Box<mortarmq_shard::SettingsPatch>>,
-}
 
 /// The deliveries of one path that a batch ends.
 #[derive(Debug, Default)]
@@ -125,13 +77,13 @@ impl OpenBatch {
     }
 
     /// Adds publishes.
-    pub(super) fn add_run(&mut self, run: &PublishRun, kind: WaiterKind) {
+    pub(crate) fn add_run(&mut self, run: &PublishRun, kind: WaiterKind) {
         self.builder.add_run(run);
         self.count_publishes(run, kind);
     }
 
     /// Adds a transaction.
-    pub(super) fn add_transaction(&mut self, acks: &Settle, run: &PublishRun, kind: WaiterKind) {
+    pub(crate) fn add_transaction(&mut self, acks: &Settle, run: &PublishRun, kind: WaiterKind) {
         self.builder.add_transaction(acks, run);
         self.count_settles(acks);
         self.count_publishes(run, kind);
@@ -226,7 +178,7 @@ impl OpenBatch {
     }
 
     /// Drops the batch because it can no longer be proposed, and returns its waiters.
-    pub(super) fn abandon(&mut self) -> Vec<Waiter> {
+    pub(crate) fn abandon(&mut self) -> Vec<Waiter> {
         self.close(mortarmq_shard::BatchTime::default()).1
     }
 

@@ -2,14 +2,13 @@
 //! write the same files.
 
 use bytes::Bytes;
-use mortarmq_shard::{AppendEffect, Effect, State};
+use mortarmq_shard::{AppendEffect, Effect, FeedEffect, MessageLocation, PlacedCopy, State};
 use mortarmq_storage::{LedgerRecord, SegmentRecord};
 use mortarmq_types::{Epoch, Partition, Seq, TopicIncarnation, WallTime};
 
+use crate::api::copies::CopyWork;
 use crate::api::output::SegmentWork;
-use crate::links::records;
 use crate::read::recent::Recent;
-use crate::write::copies::CopyWork;
 
 /// The segment work of one batch.
 pub(crate) struct BatchWork {
@@ -58,7 +57,7 @@ impl BatchWork {
             }
             Effect::Feed(feed) => {
                 self.enter(feed.child, state);
-                let copied = records::add_work(&feed, self.timestamp, (recent, self.ticket), &mut self.items);
+                let copied = self.add_feed(&feed, recent);
                 self.bytes += copied;
                 self.copied_bytes += copied;
             }
@@ -91,6 +90,41 @@ impl BatchWork {
     pub(crate) fn finish(mut self) -> Vec<SegmentWork> {
         self.set_limit(None);
         self.items
+    }
+
+    /// Adds the copies of a link, and returns their approximate size. The log holds only references, so each node takes the bytes
+    /// from memory if it can, and otherwise has its segment writer read them from the parent.
+    fn add_feed(&mut self, feed: &FeedEffect, recent: &mut Recent) -> u64 {
+        let (epoch, wall) = self.timestamp;
+        let run_end = feed.from.seq.plus(feed.copies.len() as u64);
+
+        let mut bytes = 0;
+        for (offset, &PlacedCopy { partition, seq, fact: entry }) in (0..).zip(&feed.copies) {
+            let from = MessageLocation { seq: feed.from.seq.plus(offset), ..feed.from };
+            let cached = recent.get(from.topic, from.partition, from.seq).map(|stored| stored.record.clone());
+            let is_cached = cached.is_some();
+            let append = AppendEffect {
+                topic: feed.child,
+                partition,
+                seq,
+                commit_index: feed.commit_index,
+                key_hash: entry.key_hash,
+                payload_bytes: entry.size_bytes,
+                expires_at_ms: entry.expires_at_ms,
+                record: cached.unwrap_or_default(),
+            };
+            let record = segment_record(&append, epoch, wall);
+            if is_cached {
+                bytes += append.record.len() as u64;
+                self.items.push(SegmentWork::Append(record));
+                recent.cache(append, epoch, wall, self.ticket);
+            } else {
+                bytes += u64::from(entry.size_bytes) + size_of::<CopyWork>() as u64;
+                self.items.push(SegmentWork::Copy(Box::new(CopyWork::unchanged(from, run_end, record))));
+                recent.note_copy(feed.child, partition, self.ticket);
+            }
+        }
+        bytes
     }
 
     fn add_event(
@@ -135,7 +169,7 @@ fn has_version_2(state: &State) -> bool {
 }
 
 /// The segment record of an appended message.
-pub(crate) fn segment_record(append: &AppendEffect, epoch: Epoch, published_at: WallTime) -> SegmentRecord {
+fn segment_record(append: &AppendEffect, epoch: Epoch, published_at: WallTime) -> SegmentRecord {
     SegmentRecord {
         topic: append.topic,
         partition: append.partition,

@@ -5,28 +5,30 @@
 
 use bytes::Bytes;
 use mortarmq_shard::{BatchBuilder, BatchTime, Outcome, PublishRun};
-use mortarmq_types::ConnectionId;
 
 use crate::api::reply::Response;
-use crate::node::Node;
+use crate::base::Base;
+use crate::write::proposer::Proposer;
 
-impl Node {
+impl Proposer {
     /// Applies a proposed batch to the staged state, before it commits.
-    pub(crate) fn stage(&mut self, data: &Bytes) {
-        let mut staged = self.proposer_mut().staged.take().unwrap_or_else(|| Box::new(self.shard.clone()));
+    pub(crate) fn stage(&mut self, base: &Base, data: &Bytes) {
+        let staged = self.staged.get_or_insert_with(|| Box::new(base.shard.clone()));
         // A decoding error is reported when the batch commits.
-        let _ = staged.apply(data.clone(), self.replica.epoch());
-        self.proposer_mut().staged = Some(staged);
+        let _ = staged.apply(data.clone(), base.replica.epoch());
     }
 
-    /// Responds to a run of publishes if all are duplicates in the staged state. Returns whether they were.
-    pub(crate) fn respond_from_staged(&mut self, connection: ConnectionId, slot: u64, run: &PublishRun) -> bool {
-        let proposer = &self.leader_state().proposer;
-        let Some(staged) = proposer.staged.as_ref().filter(|_| proposer.has_proposed()) else { return false };
-        let (mut trial, mut builder) = (staged.clone(), BatchBuilder::default());
+    /// The responses to a run of publishes, if all are duplicates in the staged state.
+    pub(crate) fn staged_duplicates(&self, base: &Base, run: &PublishRun) -> Option<Vec<Response>> {
+        if !self.has_proposed() {
+            return None;
+        }
+
+        let mut trial = self.staged.clone()?;
+        let mut builder = BatchBuilder::default();
         builder.add_run(run);
         let timestamp = BatchTime { time: trial.state().time, ..BatchTime::default() };
-        let Ok(applied) = trial.apply(builder.close(timestamp), self.replica.epoch()) else { return false };
+        let applied = trial.apply(builder.close(timestamp), base.replica.epoch()).ok()?;
         let mut responses = Vec::with_capacity(applied.outcomes.len());
         for outcome in applied.outcomes {
             match outcome {
@@ -36,12 +38,9 @@ impl Node {
                 Outcome::PublishedBatch(all) if all.iter().all(|published| published.deduplicated) => {
                     responses.push(Response::PublishedBatch(all));
                 }
-                _ => return false,
+                _ => return None,
             }
         }
-        for (reply_slot, response) in (slot..).zip(responses) {
-            self.respond(connection, reply_slot, Ok(response));
-        }
-        true
+        Some(responses)
     }
 }

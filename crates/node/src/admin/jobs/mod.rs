@@ -12,37 +12,19 @@ use mortarmq_calls::{
 use mortarmq_delivery::{DropReason, JobState, JobStatus};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, SettleKind, State};
-use mortarmq_types::{ClusterTime, KeyHash, Partition, PathId, Position, Seq, TopicIncarnation};
+use mortarmq_types::{ClusterTime, KeyHash, PathId, Position, Seq};
 use mortarmq_wire::ErrorCode;
 
-pub(crate) use self::view::due_at_ms;
-use crate::admin::changes::Change;
 use crate::admin::operations::unknown_group;
-use crate::admin::queries::{Freshness, PEEK_MAX, check_message, unknown_topic};
+use crate::admin::queries::{PEEK_MAX, check_message, unknown_topic};
+use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::failure;
-use crate::dead_letters::envelope::key_and_size;
+use crate::base::Freshness;
 use crate::node::Node;
+use crate::write::waiter::{Change, Job, ProposedChange};
 
-/// A [`JobAddress`] whose topic and group are resolved.
-#[derive(Clone, Debug)]
-pub(crate) struct Job {
-    topic: TopicIncarnation,
-    topic_name: String,
-    group: String,
-    is_group_named: bool,
-    partition: Partition,
-    seq: Seq,
-}
-
-/// A change that waits to be applied.
-#[derive(Clone, Debug)]
-pub(crate) struct ProposedChange {
-    job: Job,
-    action: JobAction,
-    /// The job's attempts when the change was proposed. The state forgets them with a cancel.
-    attempts: u32,
-}
+pub(crate) use self::view::due_at_ms;
 
 /// A response that may lack the job's history.
 #[derive(Debug)]
@@ -134,9 +116,9 @@ impl Node {
         address: &JobAddress,
         freshness: Freshness,
     ) -> Result<(), Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let job = Job::resolve(state, address)?;
-        let status = job.status(state, self.time())?;
+        let status = job.status(state, self.engine.base.time())?;
 
         let mut response = view::describe(self, &job, status);
         response.warnings.extend(view::group_warning(state, &job));
@@ -148,13 +130,16 @@ impl Node {
 
     /// The states of up to `count` consecutive jobs.
     pub(super) fn job_summaries(&self, first: &JobAddress, count: u32) -> Result<QueryResponse, Failure> {
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let job = Job::resolve(state, first)?;
 
-        let summary = |seq| match state.job(job.topic, &job.group, job.partition, Seq::new(seq), self.time()) {
-            Ok(status) => JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, status) },
-            Err(_) => JobSummary { state: "not_owed".into(), due_at_ms: None },
-        };
+        let summary =
+            |seq| match state.job(job.topic, &job.group, job.partition, Seq::new(seq), self.engine.base.time()) {
+                Ok(status) => {
+                    JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, status) }
+                }
+                Err(_) => JobSummary { state: "not_owed".into(), due_at_ms: None },
+            };
         let end = job.seq.get().saturating_add(count.min(PEEK_MAX).into());
         Ok(QueryResponse::Jobs((job.seq.get()..end).map(summary).collect()))
     }
@@ -162,10 +147,10 @@ impl Node {
     /// Builds the command of a change.
     pub(super) fn job_change(&self, change: &JobChange) -> Result<(Command, Change), Failure> {
         let JobChange { action, request_id, .. } = *change;
-        let state = self.shard.state();
+        let state = self.engine.base.state();
         let job = Job::resolve(state, &change.job)?;
-        let status = job.status(state, self.time())?;
-        job.check_implied_group(state, self.time())?;
+        let status = job.status(state, self.engine.base.time())?;
+        job.check_implied_group(state, self.engine.base.time())?;
 
         let Job { topic, partition, seq, .. } = job;
         let command = ChangeJob { topic, group: job.group.clone(), partition, seq, action, request_id };
@@ -181,7 +166,7 @@ impl Node {
 
         let mut response = view::describe(self, &job, status);
         response.is_conflict = code == JobCode::Conflict;
-        response.warnings.extend(view::scope_warning(self.shard.state(), &job, &response.view));
+        response.warnings.extend(view::scope_warning(self.engine.base.state(), &job, &response.view));
 
         let mut needs_read = has_history(status);
         if code == JobCode::Done && action == JobAction::Cancel {
@@ -194,25 +179,26 @@ impl Node {
     fn finish_job(&mut self, pending: PendingJob, needs_read: bool) {
         if needs_read {
             let Job { topic, partition, seq, .. } = pending.job;
-            let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Trace { topic, partition, seq });
+            let ticket =
+                self.engine.read(self.engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
             self.admin.jobs.insert(ticket, pending);
         } else {
             let response = QueryResponse::Job(Box::new(pending.response));
-            self.reply_with(pending.query_id, pending.position, pending.freshness, Ok(response));
+            self.engine.base.reply_with(pending.query_id, pending.position, pending.freshness, Ok(response));
         }
     }
 
     /// Completes a response with the job's history. A failed read is only a warning, because a change has been applied by now.
     pub(super) fn handle_job_read(&mut self, mut pending: PendingJob, result: ReadResult) {
         let PendingJob { job, response, position, .. } = &mut pending;
-        let state = self.shard.state();
+        let state = self.engine.base.state();
 
         let mut is_complete = false;
         if let ReadResult::Trace { record, ledger } = result {
             is_complete = history::add(&mut response.view, ledger, job.path(state), position.commit_index).is_ok();
 
             let stored = record.ok().flatten().and_then(|stored| key_and_size(&stored.record));
-            if let Ok(status) = job.status(state, self.time()) {
+            if let Ok(status) = job.status(state, self.engine.base.time()) {
                 view::explain(self, job, status, stored.map_or(KeyHash::NONE, |(key, _)| key), &mut response.view);
             }
         }

@@ -6,15 +6,15 @@ use mortarmq_delivery::{JobState, JobStatus, MessageIndex as _, Order};
 use mortarmq_shard::State;
 use mortarmq_types::KeyHash;
 
-use super::Job;
 use crate::api::views::trace;
 use crate::node::Node;
 use crate::waiting::{Diagnosis, WaitReason};
+use crate::write::waiter::Job;
 
 /// Everything about a job that needs no disk read. Its topic or group may have been deleted since `status` was taken.
 pub(super) fn describe(node: &Node, job: &Job, status: JobStatus) -> JobResponse {
-    let state = node.shard.state();
-    let now = node.time();
+    let state = node.engine.base.state();
+    let now = node.engine.base.time();
 
     let mut view = JobView {
         topic: job.topic_name.clone(),
@@ -47,7 +47,7 @@ pub(super) fn explain(node: &Node, job: &Job, current: JobStatus, key: KeyHash, 
         return;
     }
 
-    let state = node.shard.state();
+    let state = node.engine.base.state();
     view.waiting = match job.path(state) {
         Some(id) => Diagnosis::for_topic(node, &state.topics[&job.topic]).message_view(id, job.partition, job.seq, key),
         None => Some(wait_without_group(view)),
@@ -112,7 +112,8 @@ fn cached_key(state: &State, job: &Job) -> Option<KeyHash> {
 fn others(node: &Node, job: &Job) -> Vec<TraceStanding> {
     let own = format!("{}/{}", job.topic_name, job.group);
 
-    let mut rows = trace::statuses(node.shard.state(), (job.topic, job.partition, job.seq), node.time());
+    let mut rows =
+        trace::statuses(node.engine.base.state(), (job.topic, job.partition, job.seq), node.engine.base.time());
     rows.retain(|row| row.path != own && !matches!(row.standing.as_str(), "acked" | "not_owed"));
     rows.truncate(LISTED_MAX);
     rows

@@ -15,13 +15,13 @@ pub(crate) fn view(node: &Node, topic: &Topic, ages: &Ages, diagnosis: &Diagnosi
 }
 
 pub(crate) fn group(node: &Node, id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
-    let state = node.shard.state();
+    let state = node.engine.base.state();
     let path = &state.paths[&id];
     let waiting = diagnosis.group_view(id);
 
     let mut stats = group_stats(state, path);
     stats.waiting_by = waiting.iter().map(|wait| (wait.reason.clone(), wait.partitions)).collect();
-    node.fill_consumers(id, &mut stats);
+    node.consumers.fill_consumers(&node.engine.base, id, &mut stats);
     ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let settings = Setting::ALL
         .iter()
@@ -43,7 +43,7 @@ pub(crate) fn group(node: &Node, id: PathId, ages: &Ages, diagnosis: &Diagnosis<
         settings,
         sources,
         members,
-        workers: node.worker_views(id),
+        workers: node.consumers.worker_views(&node.engine.base, id),
         assignment: assignment(state, path),
         waiting,
     }

@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::waiting::{Diagnosis, WaitReason};
 
 pub(crate) fn view(node: &Node, selection: &TopicSelection) -> SummaryView {
-    let state = node.shard.state();
+    let state = node.engine.base.state();
     let diagnosis = Diagnosis::new(node, lease_scan_limit(state.topics.values().map(|topic| &**topic)));
     let search = selection.search.to_ascii_lowercase();
     let dead_letter_topics: BTreeMap<&str, _> =
@@ -38,7 +38,7 @@ pub(crate) fn view(node: &Node, selection: &TopicSelection) -> SummaryView {
             totals.dead_letters =
                 dead.paths.get(DEAD_LETTER_GROUP).map_or(0, |id| state.counters(&state.paths[id]).depth);
         }
-        if let Some(link) = super::links::balance(state, *id, topic, node.time()) {
+        if let Some(link) = super::links::balance(state, *id, topic, node.engine.base.time()) {
             (totals.links, totals.link_due) = (u64::from(link.attached), link.due);
             summary.unbalanced.extend((link.difference() != 0).then(|| link.name()));
         }

@@ -12,10 +12,10 @@ use mortarmq_shard::Shard;
 use mortarmq_storage::{CheckpointMeta, StagingStep};
 use mortarmq_types::{MonotonicTime, Mutant};
 
-use super::{CatchUpDone, CatchUpWork};
-use crate::api::config::Now;
+use crate::api::catch_up::{CatchUpDone, CatchUpWork};
+use crate::api::config::{Now, TICK_MS};
 use crate::api::output::Output;
-use crate::node::{Node, TICK_MS};
+use crate::node::Node;
 use crate::tasks::apply_version::assert_supported;
 
 /// A follower's progress in fetching a snapshot.
@@ -114,24 +114,24 @@ impl Node {
     pub(crate) fn report_if_stuck(&mut self) {
         let is_stuck =
             self.cluster.repairs.is_blocked_on_lost_copy() && !self.is_leader() && !Mutant::StuckUntold.is_on();
-        if let Some(leader) = self.replica.leader().filter(|_| is_stuck) {
+        if let Some(leader) = self.engine.base.replica.leader().filter(|_| is_stuck) {
             self.send_catch_up(
                 leader,
                 Snapshot::default(),
-                CatchUpBody::Stuck { log_index: self.replica.last_log_index() },
+                CatchUpBody::Stuck { log_index: self.engine.base.replica.last_log_index() },
             );
         }
     }
 
     /// Handles the leader's offer of a snapshot.
     pub(super) fn handle_offer(&mut self, now: Now, snapshot: Snapshot) {
-        if let Some(conflict) = self.replica.conflict_at(snapshot.log_index, snapshot.term) {
+        if let Some(conflict) = self.engine.base.replica.conflict_at(snapshot.log_index, snapshot.term) {
             return self.handle_conflict(conflict);
         }
-        if !self.replica.lacks(snapshot.log_index, snapshot.term) {
+        if !self.engine.base.replica.lacks(snapshot.log_index, snapshot.term) {
             // The leader does not know that this node has it, e.g. from an install before a crash. This acknowledges it.
-            let membership = self.replica.members().clone();
-            self.replica.install(snapshot.log_index, snapshot.term, &membership);
+            let membership = self.engine.base.replica.members().clone();
+            self.engine.base.replica.install(snapshot.log_index, snapshot.term, &membership);
             return self.abandon_snapshot();
         }
         let fetching = &mut self.cluster.catch_up.fetching;
@@ -225,7 +225,9 @@ impl Node {
                 // Tell the leader, or it would forever resend bytes that are corrupt there and that no other node has.
                 let target = fetching.target;
                 fetching.end();
-                if let (Some(target), Some(leader)) = (target, self.replica.leader().filter(|_| !self.is_leader())) {
+                if let (Some(target), Some(leader)) =
+                    (target, self.engine.base.replica.leader().filter(|_| !self.is_leader()))
+                {
                     self.send_catch_up(leader, target, CatchUpBody::Gone);
                 }
             }
@@ -237,11 +239,13 @@ impl Node {
         let fetching = &mut self.cluster.catch_up.fetching;
         fetching.forget_pieces();
         let target = fetching.target.unwrap_or_default();
-        let membership = Membership::decode(&meta.membership).filter(|_| meta.shard == self.config.shard);
+        let membership = Membership::decode(&meta.membership).filter(|_| meta.shard == self.engine.base.config.shard);
         let is_it = (meta.log_index, meta.term) == (target.log_index, target.term);
         match (Shard::from_snapshot(snapshot), membership) {
-            (Ok(shard), Some(membership)) if is_it && self.config.is_listed_in(&membership, &shard.state().nodes) => {
-                assert_supported(&self.config, &shard);
+            (Ok(shard), Some(membership))
+                if is_it && self.engine.base.config.is_listed_in(&membership, &shard.state().nodes) =>
+            {
+                assert_supported(&self.engine.base.config, &shard);
                 fetching.complete = Some(Box::new(CompleteSnapshot { meta, membership, shard }));
             }
             _ => fetching.end(),
@@ -258,10 +262,11 @@ impl Node {
         {
             self.submit_to_writer(CatchUpWork::Write { offset: from, data });
         }
-        let Some(leader) = self.replica.leader() else { return };
+        let Some(leader) = self.engine.base.replica.leader() else { return };
         // A voter is not limited, because the quorum may be waiting for it.
-        let is_learner = self.replica.members().role(self.replica.id()) == Some(NodeRole::Learner);
-        let bytes_per_s = if is_learner { self.config.catch_up_bytes_per_s } else { 0 };
+        let is_learner =
+            self.engine.base.replica.members().role(self.engine.base.replica.id()) == Some(NodeRole::Learner);
+        let bytes_per_s = if is_learner { self.engine.base.config.catch_up_bytes_per_s } else { 0 };
         let fetching = &mut self.cluster.catch_up.fetching;
         let end = to.min(from.saturating_add(WINDOW_BYTES));
         let mut wanted = Vec::new();
@@ -295,13 +300,14 @@ impl Node {
 
     /// Requests again the pieces that did not arrive in time.
     pub(crate) fn retry_fetch(&mut self, now: Now) {
-        let applied = self.replica.applied_log_index();
+        let applied = self.engine.base.replica.applied_log_index();
         let fetching = &mut self.cluster.catch_up.fetching;
         if fetching.target.is_none() && !fetching.is_busy && fetching.staged.is_some_and(|staged| staged <= applied) {
             // This node has caught up from the log after all.
             return self.submit_to_writer(CatchUpWork::Abandon);
         }
-        let (Some(target), Some(wanted), Some(leader)) = (fetching.target, &fetching.wanted, self.replica.leader())
+        let (Some(target), Some(wanted), Some(leader)) =
+            (fetching.target, &fetching.wanted, self.engine.base.replica.leader())
         else {
             return;
         };
@@ -326,7 +332,7 @@ impl Node {
     pub(super) fn submit_to_writer(&mut self, work: CatchUpWork) {
         let is_busy = std::mem::replace(&mut self.cluster.catch_up.fetching.is_busy, true);
         assert!(!is_busy, "invariant 1: the segment writer already has a snapshot job");
-        self.outputs.push_back(Output::CatchUp { work });
+        self.engine.base.outputs.push(Output::CatchUp { work });
     }
 }
 

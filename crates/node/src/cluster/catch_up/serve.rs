@@ -12,7 +12,7 @@ use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::cluster::peers::NO_MAJORITY_TICKS;
+use crate::base::NO_MAJORITY_TICKS;
 use crate::node::Node;
 
 /// The leader's state for serving snapshots.
@@ -52,9 +52,9 @@ impl Node {
     /// Offers a snapshot to the followers that need one, and unpins it when none does.
     pub(crate) fn offer_snapshots(&mut self, now: Now) {
         let leads = self.is_leader();
-        let mut heard = self.replica.followers();
+        let mut heard = self.engine.base.replica.followers();
         heard.retain(|follower| follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS));
-        let (serving, applied) = (&mut self.cluster.catch_up.serving, self.replica.applied_log_index());
+        let (serving, applied) = (&mut self.cluster.catch_up.serving, self.engine.base.replica.applied_log_index());
         // A follower can install only a snapshot ahead of its log. One that is removed too early sends `Stuck` again.
         serving.stuck.retain(|id, last| {
             *last < applied && heard.iter().any(|follower| follower.id == *id && follower.acknowledged <= *last)
@@ -63,14 +63,14 @@ impl Node {
             heard.iter().filter(|follower| follower.lag_bytes.is_none() || serving.stuck.contains_key(&follower.id));
         let mut behind: Vec<u64> = behind.map(|follower| follower.id).collect();
 
-        let is_member = |id: u64| self.replica.members().role(id).is_some();
+        let is_member = |id: u64| self.engine.base.replica.members().role(id).is_some();
         serving.lost.retain(|id, (_, heard)| leads && is_member(*id) && now.monotonic.since_ms(*heard) < LOST_MS);
         behind.extend(serving.lost.keys());
         serving.sent.retain(|id, _| behind.contains(id));
         if !behind.is_empty() {
             serving.used = now.monotonic;
         }
-        let is_over = !leads || now.monotonic.since_ms(serving.used) > PIN_MS || self.tasks.is_disk_low();
+        let is_over = !leads || now.monotonic.since_ms(serving.used) > PIN_MS || self.engine.base.disk.is_low;
         if is_over && serving.offered.is_some() {
             self.unpin_snapshot();
         }
@@ -87,12 +87,12 @@ impl Node {
     /// Returns a snapshot from which the in-memory log continues. If there is none, starts a checkpoint.
     fn snapshot_to_offer(&mut self) -> Option<Snapshot> {
         // A rebuilding node waits for uncommitted entries. Other followers must not: their acks may be needed to commit them.
-        let applied = self.replica.applied_log_index();
+        let applied = self.engine.base.replica.applied_log_index();
         let reaches = self.cluster.catch_up.serving.lost.values().map(|(reach, _)| *reach);
         let reaches = reaches.chain(self.cluster.catch_up.serving.stuck.values().map(|last| last + 1));
         let reach = reaches.filter(|reach| *reach <= applied).max().unwrap_or(0);
         // With a snapshot from before the last membership change, the follower would not recognize the node that it added.
-        let base = self.replica.base_log_index().max(reach).max(self.replica.changed_at());
+        let base = self.engine.base.replica.base_log_index().max(reach).max(self.engine.base.replica.changed_at());
         if let Some(offered) = self.cluster.catch_up.serving.offered.filter(|offered| offered.log_index >= base) {
             return Some(offered);
         }
@@ -100,13 +100,13 @@ impl Node {
             self.take_checkpoint_to_offer();
             // Pin the log, so that it still reaches back to the checkpoint once that is durable.
             if let Some(writing) = self.tasks.checkpoints().writing() {
-                self.replica.hold_log_from(Some(writing));
+                self.engine.base.replica.hold_log_from(Some(writing));
             }
             return None;
         };
         assert!(snapshot.log_index <= applied, "invariant 1: checkpoint {} is ahead of the log", snapshot.log_index);
         self.cluster.catch_up.serving.offered = Some(snapshot);
-        self.replica.hold_log_from(Some(snapshot.log_index));
+        self.engine.base.replica.hold_log_from(Some(snapshot.log_index));
         Some(snapshot)
     }
 
@@ -120,15 +120,15 @@ impl Node {
 
     fn unpin_snapshot(&mut self) {
         self.cluster.catch_up.serving.offered = None;
-        self.replica.hold_log_from(None);
+        self.engine.base.replica.hold_log_from(None);
     }
 
     /// Handles `Lost`: replies with the last log index, and later offers a checkpoint that covers it.
     pub(super) fn handle_lost(&mut self, now: Now, from: u64) {
-        if !self.is_leader() || self.replica.members().role(from).is_none() {
+        if !self.is_leader() || self.engine.base.replica.members().role(from).is_none() {
             return;
         }
-        let reached = (self.replica.last_log_index(), now.monotonic);
+        let reached = (self.engine.base.replica.last_log_index(), now.monotonic);
         let known = self.cluster.catch_up.serving.lost.entry(from).or_insert(reached);
         known.1 = now.monotonic;
         let log_index = known.0;
@@ -150,7 +150,7 @@ impl Node {
         }
         self.cluster.catch_up.serving.used = now.monotonic;
         if self.cluster.catch_up.serving.reads.len() < READS_MAX {
-            let ticket = self.read(0, ReadJob::File { file: file.clone(), offset, bytes });
+            let ticket = self.engine.read(0, ReadJob::File { file: file.clone(), offset, bytes });
             self.cluster.catch_up.serving.reads.insert(ticket, PieceRequest { to, snapshot, file, offset });
             assert!(
                 self.cluster.catch_up.serving.reads.len() <= READS_MAX,

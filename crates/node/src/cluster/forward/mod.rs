@@ -9,8 +9,10 @@ pub(crate) mod message;
 pub(crate) mod requests;
 pub(crate) mod streams;
 
-use mortarmq_types::{ConnectionId, Position};
+use mortarmq_types::Position;
+use mortarmq_wire::ErrorCode;
 
+use crate::api::address::{Address, ReplySlot, StreamOutput};
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::{back_pressure, unknown};
@@ -19,14 +21,16 @@ use crate::api::request::Request;
 use crate::cluster::forward::message::{ForwardBody, ForwardMessage, StreamId, forwardable};
 use crate::cluster::forward::requests::Resolution;
 use crate::node::Node;
-use mortarmq_wire::ErrorCode;
 
 impl Node {
     /// Handles a forwarding message from a peer. Drops it if it is for another node or epoch.
     pub fn handle_forward(&mut self, now: Now, message: ForwardMessage) {
         self.turn(now);
-        let is_known = self.replica.members().may_speak(message.from);
-        if message.to != self.config.raft_id() || !is_known || message.stream.epoch != self.cluster.leadership.epoch {
+        let is_known = self.engine.base.replica.members().may_speak(message.from);
+        if message.to != self.engine.base.config.raft_id()
+            || !is_known
+            || message.stream.epoch != self.engine.base.leadership.epoch
+        {
             return;
         }
         match message.body {
@@ -34,12 +38,14 @@ impl Node {
                 let key = (message.from, message.stream.incarnation);
                 let Some(taken) = self.leader_state_mut().streams.take(key, first, answered, requests) else { return };
                 if taken.is_new {
-                    self.connections.open_relay(taken.connection);
+                    self.engine.connections.open(taken.connection);
                 }
                 // Admit the requests like any client's. The connection id routes the responses back to the stream.
                 taken.requests.into_iter().for_each(|request| self.admit(now, taken.connection, request));
             }
-            ForwardBody::Answers { taken, answers } if message.stream.incarnation == self.config.node_incarnation => {
+            ForwardBody::Answers { taken, answers }
+                if message.stream.incarnation == self.engine.base.config.node_incarnation =>
+            {
                 for told in self.cluster.forwarded.answered(now.monotonic, taken, answers) {
                     self.tell_forwarded(told);
                 }
@@ -49,24 +55,19 @@ impl Node {
     }
 
     /// Forwards a request if this node is not the leader and one is known or expected. Otherwise returns the request.
-    pub(crate) fn forward(
-        &mut self,
-        now: Now,
-        (connection, slot): (ConnectionId, u64),
-        request: Request,
-    ) -> Option<Request> {
+    pub(crate) fn forward(&mut self, now: Now, to: ReplySlot, request: Request) -> Option<Request> {
         let has_leader =
-            self.cluster.leadership.leader.is_some() || self.cluster.transfers.awaits_transferee(now.monotonic);
-        if self.is_leader() || !has_leader || is_streams(connection) {
+            self.engine.base.leadership.leader.is_some() || self.cluster.transfers.awaits_transferee(now.monotonic);
+        if self.is_leader() || !has_leader || is_streams(to.address) {
             return Some(request);
         }
         let Some(is_repeatable) = forwardable(&request) else { return Some(request) };
-        if self.cluster.forwarded.has_room(&request, self.config.max_pending_bytes) {
-            self.cluster.forwarded.push(now.monotonic, (connection, slot), request, is_repeatable);
+        if self.cluster.forwarded.has_room(&request, self.engine.base.config.max_pending_bytes) {
+            self.cluster.forwarded.push(now.monotonic, (to.address, to.slot), request, is_repeatable);
         } else {
             let failure =
                 back_pressure("too many requests are being forwarded to the leader; nothing was stored: retry");
-            self.respond_all(connection, slot, request.reply_slots(), &failure);
+            self.engine.respond_all(to, request.reply_slots(), &failure);
         }
         None
     }
@@ -77,14 +78,14 @@ impl Node {
         lost.into_iter().for_each(|told| self.tell_forwarded(told));
         for kept in kept {
             // This node is now the leader, so it serves the request itself.
-            self.admit_at(now, kept.connection, kept.slot, kept.request);
+            self.admit_at(now, ReplySlot { address: kept.connection, slot: kept.slot }, kept.request);
         }
     }
 
     /// Runs the timeout and retransmission timers of forwarded requests.
     pub(crate) fn tick_forwarded(&mut self, now: Now) {
-        let mut timeout_ms = self.config.publish_timeout_ms;
-        if self.cluster.leadership.leader.is_none() && !self.cluster.transfers.awaits_transferee(now.monotonic) {
+        let mut timeout_ms = self.engine.base.config.publish_timeout_ms;
+        if self.engine.base.leadership.leader.is_none() && !self.cluster.transfers.awaits_transferee(now.monotonic) {
             timeout_ms = timeout_ms.min(LEADERLESS_TIMEOUT_MS);
         }
         for told in self.cluster.forwarded.tick(now.monotonic, timeout_ms) {
@@ -96,24 +97,33 @@ impl Node {
     pub(crate) fn poll_forward(&mut self, now: Now) -> Option<Output> {
         let (to, stream, body) = if let Some(leader) = &mut self.leading {
             let ((to, incarnation), body) = leader.streams.poll()?;
-            (to, StreamId { incarnation, epoch: self.cluster.leadership.epoch }, body)
+            (to, StreamId { incarnation, epoch: self.engine.base.leadership.epoch }, body)
         } else {
-            let leader = self.cluster.leadership.leader?;
-            let to = self.replica.leader().filter(|id| crate::api::config::node_of(*id) == leader)?;
+            let leader = self.engine.base.leadership.leader?;
+            let to = self.engine.base.replica.leader().filter(|id| crate::api::config::node_of(*id) == leader)?;
             let body = if self.holds_writes(now) {
                 self.cluster.forwarded.poll_resend()
             } else {
                 self.cluster.forwarded.poll()
             }?;
-            (to, StreamId { incarnation: self.config.node_incarnation, epoch: self.cluster.leadership.epoch }, body)
+            (
+                to,
+                StreamId {
+                    incarnation: self.engine.base.config.node_incarnation,
+                    epoch: self.engine.base.leadership.epoch,
+                },
+                body,
+            )
         };
-        let message = ForwardMessage { from: self.config.raft_id(), to, stream, body };
+        let message = ForwardMessage { from: self.engine.base.config.raft_id(), to, stream, body };
         Some(Output::SendForward { to: crate::api::config::node_of(to), message })
     }
 
     /// Buffers the responses to forwarded requests until they are sent.
-    pub(crate) fn keep_for_forwarder(&mut self, connection: ConnectionId, replies: Vec<Reply>) {
-        self.leader_state_mut().streams.collect(connection, replies);
+    pub(crate) fn keep_for_forwarder(&mut self, connection: Address, output: StreamOutput) {
+        if let StreamOutput::Replies(replies) = output {
+            self.leader_state_mut().streams.collect(connection, replies);
+        }
     }
 
     fn tell_forwarded(&mut self, told: Resolution) {
@@ -125,19 +135,21 @@ impl Node {
             for place in 0..places {
                 // No state was read. This node's position would also raise those of later, already completed responses.
                 let (position, result) = (Position::default(), Err(failure.clone()));
-                self.connections.respond(connection, slot + place, Reply { position, result });
+                self.engine
+                    .connections
+                    .respond(ReplySlot { address: connection, slot: slot + place }, Reply { position, result });
             }
             return;
         };
         for (place, reply) in (0..).zip(replies) {
-            self.connections.respond(connection, slot + place, reply);
+            self.engine.connections.respond(ReplySlot { address: connection, slot: slot + place }, reply);
         }
     }
 }
 
 /// Whether a connection represents a forwarding node rather than a client.
-pub(crate) const fn is_streams(connection: ConnectionId) -> bool {
-    connection.get() >= streams::FIRST_CONNECTION
+pub(crate) const fn is_streams(connection: Address) -> bool {
+    matches!(connection, Address::Forwarder(_))
 }
 
 /// How long a forwarded request waits on a node that knows no leader. An election is shorter, so the node is probably cut off or

@@ -7,8 +7,9 @@
 
 use std::collections::VecDeque;
 
-use mortarmq_types::{ConnectionId, MonotonicTime};
+use mortarmq_types::MonotonicTime;
 
+use crate::api::address::Address;
 use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::cluster::forward::message::ForwardBody;
@@ -36,7 +37,7 @@ pub(crate) struct ForwardedRequests {
 
 #[derive(Debug)]
 struct Pending {
-    connection: ConnectionId,
+    connection: Address,
     slot: u64,
     places: u64,
     request: Request,
@@ -51,7 +52,7 @@ struct Pending {
 /// The outcome of a forwarded request.
 #[derive(Debug)]
 pub(crate) struct Resolution {
-    pub(crate) connection: ConnectionId,
+    pub(crate) connection: Address,
     pub(crate) slot: u64,
     pub(crate) places: u64,
     /// The replies; `None` if the request may have been sent and its outcome is unknown.
@@ -61,7 +62,7 @@ pub(crate) struct Resolution {
 /// A request that this node now serves itself, as the leader.
 #[derive(Debug)]
 pub(crate) struct Kept {
-    pub(crate) connection: ConnectionId,
+    pub(crate) connection: Address,
     pub(crate) slot: u64,
     pub(crate) request: Request,
 }
@@ -94,7 +95,7 @@ impl ForwardedRequests {
     pub(crate) fn push(
         &mut self,
         now: MonotonicTime,
-        (connection, slot): (ConnectionId, u64),
+        (connection, slot): (Address, u64),
         request: Request,
         is_repeatable: bool,
     ) {

@@ -6,8 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mortarmq_types::ConnectionId;
-
+use crate::api::address::Address;
 use crate::api::reply::{Reply, Response};
 use crate::api::request::Request;
 use crate::cluster::forward::message::ForwardBody;
@@ -20,7 +19,7 @@ pub(crate) type StreamKey = (u64, u64);
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     all: BTreeMap<StreamKey, Stream>,
-    of: BTreeMap<ConnectionId, StreamKey>,
+    of: BTreeMap<Address, StreamKey>,
     /// Streams with a message to send.
     unsaid: BTreeSet<StreamKey>,
     /// The number of connection ids that were handed out.
@@ -29,7 +28,7 @@ pub(crate) struct Streams {
 
 #[derive(Debug)]
 struct Stream {
-    connection: ConnectionId,
+    connection: Address,
     taken: u64,
     /// The highest number whose response the forwarder has acknowledged.
     answered: u64,
@@ -46,7 +45,7 @@ struct Stream {
 /// The new requests in a message.
 #[derive(Debug)]
 pub(crate) struct Taken {
-    pub(crate) connection: ConnectionId,
+    pub(crate) connection: Address,
     /// Whether the connection has to be opened first.
     pub(crate) is_new: bool,
     pub(crate) requests: Vec<Request>,
@@ -60,7 +59,7 @@ impl Streams {
             if self.all.range((key.0, 0)..=(key.0, u64::MAX)).count() >= STREAMS_MAX {
                 return None;
             }
-            let connection = ConnectionId::new(FIRST_CONNECTION + self.connections);
+            let connection = Address::Forwarder(self.connections);
             self.connections += 1;
             self.of.insert(connection, key);
             self.all.insert(key, Stream::new(connection));
@@ -72,7 +71,7 @@ impl Streams {
     }
 
     /// Buffers the replies for a stream's connection. They arrive in request order.
-    pub(crate) fn collect(&mut self, connection: ConnectionId, replies: Vec<Reply>) {
+    pub(crate) fn collect(&mut self, connection: Address, replies: Vec<Reply>) {
         let Some(key) = self.of.get(&connection) else { return };
         let Some(stream) = self.all.get_mut(key) else { return };
         replies.into_iter().for_each(|reply| stream.collect(reply));
@@ -98,13 +97,8 @@ impl Streams {
     }
 
     /// The virtual connections of the streams, to be closed when leadership ends.
-    pub(crate) fn into_connections(self) -> impl Iterator<Item = ConnectionId> {
+    pub(crate) fn into_connections(self) -> impl Iterator<Item = Address> {
         self.of.into_keys()
-    }
-
-    /// The number of virtual connections.
-    pub(crate) fn len(&self) -> usize {
-        self.of.len()
     }
 
     /// Asserts the invariants that can be checked from the current state.
@@ -122,7 +116,7 @@ impl Streams {
 }
 
 impl Stream {
-    fn new(connection: ConnectionId) -> Self {
+    fn new(connection: Address) -> Self {
         let (waiting, answers) = (VecDeque::new(), VecDeque::new());
         Self { connection, taken: 0, answered: 0, waiting, part: Vec::new(), answers, said: 0 }
     }
@@ -177,8 +171,6 @@ fn reply_bytes(reply: &Reply) -> usize {
 const REPLY_BYTES: usize = 32;
 /// Approximate maximum size of a message. It always holds at least one waiting response.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// The first virtual connection id. Drivers use lower ids.
-pub(crate) const FIRST_CONNECTION: u64 = 1 << 63;
 /// Maximum streams per node and epoch. Each new one takes a restart of that node's process.
 const STREAMS_MAX: usize = 64;
 

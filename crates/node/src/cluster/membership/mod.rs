@@ -21,14 +21,15 @@ use mortarmq_replica::Change;
 use mortarmq_shard::{Command, NodeTable};
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
 use mortarmq_wire::ErrorCode;
+use readmission::not_readmitted;
 
 use crate::api::config::{Now, peer_of};
 use crate::api::output::{Output, SegmentWork};
 use crate::api::refusal::{not_leader, unknown};
 use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::write::waiter::WaiterKind;
+
 pub(crate) use readmission::Readmissions;
-use readmission::not_readmitted;
 
 /// The membership change that this leader is making.
 #[derive(Debug, Default)]
@@ -78,7 +79,7 @@ impl MembershipChange {
 impl Node {
     /// The Raft id of a member, or an error with this code that lists the members.
     pub(crate) fn raft_id_of(&self, node: NodeId, code: ErrorCode) -> Result<u64, Failure> {
-        self.replica.members().life_of(node.get().into()).ok_or_else(|| {
+        self.engine.base.replica.members().life_of(node.get().into()).ok_or_else(|| {
             let nodes: Vec<String> = self.cluster_view().members.iter().map(|view| view.id.to_string()).collect();
             Failure::new(code, format!("node {node} is not in this cluster, whose nodes are {}", nodes.join(", ")))
         })
@@ -88,15 +89,15 @@ impl Node {
     fn may_start_change(&self) -> bool {
         let membership = &self.leader_state().membership;
         membership.is_idle()
-            && membership.replaced_table != Some(self.shard.state().nodes.version)
-            && self.replica.takes_change()
+            && membership.replaced_table != Some(self.engine.base.state().nodes.version)
+            && self.engine.base.replica.takes_change()
     }
 
     /// Proposes a new node table, which has the version of the current one.
     fn propose_table(&mut self, table: NodeTable, waiter: WaiterKind) {
         assert!(self.may_start_change(), "invariant 1: another change is in flight");
         self.leader_state_mut().membership.replaced_table = Some(table.version);
-        self.add_command(&Command::SetNodes(table), waiter);
+        self.engine.writes.add_command(&Command::SetNodes(table), waiter);
     }
 
     /// Has a change proposed as soon as the log accepts it. `query` is the operator who waits for it, if any.
@@ -116,7 +117,7 @@ impl Node {
         {
             self.leader_state_mut().membership.queued = None;
             if let Some(query) = queued.query {
-                self.reply(query, Err(not_readmitted("timed out proposing the membership change: retry")));
+                self.engine.base.reply(query, Err(not_readmitted("timed out proposing the membership change: retry")));
             }
         }
         self.take_next_step(now);
@@ -125,26 +126,26 @@ impl Node {
     /// Proposes the waiting membership change once the log accepts one. Returns whether it tried.
     pub(crate) fn poll_change(&mut self, _now: Now) -> bool {
         if self.leading.as_ref().is_none_or(|leader| leader.membership.queued.is_none())
-            || !self.can_propose()
-            || !self.replica.takes_change()
+            || !self.engine.writes.can_propose(&self.engine.base)
+            || !self.engine.base.replica.takes_change()
         {
             return false;
         }
         let Some(QueuedChange { change, query, .. }) = self.leader_state_mut().membership.queued.take() else {
             return false;
         };
-        match self.replica.propose_change(change) {
+        match self.engine.base.replica.propose_change(change) {
             Ok(proposed) => {
                 let (log_index, epoch) = (proposed.log_index, proposed.epoch);
                 let earlier = self.leader_state_mut().membership.proposed.replace(Proposal { log_index, epoch, query });
                 assert!(earlier.is_none(), "invariant 1: {earlier:?} is still in flight");
                 if Mutant::TwoChangesAtOnce.is_on() && matches!(change, Change::Promote { .. }) {
-                    self.replica.promote_others(change);
+                    self.engine.base.replica.promote_others(change);
                 }
             }
             Err(error) => {
                 if let Some(query) = query {
-                    self.reply(query, Err(not_readmitted(&format!("{error}: retry"))));
+                    self.engine.base.reply(query, Err(not_readmitted(&format!("{error}: retry"))));
                 }
             }
         }
@@ -155,18 +156,18 @@ impl Node {
     pub(crate) fn membership_changed(&mut self, now: Now, (log_index, term): (u64, u64), had_peers: bool) {
         self.report_membership();
         if self.has_peers() != had_peers {
-            self.write_segments(vec![SegmentWork::HasPeers(self.has_peers())], 0);
+            self.engine.base.write_segments(vec![SegmentWork::HasPeers(self.has_peers())], 0);
         }
         let Some(leader) = &mut self.leading else { return };
         // The next batch tells the followers that the change is committed.
-        leader.proposer.force_batch();
+        self.engine.writes.proposer_mut().force_batch();
         let Some(proposal) = leader.membership.proposed.take_if(|proposal| proposal.log_index <= log_index) else {
             return;
         };
         let is_it = (proposal.log_index, proposal.epoch) == (log_index, Epoch::new(term));
         match proposal.query {
             Some(query) if is_it => self.reply_with_cluster(query),
-            Some(query) => self.reply(query, Err(outcome_unknown())),
+            Some(query) => self.engine.base.reply(query, Err(outcome_unknown())),
             None => {}
         }
         // An even number of voters should not last until the next tick.
@@ -177,18 +178,18 @@ impl Node {
     pub(crate) fn end_membership_change(&mut self) {
         let MembershipChange { queued, proposed, .. } = std::mem::take(&mut self.leader_state_mut().membership);
         if let Some(query) = queued.and_then(|queued| queued.query) {
-            self.reply(query, Err(not_leader(self.cluster.leadership.leader)));
+            self.engine.base.reply(query, Err(not_leader(self.engine.base.leadership.leader)));
         }
         if let Some(query) = proposed.and_then(|proposed| proposed.query) {
-            self.reply(query, Err(outcome_unknown()));
+            self.engine.base.reply(query, Err(outcome_unknown()));
         }
     }
 
     /// Reports the current membership to the driver.
     pub(crate) fn report_membership(&mut self) {
-        let members = self.replica.members();
+        let members = self.engine.base.replica.members();
         let peers = members.ids().map(peer_of).filter(|peer| peer.data_incarnation > 0).collect();
-        self.outputs.push_back(Output::Membership { membership: members.encode(), nodes: peers });
+        self.engine.base.outputs.push(Output::Membership { membership: members.encode(), nodes: peers });
     }
 }
 

@@ -14,7 +14,7 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, Peer, node_of};
 use crate::api::refusal::not_leader;
-use crate::cluster::peers::NO_MAJORITY_TICKS;
+use crate::base::NO_MAJORITY_TICKS;
 use crate::node::Node;
 
 /// The requests of nodes without data.
@@ -57,7 +57,7 @@ impl Node {
         self.turn(now);
         let requests = &mut self.cluster.readmissions.requests;
         let has_capacity = requests.len() < NODES_MAX || requests.contains_key(&peer.node_id);
-        if !has_capacity || peer.node_id == self.config.node_id || peer.data_incarnation == 0 {
+        if !has_capacity || peer.node_id == self.engine.base.config.node_id || peer.data_incarnation == 0 {
             return;
         }
         let incarnations = requests.entry(peer.node_id).or_default();
@@ -70,7 +70,7 @@ impl Node {
     pub(super) fn refusal_for_build(&self, node: NodeId) -> Option<Failure> {
         let requests = self.cluster.readmissions.requests.get(&node)?;
         let supported = requests.values().map(|request| request.apply_version_max).max()?;
-        let active = self.shard.state().defaults().apply_version;
+        let active = self.engine.base.state().defaults().apply_version;
         if supported >= active {
             return None;
         }
@@ -85,7 +85,7 @@ impl Node {
     /// Handles an operator's request to readmit a node.
     pub(crate) fn begin_readmission(&mut self, now: Now, query: u64, node: NodeId) {
         match self.check_readmission(node) {
-            Err(failure) => self.reply(query, Err(failure)),
+            Err(failure) => self.engine.base.reply(query, Err(failure)),
             // The node is already admitted and is catching up.
             Ok(None) => self.reply_with_cluster(query),
             Ok(Some(change)) => self.queue_change(now, change, Some(query)),
@@ -96,12 +96,12 @@ impl Node {
     fn check_readmission(&self, node: NodeId) -> Result<Option<Change>, Failure> {
         let old = self.raft_id_of(node, ErrorCode::MalformedPayload)?;
         if !self.is_leader() {
-            return Err(not_leader(self.cluster.leadership.leader));
+            return Err(not_leader(self.engine.base.leadership.leader));
         }
-        if node == self.config.node_id {
+        if node == self.engine.base.config.node_id {
             return Err(not_readmitted(&format!("node {node} is the leader and has its data")));
         }
-        if let Some(failure) = self.refusal_to_serve().or_else(|| self.refusal_for_build(node)) {
+        if let Some(failure) = self.engine.refusal_to_serve().or_else(|| self.refusal_for_build(node)) {
             return Err(failure);
         }
         let incarnations: Vec<u32> = self.cluster.readmissions.incarnations(node).collect();
@@ -109,7 +109,7 @@ impl Node {
             [] if self.is_reachable(old) => {
                 return Err(not_readmitted(&format!("node {node} is running and has its data")));
             }
-            [] if let Some(warning) = self.cluster.findings.warning(node) => return Err(not_readmitted(&warning)),
+            [] if let Some(warning) = self.engine.base.findings.warning(node) => return Err(not_readmitted(&warning)),
             [] => {
                 return Err(not_readmitted(&format!(
                     "node {node} has not requested readmission: start it with an empty data directory, then retry"
@@ -139,20 +139,20 @@ impl Node {
                  stop that process if the node is running, or retry if the node has gone down"
             )));
         }
-        let table = &self.shard.state().nodes;
+        let table = &self.engine.base.state().nodes;
         if table.status(node) == Some(NodeStatus::Leaving) {
             return Err(not_readmitted(&format!("node {node} is being removed: add it again once that is done")));
         }
         // Nodes that are being added may be waiting for this one.
         let is_other = |id: &u64| node_of(*id) != node && !table.is_in_use();
-        if let Some(other) = self.replica.members().learners().iter().copied().find(is_other) {
+        if let Some(other) = self.engine.base.replica.members().learners().iter().copied().find(is_other) {
             let other = node_of(other);
             return Err(not_readmitted(&format!("node {other} is being readmitted: wait until it is a voter")));
         }
         if !self.may_start_change() {
             return Err(not_readmitted("another membership change is in progress: retry shortly"));
         }
-        if !self.replica.has_majority_without(old, NO_MAJORITY_TICKS) {
+        if !self.engine.base.replica.has_majority_without(old, NO_MAJORITY_TICKS) {
             return Err(not_readmitted(&format!(
                 "without node {node}, too few nodes are running and caught up to form a majority: start the others \
                  first"
@@ -166,7 +166,7 @@ impl Node {
         let is_it = |follower: &Follower| {
             follower.id == id && follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS)
         };
-        self.replica.followers().iter().any(is_it)
+        self.engine.base.replica.followers().iter().any(is_it)
     }
 }
 

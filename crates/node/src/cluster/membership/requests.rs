@@ -8,11 +8,10 @@ use mortarmq_shard::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
 use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::changes::Change;
 use crate::api::config::{PEERS_MAX, node_of, peer_of};
 use crate::cluster::peers::PeerState;
 use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::write::waiter::{Change, WaiterKind};
 
 /// The table that a request would produce, and the reasons to reject it.
 struct Draft {
@@ -112,9 +111,9 @@ impl Node {
     /// and otherwise describes the cluster once the new table is applied.
     pub(crate) fn change_nodes(&mut self, query: u64, change: &NodeChange) {
         match self.draft(change) {
-            Err(failure) => self.reply(query, Err(failure)),
+            Err(failure) => self.engine.base.reply(query, Err(failure)),
             Ok((Draft { objections, .. }, _)) if change.dry_run || !objections.is_empty() => {
-                self.reply(query, Ok(QueryResponse::Objections(objections)));
+                self.engine.base.reply(query, Ok(QueryResponse::Objections(objections)));
             }
             Ok((_, false)) => self.reply_with_cluster(query),
             Ok((draft, true)) => {
@@ -125,7 +124,7 @@ impl Node {
 
     /// Returns the result of a request, and whether it differs from the current table.
     fn draft(&self, change: &NodeChange) -> Result<(Draft, bool), Failure> {
-        if let Some(failure) = self.refusal_for_version() {
+        if let Some(failure) = self.engine.base.refusal_for_version() {
             return Err(failure);
         }
         if !self.is_ready() || self.is_transferring() || !self.may_start_change() {
@@ -165,11 +164,11 @@ impl Node {
 
     /// The current table. Before the first change, that is the members at their configured addresses.
     fn first_table(&self, configured: &[(NodeId, NodeAddresses)]) -> Draft {
-        let mut draft = Draft { table: NodeTable::clone(&self.shard.state().nodes), objections: Vec::new() };
+        let mut draft = Draft { table: NodeTable::clone(&self.engine.base.state().nodes), objections: Vec::new() };
         if draft.table.is_in_use() {
             return draft;
         }
-        for node in self.replica.members().ids().map(node_of) {
+        for node in self.engine.base.replica.members().ids().map(node_of) {
             let addresses = configured.iter().find(|(id, _)| *id == node).map(|(_, addresses)| addresses.clone());
             if addresses.is_none() {
                 let text = format!(
@@ -187,7 +186,7 @@ impl Node {
     fn mark_leaving(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
         let row = draft.row(node)?;
         if row.status == NodeStatus::Wanted {
-            let member = self.replica.members().life_of(node.get().into());
+            let member = self.engine.base.replica.members().life_of(node.get().into());
             row.incarnation = member.map_or(row.incarnation, |id| peer_of(id).data_incarnation);
             row.status = NodeStatus::Leaving;
         }
@@ -195,11 +194,11 @@ impl Node {
     }
 
     fn check_forgotten(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
-        if node == self.config.node_id {
+        if node == self.engine.base.config.node_id {
             let text = format!("node {node} is the leader and cannot be forgotten: decommission it instead");
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
-        if self.replica.members().life_of(node.get().into()).is_some_and(|id| self.is_reachable(id)) {
+        if self.engine.base.replica.members().life_of(node.get().into()).is_some_and(|id| self.is_reachable(id)) {
             draft.add_objection("node_alive", format!("node {node} is running: decommission it instead"));
         }
         Ok(())
@@ -225,7 +224,7 @@ impl Node {
     /// Checks the voters that the change would end with.
     fn check_voters(&self, draft: &mut Draft, sizes: SizeRule) {
         let wanted: Vec<NodeId> = draft.table.with_status(NodeStatus::Wanted).collect();
-        let (count, voters) = (wanted.len(), self.replica.members().voters().len());
+        let (count, voters) = (wanted.len(), self.engine.base.replica.members().voters().len());
         // A new node is no risk, because the voters change only after it has caught up.
         let is_down = |node: &&NodeId| {
             let is_it = |peer: &crate::PeerView| peer.node_id == **node && peer.state != PeerState::Current;

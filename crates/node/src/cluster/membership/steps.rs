@@ -9,9 +9,9 @@ use mortarmq_shard::{NodeAddresses, NodeStatus, NodeTable};
 use mortarmq_types::{Mutant, NodeId};
 
 use crate::api::config::{Now, Peer, node_of};
-use crate::cluster::peers::NO_MAJORITY_TICKS;
+use crate::base::NO_MAJORITY_TICKS;
 use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::write::waiter::WaiterKind;
 
 enum Step {
     Change(Change),
@@ -25,7 +25,8 @@ enum Step {
 impl Node {
     /// Starts the next step, if there is one and nothing is in flight.
     pub(super) fn take_next_step(&mut self, now: Now) {
-        let is_settled = self.replica.members().learners().is_empty() && self.pending_nodes().next().is_none();
+        let is_settled =
+            self.engine.base.replica.members().learners().is_empty() && self.pending_nodes().next().is_none();
         if is_settled || !self.is_ready() || self.is_transferring() || !self.may_start_change() {
             return;
         }
@@ -36,8 +37,8 @@ impl Node {
                 self.leader_state_mut().transfer_not_before = now.monotonic.after_ms(TRANSFER_RETRY_MS);
                 self.start_transfer(now, Some(to));
             }
-            Some(Step::Retire(node)) if self.log_has_capacity(0) => {
-                let mut table = NodeTable::clone(&self.shard.state().nodes);
+            Some(Step::Retire(node)) if self.engine.writes.log_has_capacity(&self.engine.base, 0) => {
+                let mut table = NodeTable::clone(&self.engine.base.state().nodes);
                 let row = table.rows.get_mut(&node).expect("a leaving node is listed");
                 (row.status, row.addresses) = (NodeStatus::Removed, NodeAddresses::default());
                 self.propose_table(table, WaiterKind::Nobody);
@@ -47,7 +48,8 @@ impl Node {
     }
 
     fn next_step(&self) -> Option<Step> {
-        let (members, table, followers) = (self.replica.members(), &self.shard.state().nodes, self.replica.followers());
+        let (members, table, followers) =
+            (self.engine.base.replica.members(), &self.engine.base.state().nodes, self.engine.base.replica.followers());
         let mut leaving = Vec::new();
         for node in table.with_status(NodeStatus::Leaving) {
             match members.life_of(node.get().into()) {
@@ -67,7 +69,7 @@ impl Node {
             let voters = members.voters().iter().copied().filter(|voter| voter != id);
             (is_staffed && self.is_up_to_date(voters)).then_some(Step::Change(Change::Remove { id: *id }))
         };
-        let is_unreachable = |id: &&u64| **id != self.replica.id() && !self.is_reachable(**id);
+        let is_unreachable = |id: &&u64| **id != self.engine.base.replica.id() && !self.is_reachable(**id);
         if let Some(step) = leaving.iter().filter(is_unreachable).find_map(removal) {
             return Some(step);
         }
@@ -78,7 +80,7 @@ impl Node {
                 !table.is_in_use() || self.is_up_to_date(members.voters().iter().copied().chain([learner.id]));
             return (may_promote && is_safe).then_some(Step::Change(Change::Promote { id: learner.id }));
         }
-        if leaving.contains(&self.replica.id()) && !Mutant::LeaderRemovesItself.is_on() {
+        if leaving.contains(&self.engine.base.replica.id()) && !Mutant::LeaderRemovesItself.is_on() {
             let stays = |found: &&Follower| is_staffed && !leaving.contains(&found.id) && self.has_caught_up(found);
             let successor = followers.iter().filter(stays).min_by_key(|found| found.lag_entries)?;
             return Some(Step::Transfer(node_of(successor.id)));
@@ -88,7 +90,7 @@ impl Node {
 
     /// The nodes whose status in the node table differs from their role: those that are joining or leaving.
     pub(super) fn pending_nodes(&self) -> impl Iterator<Item = (NodeId, NodeStatus)> + '_ {
-        let rows = self.shard.state().nodes.rows.iter().map(|(node, row)| (*node, row.status));
+        let rows = self.engine.base.state().nodes.rows.iter().map(|(node, row)| (*node, row.status));
         rows.filter(|(node, status)| match status {
             NodeStatus::Wanted => self.role_of(*node) != Some(NodeRole::Voter),
             NodeStatus::Leaving => true,
@@ -98,19 +100,19 @@ impl Node {
 
     /// The joining nodes that have not caught up yet.
     pub(super) fn awaited_nodes(&self) -> Vec<NodeId> {
-        let followers = self.replica.followers();
+        let followers = self.engine.base.replica.followers();
         let is_ready = |node| followers.iter().any(|found| node_of(found.id) == node && self.has_caught_up(found));
         let awaited = self.pending_nodes().filter(|(node, status)| *status == NodeStatus::Wanted && !is_ready(*node));
         awaited.map(|(node, _)| node).collect()
     }
 
     pub(super) fn role_of(&self, node: NodeId) -> Option<NodeRole> {
-        self.replica.members().role(self.replica.members().life_of(node.get().into())?)
+        self.engine.base.replica.members().role(self.engine.base.replica.members().life_of(node.get().into())?)
     }
 
     /// The incarnations under which a node that is not a member asks to be added.
     pub(super) fn candidates(&self, node: NodeId) -> impl Iterator<Item = u32> + '_ {
-        let retired = self.shard.state().nodes.retired(node);
+        let retired = self.engine.base.state().nodes.retired(node);
         self.cluster.readmissions.incarnations(node).filter(move |incarnation| *incarnation > retired)
     }
 
@@ -128,14 +130,16 @@ impl Node {
     fn has_caught_up(&self, follower: &Follower) -> bool {
         let is_heard = follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS);
         let has_log = follower.lag_bytes.is_some() && follower.lag_entries <= LAG_ENTRIES_MAX;
-        is_heard && has_log && follower.acknowledged.min(follower.committed) >= self.replica.changed_at().max(1)
+        is_heard
+            && has_log
+            && follower.acknowledged.min(follower.committed) >= self.engine.base.replica.changed_at().max(1)
     }
 
     /// Whether a majority of these voters is this leader or has caught up.
     fn is_up_to_date(&self, voters: impl Iterator<Item = u64>) -> bool {
-        let (followers, voters): (_, Vec<u64>) = (self.replica.followers(), voters.collect());
+        let (followers, voters): (_, Vec<u64>) = (self.engine.base.replica.followers(), voters.collect());
         let is_current = |id: u64| followers.iter().any(|found| found.id == id && self.has_caught_up(found));
-        voters.iter().filter(|id| **id == self.replica.id() || is_current(**id)).count() > voters.len() / 2
+        voters.iter().filter(|id| **id == self.engine.base.replica.id() || is_current(**id)).count() > voters.len() / 2
     }
 }
 

@@ -13,14 +13,14 @@ use crate::node::Node;
 impl Node {
     pub(super) fn reply_with_cluster(&mut self, query: u64) {
         let view = self.cluster_view();
-        self.reply(query, Ok(QueryResponse::Nodes(view)));
+        self.engine.base.reply(query, Ok(QueryResponse::Nodes(view)));
     }
 
     /// The membership as this node knows it. Only the leader knows the state and lag of the other nodes.
     #[must_use]
     pub fn cluster_view(&self) -> ClusterView {
         let views = self.peers();
-        let members = self.replica.members();
+        let members = self.engine.base.replica.members();
         let mut listed: Vec<NodeView> = members
             .ids()
             .filter(|id| peer_of(*id).data_incarnation > 0)
@@ -34,7 +34,7 @@ impl Node {
             listed.iter().any(|view| (view.id, view.incarnation) == (asking.id, asking.incarnation))
         };
         let asking = asking.filter(|asking| !is_member(asking)).collect();
-        let partitions = self.shard.state().topics.values().map(|topic| topic.partitions.len() as u64).sum();
+        let partitions = self.engine.base.state().topics.values().map(|topic| topic.partitions.len() as u64).sum();
         let changes = self.pending_nodes().map(|(node, status)| self.pending_change(node, status)).collect();
         ClusterView { members: listed, asking, changes, partitions }
     }
@@ -42,32 +42,34 @@ impl Node {
     /// The incarnation to report to a node without data, which then asks to be admitted under a later one.
     #[must_use]
     pub fn incarnation_of(&self, node: NodeId) -> u32 {
-        let member = self.replica.members().life_of(node.get().into()).map_or(0, |id| peer_of(id).data_incarnation);
-        member.max(self.shard.state().nodes.retired(node)).max(1)
+        let member =
+            self.engine.base.replica.members().life_of(node.get().into()).map_or(0, |id| peer_of(id).data_incarnation);
+        member.max(self.engine.base.state().nodes.retired(node)).max(1)
     }
 
     /// Whether this node is about to be removed: it is leaving, and waits for no new node.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        self.shard.state().nodes.status(self.config.node_id) == Some(NodeStatus::Leaving)
+        self.engine.base.state().nodes.status(self.engine.base.config.node_id) == Some(NodeStatus::Leaving)
             && self.pending_nodes().all(|(_, status)| status == NodeStatus::Leaving)
     }
 
     fn pending_change(&self, node: NodeId, status: NodeStatus) -> PendingChange {
-        let (id, leaving) = (self.replica.members().life_of(node.get().into()), status == NodeStatus::Leaving);
+        let (id, leaving) =
+            (self.engine.base.replica.members().life_of(node.get().into()), status == NodeStatus::Leaving);
         let awaited = self.awaited_nodes();
         let others = || awaited.iter().map(|node| format!("node {node}")).collect::<Vec<_>>().join(" and ");
         let progress = match id {
             _ if !self.is_leader() => "waiting for a leader".to_owned(),
             None if leaving => "being removed".to_owned(),
-            None if let Some(warning) = self.cluster.findings.warning(node) => warning,
+            None if let Some(warning) = self.engine.base.findings.warning(node) => warning,
             None if let Some(failure) = self.refusal_for_build(node) => failure.message,
             None if self.candidates(node).count() > 1 => "several processes use this id: stop all but one".to_owned(),
             None if self.candidates(node).next().is_some() => "being admitted".to_owned(),
             None => "waiting for the node: start a new node with this id and join = true".to_owned(),
             Some(id) if !leaving && awaited.contains(&node) => self.catch_up_progress(id),
             Some(_) if !awaited.is_empty() => format!("waiting for {} to catch up", others()),
-            Some(id) if id == self.replica.id() => "transferring leadership".to_owned(),
+            Some(id) if id == self.engine.base.replica.id() => "transferring leadership".to_owned(),
             Some(_) => "waiting for a majority of the resulting voters to be up to date".to_owned(),
         };
         let copied_bytes = id.map_or(0, |id| self.snapshot_bytes_sent(id));
@@ -88,10 +90,10 @@ impl Node {
 
     fn node_view(&self, id: u64, role: Option<NodeRole>, views: &[PeerView]) -> NodeView {
         let Peer { node_id, data_incarnation } = peer_of(id);
-        let (is_self, view) = (id == self.replica.id(), views.iter().find(|view| view.node_id == node_id));
+        let (is_self, view) = (id == self.engine.base.replica.id(), views.iter().find(|view| view.node_id == node_id));
         let is_promoted_here = self.readmissions_promoted(id);
         let role = match role {
-            Some(NodeRole::Voter) if is_promoted_here && !self.replica.is_change_known() => "promoting",
+            Some(NodeRole::Voter) if is_promoted_here && !self.engine.base.replica.is_change_known() => "promoting",
             Some(NodeRole::Voter) => "voter",
             Some(NodeRole::Learner) | None => "learner",
         };
@@ -100,7 +102,7 @@ impl Node {
             id: node_id.get(),
             incarnation: data_incarnation,
             role: role.to_owned(),
-            leads: self.cluster.leadership.leader == Some(node_id),
+            leads: self.engine.base.leadership.leader == Some(node_id),
             reached: is_self || view.is_some_and(|view| view.state != PeerState::Silent),
             state: state.map(str::to_owned),
             lag_bytes: if is_self { Some(0) } else { view.and_then(|view| view.lag_bytes) },
@@ -111,6 +113,6 @@ impl Node {
 
     /// Whether this node is the leader and the last change that this process applied promoted `id` to voter.
     fn readmissions_promoted(&self, id: u64) -> bool {
-        self.is_leader() && self.replica.promoted() == Some(id)
+        self.is_leader() && self.engine.base.replica.promoted() == Some(id)
     }
 }

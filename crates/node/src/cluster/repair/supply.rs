@@ -4,14 +4,14 @@ use bytes::Bytes;
 use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_storage::DamagedRange;
 
+use crate::api::catch_up::CatchUpWork;
 use crate::api::output::{Output, ReadJob, ReadResult};
-use crate::cluster::catch_up::CatchUpWork;
 use crate::node::Node;
 
 impl Node {
     pub(super) fn read_for_peer(&mut self, peer: u64, range: DamagedRange) {
         if self.cluster.repairs.reads.len() < READS_MAX {
-            let ticket = self.read(0, ReadJob::Range { range });
+            let ticket = self.engine.read(0, ReadJob::Range { range });
             self.cluster.repairs.reads.insert(ticket, (peer, range));
         }
     }
@@ -23,7 +23,7 @@ impl Node {
         match result {
             // Release 0.1.0 would take an unwritten record for a damaged one.
             ReadResult::Range(None) if is_blocked && self.supports_calls() => {
-                self.outputs.push_back(Output::CatchUp { work: CatchUpWork::FindUnwritten { range, peer } });
+                self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::FindUnwritten { range, peer } });
             }
             ReadResult::Range(data) => self.supply(peer, range, data),
             _ => {

@@ -7,9 +7,10 @@ use mortarmq_shard::{Assignment, Grant, Path};
 use mortarmq_types::{MemberId, Partition, PathId};
 
 use super::supply::PartitionSupply;
+use crate::consume::Consumers;
 use crate::consume::sessions::{Session, SessionKey};
-use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::engine::Engine;
+use crate::write::waiter::WaiterKind;
 
 /// A member's credit or pull, which can be given messages.
 pub(super) struct Receiver {
@@ -21,83 +22,26 @@ pub(super) struct Receiver {
     pub(super) waiter: WaiterKind,
 }
 
-impl Node {
+impl Consumers {
     /// The receivers among these members: parked pulls, and credit that is free now or once the open batch is applied.
     pub(super) fn receivers<'a>(
         &'a self,
+        engine: &'a Engine,
         id: PathId,
         members: impl Iterator<Item = (MemberId, &'a Session)>,
     ) -> impl Iterator<Item = Receiver> {
-        let path = &self.shard.state().paths[&id];
-        let freed = self.freed_credit(id, path);
+        let path = &engine.base.state().paths[&id];
+        let freed = freed_credit(engine, id, path);
 
         members.flat_map(move |(member, session)| {
-            let push = self.push_receiver(path, member, session, freed.get(&member).copied().unwrap_or(0));
-            self.pull_receiver((id, member)).into_iter().chain(push)
+            let push = push_receiver(engine, path, member, session, freed.get(&member).copied().unwrap_or(0));
+            self.pull_receiver(engine, (id, member)).into_iter().chain(push)
         })
     }
 
-    /// The members of an exclusive group that may have something to receive, each with its lagging partitions.
-    pub(super) fn supplied_owners(
-        &self,
-        path: &Path,
-        assignment: &Assignment,
-        supplies: &[PartitionSupply],
-    ) -> BTreeMap<MemberId, Vec<Partition>> {
-        let mut owners = BTreeMap::new();
-
-        let published = self.batch().published_to(path.topic);
-        if published >= path.members.len() as u64 {
-            // One command for each member is cheaper than decoding this many publishes.
-            owners.extend(path.members.keys().map(|member| (*member, Vec::new())));
-        } else if published > 0 {
-            // A message that is placed elsewhere is delivered one batch later, because its append wakes the group.
-            let expected =
-                self.shard.state().topics[&path.topic].expected_partitions(self.batch().first_runs(path.topic));
-            owners.extend(expected.numbers().filter_map(|number| Some((assignment.receiver(number)?, Vec::new()))));
-        }
-
-        for supply in supplies {
-            let Some(owner) = assignment.receiver(supply.partition.index()) else { continue };
-            let lagging = owners.entry(owner).or_default();
-            if supply.is_lagging {
-                lagging.push(supply.partition);
-            }
-        }
-        owners
-    }
-
-    /// A member's credit, if it has any once `freed` of its deliveries are settled.
-    pub(super) fn push_receiver(
-        &self,
-        path: &Path,
-        member: MemberId,
-        session: &Session,
-        freed: u64,
-    ) -> Option<Receiver> {
-        if !session.is_pushable() {
-            return None;
-        }
-
-        let held = path.members.get(&member)?;
-        let (connection, _) = session.connection?;
-        if (freed == 0 && !session.has_credit(held)) || self.connections.is_congested(connection) {
-            return None;
-        }
-
-        let Session { window_messages, window_bytes, .. } = *session;
-        Some(Receiver {
-            member,
-            grant: Grant::Push { window_messages, window_bytes },
-            max_messages: window_messages.min(STEPS_MAX),
-            capacity: u64::from(window_messages.saturating_sub(held.held_messages)) + freed,
-            waiter: WaiterKind::Nobody,
-        })
-    }
-
-    fn pull_receiver(&self, key: SessionKey) -> Option<Receiver> {
+    fn pull_receiver(&self, engine: &Engine, key: SessionKey) -> Option<Receiver> {
         let (pull_id, pull) = self.dispatch().pulls.of_member(key)?;
-        if !pull.is_idle() || self.connections.is_congested(pull.connection) {
+        if !pull.is_idle() || engine.connections.is_congested(pull.destination.0) {
             return None;
         }
 
@@ -105,24 +49,82 @@ impl Node {
         let max_bytes = pull.max_bytes.saturating_sub(pull.leased_bytes).max(u64::from(pull.max_bytes != 0));
         Some(Receiver {
             member: pull.member,
-            grant: Grant::Pull { node_incarnation: self.config.node_incarnation, pull_id, max_bytes },
+            grant: Grant::Pull { node_incarnation: engine.base.config.node_incarnation, pull_id, max_bytes },
             max_messages,
             capacity: u64::from(max_messages),
             waiter: WaiterKind::Pull { pull_id },
         })
     }
+}
 
-    /// The number of deliveries that the open batch settles, by the member that holds them.
-    fn freed_credit(&self, id: PathId, path: &Path) -> BTreeMap<MemberId, u64> {
-        let mut freed = BTreeMap::new();
-        for run in self.batch().settled().get(&id).into_iter().flat_map(|settles| &settles.runs) {
-            if let Some(partition) = path.partitions.get(run.partition.index())
-                && let Some(entry) = partition.lease_of(run.first_seq)
-                && let Some(lease) = entry.lease()
-            {
-                *freed.entry(partition.granted(lease).member).or_default() += u64::from(run.count);
-            }
-        }
-        freed
+/// The members of an exclusive group that may have something to receive, each with its lagging partitions.
+pub(super) fn supplied_owners(
+    engine: &Engine,
+    path: &Path,
+    assignment: &Assignment,
+    supplies: &[PartitionSupply],
+) -> BTreeMap<MemberId, Vec<Partition>> {
+    let mut owners = BTreeMap::new();
+
+    let published = engine.writes.batch().published_to(path.topic);
+    if published >= path.members.len() as u64 {
+        // One command for each member is cheaper than decoding this many publishes.
+        owners.extend(path.members.keys().map(|member| (*member, Vec::new())));
+    } else if published > 0 {
+        // A message that is placed elsewhere is delivered one batch later, because its append wakes the group.
+        let expected =
+            engine.base.state().topics[&path.topic].expected_partitions(engine.writes.batch().first_runs(path.topic));
+        owners.extend(expected.numbers().filter_map(|number| Some((assignment.receiver(number)?, Vec::new()))));
     }
+
+    for supply in supplies {
+        let Some(owner) = assignment.receiver(supply.partition.index()) else { continue };
+        let lagging = owners.entry(owner).or_default();
+        if supply.is_lagging {
+            lagging.push(supply.partition);
+        }
+    }
+    owners
+}
+
+/// A member's credit, if it has any once `freed` of its deliveries are settled.
+pub(super) fn push_receiver(
+    engine: &Engine,
+    path: &Path,
+    member: MemberId,
+    session: &Session,
+    freed: u64,
+) -> Option<Receiver> {
+    if !session.is_pushable() {
+        return None;
+    }
+
+    let held = path.members.get(&member)?;
+    let (address, _) = session.connection?;
+    if (freed == 0 && !session.has_credit(held)) || engine.connections.is_congested(address) {
+        return None;
+    }
+
+    let Session { window_messages, window_bytes, .. } = *session;
+    Some(Receiver {
+        member,
+        grant: Grant::Push { window_messages, window_bytes },
+        max_messages: window_messages.min(STEPS_MAX),
+        capacity: u64::from(window_messages.saturating_sub(held.held_messages)) + freed,
+        waiter: WaiterKind::Nobody,
+    })
+}
+
+/// The number of deliveries that the open batch settles, by the member that holds them.
+fn freed_credit(engine: &Engine, id: PathId, path: &Path) -> BTreeMap<MemberId, u64> {
+    let mut freed = BTreeMap::new();
+    for run in engine.writes.batch().settled().get(&id).into_iter().flat_map(|settles| &settles.runs) {
+        if let Some(partition) = path.partitions.get(run.partition.index())
+            && let Some(entry) = partition.lease_of(run.first_seq)
+            && let Some(lease) = entry.lease()
+        {
+            *freed.entry(partition.granted(lease).member).or_default() += u64::from(run.count);
+        }
+    }
+    freed
 }

@@ -9,7 +9,7 @@ use mortarmq_shard::Path;
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_types::{Partition, PathId};
 
-use crate::node::Node;
+use crate::engine::Engine;
 
 /// The stored messages that can be leased in one or more partitions. The open batch's publishes are not included.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,83 +43,77 @@ impl<'a> Sum<&'a PartitionSupply> for Supply {
     }
 }
 
-impl Node {
-    /// The partitions in which a group may be able to lease stored messages, in ascending order.
-    pub(crate) fn supplies(&self, id: PathId) -> impl Iterator<Item = PartitionSupply> {
-        let state = self.shard.state();
-        state.paths.get(&id).into_iter().flat_map(move |path| {
-            let topic = &state.topics[&path.topic];
-            let mut candidates = path.pending_partitions(topic);
-            if let Some(settles) = self.batch().settled().get(&id) {
-                // A client can name a partition that does not exist.
-                for (number, _) in settles.by_partition.range(..topic.partitions.len()) {
-                    candidates.insert(*number);
-                }
+/// The partitions in which a group may be able to lease stored messages, in ascending order.
+pub(crate) fn supplies(engine: &Engine, id: PathId) -> impl Iterator<Item = PartitionSupply> {
+    let state = engine.base.state();
+    state.paths.get(&id).into_iter().flat_map(move |path| {
+        let topic = &state.topics[&path.topic];
+        let mut candidates = path.pending_partitions(topic);
+        if let Some(settles) = engine.writes.batch().settled().get(&id) {
+            // A client can name a partition that does not exist.
+            for (number, _) in settles.by_partition.range(..topic.partitions.len()) {
+                candidates.insert(*number);
             }
+        }
 
-            candidates.numbers().filter_map(move |number| self.supply_in(id, path, number))
-        })
+        candidates.numbers().filter_map(move |number| supply_in(engine, id, path, number))
+    })
+}
+
+/// Whether a group may be able to lease a stored message.
+pub(crate) fn has_supply(engine: &Engine, id: PathId) -> bool {
+    supplies(engine, id).next().is_some()
+}
+
+fn supply_in(engine: &Engine, id: PathId, path: &Path, number: usize) -> Option<PartitionSupply> {
+    let state = engine.base.state();
+    let stored = &state.topics[&path.topic].partitions[number];
+    let own = &path.partitions[number];
+    let rules = path.settings.rules();
+    let settles = engine.writes.batch().settled().get(&id);
+    let settled = settles.and_then(|settles| settles.by_partition.get(&number)).copied().unwrap_or(0);
+
+    let capacity = match rules.max_in_flight {
+        0 => u64::MAX,
+        limit => (u64::from(limit) + settled).saturating_sub(own.in_flight()),
+    };
+    // A partition leases nothing until its move is complete, which wakes the group again.
+    if capacity == 0 || own.is_moving() {
+        return None;
     }
 
-    /// Whether a group may be able to lease a stored message.
-    pub(crate) fn has_supply(&self, id: PathId) -> bool {
-        self.supplies(id).next().is_some()
+    let mut messages = own.ready_messages();
+    if own.has_room(&rules) {
+        let now = state.now().delay;
+        let due = stored.schedule.places_after(own.due_position()).take_while(|at| at.due <= now);
+        messages += due.take(STEPS_MAX as usize).count() as u64;
+    }
+    let mut consumers = messages - own.ready_alone();
+
+    let partition = Partition::from_index(number);
+    let is_lagging = own.position() < stored.facts.base();
+    let may_offer = own.may_offer(&rules);
+    if may_offer {
+        let unread = stored.last_seq.next().above(own.position());
+        // The index ranges of one batch all start at the position, so together they reach no further than one command.
+        let reach = if is_lagging { engine.reads.leasable_per_range((id, partition), own.position()) } else { unread };
+        messages += unread;
+        consumers += unread.min(reach);
     }
 
-    fn supply_in(&self, id: PathId, path: &Path, number: usize) -> Option<PartitionSupply> {
-        let state = self.shard.state();
-        let stored = &state.topics[&path.topic].partitions[number];
-        let own = &path.partitions[number];
-        let rules = path.settings.rules();
-        let settles = self.batch().settled().get(&id);
-        let settled = settles.and_then(|settles| settles.by_partition.get(&number)).copied().unwrap_or(0);
-
-        let capacity = match rules.max_in_flight {
-            0 => u64::MAX,
-            limit => (u64::from(limit) + settled).saturating_sub(own.in_flight()),
-        };
-        // A partition leases nothing until its move is complete, which wakes the group again.
-        if capacity == 0 || own.is_moving() {
-            return None;
-        }
-
-        let mut messages = own.ready_messages();
-        if own.has_room(&rules) {
-            let now = state.now().delay;
-            let due = stored.schedule.places_after(own.due_position()).take_while(|at| at.due <= now);
-            messages += due.take(STEPS_MAX as usize).count() as u64;
-        }
-        let mut consumers = messages - own.ready_alone();
-
-        let partition = Partition::from_index(number);
-        let is_lagging = own.position() < stored.facts.base();
-        let may_offer = own.may_offer(&rules);
-        if may_offer {
-            let unread = stored.last_seq.next().above(own.position());
-            // The index ranges of one batch all start at the position, so together they reach no further than one command.
-            let reach =
-                if is_lagging { self.reads.leasable_per_range((id, partition), own.position()) } else { unread };
-            messages += unread;
-            consumers += unread.min(reach);
-        }
-
-        if settled > 0 {
-            // A settle may free capacity under a limit, or unblock the later messages of its key for one consumer.
-            let waiting = own
-                .passed_over()
-                .saturating_sub(own.in_flight() + own.scheduled() + own.deferred_entries() + own.unreadable());
-            let unblocked = waiting + u64::from(!may_offer);
-            messages += unblocked;
-            consumers += unblocked.min(settled);
-        }
-
-        let supply = Supply {
-            messages: messages.min(capacity),
-            consumers: consumers.min(capacity),
-            isolated: own.ready_alone(),
-        };
-        (messages > 0).then_some(PartitionSupply { partition, supply, is_lagging })
+    if settled > 0 {
+        // A settle may free capacity under a limit, or unblock the later messages of its key for one consumer.
+        let waiting = own
+            .passed_over()
+            .saturating_sub(own.in_flight() + own.scheduled() + own.deferred_entries() + own.unreadable());
+        let unblocked = waiting + u64::from(!may_offer);
+        messages += unblocked;
+        consumers += unblocked.min(settled);
     }
+
+    let supply =
+        Supply { messages: messages.min(capacity), consumers: consumers.min(capacity), isolated: own.ready_alone() };
+    (messages > 0).then_some(PartitionSupply { partition, supply, is_lagging })
 }
 
 /// The partitions whose commands must carry index entries.

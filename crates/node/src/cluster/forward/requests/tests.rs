@@ -8,12 +8,13 @@ use mortarmq_types::{
 use proptest::prelude::*;
 
 use super::{ForwardedRequests, Resolution};
+use crate::api::address::Address;
 use crate::api::reply::{Reply, Response};
 use crate::api::request::Request;
 use crate::cluster::forward::message::{ForwardBody, forwardable};
 use crate::cluster::forward::streams::Streams;
 
-const CLIENT: ConnectionId = ConnectionId::new(1);
+const CLIENT: Address = Address::Client(ConnectionId::new(1));
 const KEY: (u64, u64) = (1, 2);
 
 fn run(producer: u64, number: u64, count: u32) -> PublishRun {

@@ -1,6 +1,7 @@
 //! Tests which forwarded requests the leader accepts.
 
-use super::{FIRST_CONNECTION, STREAMS_MAX, Streams};
+use super::{STREAMS_MAX, Streams};
+use crate::api::address::Address;
 use crate::api::request::Request;
 
 fn asks(count: usize) -> Vec<Request> {
@@ -31,7 +32,7 @@ fn rule_9_a_node_has_so_many_streams_and_a_stream_so_many_numbers() {
     assert!(streams.take((1, u64::MAX), 1, 0, asks(1)).is_none());
     let other = streams.take((2, 0), 1, 0, asks(5000)).expect("another node");
     assert_eq!(other.requests.len(), super::REQUESTS_MAX);
-    assert!(other.connection.get() >= FIRST_CONNECTION);
+    assert!(matches!(other.connection, Address::Forwarder(_)));
     // An ack for responses that were never sent is ignored.
     assert!(streams.take((2, 0), 5000, u64::MAX, asks(1)).expect("a stream").requests.is_empty());
     streams.check();

@@ -3,45 +3,40 @@
 //! # Invariants
 //! 1. A response to a write is based on an applied command, and a response to a query on an applied read index.
 
-use std::collections::VecDeque;
+mod admission;
+mod batch;
+mod clients;
+mod commit;
+mod disk;
+pub(crate) mod inspect;
+pub(crate) mod recovery;
 
-use mortarmq_replica::{EntryKind, Replica};
-use mortarmq_shard::Shard;
-use mortarmq_types::{ConnectionId, MonotonicTime, Mutant, Position};
+use mortarmq_replica::EntryKind;
+use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::admin::Admin;
-use crate::api::config::{NodeConfig, Now, node_of};
+use crate::api::address::{Address, StreamOutput};
+use crate::api::config::{Now, node_of};
 use crate::api::output::Output;
-use crate::api::request::Request;
+use crate::base::outputs::Outgoing;
+use crate::base::{Base, Leadership};
 use crate::calls::Calls;
 use crate::cluster::Cluster;
-use crate::cluster::forward::is_streams;
-use crate::cluster::leadership::{LeaderState, Leadership};
+use crate::cluster::leadership::LeaderState;
 use crate::consume::Consumers;
-use crate::read::Reads;
+use crate::engine::Engine;
 use crate::tasks::Tasks;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
-use crate::write::Writes;
-use crate::write::clock::ClusterClock;
-use crate::write::connections::Connections;
 
 /// One shard on one node.
 ///
 /// A driver calls any `handle_*`, then [`Node::poll_output`] until it returns `None`. It calls [`Node::handle_tick`] every
-/// [`TICK_MS`], and no later than [`Node::next_wake`].
+/// [`crate::TICK_MS`], and no later than [`Node::next_wake`].
 #[derive(Debug)]
 pub struct Node {
-    pub(crate) config: NodeConfig,
-    pub(crate) shard: Shard,
-    pub(crate) replica: Replica,
-    pub(crate) outputs: VecDeque<Output>,
-    // Each of these keeps its fields private to its own directory; other subsystems go through its methods.
-    pub(crate) clock: ClusterClock,
-    pub(crate) connections: Connections,
-    pub(crate) writes: Writes,
+    pub(crate) engine: Engine,
     pub(crate) consumers: Consumers,
     pub(crate) calls: Calls,
-    pub(crate) reads: Reads,
     pub(crate) admin: Admin,
     pub(crate) cluster: Cluster,
     pub(crate) tasks: Tasks,
@@ -49,45 +44,16 @@ pub struct Node {
     pub(crate) leading: Option<LeaderState>,
 }
 
-/// The interval between the driver's ticks, in milliseconds.
-pub const TICK_MS: u64 = 50;
-
 impl Node {
-    pub(crate) fn new(
-        config: NodeConfig,
-        shard: Shard,
-        replica: Replica,
-        clock: ClusterClock,
-        checkpoints: Checkpoints,
-    ) -> Self {
+    fn new(base: Base, checkpoints: Checkpoints) -> Self {
         Self {
-            writes: Writes::new(replica.committed_log_index()),
-            reads: Reads::new(config.recent_bytes),
-            tasks: Tasks::new(checkpoints),
-            config,
-            shard,
-            replica,
-            clock,
-            outputs: VecDeque::new(),
-            connections: Connections::default(),
+            engine: Engine::new(base),
             consumers: Consumers::default(),
             calls: Calls::default(),
             admin: Admin::default(),
             cluster: Cluster::default(),
+            tasks: Tasks::new(checkpoints),
             leading: None,
-        }
-    }
-
-    /// Registers a new client connection.
-    pub fn handle_connected(&mut self, connection: ConnectionId) {
-        self.connections.open(connection);
-    }
-
-    /// Handles the requests of a connection, in arrival order.
-    pub fn handle_requests(&mut self, now: Now, connection: ConnectionId, requests: Vec<Request>) {
-        self.turn(now);
-        for request in requests {
-            self.admit(now, connection, request);
         }
     }
 
@@ -95,7 +61,7 @@ impl Node {
     pub fn handle_tick(&mut self, now: Now) {
         self.turn(now);
         self.tick_replica(now.monotonic);
-        self.reads.sweep(now.monotonic);
+        self.engine.reads.sweep(now.monotonic);
         self.run_timed_tasks(now);
     }
 
@@ -103,25 +69,38 @@ impl Node {
     #[must_use]
     pub fn next_wake(&self) -> Option<MonotonicTime> {
         // Each turn of the loop frees part of the memory of deleted topics.
-        let remains = self.shard.has_remains().then_some(MonotonicTime::ZERO);
-        let Some(LeaderState { dispatch, redrives, movers, .. }) = &self.leading else { return remains };
-        let due = self.next_due().map(|time| self.clock.monotonic(time));
+        let remains = self.engine.base.shard.has_remains().then_some(MonotonicTime::ZERO);
+        let Some(LeaderState { redrives, movers, .. }) = &self.leading else { return remains };
+        let due = self
+            .engine
+            .writes
+            .proposer()
+            .next_due(&self.engine.base)
+            .map(|time| self.engine.base.clock.monotonic(time));
         // Work that needs a batch has to wait for the journal anyway.
-        let moves = movers.next_wake(self.clock.last_turn());
-        let batch = [due, dispatch.next_session_deadline(), redrives.next_wake(), moves].into_iter().flatten().min();
-        let batch = self.throttled_until().or(batch).filter(|_| self.can_propose());
-        [remains, batch, dispatch.next_pull_deadline(), self.next_rate_timer()].into_iter().flatten().min()
+        let moves = movers.next_wake(self.engine.base.clock.last_turn());
+        let batch =
+            [due, self.consumers.next_session_deadline(), redrives.next_wake(), moves].into_iter().flatten().min();
+        let batch = self.throttled_until().or(batch).filter(|_| self.engine.writes.can_propose(&self.engine.base));
+        [remains, batch, self.consumers.next_pull_deadline(), self.consumers.next_rate_timer(&self.engine.base)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns the next output, or `None` if there is nothing to do until the next input.
     pub fn poll_output(&mut self, now: Now) -> Option<Output> {
         // A driver that wakes from a pause may poll before it has any input to pass.
-        if self.clock.has_stalled(now.monotonic) {
+        if self.engine.base.clock.has_stalled(now.monotonic) {
             self.turn(now);
         }
         loop {
-            if let Some(output) = self.outputs.pop_front() {
-                match self.divert(output) {
+            if let Some(outgoing) = self.engine.base.outputs.pop() {
+                let output = match outgoing {
+                    Outgoing::Driver(output) => self.divert(output),
+                    Outgoing::Addressed(address, output) => self.route(address, output),
+                };
+                match output {
                     Some(output) => return Some(output),
                     None => continue,
                 }
@@ -129,16 +108,12 @@ impl Node {
             if self.poll_replica(now) || self.poll_calls(now) {
                 continue;
             }
-            if let Some(output) = self.connections.poll() {
-                if let Output::Replies { connection, replies } = output {
-                    if is_streams(connection) {
-                        self.keep_for_forwarder(connection, replies);
-                        continue;
-                    }
-                    self.open_gates(connection);
-                    return Some(Output::Replies { connection, replies });
+            if let Some((address, replies)) = self.engine.connections.poll() {
+                self.consumers.open_gates(&mut self.engine, address);
+                match self.route(address, StreamOutput::Replies(replies)) {
+                    Some(output) => return Some(output),
+                    None => continue,
                 }
-                return Some(output);
             }
             if let Some(output) = self.poll_forward(now).or_else(|| self.poll_channels()) {
                 return Some(output);
@@ -147,47 +122,52 @@ impl Node {
                 continue;
             }
             // Closing a batch may start a read without proposing a command, so check the outputs again.
-            let has_moved = self.close_batch(now) || self.poll_queries() || self.poll_calls(now);
-            if !has_moved && self.outputs.is_empty() && !self.begin_install() {
+            let has_moved = self.close_batch(now)
+                || self.engine.reads.poll_read_index(&mut self.engine.base)
+                || self.poll_calls(now);
+            if !has_moved && self.engine.base.outputs.is_empty() && !self.begin_install() {
                 return None;
             }
         }
     }
 
-    /// The position that responses are currently based on: the last applied command and its epoch. Until a new leader's
-    /// first command is applied this is an earlier epoch, so a commit index is never reported with two epochs.
-    #[must_use]
-    pub fn position(&self) -> Position {
-        self.shard.state().position()
+    /// Passes an output to the subsystem behind its address, or returns it for the driver.
+    fn route(&mut self, address: Address, output: StreamOutput) -> Option<Output> {
+        match address {
+            Address::Client(connection) => return Some(output.for_client(connection)),
+            Address::Call(slot) => self.collect_received(slot, output),
+            Address::Stream(_) => unreachable!("no peer opens a stream"),
+            Address::Forwarder(_) => self.keep_for_forwarder(address, output),
+        }
+        None
     }
 
     /// Records a turn of the loop. After a stall, extends every session by the time in which no heartbeat could arrive.
     pub(crate) fn turn(&mut self, now: Now) {
-        self.tasks.note_wall(now.wall);
-        let stalled_ms = self.clock.turn(now.monotonic, self.is_halted(now.monotonic));
-        if let Some(leader) = &mut self.leading {
-            leader.dispatch.extend_sessions(stalled_ms);
-        }
+        self.engine.base.wall = now.wall;
+        let is_halted = self.engine.writes.is_halted(&self.engine.base, now.monotonic);
+        let stalled_ms = self.engine.base.clock.turn(now.monotonic, is_halted);
+        self.consumers.extend_sessions(stalled_ms);
     }
 
     /// Executes one output of the replica. Returns whether there was one.
     fn poll_replica(&mut self, now: Now) -> bool {
         use mortarmq_replica::Output as ReplicaOutput;
-        let Some(asked) = self.replica.poll_output() else { return false };
+        let Some(asked) = self.engine.base.replica.poll_output() else { return false };
         match asked {
             ReplicaOutput::Append { ready_number, hard_state, entries } => {
                 if self.has_peers() && !self.is_leader() {
                     self.note_timestamps(now, &entries);
                 }
-                self.append_to_journal(now, ready_number, hard_state, entries);
+                self.engine.writes.append_to_journal(&mut self.engine.base, now, ready_number, hard_state, entries);
             }
             ReplicaOutput::Committed { entries } => {
                 for entry in entries {
                     let (log_index, term, bytes) = (entry.log_index, entry.term, journal_bytes(&entry));
                     let (changes_members, had_peers) = (entry.kind == EntryKind::ConfChange, self.has_peers());
-                    self.clock.committed(log_index);
+                    self.engine.base.clock.committed(log_index);
                     self.handle_committed(now, entry);
-                    self.replica.handle_applied(log_index);
+                    self.engine.base.replica.handle_applied(log_index);
                     if changes_members {
                         self.membership_changed(now, (log_index, term), had_peers);
                     }
@@ -195,7 +175,7 @@ impl Node {
                 }
             }
             ReplicaOutput::ReadReady { token, log_index } => {
-                let applied = self.replica.applied_log_index();
+                let applied = self.engine.base.replica.applied_log_index();
                 assert!(log_index <= applied, "invariant 1: read index {log_index} is not applied, only {applied}");
                 self.serve_queries(token);
             }
@@ -205,7 +185,7 @@ impl Node {
             // A node that lost its log must not vote or acknowledge while it rebuilds from peers.
             ReplicaOutput::Send { .. } if self.is_rejoining() && !Mutant::RejoinVotes.is_on() => {}
             ReplicaOutput::Send { to, message } => {
-                self.outputs.push_back(Output::SendPeer { to: node_of(to), message })
+                self.engine.base.outputs.push(Output::SendPeer { to: node_of(to), message })
             }
         }
         true

@@ -6,16 +6,18 @@ use bytes::Bytes;
 use mortarmq_replica::{Entry, EntryKind, HardState, Membership, Recovery, Replica, ReplicaConfig};
 use mortarmq_shard::command::Batch;
 use mortarmq_shard::{CommandError, Effect, Shard, SnapshotError};
-use mortarmq_storage::{CheckpointMeta, Clock, JournalBatch, JournalEntry, LoadedCheckpoint};
+use mortarmq_storage::{CheckpointMeta, Clock, JournalBatch, LoadedCheckpoint};
 use mortarmq_types::{ClusterTime, CommitIndex, Epoch, MonotonicTime, Mutant, ShardId, WallTime, mutants};
 
 use crate::api::config::{NodeConfig, Now, PeersError};
 use crate::api::output::SegmentWork;
+use crate::base::Base;
+use crate::base::clock::ClusterClock;
 use crate::node::Node;
 use crate::read::recent::Recent;
 use crate::tasks::apply_version::check_supported;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
-use crate::write::clock::ClusterClock;
+use crate::write::journal_queue::{from_journal, to_journal};
 use crate::write::segment_work::BatchWork;
 
 /// A fatal error. The process reports it and exits, because stopping is safer than serving wrong results.
@@ -321,8 +323,8 @@ impl NodeRecovery {
     pub fn finish_unwritten(mut self, now: Now) -> Result<(Node, u64), NodeError> {
         let Unwritten { recent, bytes } = std::mem::replace(&mut self.unwritten, Unwritten::empty(&self.config));
         let mut node = self.into_node(now)?;
-        node.reads.restore_recent(recent);
-        let ticket = node.writes.note_unwritten(bytes);
+        node.engine.reads.restore_recent(recent);
+        let ticket = node.engine.base.segments.push(bytes);
         assert_eq!(ticket, RECOVERY_TICKET, "recovery issues the first ticket");
         Ok((node, RECOVERY_TICKET))
     }
@@ -352,7 +354,7 @@ impl NodeRecovery {
             let timestamp = self.timestamps.back().map_or(clock.last_timestamp(), |(_, timestamp, _)| *timestamp);
             clock.note_uncommitted(last_log_index, timestamp, received.min(now.monotonic));
         }
-        let mut node = Node::new(self.config, self.shard, replica, clock, self.checkpoints);
+        let mut node = Node::new(Base::new(self.config, self.shard, replica, clock), self.checkpoints);
         if self.has_freed {
             node.tasks.note_trim();
         }
@@ -374,27 +376,5 @@ fn describe_owner(shard: ShardId, membership: &[u8]) -> String {
     format!("shard {shard} of {}", voters.join(", "))
 }
 
-pub(crate) fn from_journal(entry: JournalEntry) -> Entry {
-    let kind = match entry.kind {
-        KIND_NORMAL => EntryKind::Normal,
-        KIND_SNAPSHOT => EntryKind::Snapshot,
-        _ => EntryKind::ConfChange,
-    };
-    Entry { log_index: entry.index, term: entry.term, kind, data: entry.data }
-}
-
-pub(crate) fn to_journal(entry: Entry) -> JournalEntry {
-    let kind = match entry.kind {
-        EntryKind::Normal => KIND_NORMAL,
-        EntryKind::Snapshot => KIND_SNAPSHOT,
-        EntryKind::ConfChange => KIND_CONF_CHANGE,
-    };
-    JournalEntry { index: entry.log_index, term: entry.term, kind, data: entry.data }
-}
-
 /// The ticket of the segment work that recovery left unwritten.
 const RECOVERY_TICKET: u64 = 1;
-
-const KIND_NORMAL: u8 = 0;
-const KIND_CONF_CHANGE: u8 = 1;
-const KIND_SNAPSHOT: u8 = 2;

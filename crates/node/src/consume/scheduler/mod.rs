@@ -3,7 +3,8 @@
 //!
 //! A woken path gets one round of commands per batch. Their number follows its messages, not its consumers.
 
-mod limits;
+pub(super) mod in_flight;
+pub(super) mod limits;
 mod receivers;
 pub(super) mod supply;
 
@@ -15,9 +16,14 @@ use mortarmq_types::{MemberId, Partition, PathId};
 
 use self::receivers::Receiver;
 use self::supply::{PartitionSupply, Supply, lagging};
-use crate::cluster::leadership::LeaderState;
-use crate::node::Node;
-use crate::write::open_batch::WaiterKind;
+use crate::base::Base;
+use crate::consume::Consumers;
+use crate::consume::scheduler::limits::allowance;
+use crate::consume::scheduler::receivers::{push_receiver, supplied_owners};
+use crate::consume::scheduler::supply::{has_supply, supplies};
+use crate::engine::Engine;
+use crate::read::index_ranges::RangeRequest;
+use crate::write::waiter::WaiterKind;
 
 /// A batch with this many `Deliver` commands serves no further path. It is also the limit for the receives, and for the
 /// members, of one shared group.
@@ -49,26 +55,37 @@ pub(super) struct Round {
     pub(super) allowance: u64,
 }
 
-impl Node {
+impl Round {
+    pub(super) const fn range_request<'a>(
+        &self,
+        messages: usize,
+        ranges_max: usize,
+        lagging: &'a [Partition],
+    ) -> RangeRequest<'a> {
+        RangeRequest { path: self.path, turn: self.turn, messages, ranges_max, lagging }
+    }
+}
+
+impl Consumers {
     /// Wakes the paths to which the open batch may give something to deliver.
-    pub(crate) fn wake_batch_paths(&mut self) {
-        let Some(LeaderState { proposer, dispatch, .. }) = &mut self.leading else { return };
-        for topic in proposer.batch().published().keys() {
-            if let Some(topic) = self.shard.state().topics.get(topic) {
+    pub(crate) fn wake_batch_paths(&mut self, engine: &Engine) {
+        let Some(dispatch) = &mut self.dispatch else { return };
+        for topic in engine.writes.batch().published().keys() {
+            if let Some(topic) = engine.base.state().topics.get(topic) {
                 dispatch.woken.extend(topic.paths.values());
             }
         }
-        dispatch.woken.extend(proposer.batch().settled().keys());
+        dispatch.woken.extend(engine.writes.batch().settled().keys());
     }
 
     /// Adds a round of `Deliver` commands for every path that may have something to deliver.
-    pub(crate) fn add_delivers(&mut self) {
-        self.expire_rate_timers();
-        self.wake_batch_paths();
-        if self.fence().is_some() {
+    pub(crate) fn add_delivers(&mut self, engine: &mut Engine) {
+        self.expire_rate_timers(&engine.base);
+        self.wake_batch_paths(engine);
+        if engine.base.fence().is_some() {
             return;
         }
-        if self.is_segment_writer_behind() {
+        if engine.base.is_segment_writer_behind() {
             // The ledger events of new leases would have to wait in memory too.
             return;
         }
@@ -76,9 +93,9 @@ impl Node {
         let mut paths = std::mem::take(&mut dispatch.woken);
         let mut paths = paths.split_off(&dispatch.first_path).into_iter().chain(paths).peekable();
         let mut total = 0;
-        while let Some(id) = paths.next_if(|_| total < DELIVERS_MAX && !self.batch().is_full()) {
+        while let Some(id) = paths.next_if(|_| total < DELIVERS_MAX && !engine.writes.batch().is_full()) {
             self.keep_wakeup(id);
-            total += self.add_round(id);
+            total += self.add_round(engine, id);
         }
         // The remaining paths go first next time, so that busy ones cannot starve them.
         self.dispatch_mut().first_path = paths.peek().copied().unwrap_or_default();
@@ -87,67 +104,55 @@ impl Node {
 
     /// Adds the commands of one path, and returns how many. Leftover messages are scheduled later: every `Deliver` that makes
     /// progress wakes its path when it is applied.
-    fn add_round(&mut self, id: PathId) -> usize {
+    fn add_round(&mut self, engine: &mut Engine, id: PathId) -> usize {
         let min_receivers = self.dispatch_mut().widened.remove(&id).unwrap_or(0);
-        let Some(path) = self.shard.state().paths.get(&id) else { return 0 };
+        let Some(path) = engine.base.state().paths.get(&id) else { return 0 };
         let is_exclusive = path.assignment.is_some();
         let has_members = !path.members.is_empty();
         let is_limited = path.is_limited();
-        let published = self.batch().published_to(path.topic);
+        let published = engine.writes.batch().published_to(path.topic);
 
-        if published == 0 && !self.has_supply(id) {
+        if published == 0 && !has_supply(engine, id) {
             self.dispatch_mut().pulls.mark_checked(id);
-            self.reads.forget_path(id);
+            engine.reads.forget_path(id);
             return 0;
         }
         if !has_members && !self.dispatch().takes.has_queued(id) {
             return 0;
         }
         if is_limited {
-            return self.add_limited_round(id, min_receivers);
+            return self.add_limited_round(engine, id, min_receivers);
         }
 
         let turn = self.rotation(id).turn;
-        let round = Round { path: id, turn, supplies: self.supplies(id).collect(), published, allowance: u64::MAX };
-        let mut added = self.add_takes(&round);
+        let round = Round { path: id, turn, supplies: supplies(engine, id).collect(), published, allowance: u64::MAX };
+        let mut added = self.add_takes(engine, &round);
         let mut widen_to = None;
         if is_exclusive {
-            added += self.add_exclusive(&round);
+            added += self.add_exclusive(engine, &round);
         } else if has_members {
-            let wanted = self.wanted_receivers(&round, min_receivers);
-            let (receivers, has_more) = self.next_receivers(id, wanted);
+            let wanted = wanted_receivers(&engine.base, &round, min_receivers);
+            let (receivers, has_more) = self.next_receivers(engine, id, wanted);
             if has_more && wanted < DELIVERS_MAX && !round.supplies.is_empty() {
                 widen_to = Some(2 * wanted);
             } else {
                 self.dispatch_mut().pulls.mark_checked(id);
             }
-            added += self.add_shared(&round, &receivers);
+            added += self.add_shared(engine, &round, &receivers);
         }
 
         if added > 0 {
             self.rotation(id).turn = round.turn.wrapping_add(1);
-            self.note_delivers(id, widen_to);
+            self.note_delivers(&engine.base, id, widen_to);
         }
         added
     }
 
-    /// The number of receivers that a shared group has messages for.
-    fn wanted_receivers(&self, round: &Round, min_receivers: usize) -> usize {
-        let supply: Supply = round.supplies.iter().sum();
-        let mut wanted = supply.consumers + round.published;
-        // Only one member at a time holds an isolated message.
-        if supply.isolated > 0 && self.shard.state().paths[&round.path].alone_with().is_none() {
-            wanted += 1;
-        }
-
-        usize::try_from(wanted).unwrap_or(usize::MAX).max(min_receivers).min(DELIVERS_MAX)
-    }
-
     /// Takes the next receivers of a shared group in turn. Also returns whether it has more.
-    fn next_receivers(&mut self, id: PathId, wanted: usize) -> (Vec<Receiver>, bool) {
+    fn next_receivers(&mut self, engine: &Engine, id: PathId, wanted: usize) -> (Vec<Receiver>, bool) {
         let first = self.rotation(id).first_member;
         let mut receivers: Vec<_> =
-            self.receivers(id, self.dispatch().sessions.rotated(id, first)).take(wanted + 1).collect();
+            self.receivers(engine, id, self.dispatch().sessions.rotated(id, first)).take(wanted + 1).collect();
         let has_more = receivers.len() > wanted;
         receivers.truncate(wanted);
 
@@ -160,7 +165,7 @@ impl Node {
     }
 
     /// Splits the messages of a shared group evenly among these receivers. Returns the number of commands.
-    fn add_shared(&mut self, round: &Round, receivers: &[Receiver]) -> usize {
+    fn add_shared(&mut self, engine: &mut Engine, round: &Round, receivers: &[Receiver]) -> usize {
         let messages = round.supplies.iter().sum::<Supply>().messages + round.published;
         let share = u32::try_from(messages.div_ceil(receivers.len().max(1) as u64)).unwrap_or(STEPS_MAX);
         let lagging = lagging(&round.supplies);
@@ -172,7 +177,7 @@ impl Node {
             if added >= DELIVERS_MAX {
                 break;
             }
-            if self.batch().is_full() {
+            if engine.writes.batch().is_full() {
                 self.wake_path(round.path);
                 break;
             }
@@ -180,31 +185,32 @@ impl Node {
             // The members lease from the same partitions, so each needs the index entries after the others' messages.
             let max_messages = receiver.max_messages.min(share);
             planned += receiver.capacity.min(u64::from(max_messages));
-            let ranges = self.ranges_for(round, receiver, &lagging, planned, DELIVERS_MAX - added);
-            added += self.add_deliver(round.path, receiver, max_messages, ranges);
+            let ranges = ranges_for(engine, round, receiver, &lagging, planned, DELIVERS_MAX - added);
+            added += self.add_deliver(engine, round.path, receiver, max_messages, ranges);
         }
         added
     }
 
     /// Serves each owner of a partition that has messages, as nobody else can lease them. Returns the number of commands.
-    fn add_exclusive(&mut self, round: &Round) -> usize {
+    fn add_exclusive(&mut self, engine: &mut Engine, round: &Round) -> usize {
         let id = round.path;
-        let path = &self.shard.state().paths[&id];
+        let path = &engine.base.state().paths[&id];
         let assignment = path.assignment.as_ref().expect("checked by the caller");
-        let owners = self.supplied_owners(path, assignment, &round.supplies);
+        let owners = supplied_owners(engine, path, assignment, &round.supplies);
         let sessions = owners.keys().filter_map(|member| Some((*member, self.dispatch().sessions.get((id, *member))?)));
-        let mut receivers: Vec<_> = self.receivers(id, sessions).collect();
+        let mut receivers: Vec<_> = self.receivers(engine, id, sessions).collect();
 
         if let Some(first) = round.turn.checked_rem(receivers.len() as u64) {
             receivers.rotate_left(usize::try_from(first).expect("less than the number of receivers"));
         }
         self.dispatch_mut().pulls.mark_checked(id);
-        self.serve_owners(round, &receivers, &owners)
+        self.serve_owners(engine, round, &receivers, &owners)
     }
 
     /// Adds the commands of these owners, given the lagging partitions of each. Returns the number of commands.
     fn serve_owners(
         &mut self,
+        engine: &mut Engine,
         round: &Round,
         receivers: &[Receiver],
         owners: &BTreeMap<MemberId, Vec<Partition>>,
@@ -214,14 +220,14 @@ impl Node {
 
         let mut added = 0;
         for receiver in receivers {
-            if self.batch().is_full() {
+            if engine.writes.batch().is_full() {
                 self.wake_path(id);
                 break;
             }
 
             let planned = receiver.capacity.min(u64::from(receiver.max_messages));
-            let ranges = self.ranges_for(round, receiver, &owners[&receiver.member], planned, usize::MAX);
-            added += self.add_deliver(id, receiver, receiver.max_messages, ranges);
+            let ranges = ranges_for(engine, round, receiver, &owners[&receiver.member], planned, usize::MAX);
+            added += self.add_deliver(engine, id, receiver, receiver.max_messages, ranges);
         }
         added
     }
@@ -235,32 +241,23 @@ impl Node {
         }
     }
 
-    /// The index ranges of a receiver's commands, for `planned` messages.
-    fn ranges_for(
-        &mut self,
-        round: &Round,
-        receiver: &Receiver,
-        lagging: &[Partition],
-        planned: u64,
-        commands_max: usize,
-    ) -> Vec<IndexRange> {
-        let commands_max = commands_max.min(usize::try_from(round.allowance).unwrap_or(usize::MAX));
-        // A pull is a single grant, so it gets one command. A push window is re-evaluated by each command.
-        let ranges_max = if matches!(receiver.grant, Grant::Pull { .. }) { 1 } else { commands_max };
-        let messages = usize::try_from(planned).expect("at most STEPS_MAX for each receiver") + RANGE_MARGIN;
-        self.ranges_among(round.path, round.turn, messages, ranges_max, lagging)
-    }
-
     fn rotation(&mut self, id: PathId) -> &mut Rotation {
-        self.consumers.rotations.entry(id).or_default()
+        self.rotations.entry(id).or_default()
     }
 
-    fn add_deliver(&mut self, path: PathId, receiver: &Receiver, max_messages: u32, ranges: Vec<IndexRange>) -> usize {
+    fn add_deliver(
+        &mut self,
+        engine: &mut Engine,
+        path: PathId,
+        receiver: &Receiver,
+        max_messages: u32,
+        ranges: Vec<IndexRange>,
+    ) -> usize {
         let mut grant = receiver.grant;
         if let WaiterKind::Pull { pull_id } = receiver.waiter
             && let Grant::Pull { pull_id: carried, .. } = &mut grant
-            && let Some(leader) = &mut self.leading
-            && let Some(number) = leader.dispatch.pulls.propose(pull_id, &mut self.consumers.last_pull_id)
+            && let Some(dispatch) = &mut self.dispatch
+            && let Some(number) = dispatch.pulls.propose(pull_id, &mut self.last_pull_id)
         {
             *carried = number;
         }
@@ -270,14 +267,14 @@ impl Node {
         };
         let mut ranges = ranges.into_iter();
         let first = ranges.next();
-        self.add_command(&command(first), receiver.waiter.clone());
+        engine.writes.add_command(&command(first), receiver.waiter.clone());
         let mut added = 1;
         for range in ranges {
-            if self.batch().is_full() {
+            if engine.writes.batch().is_full() {
                 self.wake_path(path);
                 break;
             }
-            self.add_command(&command(Some(range)), WaiterKind::Nobody);
+            engine.writes.add_command(&command(Some(range)), WaiterKind::Nobody);
             added += 1;
         }
         added
@@ -285,28 +282,56 @@ impl Node {
 
     /// Whether a consumer with credit waits for stored messages, or for messages that an ack in the open batch unblocks. With
     /// many candidate paths this is assumed, not checked.
-    pub(crate) fn has_waiting_consumer(&self) -> bool {
-        let (attention, settled) = (&self.dispatch().woken, self.batch().settled());
+    pub(crate) fn has_waiting_consumer(&self, engine: &Engine) -> bool {
+        let (attention, settled) = (&self.dispatch().woken, engine.writes.batch().settled());
         attention.len() + settled.len() > PATHS_CHECKED_MAX
-            || attention.iter().chain(settled.keys()).any(|id| self.is_awaited(*id))
+            || attention.iter().chain(settled.keys()).any(|id| self.is_awaited(engine, *id))
     }
 
     /// Whether a consumer waits for messages that the path already has, regardless of further publishes. Any parked
     /// pull counts, even if no message is available.
-    fn is_awaited(&self, id: PathId) -> bool {
-        let Some(path) = self.shard.state().paths.get(&id) else { return false };
+    fn is_awaited(&self, engine: &Engine, id: PathId) -> bool {
+        let Some(path) = engine.base.state().paths.get(&id) else { return false };
         if self.dispatch().pulls.has_idle(id) {
             return true;
         }
-        if path.members.is_empty() || !self.has_supply(id) || (path.is_limited() && self.allowance(id) == 0) {
+        if path.members.is_empty() || !has_supply(engine, id) || (path.is_limited() && allowance(engine, id) == 0) {
             return false;
         }
 
-        let freed = u64::from(self.batch().settled().contains_key(&id));
+        let freed = u64::from(engine.writes.batch().settled().contains_key(&id));
         let mut sessions = self.dispatch().sessions.pushable(id);
         path.members.len() > MEMBERS_CHECKED_MAX
-            || sessions.any(|(member, session)| self.push_receiver(path, member, session, freed).is_some())
+            || sessions.any(|(member, session)| push_receiver(engine, path, member, session, freed).is_some())
     }
+}
+
+/// The number of receivers that a shared group has messages for.
+fn wanted_receivers(base: &Base, round: &Round, min_receivers: usize) -> usize {
+    let supply: Supply = round.supplies.iter().sum();
+    let mut wanted = supply.consumers + round.published;
+    // Only one member at a time holds an isolated message.
+    if supply.isolated > 0 && base.state().paths[&round.path].alone_with().is_none() {
+        wanted += 1;
+    }
+
+    usize::try_from(wanted).unwrap_or(usize::MAX).max(min_receivers).min(DELIVERS_MAX)
+}
+
+/// The index ranges of a receiver's commands, for `planned` messages.
+fn ranges_for(
+    engine: &mut Engine,
+    round: &Round,
+    receiver: &Receiver,
+    lagging: &[Partition],
+    planned: u64,
+    commands_max: usize,
+) -> Vec<IndexRange> {
+    let commands_max = commands_max.min(usize::try_from(round.allowance).unwrap_or(usize::MAX));
+    // A pull is a single grant, so it gets one command. A push window is re-evaluated by each command.
+    let ranges_max = if matches!(receiver.grant, Grant::Pull { .. }) { 1 } else { commands_max };
+    let messages = usize::try_from(planned).expect("at most STEPS_MAX for each receiver") + RANGE_MARGIN;
+    engine.reads.ranges_among(&mut engine.base, round.range_request(messages, ranges_max, lagging))
 }
 
 /// Before a batch lingers, a path with more members than this is assumed to have one with credit, without checking.

@@ -15,7 +15,9 @@ use mortarmq_shard::{DeliverEffect, Path, State};
 use mortarmq_types::{MemberId, MonotonicTime, Partition, PathId};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::node::Node;
+use crate::api::config::Now;
+use crate::base::Base;
+use crate::consume::Consumers;
 
 /// The workers that polled recently, or may still hold leases.
 #[derive(Debug, Default)]
@@ -124,11 +126,17 @@ impl<'a> Tally<'a> {
     }
 }
 
-impl Node {
+impl Consumers {
+    pub(crate) fn prune_workers(&mut self, base: &Base, now: Now) {
+        if let Some(dispatch) = &mut self.dispatch {
+            dispatch.workers.prune(base.state(), now.monotonic);
+        }
+    }
+
     /// Fills in a group's number of consumers, and its state.
-    pub(crate) fn fill_consumers(&self, id: PathId, stats: &mut GroupStats) {
-        let members = self.shard.state().paths[&id].members.len() as u64;
-        let workers: u64 = self.tally_workers(id).iter().map(Tally::count).sum();
+    pub(crate) fn fill_consumers(&self, base: &Base, id: PathId, stats: &mut GroupStats) {
+        let members = base.state().paths[&id].members.len() as u64;
+        let workers: u64 = self.tally_workers(base, id).iter().map(Tally::count).sum();
         // A lease from an earlier leader shows that there is a worker, though not which.
         let consumers = (members + workers).max(u64::from(stats.in_flight > 0));
 
@@ -137,8 +145,8 @@ impl Node {
     }
 
     /// The workers of a group that hold the most leases.
-    pub(crate) fn worker_views(&self, id: PathId) -> Vec<WorkerView> {
-        let mut tallies = self.tally_workers(id);
+    pub(crate) fn worker_views(&self, base: &Base, id: PathId) -> Vec<WorkerView> {
+        let mut tallies = self.tally_workers(base, id);
         tallies.sort_by_key(|tally| (std::cmp::Reverse(tally.leases), &tally.name.address, &tally.name.client));
 
         let view = |tally: &Tally<'_>| WorkerView {
@@ -151,19 +159,19 @@ impl Node {
         tallies.iter().take(LISTED_MAX).map(view).collect()
     }
 
-    fn tally_workers(&self, id: PathId) -> Vec<Tally<'_>> {
-        let Some(leader) = &self.leading else { return Vec::new() };
-        let path = &self.shard.state().paths[&id];
+    fn tally_workers(&self, base: &Base, id: PathId) -> Vec<Tally<'_>> {
+        let Some(dispatch) = &self.dispatch else { return Vec::new() };
+        let path = &base.state().paths[&id];
 
         let mut tallies = BTreeMap::new();
-        for ((_, key), activity) in leader.dispatch.workers.names.range((id, 0)..=(id, u64::MAX)) {
-            let tally = activity.tally(path, self.clock.last_turn());
+        for ((_, key), activity) in dispatch.workers.names.range((id, 0)..=(id, u64::MAX)) {
+            let tally = activity.tally(path, base.clock.last_turn());
             if tally.leases > 0 || tally.idle_ms < RECENT_MS {
                 tallies.insert(*key, tally);
             }
         }
 
-        for worker in leader.dispatch.waiting_workers(id) {
+        for worker in dispatch.takes.queued_in(id).filter_map(|receive| receive.worker.as_deref()) {
             let tally = tallies.entry(hash(&worker.name)).or_insert_with(|| Tally::new(&worker.name));
             tally.ports.insert(worker.port);
             tally.waiting += 1;

@@ -6,11 +6,13 @@
 
 use mortarmq_types::{Mutant, PathId};
 
-use crate::node::Node;
+use crate::base::Base;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 
 /// The unapplied `Deliver` commands of one path.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct InFlight {
+pub(crate) struct InFlight {
     /// The log index of the last batch that has one.
     log_index: u64,
     /// The fewest partitions that needed index entries in a command when one was proposed. If more do afterward, the state
@@ -22,11 +24,11 @@ pub(super) struct InFlight {
     widen_to: Option<usize>,
 }
 
-impl Node {
+impl Consumers {
     /// Records that the open batch, which is about to be proposed, has `Deliver` commands for a path.
-    pub(super) fn note_delivers(&mut self, path: PathId, widen_to: Option<usize>) {
-        let log_index = self.replica.last_log_index() + 1;
-        let lagging = self.lagging_partitions(path);
+    pub(super) fn note_delivers(&mut self, base: &Base, path: PathId, widen_to: Option<usize>) {
+        let log_index = base.replica.last_log_index() + 1;
+        let lagging = lagging_partitions(base, path);
 
         let new = InFlight { log_index, lagging, is_woken: false, widen_to };
         let found = self.dispatch_mut().in_flight.entry(path).or_insert(new);
@@ -52,20 +54,19 @@ impl Node {
     }
 
     /// The log is applied up to `log_index`. Wakes the paths whose commands were based on outdated information.
-    pub(crate) fn delivers_applied(&mut self, log_index: u64) {
-        let Some(leader) = &mut self.leading else { return };
-        let applied: Vec<_> =
-            leader.dispatch.in_flight.extract_if(.., |_, found| found.log_index <= log_index).collect();
+    pub(crate) fn delivers_applied(&mut self, base: &Base, log_index: u64) {
+        let Some(dispatch) = &mut self.dispatch else { return };
+        let applied: Vec<_> = dispatch.in_flight.extract_if(.., |_, found| found.log_index <= log_index).collect();
 
-        if self.shard.state().has_room() {
-            leader.dispatch.woken.append(&mut leader.dispatch.awaiting_capacity);
+        if base.state().has_room() {
+            dispatch.woken.append(&mut dispatch.awaiting_capacity);
         } else {
-            leader.dispatch.awaiting_capacity.extend(applied.iter().map(|(path, _)| *path));
+            dispatch.awaiting_capacity.extend(applied.iter().map(|(path, _)| *path));
         }
 
         for (path, found) in applied {
             // Downtime that the batch declared may have kept the rate window full for longer than was expected.
-            self.set_rate_timer(path, self.shard.state().now());
+            self.set_rate_timer(base, path, base.state().now());
 
             if self.dispatch().woken.contains(&path) {
                 continue;
@@ -74,26 +75,26 @@ impl Node {
             if let Some(receivers) = found.widen_to {
                 self.dispatch_mut().widened.insert(path, receivers);
             }
-            if found.widen_to.is_some() || found.is_woken || self.lagging_partitions(path) > found.lagging {
+            if found.widen_to.is_some() || found.is_woken || lagging_partitions(base, path) > found.lagging {
                 self.wake_path(path);
             }
         }
     }
 
     /// Whether another check of a path is already on its way, so that its last one is not final.
-    pub(super) fn will_check_again(&self, path: PathId) -> bool {
+    pub(crate) fn will_check_again(&self, engine: &Engine, path: PathId) -> bool {
         self.dispatch().woken.contains(&path)
             || self.dispatch().in_flight.get(&path).is_some_and(|found| found.is_woken)
-            || self.reads.is_reading_index(path)
+            || engine.reads.is_reading_index(path)
     }
+}
 
-    /// The number of partitions in which the state lacks the index entry at the path's position.
-    fn lagging_partitions(&self, id: PathId) -> usize {
-        let state = self.shard.state();
-        let Some(path) = state.paths.get(&id) else { return 0 };
-        let topic = &state.topics[&path.topic];
+/// The number of partitions in which the state lacks the index entry at the path's position.
+fn lagging_partitions(base: &Base, id: PathId) -> usize {
+    let state = base.state();
+    let Some(path) = state.paths.get(&id) else { return 0 };
+    let topic = &state.topics[&path.topic];
 
-        let is_lagging = |number: &usize| path.partitions[*number].position() < topic.partitions[*number].facts.base();
-        path.pending_partitions(topic).numbers().filter(is_lagging).count()
-    }
+    let is_lagging = |number: &usize| path.partitions[*number].position() < topic.partitions[*number].facts.base();
+    path.pending_partitions(topic).numbers().filter(is_lagging).count()
 }

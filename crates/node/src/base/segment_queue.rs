@@ -3,12 +3,9 @@
 use std::collections::VecDeque;
 
 use mortarmq_shard::state::links::CHILDREN_MAX;
-use mortarmq_types::MonotonicTime;
 
-use crate::api::config::Now;
 use crate::api::output::{Output, SegmentWork};
-use crate::node::Node;
-use crate::write::open_batch::BATCH_MAX_BYTES;
+use crate::base::Base;
 
 /// The tickets and sizes of unwritten segment work.
 #[derive(Debug, Default)]
@@ -39,14 +36,22 @@ impl SegmentQueue {
     }
 
     /// Adds a hand-off and returns its ticket.
-    pub(super) fn push(&mut self, bytes: u64) -> u64 {
+    pub(crate) fn push(&mut self, bytes: u64) -> u64 {
         self.last_ticket += 1;
         self.unwritten.push_back((self.last_ticket, bytes));
         self.unwritten_bytes += bytes;
         self.last_ticket
     }
 
-    pub(super) fn forget_unwritten(&mut self) {
+    /// Records that all work up to a ticket is written.
+    pub(crate) fn note_written(&mut self, ticket: u64) {
+        self.written_ticket = self.written_ticket.max(ticket);
+        while let Some((_, bytes)) = self.unwritten.pop_front_if(|(ticket, _)| *ticket <= self.written_ticket) {
+            self.unwritten_bytes -= bytes;
+        }
+    }
+
+    pub(crate) fn forget_unwritten(&mut self) {
         self.unwritten.clear();
         self.unwritten_bytes = 0;
     }
@@ -58,53 +63,24 @@ impl SegmentQueue {
     }
 }
 
-impl Node {
-    /// The segment writer has written all work up to a ticket, so it can be read.
-    pub fn handle_segments_written(&mut self, now: Now, ticket: u64) {
-        self.turn(now);
-        let queue = &mut self.writes.segments;
-        let written = queue.written_ticket.max(ticket);
-        queue.written_ticket = written;
-        while let Some((_, bytes)) = queue.unwritten.pop_front_if(|(ticket, _)| *ticket <= written) {
-            queue.unwritten_bytes -= bytes;
-        }
-        self.resume_reads(written);
-    }
-
-    /// Whether the segment writer should stop collecting and write: a read waits, or `enough_bytes` are unwritten.
-    pub fn waits_for_segments(&self, enough_bytes: u64) -> bool {
-        self.reads.has_deferred() || self.writes.segments.unwritten_bytes >= enough_bytes
-    }
-
+impl Base {
     /// Hands work to the segment writer under the next ticket.
     pub(crate) fn write_segments(&mut self, work: Vec<SegmentWork>, bytes: u64) {
-        let ticket = self.writes.segments.push(bytes);
-        self.outputs.push_back(Output::Segments { ticket, work });
-    }
-
-    /// Write throttling: the time before which the open batch is not proposed, unless the segment writer catches up.
-    ///
-    /// A producer has a bounded number of requests in flight, so this slows it before the backlog reaches the limit at which
-    /// publishes are refused. The delay is bounded, because acks share the batch and must commit even if the writer has stalled.
-    pub(crate) fn throttled_until(&self) -> Option<MonotonicTime> {
-        let proposer = &self.leading.as_ref()?.proposer;
-        let is_lagging = self.writes.segments.unwritten_bytes > self.config.unwritten_bytes_max / 2;
-        let delay_ms = (proposer.open.len().min(BATCH_MAX_BYTES) / THROTTLED_BYTES_PER_MS) as u64;
-        let applies = is_lagging && delay_ms > 0 && proposer.open.publishes() > 0 && !self.is_transferring();
-        applies.then(|| proposer.last_proposed_at.after_ms(delay_ms))
+        let ticket = self.segments.push(bytes);
+        self.outputs.push(Output::Segments { ticket, work });
     }
 
     /// Whether the segment writer's backlog is so large that no more leases may be granted, nor entries accepted from the leader.
     pub(crate) fn is_segment_writer_behind(&self) -> bool {
         // Publishes stop at the limit itself, which leaves a share to consumers. On a full disk there are no publishes.
-        let factor = if self.tasks.is_disk_low() { 1 } else { 2 };
-        self.writes.segments.unwritten_bytes > self.config.unwritten_bytes_max.saturating_mul(factor)
+        let factor = if self.disk.is_low { 1 } else { 2 };
+        self.segments.unwritten_bytes > self.config.unwritten_bytes_max.saturating_mul(factor)
     }
 
     /// Whether links could multiply the entries that wait for the journal far beyond the segment writer's limit. A follower that
     /// catches up applies them all as soon as they are written, so it must stop accepting more before that (failure rule 9).
     pub(crate) fn expects_too_many_copies(&self) -> bool {
-        let state = self.shard.state();
+        let state = self.state();
         let limit = self.config.unwritten_bytes_max.saturating_mul(EXPECTED_COPIES_FACTOR);
         let exceeds = |children: usize| self.replica.unsynced_bytes().saturating_mul(children as u64) > limit;
         !self.is_leader() && exceeds(CHILDREN_MAX) && state.topics.values().any(|topic| exceeds(topic.children.len()))
@@ -113,5 +89,3 @@ impl Node {
 
 /// The copies that unapplied entries may cause, as a multiple of the segment writer's limit.
 const EXPECTED_COPIES_FACTOR: u64 = 4;
-/// About 16 MB/s, which is less than a working disk writes. A full batch waits for 256 ms at most.
-const THROTTLED_BYTES_PER_MS: usize = 16 << 10;

@@ -6,23 +6,30 @@
 //!    exact position even after a slower response, or it would appear later than a delivery that it caused. A relay
 //!    connection, which carries many clients of another node, gets every position unchanged.
 
-use mortarmq_types::{ConnectionId, MemberId, PathId, Position};
+mod returning_producers;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::api::output::Output;
-use crate::api::reply::{Reply, Response};
+use mortarmq_calls::{CallReply, Failure};
+use mortarmq_shard::{Outcome, Refusal, SettleCode, State};
+use mortarmq_types::{MemberId, PathId, Position};
+use mortarmq_wire::ErrorCode;
+
+use crate::api::address::{Address, Destination, ReplySlot};
+use crate::api::refusal::back_pressure;
+use crate::api::reply::{Reply, Response, common_response};
 use crate::api::request::Unsent;
-use crate::calls::serve::CALLS;
-use crate::write::returning_producers::ReturningProducers;
+use crate::connections::returning_producers::ReturningProducers;
 
 /// All connections of the node.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
-    open: BTreeMap<ConnectionId, Connection>,
+    open: BTreeMap<Address, Connection>,
     /// Connections with responses to send.
-    with_replies: BTreeSet<ConnectionId>,
-    /// Responses on the connection [`CALLS`], by slot. They leave in the order in which they complete.
+    with_replies: BTreeSet<Address>,
+    /// Responses to the requests of calls, by call. They leave in the order in which they complete.
     call_replies: VecDeque<(u64, Reply)>,
+    finished_calls: VecDeque<(u64, CallReply)>,
     returning: ReturningProducers,
 }
 
@@ -62,88 +69,85 @@ struct CompletedReply {
 }
 
 impl Connections {
-    pub(crate) fn open(&mut self, connection: ConnectionId) {
-        self.open.insert(connection, Connection::default());
-    }
-
-    /// Opens a connection for the requests that another node forwards.
-    pub(crate) fn open_relay(&mut self, connection: ConnectionId) {
-        self.open.insert(connection, Connection { is_relay: true, ..Connection::default() });
+    pub(crate) fn open(&mut self, address: Address) {
+        let is_relay = matches!(address, Address::Forwarder(_));
+        self.open.insert(address, Connection { is_relay, ..Connection::default() });
     }
 
     /// Closes a connection and returns the members that were subscribed on it; `None` if it was not open.
-    pub(crate) fn close(&mut self, connection: ConnectionId) -> Option<Vec<(PathId, MemberId)>> {
-        self.with_replies.remove(&connection);
-        let closed = self.open.remove(&connection)?;
+    pub(crate) fn close(&mut self, address: Address) -> Option<Vec<(PathId, MemberId)>> {
+        self.with_replies.remove(&address);
+        let closed = self.open.remove(&address)?;
         self.returning.note_closed(closed.acked_round);
         Some(closed.subscriptions.into_values().collect())
     }
 
-    pub(crate) fn is_open(&self, connection: ConnectionId) -> bool {
-        self.open.contains_key(&connection)
+    pub(crate) fn is_open(&self, address: Address) -> bool {
+        self.open.contains_key(&address)
     }
 
     /// The member behind a subscription.
-    pub(crate) fn member(&self, connection: ConnectionId, subscription: u16) -> Option<(PathId, MemberId)> {
-        self.open.get(&connection)?.subscriptions.get(&subscription).copied()
+    pub(crate) fn member(&self, address: Address, subscription: u16) -> Option<(PathId, MemberId)> {
+        self.open.get(&address)?.subscriptions.get(&subscription).copied()
+    }
+
+    /// As [`Self::member`], with the error for a request that names an unknown subscription.
+    pub(crate) fn find_member(&self, address: Address, subscription: u16) -> Result<(PathId, MemberId), Failure> {
+        self.member(address, subscription).ok_or_else(|| unknown_member(subscription))
     }
 
     /// All subscriptions of a connection, with their members.
-    pub(crate) fn subscriptions(&self, connection: ConnectionId) -> Vec<(u16, (PathId, MemberId))> {
-        let all = self.open.get(&connection).into_iter().flat_map(|open| &open.subscriptions);
+    pub(crate) fn subscriptions(&self, address: Address) -> Vec<(u16, (PathId, MemberId))> {
+        let all = self.open.get(&address).into_iter().flat_map(|open| &open.subscriptions);
         all.map(|(subscription, member)| (*subscription, *member)).collect()
     }
 
     /// Adds a subscription. Returns whether the connection is open.
-    pub(crate) fn subscribe(
-        &mut self,
-        connection: ConnectionId,
-        subscription: u16,
-        member: (PathId, MemberId),
-    ) -> bool {
-        self.open.get_mut(&connection).map(|open| open.subscriptions.insert(subscription, member)).is_some()
+    pub(crate) fn subscribe(&mut self, address: Address, subscription: u16, member: (PathId, MemberId)) -> bool {
+        self.open.get_mut(&address).map(|open| open.subscriptions.insert(subscription, member)).is_some()
     }
 
-    pub(crate) fn unsubscribe(&mut self, connection: ConnectionId, subscription: u16) {
-        if let Some(open) = self.open.get_mut(&connection) {
+    pub(crate) fn unsubscribe(&mut self, address: Address, subscription: u16) {
+        if let Some(open) = self.open.get_mut(&address) {
             open.subscriptions.remove(&subscription);
         }
     }
 
     /// Records whether a connection reads too slowly. Returns whether it is open.
-    pub(crate) fn set_congested(&mut self, connection: ConnectionId, is_congested: bool) -> bool {
-        self.open.get_mut(&connection).map(|open| open.is_congested = is_congested).is_some()
+    pub(crate) fn set_congested(&mut self, address: Address, is_congested: bool) -> bool {
+        self.open.get_mut(&address).map(|open| open.is_congested = is_congested).is_some()
     }
 
     /// Remembers deliveries that a closing connection did not accept.
-    pub(crate) fn keep_refused(&mut self, connection: ConnectionId, path: PathId, unsent: Vec<Unsent>) {
-        if let Some(open) = self.open.get_mut(&connection) {
+    pub(crate) fn keep_refused(&mut self, address: Address, path: PathId, unsent: Vec<Unsent>) {
+        if let Some(open) = self.open.get_mut(&address) {
             open.refused.push((path, unsent));
         }
     }
 
     /// Marks a connection as evicted for reading too slowly, and returns the deliveries that it did not accept.
-    pub(crate) fn evict(&mut self, connection: ConnectionId) -> Option<Vec<(PathId, Vec<Unsent>)>> {
-        let open = self.open.get_mut(&connection)?;
+    pub(crate) fn evict(&mut self, address: Address) -> Option<Vec<(PathId, Vec<Unsent>)>> {
+        let open = self.open.get_mut(&address)?;
         open.is_evicted = true;
         Some(std::mem::take(&mut open.refused))
     }
 
-    pub(crate) fn is_congested(&self, connection: ConnectionId) -> bool {
-        self.open.get(&connection).is_some_and(|open| open.is_congested || open.is_evicted)
+    pub(crate) fn is_congested(&self, address: Address) -> bool {
+        self.open.get(&address).is_some_and(|open| open.is_congested || open.is_evicted)
     }
 
-    pub(crate) fn is_evicted(&self, connection: ConnectionId) -> bool {
-        self.open.get(&connection).is_some_and(|open| open.is_evicted)
+    pub(crate) fn is_evicted(&self, address: Address) -> bool {
+        self.open.get(&address).is_some_and(|open| open.is_evicted)
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.open.len()
+    /// The number of clients that are connected to this node.
+    pub(crate) fn clients(&self) -> usize {
+        self.open.len() - self.open.range(Address::Call(0)..).count()
     }
 
     /// Ends the subscriptions of all connections, and returns them.
-    pub(crate) fn take_subscriptions(&mut self) -> Vec<(ConnectionId, u16)> {
-        let of = |(id, open): (&ConnectionId, &mut Connection)| {
+    pub(crate) fn take_subscriptions(&mut self) -> Vec<Destination> {
+        let of = |(id, open): (&Address, &mut Connection)| {
             let taken = std::mem::take(&mut open.subscriptions);
             let id = *id;
             taken.into_keys().map(move |subscription| (id, subscription))
@@ -152,40 +156,40 @@ impl Connections {
     }
 
     /// Reserves a connection's next `count` response slots and returns the first; `None` if the connection is closed.
-    pub(crate) fn take_slots(&mut self, connection: ConnectionId, count: u64, publishes: bool) -> Option<u64> {
-        let open = self.open.get_mut(&connection)?;
+    pub(crate) fn take_slots(&mut self, address: Address, count: u64, publishes: bool) -> Option<ReplySlot> {
+        let open = self.open.get_mut(&address)?;
         if publishes {
             self.returning.note_published(&mut open.acked_round);
         }
         let slot = open.next_slot;
         open.next_slot += count;
-        Some(slot)
+        Some(ReplySlot { address, slot })
     }
 
     /// Queues a response that is based on the current state. Responses to closed connections are dropped.
-    pub(crate) fn respond(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
-        self.enqueue(connection, slot, CompletedReply { reply, is_exact: false });
+    pub(crate) fn respond(&mut self, to: ReplySlot, reply: Reply) {
+        self.enqueue(to, CompletedReply { reply, is_exact: false });
     }
 
     /// Queues the result of a command, with the command's exact position.
-    pub(crate) fn respond_applied(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
-        self.enqueue(connection, slot, CompletedReply { reply, is_exact: true });
+    pub(crate) fn respond_applied(&mut self, to: ReplySlot, reply: Reply) {
+        self.enqueue(to, CompletedReply { reply, is_exact: true });
     }
 
-    fn enqueue(&mut self, connection: ConnectionId, slot: u64, completed: CompletedReply) {
+    fn enqueue(&mut self, ReplySlot { address, slot }: ReplySlot, completed: CompletedReply) {
         let is_publish = matches!(completed.reply.result, Ok(Response::Published(_) | Response::PublishedBatch(_)));
-        if connection == CALLS {
+        if let Address::Call(call) = address {
             if is_publish || matches!(completed.reply.result, Ok(Response::Settled(_))) {
                 self.returning.note_call_acked();
             }
-            return self.call_replies.push_back((slot, completed.reply));
+            return self.call_replies.push_back((call, completed.reply));
         }
-        let Some(open) = self.open.get_mut(&connection) else { return };
+        let Some(open) = self.open.get_mut(&address) else { return };
         if is_publish {
             self.returning.note_acked(&mut open.acked_round);
         }
         if open.enqueue(slot, completed) {
-            self.with_replies.insert(connection);
+            self.with_replies.insert(address);
         }
     }
 
@@ -204,6 +208,15 @@ impl Connections {
         self.call_replies.pop_front()
     }
 
+    /// Queues the complete reply to a call.
+    pub(crate) fn finish_call(&mut self, slot: u64, reply: CallReply) {
+        self.finished_calls.push_back((slot, reply));
+    }
+
+    pub(crate) fn poll_finished_call(&mut self) -> Option<(u64, CallReply)> {
+        self.finished_calls.pop_front()
+    }
+
     /// Starts a new round: a batch was applied, and its responses follow.
     pub(crate) const fn begin_round(&mut self) {
         self.returning.begin_round();
@@ -215,15 +228,15 @@ impl Connections {
     }
 
     /// Whether the response in this slot has left the reorder buffer.
-    pub(crate) fn has_responded(&self, connection: ConnectionId, slot: u64) -> bool {
-        self.open.get(&connection).is_none_or(|open| open.head > slot)
+    pub(crate) fn has_responded(&self, address: Address, slot: u64) -> bool {
+        self.open.get(&address).is_none_or(|open| open.head > slot)
     }
 
     /// Takes the responses that are ready for one connection.
-    pub(crate) fn poll(&mut self) -> Option<Output> {
-        let connection = self.with_replies.pop_first()?;
-        let replies = std::mem::take(&mut self.open.get_mut(&connection)?.replies);
-        Some(Output::Replies { connection, replies })
+    pub(crate) fn poll(&mut self) -> Option<(Address, Vec<Reply>)> {
+        let address = self.with_replies.pop_first()?;
+        let replies = std::mem::take(&mut self.open.get_mut(&address)?.replies);
+        Some((address, replies))
     }
 }
 
@@ -269,12 +282,32 @@ impl Connection {
     }
 }
 
+/// The result of a command that a connection sent.
+pub(crate) fn to_response(outcome: Outcome, state: &State) -> Result<Response, Failure> {
+    match outcome {
+        // A repeated settle gets the same response as the first (wire rule 3).
+        Outcome::Settled(codes) => {
+            let as_first = |code| if code == SettleCode::Again { SettleCode::Done } else { code };
+            Ok(Response::Settled(codes.into_iter().map(as_first).collect()))
+        }
+        // The client cannot know the schema's version. A retry is validated against the new one.
+        Outcome::Refused(Refusal::SchemaVersion { .. }) => {
+            Err(back_pressure("the topic's schema has just changed; nothing was stored: retry"))
+        }
+        other => common_response(other, state),
+    }
+}
+
+fn unknown_member(subscription: u16) -> Failure {
+    let text = format!("subscription {subscription} does not exist on this connection, or has ended: subscribe again");
+    Failure::new(ErrorCode::UnknownMember, text)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Connections;
-    use crate::api::output::Output;
+    use super::{Address, Connections, ReplySlot};
     use crate::api::reply::{Reply, Response};
-    use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Position};
+    use mortarmq_types::{CommitIndex, Epoch, Position};
 
     fn reply(number: u64) -> Reply {
         let position = Position { epoch: Epoch::ZERO, commit_index: CommitIndex::new(number) };
@@ -283,7 +316,7 @@ mod tests {
 
     fn sent(connections: &mut Connections) -> Vec<u64> {
         let mut numbers = Vec::new();
-        while let Some(Output::Replies { replies, .. }) = connections.poll() {
+        while let Some((_, replies)) = connections.poll() {
             numbers.extend(replies.iter().map(|reply| reply.position.commit_index.get()));
         }
         numbers
@@ -292,23 +325,23 @@ mod tests {
     #[test]
     fn relay_gets_exact_positions() {
         let mut connections = Connections::default();
-        let id = ConnectionId::new(1);
-        connections.open_relay(id);
+        let id = Address::Forwarder(1);
+        connections.open(id);
         connections.take_slots(id, 2, false);
-        connections.respond(id, 1, reply(1));
-        connections.respond(id, 0, reply(2));
+        connections.respond(ReplySlot { address: id, slot: 1 }, reply(1));
+        connections.respond(ReplySlot { address: id, slot: 0 }, reply(2));
         assert_eq!(sent(&mut connections), [2, 1]);
     }
 
     #[test]
     fn command_keeps_position_after_slow_response() {
         let mut connections = Connections::default();
-        let id = ConnectionId::new(1);
+        let id = Address::Stream(1);
         connections.open(id);
         connections.take_slots(id, 3, false);
-        connections.respond_applied(id, 1, reply(1));
-        connections.respond(id, 2, reply(1));
-        connections.respond(id, 0, reply(3));
+        connections.respond_applied(ReplySlot { address: id, slot: 1 }, reply(1));
+        connections.respond(ReplySlot { address: id, slot: 2 }, reply(1));
+        connections.respond(ReplySlot { address: id, slot: 0 }, reply(3));
         assert_eq!(
             sent(&mut connections),
             [3, 1, 3],
@@ -319,15 +352,15 @@ mod tests {
     #[test]
     fn responses_keep_request_order() {
         let mut connections = Connections::default();
-        let id = ConnectionId::new(1);
+        let id = Address::Stream(1);
         connections.open(id);
-        assert_eq!(connections.take_slots(id, 4, false), Some(0));
-        connections.respond(id, 2, reply(2));
+        assert_eq!(connections.take_slots(id, 4, false), Some(ReplySlot { address: id, slot: 0 }));
+        connections.respond(ReplySlot { address: id, slot: 2 }, reply(2));
         assert_eq!(sent(&mut connections), [0; 0]);
-        connections.respond(id, 0, reply(0));
+        connections.respond(ReplySlot { address: id, slot: 0 }, reply(0));
         assert_eq!(sent(&mut connections), [0]);
-        connections.respond(id, 1, reply(1));
-        connections.respond(id, 3, reply(0));
+        connections.respond(ReplySlot { address: id, slot: 1 }, reply(1));
+        connections.respond(ReplySlot { address: id, slot: 3 }, reply(0));
         assert_eq!(sent(&mut connections), [1, 2, 2], "a ping behind a write tells no earlier position (P10)");
     }
 }

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 
 use mortarmq_calls::Failure;
+use mortarmq_replica::Conflict;
 use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
-use crate::node::Node;
+use crate::base::Base;
 
 /// The driver's findings from handshakes with other nodes, which no log entry can provide.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,22 +41,13 @@ impl PeerFindings {
     }
 }
 
-impl Node {
-    /// Replaces the driver's findings.
-    pub fn handle_peer_findings(&mut self, findings: PeerFindings) {
-        self.cluster.findings = findings;
-    }
-
-    /// Whether this node is a majority by itself.
-    #[must_use]
-    pub fn is_sole_voter(&self) -> bool {
+impl Base {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         self.replica.members().voters().iter().eq([&self.replica.id()])
     }
 
-    /// The error for every request but a query, while this node must not serve. Its code makes clients try another node.
-    #[must_use]
-    pub fn fence(&self) -> Option<Failure> {
-        let PeerFindings { removal, foreign } = &self.cluster.findings;
+    pub(crate) fn fence(&self) -> Option<Failure> {
+        let PeerFindings { removal, foreign } = &self.findings;
         if let Some(reason) = removal {
             return Some(Failure::new(ErrorCode::ReadOnlyDegraded, reason));
         }
@@ -70,5 +62,18 @@ impl Node {
              does not serve until you decide which data to keep: see Separate clusters in docs/operating/cluster.md"
         );
         Some(Failure::new(ErrorCode::ReadOnlyDegraded, text))
+    }
+
+    pub(crate) fn divergence(&self) -> Option<Failure> {
+        let Some(Conflict::Diverged { log_index }) = self.conflict else { return None };
+        let text = format!(
+            "this node's committed log differs from the leader's at or before entry {log_index}, probably because a node \
+             was restored from an older copy; it keeps its data and takes no part in the cluster: see runbook RB-2"
+        );
+        Some(Failure::new(ErrorCode::DivergentCommitted, text))
+    }
+
+    pub(crate) const fn has_diverged(&self) -> bool {
+        matches!(self.conflict, Some(Conflict::Diverged { .. }))
     }
 }

@@ -1,0 +1,126 @@
+//! Admission control, and the commands of requests that publish or create topics.
+
+use mortarmq_calls::Failure;
+use mortarmq_shard::command::{CreateTopic, Settle};
+use mortarmq_shard::{Command, PublishRun, SettingsPatch, SettleItem};
+use mortarmq_wire::ErrorCode;
+
+use crate::api::address::ReplySlot;
+use crate::api::refusal::{back_pressure, not_leader};
+use crate::api::request::{Request, Source};
+use crate::engine::Engine;
+use crate::write::waiter::WaiterKind;
+
+impl Engine {
+    /// The reason to reject requests that need the log, if any: this node is fenced or not the leader, has no majority, or a
+    /// proposal has waited too long for one.
+    pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
+        if let Some(failure) = self.base.fence() {
+            return Some(failure);
+        }
+        if !self.base.is_leader() {
+            return self.base.divergence().or_else(|| Some(not_leader(self.base.leadership.leader)));
+        }
+        let text = if !self.base.has_majority() {
+            "no quorum: too few nodes are reachable and able to accept writes; nothing was stored: retry shortly"
+        } else if self.writes.is_halted(&self.base, self.base.clock.last_turn()) {
+            "no quorum: too few nodes have acknowledged earlier writes; nothing was stored: retry shortly"
+        } else {
+            return None;
+        };
+        Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::InSyncReplicasNotEnough, text) })
+    }
+
+    /// Replaces a request that an older node of the cluster could not decode.
+    pub(crate) fn downgrade(&self, request: Request) -> Request {
+        match request {
+            Request::DeclareOwned { name, partitions, options, .. } if self.base.refusal_for_owners().is_some() => {
+                Request::Declare { name, partitions, options }
+            }
+            // Clients would retry `UPGRADE_REQUIRED` until they time out.
+            Request::DeleteOwned { .. } if self.base.refusal_for_owners().is_some() => {
+                let text =
+                    "until every node is upgraded, a delete needs the admin grant or the HTTP API; nothing was changed";
+                Request::Refused(Failure::new(ErrorCode::Forbidden, text))
+            }
+            other => other,
+        }
+    }
+
+    /// Returns the error for a request that is refused before it is proposed. Nothing is stored, so a retry is safe (P2).
+    pub(crate) fn refuse_early(&mut self, request: &Request) -> Option<Failure> {
+        // A pipeline has no timer for a retry, so its resume waits for the quorum.
+        if matches!(request, Request::Resume(_)) && self.base.is_leader() {
+            return None;
+        }
+        let is_local = matches!(request, Request::Ping | Request::Refused(_) | Request::Credit { .. });
+        if !is_local && let Some(failure) = self.refusal_to_serve() {
+            return Some(failure);
+        }
+        let (Request::Publish(run) | Request::Transaction { run, .. }) = request else { return None };
+        if let Some(failure) = self.base.refusal_for_space() {
+            return Some(failure);
+        }
+        let pending = self.writes.proposer().pending_bytes() + run.commands.len() as u64;
+        if pending > self.base.config.max_pending_bytes {
+            self.writes.back_pressure += u64::from(run.count);
+            return Some(back_pressure("too many writes are waiting for the journal; nothing was stored: retry"));
+        }
+        if self.base.segments.unwritten_bytes() > self.base.config.unwritten_bytes_max {
+            self.writes.back_pressure += u64::from(run.count);
+            return Some(back_pressure("the segment writer is lagging; nothing was stored: retry"));
+        }
+        None
+    }
+
+    pub(crate) fn add_publish(&mut self, to: ReplySlot, run: &PublishRun) -> Result<(), Failure> {
+        // Disk space may have run low while the request was parked.
+        if let Some(failure) = self.base.refusal_for_space() {
+            return Err(failure);
+        }
+
+        #[cfg(feature = "mutants")]
+        if mortarmq_types::Mutant::DedupBeforeCommit.is_on()
+            && let Some(responses) = self.writes.proposer().staged_duplicates(&self.base, run)
+        {
+            for (offset, response) in (0..).zip(responses) {
+                self.respond(to.plus(offset), Ok(response));
+            }
+            return Ok(());
+        }
+
+        self.writes.proposer_mut().open.add_run(run, WaiterKind::Connection(to));
+        Ok(())
+    }
+
+    pub(crate) fn add_transaction(
+        &mut self,
+        to: ReplySlot,
+        source: Source,
+        items: Vec<SettleItem>,
+        run: &PublishRun,
+    ) -> Result<(), Failure> {
+        if let Some(failure) = self.base.refusal_for_version().or_else(|| self.base.refusal_for_space()) {
+            return Err(failure);
+        }
+
+        let path = match source {
+            Source::Group(path) => path,
+            Source::Subscription(id) => self.connections.find_member(to.address, id)?.0,
+        };
+        self.writes.proposer_mut().open.add_transaction(&Settle { path, items }, run, WaiterKind::Connection(to));
+        Ok(())
+    }
+
+    pub(crate) fn add_declare(&mut self, to: ReplySlot, name: String, settings: SettingsPatch) -> Result<(), Failure> {
+        self.base.check_preset(&settings)?;
+        let command = Command::CreateTopic(CreateTopic { name, settings });
+        self.base.check_apply_version(&command)?;
+
+        self.writes.add_command(&command, WaiterKind::Connection(to));
+        Ok(())
+    }
+}
+
+/// About the duration of an election.
+const RETRY_AFTER_MS: u32 = 500;

@@ -1,0 +1,122 @@
+//! Admission: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
+
+use mortarmq_calls::Failure;
+use mortarmq_shard::Command;
+use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand};
+use mortarmq_types::Mutant;
+use mortarmq_wire::ErrorCode;
+
+use crate::api::address::{Address, ReplySlot};
+use crate::api::config::Now;
+use crate::api::options;
+use crate::api::reply::Response;
+use crate::api::request::Request;
+use crate::consume::notices::confirm_notice;
+use crate::consume::requests::PullLimits;
+use crate::consume::resume::add_auto_resume;
+use crate::engine::settles::delivery_count;
+use crate::node::Node;
+use crate::read::read_index::PendingQuery;
+use crate::write::waiter::WaiterKind;
+
+impl Node {
+    /// Admits one request.
+    pub(crate) fn admit(&mut self, now: Now, address: Address, request: Request) {
+        if let Request::Pull { subscription, max_messages, max_bytes, min_bytes, wait_ms } = request {
+            let wanted = PullLimits { subscription, max_messages, max_bytes, min_bytes, wait_ms };
+            self.consumers.admit_pull(&mut self.engine, now, address, &wanted);
+            return;
+        }
+        let slots = request.reply_slots();
+        let publishes = matches!(request, Request::Publish(_) | Request::Transaction { .. });
+        let Some(to) = self.engine.connections.take_slots(address, slots, publishes) else { return };
+        let request = self.engine.downgrade(request);
+        let Some(request) = self.forward(now, to, request) else { return };
+        self.admit_at(now, to, request);
+    }
+
+    /// Admits a request that already has a slot in its connection's response order.
+    pub(crate) fn admit_at(&mut self, now: Now, to: ReplySlot, request: Request) {
+        let slots = request.reply_slots();
+        if let Some(failure) = self.engine.refuse_early(&request) {
+            self.engine.respond_all(to, slots, &failure);
+            if let (true, Request::Publish(run)) = (Mutant::RefusedAppended.is_on() && self.is_leader(), &request) {
+                self.engine.writes.proposer_mut().open.add_run(run, WaiterKind::Nobody);
+            }
+            return;
+        }
+
+        if (self.is_leader() && self.engine.writes.proposer().is_full()) || self.is_transferring() {
+            self.engine.writes.proposer_mut().park(now.monotonic, to, request);
+        } else {
+            self.add_request(now, to, request);
+        }
+    }
+
+    /// Moves parked requests into the new open batch.
+    pub(crate) fn admit_overflow(&mut self, now: Now) {
+        while !self.engine.writes.batch().is_full() && !self.is_transferring() {
+            let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|_| true) else { return };
+            self.add_request(now, parked.to, parked.request);
+        }
+    }
+
+    fn add_request(&mut self, now: Now, to: ReplySlot, request: Request) {
+        let slots = request.reply_slots();
+        if let Err(failure) = self.dispatch_request(now, to, request) {
+            self.engine.respond_all(to, slots, &failure);
+        }
+    }
+
+    fn dispatch_request(&mut self, now: Now, to: ReplySlot, request: Request) -> Result<(), Failure> {
+        let Self { engine, consumers, .. } = self;
+        let member = |subscription| engine.connections.find_member(to.address, subscription);
+
+        match request {
+            Request::Ping => engine.respond(to, Ok(Response::Pong)),
+            Request::Refused(failure) => return Err(failure),
+            Request::Publish(run) => engine.add_publish(to, &run)?,
+            Request::Transaction { source, acks, run } => engine.add_transaction(to, source, acks, &run)?,
+            Request::Declare { name, partitions, options } => {
+                engine.add_declare(to, name, options::topic(&options, partitions)?)?;
+            }
+            Request::Delete { name } => {
+                engine.writes.add_command(&Command::DeleteTopic { name }, WaiterKind::Connection(to));
+            }
+            Request::DeclareOwned { name, partitions, options, owner } => {
+                let settings = options::topic(&options, partitions)?;
+                let command = OwnerCommand { owner, action: OwnerAction::Create(CreateTopic { name, settings }) };
+                engine.writes.add_command(&Command::Owner(command), WaiterKind::Connection(to));
+            }
+            Request::DeleteOwned { name, owner } => {
+                let command = OwnerCommand { owner, action: OwnerAction::Delete(name) };
+                engine.writes.add_command(&Command::Owner(command), WaiterKind::Connection(to));
+            }
+            Request::Metadata { names } => engine.reads.await_read_index(PendingQuery::Metadata { to, names }),
+            Request::Subscribe(subscribe) => consumers.add_subscribe(engine, now, to, subscribe),
+            Request::Resume(resume) => add_auto_resume(engine, to, resume),
+            Request::Settle { items, .. } if delivery_count(&items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX => {
+                // Such a command could not be decoded from the log.
+                let text = format!("a settle request may contain at most {ITEMS_MAX} deliveries");
+                return Err(Failure::new(ErrorCode::MalformedPayload, text));
+            }
+            Request::Settle { subscription, items } => engine.add_settle(to, member(subscription)?.0, items),
+            Request::SettleGroup { path, items } => engine.add_settle(to, path, items),
+            Request::ConfirmNotice { subscription, kind, ownership_epoch } => {
+                confirm_notice(engine, to, member(subscription)?, kind, ownership_epoch);
+            }
+            Request::Credit { subscription, add, messages, bytes } => {
+                let result = consumers.set_credit(&engine.base, member(subscription)?, add, messages, bytes);
+                engine.respond(to, result);
+            }
+            Request::Heartbeat { subscription, leave: false } => {
+                consumers.heartbeat(engine, now, to, member(subscription)?);
+            }
+            Request::Heartbeat { subscription, leave: true } => {
+                consumers.leave(engine, to, subscription, member(subscription)?);
+            }
+            Request::Pull { .. } => unreachable!("a pull has no response slot, and the caller parks it"),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,185 @@
+//! Handling of a committed batch: applies it, executes its effects, and responds to its waiters.
+
+use mortarmq_calls::Failure;
+use mortarmq_replica::{Entry, EntryKind};
+use mortarmq_shard::{AppendEffect, Applied, Effect, Gone, Outcome, State};
+use mortarmq_types::{CommitIndex, Epoch, PathId, Position, WallTime};
+
+use crate::api::address::Address;
+use crate::api::config::Now;
+use crate::api::output::Output;
+use crate::api::reply::{Reply, Response};
+use crate::node::Node;
+use crate::tasks::apply_version::assert_supported;
+use crate::write::segment_work::BatchWork;
+use crate::write::waiter::{Waiter, WaiterKind};
+use crate::{calls, connections};
+
+impl Node {
+    /// Applies one committed entry.
+    ///
+    /// # Panics
+    /// If the entry cannot be decoded or needs a later apply version. Another build wrote it, and a replica must not skip it.
+    pub(crate) fn handle_committed(&mut self, now: Now, entry: Entry) {
+        if entry.kind != EntryKind::Normal || entry.data.is_empty() {
+            return;
+        }
+        let epoch = Epoch::new(entry.term);
+        let missed_before_ms = self.engine.base.state().missed_ms;
+        let applied = match self.engine.base.shard.apply(entry.data, epoch) {
+            Ok(applied) => applied,
+            Err(error) => panic!("P11: committed log entry {} cannot be applied: {error}", entry.log_index),
+        };
+        assert_supported(&self.engine.base.config, &self.engine.base.shard);
+        if let ms @ 1.. = self.engine.base.state().missed_ms - missed_before_ms {
+            self.engine.base.outputs.push(Output::DelaysAdvanced { ms });
+        }
+        let waiters = self.take_waiters(entry.log_index, epoch);
+        let Applied { first_index, outcomes, effects, gone, stamp: timestamp } = applied;
+        self.execute_effects(now, effects, epoch, timestamp.wall);
+        self.forget_deleted(gone);
+        if self.is_leader() && !self.is_ready() && epoch == self.engine.base.replica.epoch() {
+            self.become_ready(now);
+        }
+        if !waiters.is_empty() {
+            self.engine.connections.begin_round();
+        }
+        self.consumers.delivers_applied(&self.engine.base, entry.log_index);
+        self.respond_to_waiters(now, waiters, outcomes, Positions { first_index, epoch });
+        self.consumers.batch_applied();
+    }
+
+    fn respond_to_waiters(&mut self, now: Now, waiters: Vec<Waiter>, outcomes: Vec<Outcome>, mut positions: Positions) {
+        let mut outcomes = outcomes.into_iter();
+        for waiter in waiters {
+            if let WaiterKind::Admin { query } = waiter.kind {
+                let (mut taken, mut position) = (Vec::new(), self.position());
+                for _ in 0..waiter.commands {
+                    taken.push(outcomes.next().expect("a batch has an outcome for each of its commands"));
+                    position = positions.next();
+                }
+                self.operation_applied(query, taken, position);
+                continue;
+            }
+            for offset in 0..waiter.commands {
+                let outcome = outcomes.next().expect("a batch has an outcome for each of its commands");
+                let position = positions.next();
+                assert!(position <= self.position(), "P1: a response would report {position:?}, which is not applied");
+                match &waiter.kind {
+                    WaiterKind::Nobody => self.consumers.adopt(&self.engine.base, now, &outcome),
+                    WaiterKind::Connection(to) => {
+                        let result = to_response(to.address, outcome, self.engine.base.state());
+                        self.engine.connections.respond_applied(to.plus(u64::from(offset)), Reply { position, result });
+                    }
+                    WaiterKind::Join { to, session } => {
+                        let result = self.consumers.open_session(&mut self.engine, now, *to, session, outcome);
+                        self.engine.connections.respond_applied(*to, Reply { position, result });
+                    }
+                    WaiterKind::Resume { to, resume } => {
+                        let result = self.consumers.continue_session(&mut self.engine, *to, resume, &outcome);
+                        self.engine.connections.respond_applied(*to, Reply { position, result });
+                    }
+                    WaiterKind::Pull { pull_id } => {
+                        self.consumers.pull_delivered(&mut self.engine, now, *pull_id, &outcome)
+                    }
+                    WaiterKind::Take { slot } => {
+                        self.consumers.take_applied(&mut self.engine, *slot, outcome, position.commit_index)
+                    }
+                    WaiterKind::Feed(feed) => self.feed_applied(now, *feed, &outcome, position.commit_index),
+                    WaiterKind::Redrive { query } => self.run_command_applied(*query, outcome, position),
+                    WaiterKind::Change { query, change } => {
+                        self.change_applied(*query, (**change).clone(), outcome, position);
+                    }
+                    WaiterKind::Admin { .. } => unreachable!("an admin operation gets a single response, see above"),
+                }
+            }
+        }
+    }
+
+    fn execute_effects(&mut self, now: Now, effects: Vec<Effect>, epoch: Epoch, wall: WallTime) {
+        if effects.is_empty() {
+            return;
+        }
+        let mut work = BatchWork::new((epoch, wall), self.engine.base.segments.last_ticket() + 1, effects.len());
+        let mut last_topic = None;
+        for effect in effects {
+            match effect {
+                Effect::Deliver(deliver) => {
+                    self.consumers.send(&mut self.engine, deliver, epoch);
+                    continue;
+                }
+                Effect::Append(AppendEffect { topic, .. }) => {
+                    if last_topic.replace(topic) != Some(topic) {
+                        self.consumers.wake_consumers(&self.engine.base, topic);
+                    }
+                }
+                Effect::Copy(ref copy) => self.consumers.wake_topic(&self.engine.base, copy.to.topic),
+                Effect::Feed(ref feed) => self.consumers.wake_topic(&self.engine.base, feed.child),
+                Effect::Link(_) | Effect::Ledger(_) | Effect::SegmentBytes(_) => {}
+                Effect::TopicDeleted(topic) => {
+                    self.engine.reads.forget_topic(topic);
+                    self.note_topic_deleted();
+                }
+                Effect::Trim { .. } => self.tasks.note_trim(),
+                Effect::PathDeleted(path) => self.path_deleted(path),
+                Effect::MemberEnded { path, member } => self.consumers.forget_member(&mut self.engine, (path, member)),
+                // Only the leader reports it.
+                Effect::GroupExpired { .. } if !self.is_leader() => {}
+                Effect::GroupExpired { topic, ref group, dropped } => {
+                    let topic = self.engine.base.state().topics.get(&topic).map(|topic| topic.name.clone());
+                    let (topic, group) = (topic.unwrap_or_default(), group.clone());
+                    self.engine.base.outputs.push(Output::GroupExpired { topic, group, dropped });
+                }
+                Effect::Notice(path, notice) => self.consumers.notify(&mut self.engine, path, notice),
+                Effect::PathChanged(path) => self.consumers.follow_settings(&self.engine.base, now, path),
+                Effect::PathMoved(path) => self.consumers.wake_path(path),
+                Effect::TopicMoved(topic) => self.consumers.wake_topic(&self.engine.base, topic),
+            }
+            work.add(effect, self.engine.base.state(), self.engine.reads.recent_mut());
+        }
+        self.tasks.note_copied(work.copied_bytes);
+        let (bytes, work) = (work.bytes, work.finish());
+        if !work.is_empty() {
+            self.engine.base.write_segments(work, bytes);
+        }
+    }
+
+    /// Forgets members and paths that were deleted with their topic. Until then they are treated like any missing path.
+    pub(crate) fn forget_deleted(&mut self, gone: Vec<Gone>) {
+        for one in gone {
+            match one {
+                Gone::Member(path, member) => self.consumers.forget_member(&mut self.engine, (path, member)),
+                Gone::Path(path) => self.path_deleted(path),
+            }
+        }
+    }
+
+    fn path_deleted(&mut self, path: PathId) {
+        self.engine.reads.forget_path(path);
+        self.consumers.forget_path(&mut self.engine, path);
+        if let Some(leader) = &mut self.leading {
+            leader.feeds.forget(path);
+        }
+    }
+}
+
+/// Assigns positions to the commands of a batch.
+struct Positions {
+    first_index: CommitIndex,
+    epoch: Epoch,
+}
+
+impl Positions {
+    fn next(&mut self) -> Position {
+        let position = Position { epoch: self.epoch, commit_index: self.first_index };
+        self.first_index = self.first_index.next();
+        position
+    }
+}
+
+fn to_response(address: Address, outcome: Outcome, state: &State) -> Result<Response, Failure> {
+    match address {
+        Address::Call(_) => calls::serve::to_response(outcome, state),
+        Address::Client(_) | Address::Stream(_) | Address::Forwarder(_) => connections::to_response(outcome, state),
+    }
+}

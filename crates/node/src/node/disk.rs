@@ -1,0 +1,48 @@
+//! Passes the results of disk writes and reads to the subsystems that wait for them.
+
+use crate::api::config::Now;
+use crate::api::output::ReadResult;
+use crate::node::Node;
+use crate::read::ReadEffect;
+
+impl Node {
+    /// The journal has written and synced everything up to an append number.
+    pub fn handle_journal_written(&mut self, now: Now, ready_number: u64) {
+        self.turn(now);
+        self.engine.writes.journal_written(&mut self.engine.base, now, ready_number);
+        self.end_install();
+        self.engine.writes.write_journal(&mut self.engine.base, now);
+    }
+
+    /// The segment writer has written all work up to a ticket, so it can be read.
+    pub fn handle_segments_written(&mut self, now: Now, ticket: u64) {
+        self.turn(now);
+        self.engine.base.segments.note_written(ticket);
+        self.engine.reads.resume_reads(&mut self.engine.base);
+    }
+
+    /// Whether the segment writer should stop collecting and write: a read waits, or `enough_bytes` are unwritten.
+    pub fn waits_for_segments(&self, enough_bytes: u64) -> bool {
+        self.engine.reads.has_deferred() || self.engine.base.segments.unwritten_bytes() >= enough_bytes
+    }
+
+    /// Takes the result of a read, and passes it to the subsystem that started it.
+    pub fn handle_read(&mut self, now: Now, ticket: u64, result: ReadResult) {
+        self.turn(now);
+        let Some(result) = self.served(ticket, result) else { return };
+        let Some(result) = self.range_read(ticket, result) else { return };
+        let Some(result) = self.backup_read(ticket, result) else { return };
+        let Some(effect) = self.engine.reads.finish(&mut self.engine.base, ticket, result) else { return };
+
+        match effect {
+            ReadEffect::Wake(path) => self.consumers.wake_path(path),
+            ReadEffect::Repair(range) => self.request_repair(range, None),
+            ReadEffect::Unclaimed(result) if self.consumers.is_reading(ticket) => {
+                for (range, held) in self.consumers.records_read(&mut self.engine, ticket, result) {
+                    self.request_repair(range, Some(held));
+                }
+            }
+            ReadEffect::Unclaimed(result) => self.handle_query_read(ticket, result),
+        }
+    }
+}
