@@ -268,10 +268,10 @@ impl World {
     /// Disconnects a client from a node that does not serve it, and points it at the next one.
     pub(crate) fn go_elsewhere(&mut self, connection: Option<ConnectionId>) {
         let Some(connection) = connection else { return };
-        let Some(link) = self.links.get(&connection).filter(|link| link.is_open) else { return };
+        let Some(link) = self.links.get(&connection).filter(|link| link.is_open && !link.is_half_open) else { return };
         let client = link.client;
         self.turn_to_next(client);
-        self.break_link(connection);
+        self.abandon_link(connection);
     }
 
     /// Whether a failure tells the client to try another node.
@@ -288,7 +288,7 @@ impl World {
                 Client::Producer(number) => self.producers[number].waits(),
                 Client::Consumer(number) => self.consumers[number].waits(),
             };
-            let is_reading = link.is_open && link.stalled_until_us <= self.now_us;
+            let is_reading = link.is_open && !link.is_half_open && link.stalled_until_us <= self.now_us;
             link.silent_looks = if waits && is_reading { link.silent_looks + 1 } else { 0 };
             if link.silent_looks > SILENT_LOOKS {
                 silent.push(*connection);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortarmq_node::{
     AdminOperation, Call, CatchUpDone, Delivery, DiskState, Failure, Peer, PeerFrame, Query, ReadResult, Reply,
-    Request, Unsent,
+    StreamInput,
 };
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId};
@@ -107,30 +107,12 @@ pub(crate) enum Client {
 /// An input to the shard loop, as in the server.
 #[derive(Debug)]
 pub(crate) enum Input {
-    Connected {
+    Stream {
         connection: ConnectionId,
-    },
-    /// The connection is half-closed.
-    NoMoreRequests {
-        connection: ConnectionId,
-    },
-    Disconnected {
-        connection: ConnectionId,
+        input: StreamInput,
     },
     /// Finish the work in progress, then exit the loop.
     Stop,
-    Requests {
-        connection: ConnectionId,
-        requests: Vec<Request>,
-    },
-    TurnedOut {
-        connection: ConnectionId,
-    },
-    Unsent {
-        connection: ConnectionId,
-        subscription: u16,
-        unsent: Vec<Unsent>,
-    },
     Query {
         query: u64,
         question: Query,

@@ -2,6 +2,7 @@
 //! invariants that span two parts of the state.
 
 pub(super) mod limits;
+pub(super) mod pipelines;
 pub(super) mod placement;
 mod reasons;
 pub(super) mod retention;
@@ -51,8 +52,9 @@ impl World {
     pub(crate) fn look_resumed(&mut self, connection: ConnectionId, era: u64, member: MemberId, owed: &[DeliveryId]) {
         let Some(link) = self.links.get(&connection).filter(|link| link.is_open) else { return };
         let machine = &self.nodes[link.node];
-        // A subscription ends with the run or the leadership in which it began.
-        let goes_on = machine.life == link.life && self.era() == era;
+        // After a break, `pipelines` checks that no lease is skipped.
+        let goes_on =
+            machine.life == link.life && self.era() == era && !link.subscription.was_interrupted && !link.is_half_open;
         let Some(process) = machine.process.as_ref().filter(|process| goes_on && process.node.is_leader()) else {
             return;
         };
@@ -93,7 +95,8 @@ impl World {
         }
 
         let Some(process) = &self.nodes[node].process else { return };
-        if process.node.position().commit_index != process.turn_began_at {
+        // A follower passes on what the leader sent, whatever its own state.
+        if !process.node.is_leader() || process.node.position().commit_index != process.turn_began_at {
             return;
         }
         let paths = &process.node.shard().state().paths;

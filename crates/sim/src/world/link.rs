@@ -1,12 +1,13 @@
-//! Simulated client connections: data in flight, output queued for a slow reader, and data lost on a disconnect.
+//! Simulated client connections, each with the server's [`Pipeline`]: data in flight, slow readers, and disconnects.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use mortarmq_node::{Delivery, Output, Request, Unsent};
+use mortarmq_node::{Delivery, Output, Pipeline, PipelineEvent, Request, StreamInput, Unsent};
 use mortarmq_types::{ConnectionId, DeliveryId};
 
 use super::World;
 use super::event::{Client, Event, Input, ToClient};
+use super::expected::pipelines::Subscription;
 use super::node::Process;
 use crate::plan::LinkEnd;
 
@@ -36,8 +37,12 @@ pub(crate) struct Link {
     takes_no_requests: bool,
     /// Whether the node knows of the half-close. It closes the connection once every request has a response.
     is_ending: bool,
-    /// Outstanding responses.
-    expected: u64,
+    /// Whether the client has given up the connection without the node's knowledge.
+    pub(super) is_half_open: bool,
+    /// Whether the client has handled the loss of the connection.
+    is_lost: bool,
+    pipeline: Pipeline,
+    pub(super) subscription: Subscription,
 }
 
 impl World {
@@ -67,10 +72,13 @@ impl World {
             breaks_between_frames: false,
             takes_no_requests: false,
             is_ending: false,
-            expected: 0,
+            is_half_open: false,
+            is_lost: false,
+            pipeline: Pipeline::default(),
+            subscription: Subscription::default(),
         };
         self.links.insert(connection, link);
-        self.give(node, Input::Connected { connection });
+        self.give(node, Input::Stream { connection, input: StreamInput::Open });
         Some(connection)
     }
 
@@ -108,7 +116,7 @@ impl World {
     /// Ends a connection as `end` specifies.
     pub(crate) fn end_link(&mut self, connection: ConnectionId, end: LinkEnd) {
         match end {
-            LinkEnd::Breaks => self.break_link(connection),
+            LinkEnd::Breaks => self.abandon_link(connection),
             LinkEnd::BetweenFrames => {
                 if let Some(link) = self.links.get_mut(&connection) {
                     link.breaks_between_frames = true;
@@ -130,21 +138,20 @@ impl World {
     pub(crate) fn half_closed(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.get_mut(&connection).filter(|link| link.is_open && !link.is_ending) else { return };
         link.is_ending = true;
-        let node = link.node;
-        self.give(node, Input::NoMoreRequests { connection });
+        self.drive(connection, Pipeline::end_requests);
         self.close_if_answered(connection);
     }
 
     /// Closes a half-closed connection once every request has a response.
     fn close_if_answered(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.get_mut(&connection) else { return };
-        if !link.is_open || !link.is_ending || link.expected > 0 || !link.outlet.is_empty() {
+        if !link.is_open || !link.is_ending || !link.pipeline.is_idle() || !link.outlet.is_empty() {
             return;
         }
         link.is_open = false;
         let (node, at_us) = (link.node, link.last_down_us.max(self.now_us) + 1);
         self.tally.reach("half-closed connection drained");
-        self.give(node, Input::Disconnected { connection });
+        self.give(node, Input::Stream { connection, input: StreamInput::Close });
         self.at(at_us, Event::Lost { connection });
         self.stop_loop_if_closed(node);
     }
@@ -171,10 +178,8 @@ impl World {
     pub(crate) fn arrive(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.get_mut(&connection) else { return };
         let Some(requests) = link.up.pop_front() else { return };
-        let (node, is_open) = (link.node, link.is_open);
-        if is_open {
-            link.expected += requests.iter().map(Request::reply_slots).sum::<u64>();
-            self.give(node, Input::Requests { connection, requests });
+        if link.is_open {
+            self.drive(connection, |pipeline| pipeline.submit(requests));
         }
     }
 
@@ -199,7 +204,7 @@ impl World {
     pub(crate) fn pump(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.get_mut(&connection) else { return };
         let (node, life) = (link.node, link.life);
-        if self.nodes[node].life != life || self.nodes[node].process.is_none() {
+        if !link.is_open || self.nodes[node].life != life || self.nodes[node].process.is_none() {
             return;
         }
         if link.stalled_until_us > self.now_us {
@@ -209,41 +214,145 @@ impl World {
         link.is_pumped = false;
         link.queued_bytes = 0;
         let waiting = std::mem::take(&mut link.outlet);
-        link.expected -= waiting.iter().map(answers).sum::<u64>();
-        let now = self.nodes[node].clock.now(self.now_us).monotonic;
-        let served_us = self.served_us();
         let mut messages = Vec::new();
+        let mut is_isolated = false;
         for output in waiting {
-            match output {
-                Output::Replies { replies, .. } => messages.push(ToClient::Replies(replies)),
-                Output::PullEnded { result, .. } => messages.push(ToClient::PullEnded { result }),
-                Output::Notice { notice, .. } => messages.push(ToClient::Notice(notice)),
-                Output::Deliveries { subscription, messages: deliveries, .. } => {
-                    let (fresh, spent): (Vec<_>, Vec<_>) =
-                        deliveries.into_iter().partition(|delivery| now < delivery.send_before);
-                    messages.extend(fresh.into_iter().map(|delivery| {
-                        let lease_ms = delivery.lease_until.since_ms(now);
-                        // The node's clock counts milliseconds.
-                        let served_until_us = served_us.map(|served_us| served_us + lease_ms.saturating_sub(1) * 1000);
-                        ToClient::Delivery { subscription, delivery: Box::new(delivery), lease_ms, served_until_us }
-                    }));
-                    if !spent.is_empty() {
-                        self.tally.reach("lease half expired before sending");
-                        let unsent = spent.iter().map(unsent).collect();
-                        self.give(node, Input::Unsent { connection, subscription, unsent });
+            self.feed(connection, output);
+            while let Some(event) = self.link_mut(connection).pipeline.poll_event() {
+                match event {
+                    PipelineEvent::Replies(replies) => messages.push(ToClient::Replies(replies)),
+                    PipelineEvent::PullEnded { result, .. } => messages.push(ToClient::PullEnded { result }),
+                    PipelineEvent::Notice { notice, .. } => messages.push(ToClient::Notice(notice)),
+                    PipelineEvent::Deliveries { subscription, messages: deliveries, .. } => {
+                        messages.extend(self.write_deliveries(connection, subscription, deliveries));
                     }
+                    PipelineEvent::Ended(_) => {}
+                    PipelineEvent::Isolated => is_isolated = true,
                 }
-                _ => unreachable!("no other output is queued for a connection"),
             }
         }
+
         for message in messages {
-            let way_us = self.net.delay(20, self.settings.link_us);
-            let link = self.links.get_mut(&connection).expect("checked above");
-            let at_us = (self.now_us + way_us).max(link.last_down_us);
+            let at_us = self.now_us + self.net.delay(20, self.settings.link_us);
+            let link = self.link_mut(connection);
+            let at_us = at_us.max(link.last_down_us);
             link.last_down_us = at_us;
             self.at(at_us, Event::Receive { connection, message });
         }
+        if is_isolated {
+            self.close_isolated(connection);
+        }
         self.close_if_answered(connection);
+    }
+
+    /// Passes an output of the node to a connection's pipeline.
+    fn feed(&mut self, connection: ConnectionId, output: Output) {
+        if let Output::Replies { replies, .. } = &output {
+            for reply in replies {
+                self.note_stream_reply(connection, reply);
+            }
+        }
+
+        self.drive(connection, |pipeline| match output {
+            Output::Replies { replies, .. } => pipeline.handle_replies(replies),
+            Output::Deliveries { subscription, ownership_epoch, messages, .. } => {
+                pipeline.handle_deliveries(subscription, ownership_epoch, messages);
+            }
+            Output::Notice { subscription, notice, .. } => pipeline.handle_notice(subscription, notice),
+            Output::PullEnded { subscription, position, result, .. } => {
+                pipeline.handle_pull_end(subscription, position, result);
+            }
+            Output::StreamBroken { end, .. } => pipeline.handle_break(end),
+            _ => unreachable!("no other output is queued for a connection"),
+        });
+    }
+
+    /// Calls a connection's pipeline, and gives the resulting inputs to its node.
+    fn drive(&mut self, connection: ConnectionId, step: impl FnOnce(&mut Pipeline)) {
+        let link = self.link_mut(connection);
+        let node = link.node;
+        step(&mut link.pipeline);
+
+        while let Some(input) = self.link_mut(connection).pipeline.poll_input() {
+            self.link_mut(connection).subscription.note_input(&input);
+            self.give(node, Input::Stream { connection, input });
+        }
+    }
+
+    pub(super) fn link_mut(&mut self, connection: ConnectionId) -> &mut Link {
+        self.links.get_mut(&connection).expect("the caller looked it up")
+    }
+
+    /// Returns the deliveries that are in time, and releases the others (failure rule 7).
+    fn write_deliveries(
+        &mut self,
+        connection: ConnectionId,
+        subscription: u16,
+        deliveries: Vec<Delivery>,
+    ) -> Vec<ToClient> {
+        let now = self.nodes[self.links[&connection].node].clock.now(self.now_us).monotonic;
+        let mut written = Vec::new();
+        let mut late = Vec::new();
+        for delivery in deliveries {
+            let lease_ms = delivery.lease_until.since_ms(now);
+            self.check_passed_on(connection, subscription, &delivery, lease_ms);
+            if now < delivery.send_before {
+                // The node's clock counts milliseconds.
+                let served_until_us = self.served_us().map(|served_us| served_us + lease_ms.saturating_sub(1) * 1000);
+                written.push(ToClient::Delivery {
+                    subscription,
+                    delivery: Box::new(delivery),
+                    lease_ms,
+                    served_until_us,
+                });
+            } else {
+                late.push(unsent(&delivery));
+            }
+        }
+
+        if !late.is_empty() {
+            self.tally.reach("lease half expired before sending");
+            self.drive(connection, |pipeline| pipeline.release(subscription, late));
+        }
+        written
+    }
+
+    /// Closes a connection once its client has the output in flight.
+    fn close_isolated(&mut self, connection: ConnectionId) {
+        self.tally.reach("connection isolated");
+        self.take_no_more(connection);
+
+        let Link { client, node, life, last_down_us, is_half_open, .. } = self.links[&connection];
+        if !is_half_open {
+            self.turn_to_next(client);
+        }
+        self.at(last_down_us, Event::HalfClosed { node, life, connection });
+    }
+
+    /// Makes a client give up its connection. In a cluster, the node of every third consumer does not notice for a while.
+    pub(super) fn abandon_link(&mut self, connection: ConnectionId) {
+        let Some(link) = self.links.get(&connection).filter(|link| !link.is_half_open) else { return };
+        let Link { client, node, life, is_open, .. } = *link;
+        if !(is_open && self.has_peers() && matches!(client, Client::Consumer(_)) && connection.get().is_multiple_of(3))
+        {
+            return self.break_link(connection);
+        }
+
+        self.take_no_more(connection);
+        self.link_mut(connection).is_half_open = true;
+        self.at(self.now_us + 1, Event::Lost { connection });
+        self.at(self.now_us + HALF_OPEN_US, Event::HalfClosed { node, life, connection });
+    }
+
+    /// Forgets a connection, unless the node's end is still open. Returns its client the first time.
+    pub(super) fn forget_link(&mut self, connection: ConnectionId) -> Option<Client> {
+        let link = self.links.get_mut(&connection)?;
+        let was_lost = std::mem::replace(&mut link.is_lost, true);
+        let client = link.client;
+        if !link.is_open {
+            self.links.remove(&connection);
+        }
+        (!was_lost).then_some(client)
     }
 
     /// Breaks a connection. Some requests in flight still reach the node, but nothing in flight reaches the client.
@@ -265,9 +374,9 @@ impl World {
             self.tally.reach("connection broken between frames");
         }
         if !requests.is_empty() {
-            self.give(node, Input::Requests { connection, requests });
+            self.drive(connection, |pipeline| pipeline.submit(requests));
         }
-        self.give(node, Input::Disconnected { connection });
+        self.give(node, Input::Stream { connection, input: StreamInput::Close });
         let at_us = self.now_us + self.net.delay(1, 100);
         self.at(at_us, Event::Lost { connection });
     }
@@ -278,14 +387,14 @@ impl World {
         link.is_open = false;
         let node = link.node;
         let waiting = std::mem::take(&mut link.outlet);
-        self.give(node, Input::TurnedOut { connection });
+        self.drive(connection, Pipeline::evict);
         for output in waiting {
             if let Output::Deliveries { subscription, messages, .. } = output {
                 let unsent = messages.iter().map(unsent).collect();
-                self.give(node, Input::Unsent { connection, subscription, unsent });
+                self.drive(connection, |pipeline| pipeline.release(subscription, unsent));
             }
         }
-        self.give(node, Input::Disconnected { connection });
+        self.give(node, Input::Stream { connection, input: StreamInput::Close });
         self.at(self.now_us + 100, Event::Lost { connection });
         self.tally.reach("slow reader disconnected");
     }
@@ -309,15 +418,6 @@ fn unsent(delivery: &Delivery) -> Unsent {
     Unsent { partition: delivery.partition, seq: delivery.seq, delivery_id: delivery.delivery_id }
 }
 
-/// Returns the number of responses in `output`.
-fn answers(output: &Output) -> u64 {
-    match output {
-        Output::Replies { replies, .. } => replies.len() as u64,
-        Output::PullEnded { .. } => 1,
-        _ => 0,
-    }
-}
-
 /// Returns the bytes that `output` holds in memory for a slow reader, as the server counts them.
 fn bytes(output: &Output) -> u64 {
     match output {
@@ -327,3 +427,6 @@ fn bytes(output: &Output) -> u64 {
         _ => 0,
     }
 }
+
+/// How long a node keeps a half-open connection: long enough to meet a failover.
+const HALF_OPEN_US: u64 = 3_000_000;

@@ -232,7 +232,9 @@ impl World {
     }
 
     fn receive(&mut self, connection: ConnectionId, message: ToClient) {
-        let Some(link) = self.links.get_mut(&connection).filter(|link| link.is_open) else { return };
+        let Some(link) = self.links.get_mut(&connection).filter(|link| link.is_open && !link.is_half_open) else {
+            return;
+        };
         link.silent_looks = 0;
         match link.client {
             Client::Producer(number) => self.producer_receives(number, message),
@@ -241,13 +243,13 @@ impl World {
     }
 
     fn lost(&mut self, connection: ConnectionId) {
-        let Some(link) = self.links.remove(&connection) else { return };
-        match link.client {
+        let Some(client) = self.forget_link(connection) else { return };
+        match client {
             Client::Producer(number) => self.producer_lost(number),
             Client::Consumer(number) => self.consumer_lost(number),
         }
         let at_us = self.now_us + self.net.delay(200, 20_000);
-        self.at(at_us, Event::Connect { client: link.client });
+        self.at(at_us, Event::Connect { client });
     }
 
     fn act(&mut self, client: Client, token: u64) {

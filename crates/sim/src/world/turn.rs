@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortarmq_node::{Now, Output, PeerFrame};
+use mortarmq_node::{Now, Output, PeerFrame, StreamInput};
 use mortarmq_types::ConnectionId;
 
 use super::World;
@@ -113,7 +113,7 @@ impl World {
         let Some(process) = &mut self.nodes[node].process else { return };
         let target = &mut process.node;
         match input {
-            Input::Requests { connection, requests } => target.handle_requests(now, connection, requests),
+            Input::Stream { connection, input } => target.handle_stream(now, connection, input),
             Input::JournalWritten { ready_number, took } => {
                 let at = Duration::from_micros(self.now_us);
                 process.turns.journal_written(target, now, at, took, ready_number);
@@ -134,15 +134,6 @@ impl World {
             Input::Damaged { range, copy } => target.handle_damage(now, range, copy),
             Input::Disk { state } => target.handle_disk(now, state),
             Input::ReadDone { ticket, result } => target.handle_read(now, ticket, result),
-            Input::TurnedOut { connection } => target.handle_evicted(now, connection),
-            Input::Unsent { connection, subscription, unsent } => {
-                target.handle_unsent(now, connection, subscription, unsent);
-            }
-            Input::Connected { connection } => target.handle_connected(connection),
-            Input::NoMoreRequests { connection } => {
-                target.handle_no_more_requests(now, connection);
-            }
-            Input::Disconnected { connection } => target.handle_disconnected(now, connection),
             Input::Stop => process.turns.stop(target, now),
             Input::Query { query, question } => target.handle_query(now, query, question),
             Input::Call { id, call } => self.take_call(node, now, id, *call),
@@ -202,6 +193,7 @@ impl World {
                 }
                 Output::Replies { connection, .. }
                 | Output::PullEnded { connection, .. }
+                | Output::StreamBroken { connection, .. }
                 | Output::Notice { connection, .. } => {
                     self.note_told(node, &output);
                     self.transfer(connection, output);
@@ -215,7 +207,6 @@ impl World {
                 Output::SendPeer { to, message } => self.send_word(node, to, &PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.send_word(node, to, &PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.send_word(node, to, &PeerFrame::Forward(message)),
-                Output::StreamBroken { .. } => unreachable!("this driver opens no streams"),
                 Output::SendCalls { to, frame } => self.send_word(node, to, &PeerFrame::Calls(frame)),
                 Output::Call { id, reply } => self.reply_to_call(node, now, id, reply),
                 Output::Role { epoch, is_leader, .. } => {
@@ -275,6 +266,10 @@ impl World {
                 self.trace.note(self.now_us, "notice", &[connection.get(), notice.ownership_epoch]);
                 self.trace.explain(|| format!("{notice:?}"));
             }
+            Output::StreamBroken { connection, end } => {
+                self.trace.note(self.now_us, "stream broken", &[connection.get(), end.admitted]);
+                self.trace.explain(|| format!("{end:?}"));
+            }
             Output::PullEnded { connection, position, result, .. } => {
                 machine.tell(*position);
                 let count = result.as_ref().map_or(0, |count| u64::from(*count));
@@ -286,20 +281,17 @@ impl World {
 
     fn note_input(&mut self, node: usize, input: &Input) {
         let (what, number) = match input {
-            Input::Connected { connection } => ("in connected", connection.get()),
-            Input::Disconnected { connection } => ("in disconnected", connection.get()),
-            Input::Requests { connection, requests } => {
-                self.tally.requests += requests.len() as u64;
-                ("in requests", connection.get())
+            Input::Stream { connection, input } => {
+                if let StreamInput::Requests(requests) = input {
+                    self.tally.requests += requests.len() as u64;
+                }
+                ("in stream", connection.get())
             }
-            Input::TurnedOut { connection } => ("in turned out", connection.get()),
-            Input::Unsent { connection, .. } => ("in unsent", connection.get()),
             Input::Query { query, .. } => ("in query", *query),
             Input::Act { query, .. } => ("in act", *query),
             Input::Call { id, .. } => ("in call", *id),
             Input::CallAbandoned { id } => ("in call abandoned", *id),
             Input::Asking { peer } => ("in asking", u64::from(peer.data_incarnation)),
-            Input::NoMoreRequests { connection } => ("in no more", connection.get()),
             Input::Stop => ("in stop", 0),
             Input::JournalWritten { ready_number, .. } => ("in journal written", *ready_number),
             Input::SegmentsWritten { ticket } => ("in segments written", *ticket),
@@ -321,7 +313,7 @@ impl World {
         self.trace.note(self.now_us, what, &[node as u64, number]);
         let short = |text: String| text.chars().take(300).collect();
         match input {
-            Input::Requests { requests, .. } => self.trace.explain(|| short(format!("{requests:?}"))),
+            Input::Stream { input, .. } => self.trace.explain(|| short(format!("{input:?}"))),
             Input::Call { call, .. } => self.trace.explain(|| short(format!("{call:?}"))),
             Input::CatchUpDone { done } => self.trace.explain(|| short(format!("{done:?}"))),
             Input::ReadDone { result, .. } => self.trace.explain(|| short(format!("{result:?}"))),

@@ -105,8 +105,8 @@ impl World {
         }
     }
 
-    /// Leaves the node if it no longer serves the member, and returns `Some` if so. A cluster node that loses leadership forgets
-    /// its connections' members, so they resume.
+    /// Leaves the node if it no longer serves the member, and returns `Some` if so. In a cluster, a session can outlive its
+    /// subscription, so the member tries to resume.
     pub(super) fn leave_if_not_served(&mut self, number: usize, failure: &Failure) -> Option<()> {
         let is_unknown = failure.code == ErrorCode::UnknownMember;
         if self.sends_elsewhere(failure) || (is_unknown && self.has_peers()) {
