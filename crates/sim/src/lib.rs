@@ -9,7 +9,8 @@
 //!   threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer links, `faults.rs` and `faults/` the fault
 //!   injection;
 //! - `clients/`: producers, consumers, an operator and a client of move tasks;
-//! - [`play`]: runs a plan and returns its verdict; [`Tally`]: coverage counters.
+//! - [`play`]: runs a plan and returns its verdict; [`Tally`]: coverage counters;
+//! - [`script`]: lets a test drive the same world step by step.
 //!
 //! Reading order: `plan.rs`, `world/mod.rs`, `world/run.rs`, `world/turn.rs`, `clients/producer.rs`.
 
@@ -30,3 +31,4 @@ pub use shrink::{Shrunk, shrink};
 pub use swarm::draw;
 pub use tally::{RARE_STATES, RARE_STATES_OF_ONE, RARE_STATES_OF_SEVERAL, Tally};
 pub use verdict::{Keep, Outcome, play};
+pub use world::script;

@@ -246,6 +246,8 @@ pub enum Site {
     Fetch,
     /// Installs a snapshot.
     Install,
+    /// Overwrites a corrupt range with a peer's copy.
+    Repair,
 }
 
 /// The kind of a fault.

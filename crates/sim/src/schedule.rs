@@ -290,8 +290,16 @@ impl Way {
 
 impl Site {
     /// Every site.
-    pub const ALL: [Self; 7] =
-        [Self::Journal, Self::Segments, Self::Checkpoint, Self::Release, Self::Recovery, Self::Fetch, Self::Install];
+    pub const ALL: [Self; 8] = [
+        Self::Journal,
+        Self::Segments,
+        Self::Checkpoint,
+        Self::Release,
+        Self::Recovery,
+        Self::Fetch,
+        Self::Install,
+        Self::Repair,
+    ];
 
     /// The site's keyword in a schedule.
     #[must_use]

@@ -11,6 +11,7 @@ use mortarmq_util::Rng;
 use crate::plan::Settings;
 
 /// All topics.
+#[derive(Default)]
 pub(crate) struct Topics {
     all: Vec<TopicPlan>,
     /// The history name of each incarnation, including those of dead-letter topics.
@@ -83,6 +84,19 @@ impl Topics {
         let mut all: Vec<_> = (0..settings.topics.max(1)).map(|number| TopicPlan::new(number, settings, rng)).collect();
         all.extend((0..settings.children).map(|number| TopicPlan::child(number, settings, rng)));
         Self { all, incarnations: BTreeMap::new() }
+    }
+
+    /// Adds a topic that a script has declared, with the group [`GroupPlan::workers`].
+    pub(crate) fn add(&mut self, incarnation: TopicIncarnation, name: &str, partitions: u16, options: &str) {
+        self.all.push(TopicPlan {
+            name: name.to_owned(),
+            options: options.to_owned(),
+            partitions,
+            keeps_unsettled: options.is_empty(),
+            groups: vec![GroupPlan::workers()],
+            ..TopicPlan::new(0, &Settings::default(), &mut Rng::new(0))
+        });
+        self.learn(self.all.len() - 1, incarnation);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -276,6 +290,23 @@ impl GroupPlan {
         }
     }
 
+    /// The group of a script's consumers.
+    fn workers() -> Self {
+        Self {
+            name: "workers".to_owned(),
+            lease_ms: 2000,
+            least_lease_ms: 2000,
+            session_ms: 3000,
+            max_attempts: 0,
+            max_in_flight: 0,
+            is_unlimited: true,
+            backoff_ms: 50,
+            options: WORKER_OPTIONS.to_owned(),
+            window: 8,
+            ..Self::new(0, &mut Rng::new(0))
+        }
+    }
+
     /// A topic's queue. It inherits its options from the topic.
     fn queue(rng: &mut Rng) -> Self {
         let plan = Self::new(0, rng);
@@ -305,5 +336,8 @@ impl GroupPlan {
 pub(crate) const ADDED_PARTITIONS_MAX: u64 = 4;
 /// The group of second subscriptions. It starts at `latest`, and histories do not include it.
 pub(crate) const LATE_GROUP: &str = "late";
+/// The settings of the group `workers`, which a script's consumers join, as JSON without the braces.
+pub const WORKER_OPTIONS: &str =
+    r#""lease_ms":2000,"session_ms":3000,"max_attempts":0,"retry_backoff_base_ms":50,"retry_backoff_max_ms":200"#;
 /// The group that every dead-letter topic is created with.
 pub(crate) const LETTERS_GROUP: &str = "default";

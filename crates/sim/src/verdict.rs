@@ -94,7 +94,7 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
     }
 }
 
-fn judge(part: &CheckableHistory) -> Result<Report, ReadError> {
+pub(crate) fn judge(part: &CheckableHistory) -> Result<Report, ReadError> {
     let open = || {
         let source = Source::from_reader(Path::new("history.jsonl"), Cursor::new(part.bytes.clone()))
             .expect("reading from memory cannot fail");
@@ -104,7 +104,7 @@ fn judge(part: &CheckableHistory) -> Result<Report, ReadError> {
 }
 
 /// Returns the failure for a history, if any. A history that was not drained fails only if it has findings.
-fn verdict(report: &Report, name: &str, is_whole: bool) -> Option<String> {
+pub(crate) fn verdict(report: &Report, name: &str, is_whole: bool) -> Option<String> {
     let has_findings = report.findings.iter().any(|finding| finding.explained.is_none());
     let is_empty = report.read.publishes == 0;
     let is_fine = if is_whole && !is_empty { report.verdict == Verdict::Ok } else { !has_findings };

@@ -60,6 +60,8 @@ pub(crate) struct Consumer {
     next_heartbeat_us: u64,
     /// Send time of the join request.
     joined_call_ns: u64,
+    /// The member that the join request creates or resumes.
+    requested_member: MemberId,
     expected: checks::Expectations,
     timeouts: visibility::Timeouts,
     rng: Rng,
@@ -166,6 +168,7 @@ impl Consumer {
             heard_ns: 0,
             next_heartbeat_us: 0,
             joined_call_ns: 0,
+            requested_member: MemberId::new(0),
             expected: checks::Expectations::default(),
             timeouts: visibility::Timeouts::default(),
             rng,
@@ -193,6 +196,11 @@ impl Consumer {
 
     pub(crate) fn connection(&self) -> Option<ConnectionId> {
         self.connection
+    }
+
+    /// Whether a scheduled action settles a delivery.
+    pub(crate) fn is_settle(&self, token: u64) -> bool {
+        self.plans.contains_key(&token)
     }
 
     fn name(&self) -> String {

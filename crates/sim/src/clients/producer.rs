@@ -21,7 +21,7 @@ use crate::world::{Client, Event, ToClient, World};
 
 /// The mechanism that makes a retry safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Identity {
+pub(crate) enum Identity {
     /// A producer id and sequence numbers.
     Numbered,
     /// An idempotency key per message.
@@ -34,7 +34,7 @@ enum Identity {
 pub(crate) struct Producer {
     pub(crate) number: usize,
     topic: usize,
-    identity: Identity,
+    pub(crate) identity: Identity,
     /// Incremented when the producer restarts its stream, which gives it a new producer id.
     generation: u64,
     connection: Option<ConnectionId>,
@@ -300,6 +300,13 @@ impl World {
     fn declare_for_producer(&mut self, number: usize) {
         let producer = &mut self.producers[number];
         let Some(connection) = producer.connection else { return };
+        if self.is_scripted {
+            // Without a lookup, its publishes also reach nodes that have no leader.
+            producer.incarnation = self.topics.get(producer.topic).current;
+            producer.confirmed_of = producer.incarnation;
+            return self.send_open(number, false);
+        }
+
         producer.incarnation = None;
         producer.expects.push_back(Expect::Declared);
         let request = self.topics.declare(producer.topic);
@@ -329,6 +336,7 @@ impl World {
             self.record_repeated(number, message, call, None);
         }
         for sent in unanswered {
+            self.tally.reach("publish unanswered");
             self.record_publish(number, &sent, None, Outcome::Unknown);
         }
         if self.producers[number].identity == Identity::Plain {

@@ -22,7 +22,7 @@ pub(crate) struct Cluster {
     /// A leader that was lost while a majority could continue without it.
     loss: Option<Loss>,
     /// The node that each client tries next.
-    targets: BTreeMap<Client, usize>,
+    pub(super) targets: BTreeMap<Client, usize>,
 }
 
 /// Commit index, epoch, cluster time, total downtime and wall time. A batch without commands has no commit index of its own.
@@ -118,9 +118,10 @@ impl World {
         let Some(process) = &self.nodes[node].process else { return };
         let moment = moment(&process.node);
         let seen = self.cluster.seen.insert(key, moment).unwrap_or_default();
-        // The wall clock may jump, so it implies no order.
+        // A wall clock that has jumped implies no order.
         let in_order = |(commit, epoch, time, gaps_ms, _): Moment| (commit, epoch, time, gaps_ms);
-        if in_order(moment) < in_order(seen) {
+        let has_jumped = || self.nodes.iter().any(|machine| machine.clock.has_jumped);
+        if in_order(moment) < in_order(seen) || (moment < seen && !has_jumped()) {
             return self.fail(format!("P10: node {} regressed from {seen:?} to {moment:?}", node + 1));
         }
         // A snapshot covers the whole state, so compare only at some positions, the same ones on every node.
@@ -255,6 +256,7 @@ impl World {
     pub(super) fn target(&self, client: Client) -> usize {
         let first = match client {
             Client::Producer(number) | Client::Consumer(number) => number,
+            Client::Script => 0,
         };
         self.next_in_use(*self.cluster.targets.get(&client).unwrap_or(&first))
     }
@@ -282,15 +284,17 @@ impl World {
 
     /// Reconnects clients whose requests have timed out.
     pub(super) fn lose_patience(&mut self) {
+        let looks_max = if self.is_scripted { SCRIPTED_SILENT_LOOKS } else { SILENT_LOOKS };
         let mut silent = Vec::new();
         for (connection, link) in &mut self.links {
             let waits = match link.client {
                 Client::Producer(number) => self.producers[number].waits(),
                 Client::Consumer(number) => self.consumers[number].waits(),
+                Client::Script => false,
             };
             let is_reading = link.is_open && !link.is_half_open && link.stalled_until_us <= self.now_us;
             link.silent_looks = if waits && is_reading { link.silent_looks + 1 } else { 0 };
-            if link.silent_looks > SILENT_LOOKS {
+            if link.silent_looks > looks_max {
                 silent.push(*connection);
             }
         }
@@ -322,7 +326,9 @@ const FAILOVER_LIMIT_MS: u64 = 2000;
 pub(super) const PATIENCE_US: u64 = 200_000;
 /// A client tries another node after this many checks without a response.
 const SILENT_LOOKS: u64 = 4;
+/// The clients of a script outwait a node that holds their requests for lack of a leader.
+const SCRIPTED_SILENT_LOOKS: u64 = 6;
 /// A leader that is paused for less than this is not considered lost.
 const LONG_US: u64 = 2_000_000;
 /// Commands applied between state comparisons.
-const COMPARE_EVERY: u64 = 64;
+const COMPARE_EVERY: u64 = 32;

@@ -19,7 +19,7 @@ impl World {
     pub(crate) fn poke_journal(&mut self, node: usize) {
         let life = self.nodes[node].life;
         let sync_us = self.nodes[node].slow_sync_us.unwrap_or(self.settings.sync_us);
-        let took_us = self.disk_rng.delay(sync_us / 4 + 10, sync_us);
+        let took_us = self.disk_rng.delay(sync_us / 4 + 10, sync_us) + self.nodes[node].overrides.extra_sync_us;
         let is_early = self.disk_rng.one_in(2);
         let Some(process) = &mut self.nodes[node].process else { return };
         match &process.journal_state {
@@ -172,6 +172,9 @@ impl World {
             }
         };
         self.nodes[node].enter(site);
+        if matches!(work, CatchUpWork::Repair { .. }) {
+            self.nodes[node].enter(Site::Repair);
+        }
         if matches!(work, CatchUpWork::Begin { .. }) {
             let life = self.nodes[node].life;
             let begun_in = self.nodes[node].fetches_in.replace(life);
@@ -293,7 +296,9 @@ impl World {
     fn expect_readable(&mut self, node: usize) {
         let Some(process) = &mut self.nodes[node].process else { return };
         for copy in process.segments.take_unreadable() {
-            if self.nodes[node].struck().is_none() {
+            if self.nodes[node].overrides.lost_sources > 0 {
+                self.nodes[node].overrides.lost_sources -= 1;
+            } else if self.nodes[node].struck().is_none() {
                 self.letter_lost_its_value(node, copy.from, &copy.reason);
             }
         }
@@ -307,7 +312,8 @@ impl World {
         if process.segment_jobs.is_empty() && process.segments.has_unwritten() {
             // The disk was full, so retry.
             process.segments_state = SegmentsState::Busy;
-            self.at(self.now_us + FULL_PAUSE_US, Event::Segments { node, life });
+            let pause_us = if self.is_scripted { SCRIPTED_PAUSE_US } else { FULL_PAUSE_US };
+            self.at(self.now_us + pause_us, Event::Segments { node, life });
         }
         self.poke_segments(node);
         self.end_if_stopped(node);
@@ -411,4 +417,6 @@ impl World {
 const POWER_GOES_US: u64 = 50_000;
 /// Retry interval while the disk is full, as in the server.
 const FULL_PAUSE_US: u64 = 200_000;
+/// A new job ends the pause of the server's segment writer, but not of this one. Scripts time the recovery, so theirs is short.
+const SCRIPTED_PAUSE_US: u64 = 10_000;
 const LOOK_EVERY_US: u64 = 1_000_000;

@@ -102,6 +102,8 @@ pub(crate) enum Healed {
 pub(crate) enum Client {
     Producer(usize),
     Consumer(usize),
+    /// A script, which handles the events of its connections itself.
+    Script,
 }
 
 /// An input to the shard loop, as in the server.

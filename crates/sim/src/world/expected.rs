@@ -114,6 +114,22 @@ impl World {
         }
     }
 
+    /// Checks that a node sends under its own id, and keeps journal for lagging peers unless its disk is low.
+    pub(super) fn expect_fit_for_peers(&mut self, node: usize, output: &Output) {
+        let is_fixed_cluster = self.has_peers() && self.settings.spare_nodes == 0;
+        match output {
+            Output::SendPeer { message, .. } if message.from() >> 32 != node as u64 => {
+                self.fail(format!("node {} sent a message that names another sender", node + 1));
+            }
+            Output::ReleaseJournal { keep_bytes: 0, frees_spares: false, .. }
+                if is_fixed_cluster && self.settings.peer_lag_bytes > 0 =>
+            {
+                self.fail(format!("P12: node {} keeps no journal for its peers", node + 1));
+            }
+            _ => {}
+        }
+    }
+
     /// The live leases of a member.
     fn leased_to(&self, node: usize, member: MemberId) -> BTreeSet<DeliveryId> {
         let Some(process) = &self.nodes[node].process else { return BTreeSet::new() };

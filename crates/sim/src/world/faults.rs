@@ -312,8 +312,8 @@ impl World {
         let is_later = machine.life % 2 == 1 && settings.recent_bytes_later > 0;
         config.recent_bytes = if is_later { settings.recent_bytes_later } else { settings.recent_bytes };
         config.publish_timeout_ms = settings.timeout_ms;
-        config.apply_version_max =
-            u32::try_from(settings.apply_version).unwrap_or(u32::MAX).min(config.apply_version_max);
+        let apply_version = u32::try_from(settings.apply_version).unwrap_or(u32::MAX).min(config.apply_version_max);
+        config.apply_version_max = machine.overrides.apply_version.unwrap_or(apply_version);
         config.unwritten_bytes_max = settings.unwritten_bytes;
         config.checkpoint_after_bytes = settings.checkpoint_after_bytes;
         config.initial.segment_max_bytes = settings.segment_bytes;

@@ -20,6 +20,7 @@ mod promises;
 mod resize;
 mod run;
 mod samples;
+pub mod script;
 mod stop;
 mod turn;
 
@@ -106,6 +107,9 @@ pub(crate) struct World {
     open_before: String,
     pub(crate) failure: Option<String>,
     pub(crate) is_over: bool,
+    /// Whether a script declares the topics and readmits the nodes.
+    pub(crate) is_scripted: bool,
+    interceptors: Vec<script::Interceptor>,
     /// RNG for network latency and client reactions.
     pub(crate) net: Rng,
     /// RNG for disk latency.

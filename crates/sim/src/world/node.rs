@@ -76,6 +76,7 @@ pub(crate) struct Machine {
     pub(crate) disk_before_ruin: Option<MemoryDisk>,
     /// Clients cannot reach the node until this time.
     pub(crate) unreachable_until_us: u64,
+    pub(crate) overrides: super::script::Overrides,
 }
 
 /// A fault that triggers at a given disk operation.

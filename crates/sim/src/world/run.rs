@@ -91,6 +91,8 @@ impl World {
             open_before: String::new(),
             failure: None,
             is_over: false,
+            is_scripted: false,
+            interceptors: Vec::new(),
             net: Rng::stream(seed, 3),
             disk_rng: Rng::stream(seed, 4),
             loss: Rng::stream(seed, 5),
@@ -154,7 +156,7 @@ impl World {
         RunEnd { histories, failure, trace, tally, simulated_us: now_us, unreached }
     }
 
-    fn happen(&mut self, event: Event) {
+    pub(super) fn happen(&mut self, event: Event) {
         match event {
             Event::Deed(deed) => self.deed(deed),
             Event::Fault { node, kind } => {
@@ -228,6 +230,7 @@ impl World {
             Client::Producer(number) => self.connect_producer(number),
             Client::Consumer(number) if self.consumers[number].calls.is_some() => self.poll(number),
             Client::Consumer(number) => self.connect_consumer(number),
+            Client::Script => {}
         }
     }
 
@@ -239,6 +242,7 @@ impl World {
         match link.client {
             Client::Producer(number) => self.producer_receives(number, message),
             Client::Consumer(number) => self.consumer_receives(number, message),
+            Client::Script => {}
         }
     }
 
@@ -247,6 +251,7 @@ impl World {
         match client {
             Client::Producer(number) => self.producer_lost(number),
             Client::Consumer(number) => self.consumer_lost(number),
+            Client::Script => {}
         }
         let at_us = self.now_us + self.net.delay(200, 20_000);
         self.at(at_us, Event::Connect { client });
@@ -256,6 +261,7 @@ impl World {
         match client {
             Client::Producer(number) => self.producer_acts(number, token),
             Client::Consumer(number) => self.consumer_acts(number, token),
+            Client::Script => {}
         }
     }
 
@@ -444,6 +450,7 @@ fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
         lost_through: None,
         disk_before_ruin: None,
         unreachable_until_us: 0,
+        overrides: super::script::Overrides::default(),
     }
 }
 

@@ -139,13 +139,20 @@ impl World {
             Input::Call { id, call } => self.take_call(node, now, id, *call),
             Input::CallAbandoned { id } => self.take_abandoned(node, now, id),
             Input::Act { query, act } => target.handle_admin(now, query, act),
-            Input::Asking { peer } => target.handle_admission_request(now, peer, mortarmq_shard::APPLY_VERSION_MAX),
+            Input::Asking { peer } => self.take_admission_request(node, now, peer),
         }
     }
 
     /// Takes the node's next output, and records what it shows about links, the membership and checkpoints.
     fn next_output(&mut self, node: usize, now: Now) -> Option<Output> {
-        let output = self.nodes[node].process.as_mut()?.node.poll_output(now)?;
+        let output = loop {
+            let mut output = self.nodes[node].process.as_mut()?.node.poll_output(now)?;
+            if self.interceptors.iter_mut().all(|keeps| keeps(node, &mut output)) {
+                break output;
+            }
+        };
+
+        self.expect_fit_for_peers(node, &output);
         self.tally_links(node, &output);
         self.identify_copies(&output);
         self.note_occurrences(node, &output);

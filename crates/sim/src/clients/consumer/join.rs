@@ -80,6 +80,7 @@ impl World {
         let is_resume = resume.is_some();
         let options: Vec<String> = [(!options.is_empty()).then_some(options), resume].into_iter().flatten().collect();
         consumer.joined_call_ns = now_ns;
+        consumer.requested_member = resumed.map_or(MemberId::new(member), |resumed| resumed.id);
         consumer.expects.push_back(Expect::Joined { is_resume });
         let request = Request::Subscribe(Subscribe {
             topic,
@@ -134,6 +135,9 @@ impl World {
                 let Some(topic) = consumer.incarnation else { return };
                 if is_resume && consumer.member.is_some_and(|known| (known.id, known.secret) != (member, secret)) {
                     return self.fail(format!("consumer {number} was resumed as another member"));
+                }
+                if member != consumer.requested_member {
+                    return self.fail(format!("P5: consumer {number} was subscribed as another member, {member}"));
                 }
 
                 consumer.joined_era = (!is_resume).then_some(life);

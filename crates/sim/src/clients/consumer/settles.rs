@@ -88,6 +88,7 @@ impl World {
         };
         self.record_deliver(number, delivery, known, lease_ms);
         self.tally.operations += 1;
+        self.tally.reach("delivery received");
         self.tally.reach(cause(delivery.cause).word());
         if self.era() > 1 && delivery.cause == mortarmq_types::Cause::First {
             self.reach_across("first delivery after a restart", "first delivery after a failover");

@@ -34,6 +34,8 @@ impl World {
     pub(super) fn confirmed(&mut self, number: usize, message: u64, published: Published, position: Position) {
         let life = self.era();
         self.note_confirmed(position);
+        self.tally.reach("publish confirmed");
+        self.tally.reach_times("publish deduplicated", published.deduplicated.into());
         let producer = &mut self.producers[number];
         let Some(place) = producer.open.iter().position(|sent| sent.message == message) else { return };
         let sent = producer.open.remove(place).expect("just found");
@@ -84,6 +86,9 @@ impl World {
 
     pub(super) fn refused(&mut self, number: usize, message: u64, failure: &Failure) {
         let is_unknown = failure.outcome == mortarmq_node::Outcome::Unknown;
+        self.tally.reach(if is_unknown { "publish unknown" } else { "publish refused" });
+        self.tally.reach(failure.code.name());
+
         let is_elsewhere = self.sends_elsewhere(failure);
         if is_elsewhere {
             let connection = self.producers[number].connection;

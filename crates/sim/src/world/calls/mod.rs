@@ -247,7 +247,7 @@ impl World {
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Pause(call) => self.pause_replied(call, &replied.reply),
             Caller::Mover(call) => self.mover_replied(call, replied.reply.result),
-            Caller::Nobody => {}
+            Caller::Client(Client::Script) | Caller::Nobody => {}
         }
     }
 

@@ -122,6 +122,7 @@ impl World {
         let is_over = |damage: &Damage| match damage.harm {
             Harm::Bit { .. } => matches!(damage.kind, FaultKind::Rot { part: Part::Journal, .. }),
             Harm::File { .. } | Harm::Missing { .. } => true,
+            Harm::Scripted => false,
         };
         let (over, left) = std::mem::take(&mut machine.damages).into_iter().partition::<Vec<_>, _>(is_over);
         // Undo damage left in a spare file, or it would surface under another name when that becomes a journal file.

@@ -25,6 +25,8 @@ pub(crate) enum Harm {
     File { good: Vec<u8>, bad: Vec<u8> },
     /// The file was deleted.
     Missing { good: Vec<u8> },
+    /// A script changed the file, and only the script can restore it.
+    Scripted,
 }
 
 impl Damage {
@@ -62,7 +64,7 @@ impl Damage {
             return matches!(&self.harm, Harm::Missing { good } if disk.set_file(&self.path, Some(good.clone())).is_ok());
         };
         match &self.harm {
-            Harm::Missing { .. } => false,
+            Harm::Missing { .. } | Harm::Scripted => false,
             Harm::Bit { offset, bit, around_from, around } => {
                 let from = usize::try_from(*around_from).unwrap_or(usize::MAX);
                 let Some(found) = found.get(from..from.saturating_add(around.len())) else { return false };
@@ -79,7 +81,7 @@ impl Damage {
 
     /// Whether the bytes are still damaged.
     pub(crate) fn is_there(&self, disk: &MemoryDisk) -> bool {
-        if matches!(self.harm, Harm::File { .. } | Harm::Missing { .. }) {
+        if matches!(self.harm, Harm::File { .. } | Harm::Missing { .. } | Harm::Scripted) {
             // The damage is forgotten at the next start. Until then, more corruption may change the file again.
             return true;
         }
@@ -95,6 +97,7 @@ impl Damage {
             Harm::Bit { offset, bit, .. } => disk.flip_bit(&self.path, *offset, *bit),
             Harm::File { bad, .. } => disk.replace(&self.path, bad.clone()),
             Harm::Missing { .. } => disk.set_file(&self.path, None),
+            Harm::Scripted => Ok(()),
         };
         struck.expect("the file still exists");
     }
@@ -114,7 +117,8 @@ pub(crate) fn files_of(disk: &MemoryDisk, part: Part) -> Vec<PathBuf> {
     files
 }
 
-fn walk(disk: &MemoryDisk, dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+/// Collects the files below a directory.
+pub(crate) fn walk(disk: &MemoryDisk, dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
     for name in disk.list(dir)? {
         let path = dir.join(name);
         match disk.open(&path) {

@@ -47,6 +47,7 @@ impl World {
             }
             (None, _) => {}
             (Some(Conflict::Lost { .. }), Some(_)) => _ = self.tally.reached.entry(DETECTED).or_insert(1),
+            (Some(_), _) if machine.overrides.may_diverge => {}
             (Some(conflict), _) => self.fail(format!("P1: the log of node {} has a conflict: {conflict:?}", node + 1)),
         }
     }

@@ -10,7 +10,8 @@ use mortarmq_node::drive::{
     DataState, ForeignData, JournalBatchWriter, PeerReport, Step, claim, claim_as_peer, find_as_peer, next_incarnation,
     next_step, next_step_to_join, persist_bootstrap, persist_readmission_request,
 };
-use mortarmq_node::{AdminOperation, Peer};
+use mortarmq_node::{AdminOperation, Now, Peer};
+use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
@@ -114,6 +115,7 @@ impl World {
             Ok(false) => self.at(self.now_us + ASK_US, Event::Start { node }),
             // The node reports the error and exits, and a supervisor restarts it.
             Err(error) if self.lacks_room(node, &error) => self.at(self.now_us + ASK_US, Event::Start { node }),
+            Err(error) if self.nodes[node].struck().is_some() => self.disk_failed(node, &error),
             Err(error) => self.fail(format!("failure rule 4: node {} cannot request readmission: {error}", node + 1)),
         }
     }
@@ -157,8 +159,8 @@ impl World {
                     .map_err(|error| failed(&error))?;
             }
             (Step::Begin(_), _) => return Ok(true),
-            (Step::AwaitAdmission(_), _) => self.have_readmitted(node),
-            (Step::Wait(_), _) => {}
+            (Step::AwaitAdmission(_), _) if !self.is_scripted => self.have_readmitted(node),
+            (Step::AwaitAdmission(_) | Step::Wait(_), _) => {}
             (step, _) => return Err(format!("{step:?}")),
         }
         Ok(false)
@@ -190,6 +192,14 @@ impl World {
             }
         }
         heard
+    }
+
+    /// Tells a node that a peer without data asks to be admitted.
+    pub(crate) fn take_admission_request(&mut self, node: usize, now: Now, peer: Peer) {
+        let version = self.nodes[usize::from(peer.node_id.get())].overrides.apply_version;
+        if let Some(process) = &mut self.nodes[node].process {
+            process.node.handle_admission_request(now, peer, version.unwrap_or(APPLY_VERSION_MAX));
+        }
     }
 
     /// Asks the leader to readmit the node. Like a real operator, the simulator retries until it succeeds.
