@@ -1,7 +1,10 @@
-//! Integration tests of the simulator: seeds, pinned digests, saved schedules and planted bugs.
+//! Integration tests of the simulator: seeds, pinned digests, saved schedules, scripts and planted bugs.
 
+mod cluster;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod planted;
 mod regressions;
 mod schedules;
 mod seeds;
+mod support;

@@ -1,0 +1,17 @@
+//! Goal: a cluster keeps every guarantee in situations that seeds rarely reach, and recovers from them in time. Method: scripts
+//! set each one up, while all checks of the simulator run.
+
+mod apply_version;
+mod calls;
+mod catch_up;
+mod copies;
+mod failover;
+mod leases;
+mod links;
+mod quorum;
+mod random;
+mod readmit;
+mod rebuild;
+mod repair;
+mod tasks;
+mod transfer;
