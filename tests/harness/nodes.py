@@ -68,6 +68,7 @@ def free_port() -> int:
 class Node:
     def __init__(self, directory: Path, **config: Any) -> None:
         directory.mkdir(parents=True, exist_ok=True)
+        self.binary = os.environ["MORTARMQ_BINARY"]
         self.directory = directory
         self.config_file = directory / "node.json"
         self.ports = {name: free_port() for name in ("client", "peer", "admin", "http", "sqs")}
@@ -86,7 +87,7 @@ class Node:
     def start(self) -> None:
         self.config_file.write_text(json.dumps(self.config))
         with (self.directory / "log").open("ab") as log:
-            command = [os.environ["MORTARMQ_BINARY"], "serve", "--config", str(self.config_file)]
+            command = [self.binary, "serve", "--config", str(self.config_file)]
             self.process = subprocess.Popen(command, env=_environment(), stdout=log, stderr=log)
 
     def send_signal(self, number: signal.Signals) -> None:
