@@ -29,7 +29,15 @@ pub(crate) struct Cluster {
     network: Network,
     operator: AdminClient,
     binary: PathBuf,
+    old_binary: Option<PathBuf>,
     clock: Option<Clock>,
+}
+
+/// The binary that a node runs.
+#[derive(Clone, Copy)]
+pub(crate) enum Release {
+    Old,
+    Current,
 }
 
 /// The state that a node is expected to be in.
@@ -61,6 +69,7 @@ impl Cluster {
             network: Network::make(ground.links)?,
             operator: AdminClient::new(),
             binary: options.binary.clone(),
+            old_binary: options.old_binary.clone(),
             clock: library.map(|library| Clock { library, file: folder.join("clock") }),
         };
         cluster.set_clock(0)?;
@@ -68,15 +77,10 @@ impl Cluster {
         for id in 0..NODES {
             let mut node = cluster.configure(id, ground.settings);
             node.log = folder.join(format!("node{id}.log"));
-            if ground.starts_old
-                && let Some(old_binary) = &options.old_binary
-            {
-                node.program = cluster.network.command_line(id, old_binary.into());
-                if !tools::has_http_listener(old_binary) {
-                    node.environment.remove("MORTARMQ_LISTEN_HTTP");
-                }
-            }
             cluster.nodes.push(node);
+            if ground.starts_old {
+                cluster.install(id, Release::Old);
+            }
             cluster.spawn(id)?;
         }
 
@@ -93,10 +97,12 @@ impl Cluster {
         node.set_membership(id, &self.network.peers(id), PEER_SECRET);
 
         let tokens = serde_json::json!([{"name": "torture", "sha256": TOKEN_SHA256, "grants": [{"action": "admin"}]}]);
-        node.add_flags(&["--tokens", &tokens.to_string()]);
         match settings {
-            Settings::Small => node.add_flags(SMALL),
-            Settings::Usual => {}
+            Settings::Small | Settings::Usual => node.add_flags(&["--tokens", &tokens.to_string()]),
+            Settings::Sqs => node.add_flags(&["--listen-sqs", &self.network.of(id).sqs]),
+        }
+        if settings != Settings::Usual {
+            node.add_flags(SMALL);
         }
 
         if let Some(clock) = &self.clock {
@@ -115,10 +121,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes a node run the current binary from its next start.
-    pub(crate) fn replace_binary(&mut self, node: usize) {
-        self.nodes[node].program = self.network.command_line(node, self.binary.clone().into());
-        self.nodes[node].set_env("MORTARMQ_LISTEN_HTTP", &self.network.of(node).http);
+    /// Makes a node run a release from its next start.
+    pub(crate) fn install(&mut self, node: usize, release: Release) {
+        let binary = match release {
+            Release::Old => self.old_binary.as_ref().expect("the scenario is skipped without an old binary"),
+            Release::Current => &self.binary,
+        };
+        self.nodes[node].program = self.network.command_line(node, binary.into());
     }
 
     /// Builds a command that runs the same binary as a client of `node`.
@@ -213,15 +222,14 @@ impl Cluster {
         })
     }
 
-    /// Waits until all nodes follow `node`, transferring leadership if necessary.
+    /// Makes `node` the leader of a healthy cluster. A node of an old release may lose leadership again at once.
     pub(crate) fn transfer_to(&mut self, node: usize) -> Outcome {
         wait_for(&format!("node {node} is leader"), PATIENCE, || {
             let (leader, _) = self.until_whole()?;
-            if leader != node {
-                self.operator.transfer(&self.network.of(leader).admin, node);
-            }
-            Ok((leader == node).then_some(()))
-        })
+            let has_led = leader == node || self.operator.transfer(&self.network.of(leader).admin, node);
+            Ok(has_led.then_some(()))
+        })?;
+        self.until_whole().map(drop)
     }
 
     /// The nodes that are running and not paused.

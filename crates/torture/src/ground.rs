@@ -23,6 +23,8 @@ pub enum Settings {
     /// Small files, so that checkpoints and roll-overs occur within minutes; prompt responses even without a majority; and
     /// startup stages in the log.
     Small,
+    /// As `Small`, with the SQS API. The nodes have no credentials, because the SQS client does not sign its requests.
+    Sqs,
     /// The default settings, used for measurements.
     Usual,
 }

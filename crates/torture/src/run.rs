@@ -8,7 +8,7 @@ use mortarmq_testbed::workload::Tally;
 use mortarmq_util::Rng;
 
 use crate::cluster::disk::Disk;
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, PATIENCE, Release};
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::Protocol;
 use crate::load::{Failover, FirstResponses, Load};
@@ -107,11 +107,6 @@ impl Run {
         }
     }
 
-    /// Checks that a node answers produce, consume and ack with 503.
-    pub(crate) fn refuses_http(&self, node: usize) -> Outcome {
-        self.load.expect_http_unavailable(node)
-    }
-
     /// Waits for `time` and checks that no new publish is confirmed, because there is no majority.
     pub(crate) fn stands_still(&mut self, time: Duration) -> Outcome {
         let from = Instant::now();
@@ -163,11 +158,11 @@ impl Run {
         Ok(())
     }
 
-    /// Restarts a node with the current binary, and waits until it has caught up.
-    pub(crate) fn upgrade(&mut self, node: usize) -> Outcome {
+    /// Restarts a node with another release, and waits until it has caught up.
+    pub(crate) fn restart_as(&mut self, node: usize, release: Release) -> Outcome {
         self.stop(node)?;
         self.goes_on()?;
-        self.cluster.replace_binary(node);
+        self.cluster.install(node, release);
         self.back(node)?;
         self.until_whole().map(drop)
     }

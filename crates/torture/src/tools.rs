@@ -76,11 +76,6 @@ fn shown(command: &Command) -> String {
     words.map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
 }
 
-/// Whether a broker binary accepts `listen_http`. Release 0.1.0 does not.
-pub(crate) fn has_http_listener(binary: &Path) -> bool {
-    run(Command::new(binary).args(["serve", "--help"])).is_ok_and(|help| help.contains("--listen-http"))
-}
-
 /// Finds a program on the search path.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;

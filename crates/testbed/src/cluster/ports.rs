@@ -22,6 +22,8 @@ pub struct Addresses {
     pub peer: String,
     /// For the HTTP API.
     pub http: String,
+    /// For the SQS API, if the node turns it on.
+    pub sqs: String,
 }
 
 /// Loopback ports that no other reservation gets until this one is dropped.
@@ -35,7 +37,7 @@ impl Reservation {
     /// As [`Self::port`].
     pub fn addresses(&mut self) -> Result<Addresses, StartError> {
         let mut address = || self.port().map(|port| format!("127.0.0.1:{port}"));
-        Ok(Addresses { client: address()?, admin: address()?, peer: address()?, http: address()? })
+        Ok(Addresses { client: address()?, admin: address()?, peer: address()?, http: address()?, sqs: address()? })
     }
 
     /// Claims any free port.

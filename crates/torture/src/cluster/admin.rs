@@ -7,6 +7,8 @@ use mortarmq_testbed::cluster::agent;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::load::round_trips::TOPIC_PREFIX;
+
 /// The access token of every test cluster, for clients and operators.
 pub(crate) const TOKEN: &str = "a-token-of-this-cluster-only";
 /// SHA-256 of [`TOKEN`]. Nodes get only this hash.
@@ -61,9 +63,11 @@ impl AdminClient {
         Some(told.peers.into_iter().filter_map(|peer| peer.replication).collect())
     }
 
-    /// Returns the counters that a node reports, its own or the leader's. `None` without a majority or a response.
+    /// Returns the counters of the recorded topics, a node's own or the leader's. `None` without a majority or a response.
     pub(crate) fn counters(&self, admin: &str) -> Option<BalanceView> {
-        self.get(admin, "/v1/balance")
+        let mut balance: BalanceView = self.get(admin, "/v1/balance")?;
+        balance.paths.retain(|path| !path.topic.contains(TOPIC_PREFIX));
+        Some(balance)
     }
 
     /// Fetches a group's settings from the leader.

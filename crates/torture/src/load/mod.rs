@@ -2,6 +2,7 @@
 
 mod children;
 mod probe;
+pub(crate) mod round_trips;
 mod site;
 mod unnumbered;
 
@@ -26,6 +27,7 @@ use crate::wait::wait_for;
 pub(crate) use children::{CHILDREN, check_links};
 use probe::Probes;
 pub(crate) use probe::{Failover, FirstResponses};
+use round_trips::RoundTrips;
 use site::{Site, TOPIC};
 
 /// All clients of a run. Dropping it stops them.
@@ -101,9 +103,15 @@ impl Load {
         Ok(())
     }
 
-    /// Checks that a node answers produce, consume and ack with 503.
-    pub(crate) fn expect_http_unavailable(&self, node: usize) -> Outcome {
-        self.runtime.run("the queue routes respond", self.site.http.expect_unavailable(node))
+    /// Starts the clients that measure the pauses of each protocol.
+    pub(crate) fn begin_round_trips(&self) -> RoundTrips {
+        let _entered = self.runtime.handle().enter();
+        RoundTrips::begin(&self.site)
+    }
+
+    /// Stops those clients, and prints and checks their longest pauses.
+    pub(crate) fn end_round_trips(&self, round_trips: RoundTrips) -> Outcome {
+        self.runtime.run("every round trip is complete", round_trips.end())
     }
 
     /// The clients' observations so far.

@@ -1,72 +1,61 @@
 //! The rolling upgrade from an earlier release.
 
-use std::net::TcpStream;
-
-use crate::cluster::PATIENCE;
+use crate::cluster::{PATIENCE, Release};
 use crate::failure::Outcome;
-use crate::ground::{Ground, Protocol};
-use crate::run::{Cast, Run, others};
+use crate::ground::{Ground, Protocol, Settings};
+use crate::run::{Run, others};
 use crate::scenario::{Class, Scenario};
 use crate::wait::wait_for;
 
 pub(super) const ALL: &[Scenario] = &[Scenario {
     name: "upgrade-rolling",
-    what: "three nodes of `--old-binary` are replaced one by one under wire protocol and HTTP load",
-    holds: "old and new nodes lead and follow each other, and serve each other's HTTP requests; from 0.1.0, the \
-        queue routes return 503 until the last node is upgraded",
+    what: "three nodes of `--old-binary` are replaced one by one under wire protocol, HTTP and SQS load, and one is \
+        rolled back midway",
+    holds: "old and new nodes serve each other's requests, upgraded nodes take over, and no protocol pauses for over 2 s",
     steps: rolling,
-    ..Scenario::plan(Class::Upgrade, Ground { starts_old: true, ..Ground::PLAIN })
+    ..Scenario::plan(Class::Upgrade, Ground { starts_old: true, settings: Settings::Sqs, ..Ground::HTTP })
 }];
 
 fn rolling(run: &mut Run) -> Outcome {
-    let Cast { leader: last, followers: [first, second] } = run.cast()?;
+    // The wire protocol workload prefers the low ids.
+    let [first, second, last] = [0, 1, 2];
+    run.transfer_to(last)?;
+    let round_trips = run.parts().1.begin_round_trips();
+    run.serves_http()?;
 
-    // Releases 0.1.0 and 0.2.0 print the same version, but 0.1.0 has no HTTP listener.
-    let (cluster, _) = run.parts();
-    let old_serves_http = TcpStream::connect(&cluster.addresses()[last].http).is_ok();
-    let check_under_leader = |run: &mut Run, leader: usize, upgraded: &[usize]| {
-        run.transfer_to(leader)?;
-        run.goes_on()?;
-        if old_serves_http {
-            return followers_serve_http(run, leader);
-        }
-        for node in upgraded {
-            run.refuses_http(*node)?;
-        }
-        Ok(())
-    };
+    // The restart moves the wire protocol clients away, so the new node follows the old leader until more connect.
+    run.restart_as(first, Release::Current)?;
+    followers_serve_http(run)?;
+    run.add_clients(Protocol::Wire)?;
+    run.until_other_leads(last)?;
+    followers_serve_http(run)?;
 
-    if old_serves_http {
-        run.add_clients(Protocol::Http)?;
-        run.serves_http()?;
-        run.upgrade(first)?;
-    } else {
-        run.upgrade(first)?;
-        run.add_clients(Protocol::Http)?;
-    }
-
-    // An old leader with a new follower, then the reverse.
-    for leader in [last, first] {
-        check_under_leader(run, leader, &[first])?;
-    }
-
-    run.upgrade(second)?;
+    // A node that has led with the new release is rolled back, and leads again.
+    run.restart_as(second, Release::Current)?;
+    run.restart_as(first, Release::Old)?;
+    run.transfer_to(first)?;
+    followers_serve_http(run)?;
+    run.restart_as(first, Release::Current)?;
 
     // The old node falls so far behind that it must install a checkpoint that a new node wrote.
     run.stop(last)?;
     run.bulk(super::kill::BULK_MESSAGES)?;
     run.back(last)?;
-    for leader in [second, last] {
-        check_under_leader(run, leader, &[first, second])?;
-    }
+    followers_serve_http(run)?;
 
-    run.upgrade(last)?;
-    run.serves_http()
+    // The old node leads from that checkpoint, until a node with wire protocol clients takes over.
+    run.transfer_to(last)?;
+    run.until_other_leads(last)?;
+
+    run.restart_as(last, Release::Current)?;
+    followers_serve_http(run)?;
+    run.parts().1.end_round_trips(round_trips)
 }
 
 /// Waits until each follower has routed a produce, a consume and an ack to the leader. Clients move to another node after a
 /// failure, so their progress alone does not show that.
-fn followers_serve_http(run: &mut Run, leader: usize) -> Outcome {
+fn followers_serve_http(run: &mut Run) -> Outcome {
+    let (leader, _) = run.until_whole()?;
     for follower in others(leader) {
         for (route, method, status) in [("produce", "POST", 202), ("consume", "GET", 200), ("ack", "POST", 204)] {
             let labels = format!(r#"route="/v1/topics/{{topic}}/{route}",method="{method}",status="{status}""#);

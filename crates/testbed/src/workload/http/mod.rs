@@ -12,10 +12,9 @@ use std::time::Duration;
 use mortarmq_util::Rng;
 use strum::IntoEnumIterator;
 
-use self::client::{HttpClient, Request};
+use self::client::HttpClient;
 pub use self::consume::Style;
-use super::mix::BILLING;
-use super::{Clients, History, Phase, Result, Tally, Workload, value_of};
+use super::{Clients, History, Phase, Result, Tally, Workload};
 
 /// State shared by the HTTP clients of a workload. They write their own records to the history and the tally.
 #[derive(Clone)]
@@ -71,24 +70,6 @@ impl HttpWorkload {
             }
             Ok(())
         });
-        Ok(())
-    }
-
-    /// Checks that a node answers produce, consume and ack with 503.
-    pub async fn expect_unavailable(&self, node: usize) -> Result {
-        let client = HttpClient::new(self, "unavailable".to_owned(), node);
-        let requests = [
-            // The publish is not recorded, so the checker reports a phantom if the broker stores it.
-            Request::post("produce".to_owned(), value_of("unavailable-0", 0)),
-            Request::get(format!("consume?group={BILLING}")),
-            Request::post(format!("ack?group={BILLING}&receipt_handle=0:0:1"), Vec::new()),
-        ];
-        for request in requests {
-            let response = client.send(&request).await;
-            if response.status != Some(503) {
-                return Err(format!("expected 503, but {response}").into());
-            }
-        }
         Ok(())
     }
 

@@ -1,0 +1,174 @@
+//! Measures the pauses of each protocol. A client publishes a number to its own topic, receives it and acks it, over and over.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use mortarmq_client::{ConsumerOptions, Message, ProducerOptions, TopicOptions};
+use mortarmq_testbed::cluster::agent;
+use mortarmq_testbed::workload::{Phase, Result, Tasks, is_settled};
+use serde_json::{Value, json};
+
+use super::site::Site;
+use crate::network::{Addresses, NODES};
+
+/// One wire protocol client that starts on each node, an HTTP client and an SQS client.
+pub(crate) struct RoundTrips {
+    clients: Tasks,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl RoundTrips {
+    pub(super) fn begin(site: &Site) -> Self {
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let progress = |name: &str| Progress {
+            topic: format!("{TOPIC_PREFIX}{name}"),
+            site: site.clone(),
+            is_stopping: is_stopping.clone(),
+            unreceived: BTreeSet::new(),
+            acked_at: vec![Instant::now()],
+        };
+
+        let mut clients = Tasks::default();
+        for node in 0..NODES {
+            clients.spawn(run_wire(progress(&format!("wire-{node}")), node));
+        }
+
+        let http = progress("http");
+        let sqs = progress("sqs");
+        clients.spawn_blocking(move || run_balanced(http, http_round_trip));
+        clients.spawn_blocking(move || run_balanced(sqs, sqs_round_trip));
+        Self { clients, is_stopping }
+    }
+
+    /// Stops each client once it has received all of its confirmed messages. Fails if one has paused for too long.
+    pub(super) async fn end(mut self) -> Result {
+        self.is_stopping.store(true, Ordering::Relaxed);
+
+        // Every client reports, even after another has failed.
+        let mut result = Ok(());
+        while let Err(error) = self.clients.join().await {
+            result = Err(error);
+        }
+        result
+    }
+}
+
+/// The state of one client.
+struct Progress {
+    topic: String,
+    site: Site,
+    is_stopping: Arc<AtomicBool>,
+    /// The confirmed messages that have not arrived.
+    unreceived: BTreeSet<String>,
+    /// The start, and the time of each confirmed ack.
+    acked_at: Vec<Instant>,
+}
+
+impl Progress {
+    fn is_done(&self) -> bool {
+        self.site.phase() == Phase::End || (self.is_stopping.load(Ordering::Relaxed) && self.unreceived.is_empty())
+    }
+
+    fn report(mut self) -> Result {
+        let acks = self.acked_at.len() - 1;
+        self.acked_at.push(Instant::now());
+        let pauses = self.acked_at.windows(2).map(|pair| (pair[1] - pair[0], pair[0] - self.acked_at[0]));
+        let (pause, begin) = pauses.max().unwrap_or_default();
+
+        let report = format!("{}: {acks} acked, longest pause {pause:.2?} after {begin:.1?}", self.topic);
+        eprintln!("{report}");
+        if pause > PAUSE_MAX { Err(format!("{report}, which exceeds {PAUSE_MAX:?}").into()) } else { Ok(()) }
+    }
+}
+
+async fn run_wire(mut progress: Progress, node: usize) -> Result {
+    let mut workload = progress.site.mix.workload.via_node(node);
+    workload.options.recording = None;
+    let client = workload.connect(&progress.topic).await?;
+    client.declare_topic(&progress.topic, TopicOptions::partitions(1)).await?;
+    let producer = client.producer(&progress.topic, ProducerOptions::default()).await?;
+    let mut consumer = client.consumer(&progress.topic, "default", ConsumerOptions::default()).await?;
+
+    while !progress.is_done() {
+        let number = progress.acked_at.len().to_string();
+        producer.publish(Message::of(number.as_bytes())).await.map_err(|rejection| rejection.error)?;
+
+        let delivery = consumer.next().await.expect("the client is open")?;
+        if delivery.value != number || !is_settled(delivery.ack().await)? {
+            return Err(format!("{}: expected to ack message {number}, but got {delivery:?}", progress.topic).into());
+        }
+
+        progress.acked_at.push(Instant::now());
+        tokio::time::sleep(PACE).await;
+    }
+
+    client.close().await;
+    progress.report()
+}
+
+/// Sends each round trip to the next node, as a load balancer without health checks would. A failed one is not repeated.
+fn run_balanced(mut progress: Progress, round_trip: fn(&mut Progress, &Addresses, String) -> Option<()>) -> Result {
+    let nodes = progress.site.nodes.clone();
+    let queue = json!({"QueueName": progress.topic, "Attributes": {"VisibilityTimeout": "5"}});
+    call_sqs(&nodes[0], "CreateQueue", &queue).ok_or_else(|| format!("cannot create {}", progress.topic))?;
+
+    let mut number = 0;
+    while !progress.is_done() {
+        round_trip(&mut progress, &nodes[number % NODES], number.to_string());
+        number += 1;
+        std::thread::sleep(PACE);
+    }
+    progress.report()
+}
+
+fn http_round_trip(progress: &mut Progress, node: &Addresses, number: String) -> Option<()> {
+    let agent = agent(PAUSE_MAX);
+    let url = format!("http://{}/v1/topics/{}", node.http, progress.topic);
+    let post =
+        |route: &str, body: &str| agent.post(format!("{url}/{route}")).content_type("application/json").send(body);
+
+    parse(post("produce", &number))?;
+    progress.unreceived.insert(number);
+
+    let received = parse(agent.get(format!("{url}/consume?max=10")).header("x-narad-client", "torture").call())?;
+    for message in received["messages"].as_array()? {
+        progress.unreceived.remove(&message["payload"].to_string());
+        parse(post(&format!("ack?receipt_handle={}", message["receipt_handle"].as_str()?), ""))?;
+        progress.acked_at.push(Instant::now());
+    }
+    Some(())
+}
+
+fn sqs_round_trip(progress: &mut Progress, node: &Addresses, number: String) -> Option<()> {
+    let url = format!("http://{}/000000000000/{}", node.sqs, progress.topic);
+
+    call_sqs(node, "SendMessage", &json!({"QueueUrl": url, "MessageBody": number}))?;
+    progress.unreceived.insert(number);
+
+    let received = call_sqs(node, "ReceiveMessage", &json!({"QueueUrl": url, "MaxNumberOfMessages": 10}))?;
+    for message in received["Messages"].as_array()? {
+        progress.unreceived.remove(message["Body"].as_str()?);
+        call_sqs(node, "DeleteMessage", &json!({"QueueUrl": url, "ReceiptHandle": message["ReceiptHandle"]}))?;
+        progress.acked_at.push(Instant::now());
+    }
+    Some(())
+}
+
+fn call_sqs(node: &Addresses, action: &str, input: &Value) -> Option<Value> {
+    let request = agent(PAUSE_MAX).post(format!("http://{}/", node.sqs));
+    parse(request.header("x-amz-target", format!("AmazonSQS.{action}")).send(input.to_string()))
+}
+
+/// Returns the body of a successful response, which is null if there is none.
+fn parse(response: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Option<Value> {
+    let mut response = response.ok().filter(|response| response.status().is_success())?;
+    Some(response.body_mut().read_json().unwrap_or_default())
+}
+
+/// These topics are not part of the history.
+pub(crate) const TOPIC_PREFIX: &str = "round-trips-";
+/// The longest time without a confirmed ack that a rolling upgrade may cause.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PACE: Duration = Duration::from_millis(10);
