@@ -242,12 +242,7 @@ fn id_of(value: &[u8]) -> u64 {
 }
 
 fn metric(broker: &Broker, name: &str) -> u64 {
-    let text = ureq::get(&format!("{}/metrics", broker.admin_addr))
-        .call()
-        .and_then(|mut answer| answer.body_mut().read_to_string())
-        .expect("the metrics");
-    let row = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    row.unwrap_or_else(|| panic!("no {name} in\n{text}")).parse().expect("a number")
+    broker.metric(name).unwrap_or_else(|| panic!("no {name}"))
 }
 
 fn health(broker: &Broker) -> serde_json::Value {

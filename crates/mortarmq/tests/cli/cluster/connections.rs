@@ -1,4 +1,4 @@
-//! Goal: direct and proxied connections stay within their memory and descriptors, get an error instead of a silent close, and
+//! Goal: connections on any node stay within their memory and descriptors, get an error instead of a silent close, and
 //! receive no delivery that waited in a paused follower. Method: clients that speak raw frames, so that nothing is retried.
 
 use std::io::{Read, Write};
@@ -36,13 +36,21 @@ impl Wire {
             Frame::Ok(Op::Connect) => {}
             refusal => return Err(refusal),
         }
+
+        wire.declare();
+        Ok(wire)
+    }
+
+    /// Declares the topic, and asserts that no message arrives first.
+    fn declare(&mut self) {
         let declare = Declare { topic: "orders", partition_count: 0, delete: false, options: b"" };
         // A busy machine can make a cluster refuse writes for a moment.
         wait_for(LONG, || {
-            wire.send(|out| declare.encode(out).expect("it fits"));
-            (wire.next() == Frame::Ok(Op::Declare)).then_some(())
+            self.send(|out| declare.encode(out).expect("it fits"));
+            let frame = self.next();
+            assert!(matches!(frame, Frame::Ok(_) | Frame::Error(..)), "{frame:?}");
+            (frame == Frame::Ok(Op::Declare)).then_some(())
         });
-        Ok(wire)
     }
 
     fn open(node: &Broker) -> Self {
@@ -56,12 +64,16 @@ impl Wire {
     }
 
     fn subscribe(&mut self, group: &str) {
+        self.subscribe_with_credit(group, 1);
+    }
+
+    fn subscribe_with_credit(&mut self, group: &str, credit_count: u16) {
         let subscribe = Subscribe {
             group,
             topic_id: 1,
             start: StartPolicy::Latest,
-            credit_count: 1,
-            credit_bytes: Subscribe::GROUP_CREDIT_BYTES,
+            credit_count,
+            credit_bytes: 1 << 30,
             is_shared: true,
             options: br#"{"session_ms":600000}"#,
         };
@@ -146,7 +158,49 @@ fn rule_9_idle_consumers_keep_no_buffer_of_a_large_message() {
 }
 
 #[test]
-fn p12_consumers_that_connect_to_a_follower_at_once_are_served_up_to_the_limit_and_then_get_an_error() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+fn rule_9_stalled_reader_blocks_nobody() {
+    const COUNT: usize = 100;
+    const VALUE_BYTES: usize = 500_000;
+    const GROUPS: usize = 8;
+    let cluster = Cluster::serving(3, &[]);
+    let [leader, follower, bystander] = cluster.leader_and_followers().map(|node| &cluster.nodes[node]);
+    leader.rows(&["topics", "create", "orders", "--set", "lease_ms=600000"]);
+
+    // Both clients have credit for every message, and share the follower's link to the leader.
+    let mut stalled = Wire::open(follower);
+    for group in 0..GROUPS {
+        stalled.subscribe_with_credit(&format!("stalled-{group}"), 1000);
+        assert_eq!(stalled.next(), Frame::Ok(Op::Subscribe));
+    }
+    let mut reader = Wire::open(follower);
+    reader.subscribe_with_credit("reader", 1000);
+    assert_eq!(reader.next(), Frame::Ok(Op::Subscribe));
+
+    let mut producer = Wire::open(follower);
+    for _ in 0..COUNT {
+        producer.publish(VALUE_BYTES);
+        assert_eq!(reader.next(), Frame::Message { value_bytes: VALUE_BYTES });
+    }
+
+    let leased =
+        leader.metric(r#"mortarmq_group_in_flight{topic="orders",group="stalled-0"}"#).expect("the group exists");
+    assert!(leased < COUNT as u64 / 4, "the leader went on leasing: {leased}");
+
+    // The third node shows what storing and replicating the messages takes.
+    let peaks = [leader, follower, bystander].map(|node| node.memory_bytes("VmHWM") >> 20);
+    let unread_mib = (GROUPS * COUNT * VALUE_BYTES) >> 20;
+    println!("{unread_mib} MiB unread; peak MiB of the leader, the follower and the third node: {peaks:?}");
+    assert!(peaks.iter().all(|peak| *peak < peaks[2] + unread_mib / 4));
+
+    // The others did not have to wait for an eviction, and the deliveries continue beyond what the buffers held.
+    for _ in 0..COUNT {
+        assert_eq!(stalled.next(), Frame::Message { value_bytes: VALUE_BYTES });
+    }
+}
+
+#[test]
+fn p12_connection_limit_is_per_node() {
     let cluster = Cluster::start_with(&["--max-connections", "100"]);
     let [follower, third] = others(cluster.leader())[..] else { unreachable!("of three nodes two do not lead") };
     let mut consumers: Vec<Wire> = (0..100).map(|_| Wire::open(&cluster.nodes[follower])).collect();
@@ -154,14 +208,13 @@ fn p12_consumers_that_connect_to_a_follower_at_once_are_served_up_to_the_limit_a
     for consumer in &mut consumers {
         assert_eq!(consumer.next(), Frame::Ok(Op::Subscribe));
     }
-    // The other follower has free slots, but the leader has none.
-    let mut late = Wire::open(&cluster.nodes[third]);
-    late.subscribe("billing");
-    assert_eq!([late.next(), late.next()], [OVER_LIMIT, Frame::Closed]);
+
+    assert_eq!(Wire::try_open(&cluster.nodes[follower]).err(), Some(OVER_LIMIT));
+    Wire::join(&cluster.nodes[third], "billing");
 }
 
 #[test]
-fn rule_9_proxied_consumers_leave_storage_its_descriptors() {
+fn rule_9_consumers_leave_storage_its_descriptors() {
     let mut cluster = Cluster::new(3, &["--listen-http", "off"]);
     for node in &mut cluster.nodes {
         node.set_prelude("ulimit -n 900");
@@ -199,7 +252,11 @@ fn rule_7_a_paused_follower_withholds_a_delivery_whose_lease_has_ended() {
     Wire::open(leader).publish(5);
     let mut second = Wire::join(leader, "billing");
     assert_eq!(second.next(), Frame::Message { value_bytes: 5 }, "the first lease has expired");
+
+    // Otherwise the second lease could expire too, and the first consumer would rightly get a new one.
+    leader.rows(&["groups", "pause", "orders/billing"]);
     follower.resume();
-    let paused = Frame::Error(ErrorCode::ReadOnlyDegraded, Outcome::Unknown);
-    assert_eq!([first.next(), first.next()], [paused, Frame::Closed]);
+
+    // This request goes to the leader, so its response follows the delivery on the link.
+    first.declare();
 }

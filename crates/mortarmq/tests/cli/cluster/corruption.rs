@@ -35,9 +35,7 @@ fn flip(path: &Path, offset: u64) {
 
 /// A metric without labels.
 fn metric(node: &Broker, name: &str) -> u64 {
-    let (_, text) = node.get("/metrics").unwrap_or_default();
-    let row = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok());
-    row.unwrap_or(0)
+    node.metric(name).unwrap_or(0)
 }
 
 /// Consumes everything once.

@@ -14,17 +14,22 @@ use crate::support::wait_for;
 
 pub(super) struct Load {
     clients: Clients,
-    tally: Arc<Tally>,
+    pub(super) tally: Arc<Tally>,
     history: History,
     runtime: Runtime,
 }
 
 impl Load {
     pub(super) fn start(machines: &Machines) -> Self {
+        Self::start_on(machines, &machines.servers())
+    }
+
+    /// As [`Self::start`], with clients that know only these servers.
+    pub(super) fn start_on(machines: &Machines, servers: &str) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let history = History::create(machines.path("history.jsonl").as_ref()).expect("a file of our own");
         let tally = Arc::new(Tally::default());
-        let workload = Workload::new("load", history.attach(client_options(&machines.servers())), tally.clone());
+        let workload = Workload::new("load", history.attach(client_options(servers)), tally.clone());
 
         let mut clients = Clients::new(&workload);
         runtime.block_on(async {

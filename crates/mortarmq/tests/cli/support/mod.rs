@@ -124,6 +124,12 @@ impl Broker {
         Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
     }
 
+    /// Returns the value of a metric, or `None` if the broker is down or does not report it.
+    pub(crate) fn metric(&self, series: &str) -> Option<u64> {
+        let (_, text) = self.get("/metrics").ok()?;
+        text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+    }
+
     /// Whether it has printed `ready`. Once it was killed the answer is final.
     pub(crate) fn has_become_ready(&self) -> bool {
         self.process().is_ready()
