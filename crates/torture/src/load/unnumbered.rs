@@ -1,4 +1,4 @@
-//! A producer without sequence numbers: a publish whose response is lost is never retried, by the client or a forwarding node.
+//! A producer without sequence numbers: a publish whose response is lost is never retried, by the client or its node.
 //!
 //! The client library always uses sequence numbers, so this speaks the protocol itself: one connection, one publish at a time.
 

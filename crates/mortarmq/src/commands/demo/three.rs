@@ -117,7 +117,7 @@ impl Stage {
         note(format_args!(
             "node {transferee} was elected leader (epoch {epoch}); \
              the next order was confirmed {:.2} s after the kill\n\
-             \x20 the clients reconnected and retried their in-flight publishes with the same sequence numbers",
+             \x20 the clients retried their in-flight publishes with the same sequence numbers",
             silence.as_secs_f64()
         ));
         tokio::time::sleep(ON_TWO_NODES).await;
