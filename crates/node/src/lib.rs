@@ -45,9 +45,11 @@ mod write;
 pub use api::catch_up::{CatchUpDone, CatchUpWork};
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError, TICK_MS};
 pub use api::copies::{Copied, CopyWork};
+pub use api::error::NodeError;
 pub use api::fold::{SingleSettle, fold};
 pub use api::handles::Handles;
 pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd};
+pub use api::peer_frame::{PeerFrame, PeerFrameError};
 pub use api::refusal::{settle_code, upgrade_required};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::request::{Request, Source, StreamInput, Subscribe, Unsent};
@@ -58,7 +60,6 @@ pub use calls::CallCounts;
 pub use calls::frame::{CallFrame, CallFrameError};
 pub use cluster::forward::codec::ForwardBytesError;
 pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
-pub use cluster::peer_frame::{PeerFrame, PeerFrameError};
 pub use cluster::peers::{PeerState, PeerView};
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
@@ -71,6 +72,6 @@ pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTar
 pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::Node;
 pub use node::inspect::Gauges;
-pub use node::recovery::{NodeError, NodeRecovery};
+pub use node::recovery::NodeRecovery;
 pub use pipeline::{Pipeline, PipelineEvent};
 pub use waiting::{Diagnosis, Wait, WaitReason};

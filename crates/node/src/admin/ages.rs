@@ -8,13 +8,12 @@
 //! 1. Values and times in a timeline increase, and it holds at most [`SAMPLES_MAX`] samples.
 //! 2. An age is never too high, and too low by at most a quarter or three seconds. Anything from before the node started counts
 //!    as being as old as the node. The oldest lease is searched only among the messages that are scanned.
-//! 3. A tick samples at most [`PARTITIONS_PER_TICK`] partitions. A response scans at most [`LEASES_PER_RESPONSE`] messages for
-//!    leases, or [`LEASES_MIN`] per partition of each group if that is more.
+//! 3. A tick samples at most [`PARTITIONS_PER_TICK`] partitions.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::GroupStats;
-use mortarmq_shard::{Path, State, Topic};
+use mortarmq_shard::{Path, State};
 use mortarmq_types::{ClusterTime, MonotonicTime, Partition, Seq, TopicIncarnation};
 
 /// A partition of a topic.
@@ -48,28 +47,6 @@ const SAMPLES_MAX: usize = 64;
 /// Partitions sampled per tick. Takes under a millisecond, and covers the maximum number of partitions within a second.
 const PARTITIONS_PER_TICK: usize = 4096;
 const FIRST_PARTITION: TopicPartition = (TopicIncarnation::new(0), Partition::ZERO);
-/// Maximum messages scanned for leases per group and partition, starting from the lowest sequence.
-const LEASES_MAX: usize = 4096;
-/// Maximum over all partitions of all groups, so that a response takes only milliseconds.
-const LEASES_PER_RESPONSE: usize = 65_536;
-/// Minimum per group and partition; overrides the total.
-const LEASES_MIN: usize = 4;
-
-/// The number of messages to scan for leases, per group and partition, in a response about these topics.
-pub(crate) fn lease_scan_limit<'a>(topics: impl Iterator<Item = &'a Topic>) -> usize {
-    let path_partitions = topics.map(|topic| topic.paths.len() * topic.partitions.len()).sum();
-    let each = share(path_partitions);
-    assert!(
-        each == LEASES_MIN || each * path_partitions <= LEASES_PER_RESPONSE,
-        "invariant 3: {each} messages in each of {path_partitions} partitions"
-    );
-    each
-}
-
-/// Divides the scan budget among `path_partitions` group partitions.
-fn share(path_partitions: usize) -> usize {
-    (LEASES_PER_RESPONSE / path_partitions.max(1)).clamp(LEASES_MIN, LEASES_MAX)
-}
 
 /// Iterates over the partitions of all topics from the given one, each with its last sequence.
 fn partitions_from(state: &State, (topic, partition): TopicPartition) -> impl Iterator<Item = (TopicPartition, Seq)> {
@@ -186,8 +163,8 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::{
-        Ages, FIRST_PARTITION, LEASES_MAX, LEASES_MIN, LEASES_PER_RESPONSE, PARTITIONS_PER_TICK, SAMPLE_INTERVAL_MS,
-        SAMPLES_MAX, Timeline, TopicPartition, partitions_from, share,
+        Ages, FIRST_PARTITION, PARTITIONS_PER_TICK, SAMPLE_INTERVAL_MS, SAMPLES_MAX, Timeline, TopicPartition,
+        partitions_from,
     };
     use mortarmq_shard::State;
     use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
@@ -256,14 +233,5 @@ mod tests {
         ages.sample(&state, MonotonicTime::new(5));
         assert_eq!((ages.next_partition, ages.next_to_prune), (None, None));
         assert_eq!(ages.next_sample_at, MonotonicTime::new(5 + SAMPLE_INTERVAL_MS));
-    }
-
-    #[test]
-    fn lease_scan_is_bounded() {
-        assert_eq!([share(0), share(1), share(16)], [LEASES_MAX; 3]);
-        for path_partitions in 17..LEASES_PER_RESPONSE / LEASES_MIN {
-            assert!(share(path_partitions) * path_partitions <= LEASES_PER_RESPONSE);
-        }
-        assert_eq!(share(usize::MAX), LEASES_MIN);
     }
 }

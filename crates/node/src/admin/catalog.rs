@@ -6,62 +6,51 @@ use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
 
+use crate::admin::groups::group_creation;
 use crate::api::options;
 use crate::api::refusal::failure;
-use crate::node::Node;
+use crate::base::Base;
+use crate::schedules::admin::schedule_change;
 use crate::write::waiter::Change;
 use crate::{ErrorCode, Settings};
 
-impl Node {
-    pub(super) fn catalog_change(&self, change: CatalogChange) -> Result<(Command, Change), Failure> {
-        if let Some(failure) = self.engine.base.refusal_for_version() {
-            return Err(failure);
-        }
-        Ok(match change {
-            CatalogChange::CreateTopic { name, settings, queue, omits_queue, owner, schema, link, profile } => {
-                let read = |settings: &_| SettingsPatch::from_json(settings, Scope::Topic).map_err(options::refused);
-                let settings = topic_settings(settings, profile.as_deref(), read)?;
-                self.engine.base.check_preset(&settings)?;
-                let queue = options::change(&queue, Scope::Group)?;
-                (
-                    Command::CreateQueue(CreateQueue {
-                        name,
-                        settings,
-                        queue,
-                        omits_queue,
-                        owner,
-                        schema,
-                        link,
-                        profile,
-                    }),
-                    Change::Create,
-                )
-            }
-            CatalogChange::ChangeTopic { topic, settings, queue, schema, profile } => {
-                let settings = topic_settings(settings, profile.as_deref(), |it| options::change(it, Scope::Topic))?;
-                let queue = options::change(&queue, Scope::Group)?;
-                (Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema, profile }), Change::Topic { topic })
-            }
-            CatalogChange::CreateGroup { topic, group, options } => self.group_creation(topic, group, options)?,
-            CatalogChange::StartMove(start) => (Command::StartMove(start), Change::Other),
-            CatalogChange::EndMove(end) if end.status == MoveStatus::Running => {
-                return Err(Failure::new(ErrorCode::MalformedPayload, "a move task cannot end as running"));
-            }
-            CatalogChange::EndMove(end) => (Command::EndMove(end), Change::Other),
-            CatalogChange::DeleteTopic { topic, name } => {
-                (Command::DeleteIncarnation { topic }, Change::Delete { name })
-            }
-            CatalogChange::SetOwner { topic, owner } => {
-                (Command::Owner(OwnerCommand { owner, action: OwnerAction::Transfer(topic) }), Change::Topic { topic })
-            }
-            CatalogChange::Attach { child, link } => {
-                (Command::Attach { child, link }, Change::Topic { topic: link.parent })
-            }
-            CatalogChange::Detach { parent, child } => (Command::Detach { parent, child }, Change::Other),
-            CatalogChange::User(change) => (Command::ChangeUser(change), Change::Other),
-            CatalogChange::Schedule { topic, name, change } => self.schedule_change(topic, name, change)?,
-        })
+pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Command, Change), Failure> {
+    if let Some(failure) = base.refusal_for_version() {
+        return Err(failure);
     }
+    Ok(match change {
+        CatalogChange::CreateTopic { name, settings, queue, omits_queue, owner, schema, link, profile } => {
+            let read = |settings: &_| SettingsPatch::from_json(settings, Scope::Topic).map_err(options::refused);
+            let settings = topic_settings(settings, profile.as_deref(), read)?;
+            base.check_preset(&settings)?;
+            let queue = options::change(&queue, Scope::Group)?;
+            (
+                Command::CreateQueue(CreateQueue { name, settings, queue, omits_queue, owner, schema, link, profile }),
+                Change::Create,
+            )
+        }
+        CatalogChange::ChangeTopic { topic, settings, queue, schema, profile } => {
+            let settings = topic_settings(settings, profile.as_deref(), |it| options::change(it, Scope::Topic))?;
+            let queue = options::change(&queue, Scope::Group)?;
+            (Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema, profile }), Change::Topic { topic })
+        }
+        CatalogChange::CreateGroup { topic, group, options } => group_creation(base.state(), topic, group, options)?,
+        CatalogChange::StartMove(start) => (Command::StartMove(start), Change::Other),
+        CatalogChange::EndMove(end) if end.status == MoveStatus::Running => {
+            return Err(Failure::new(ErrorCode::MalformedPayload, "a move task cannot end as running"));
+        }
+        CatalogChange::EndMove(end) => (Command::EndMove(end), Change::Other),
+        CatalogChange::DeleteTopic { topic, name } => (Command::DeleteIncarnation { topic }, Change::Delete { name }),
+        CatalogChange::SetOwner { topic, owner } => {
+            (Command::Owner(OwnerCommand { owner, action: OwnerAction::Transfer(topic) }), Change::Topic { topic })
+        }
+        CatalogChange::Attach { child, link } => {
+            (Command::Attach { child, link }, Change::Topic { topic: link.parent })
+        }
+        CatalogChange::Detach { parent, child } => (Command::Detach { parent, child }, Change::Other),
+        CatalogChange::User(change) => (Command::ChangeUser(change), Change::Other),
+        CatalogChange::Schedule { topic, name, change } => schedule_change(base, topic, name, change)?,
+    })
 }
 
 /// Reads topic settings. With a profile, `retention_ms` may be below its usual range, and the profile must fit into a command.

@@ -4,71 +4,89 @@ use mortarmq_calls::{Failure, QueryResponse, Settings};
 use mortarmq_shard::command::SetPaused;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy};
+use mortarmq_shard::{Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy, State};
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::ErrorCode;
 
+use crate::admin::Admin;
 use crate::admin::operations::{check_positions, unknown_group};
-use crate::admin::queries::unknown_topic;
 use crate::api::options;
-use crate::api::refusal::{failure, unknown};
+use crate::api::refusal::{failure, unknown, unknown_topic};
+use crate::consume::Consumers;
 use crate::consume::join::compare_group;
-use crate::node::Node;
+use crate::engine::Engine;
 use crate::write::waiter::Change;
 
-impl Node {
-    pub(super) fn group_creation(
-        &self,
-        topic: TopicIncarnation,
-        group: String,
-        mut given: Settings,
-    ) -> Result<(Command, Change), Failure> {
-        let start = match given.remove("start") {
-            Some(value) => options::start(&value).map_err(options::refused)?,
-            None => StartPolicy::Earliest,
-        };
-        let settings = SettingsPatch::from_json(&given, Scope::Group).map_err(options::refused)?;
-
-        if let StartPolicy::At(positions) = &start {
-            let found = self.engine.base.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
-            check_positions(positions, found.partitions.len())?;
-        }
-
-        let change = Change::CreateGroup { settings: settings.clone() };
-        Ok((Command::CreateGroup(CreateGroup { topic, group, settings, start }), change))
-    }
-
+impl Admin {
     /// The response to a creation that apply has accepted.
-    pub(super) fn group_created(&self, outcome: &Outcome, settings: SettingsPatch) -> Result<QueryResponse, Failure> {
+    pub(crate) fn group_created(
+        &self,
+        engine: &Engine,
+        consumers: &Consumers,
+        outcome: &Outcome,
+        settings: SettingsPatch,
+    ) -> Result<QueryResponse, Failure> {
         let Outcome::GroupDeclared { path, existed } = *outcome else {
             unreachable!("CreateGroup ends in GroupDeclared or Refused, not {outcome:?}")
         };
         if existed {
-            compare_group(&self.engine.base, path, settings)?;
-            return self.describe_group(path);
+            compare_group(&engine.base, path, settings)?;
+            return self.describe_group(engine, consumers, path);
         }
 
-        match self.describe_group(path) {
+        match self.describe_group(engine, consumers, path) {
             Ok(QueryResponse::Group(view)) => Ok(QueryResponse::NewGroup(view)),
             _ => Err(unknown(ErrorCode::UnknownGroup, "the group was created, and another request deleted it at once")),
         }
     }
 
-    pub(super) fn pause_change(&self, name: &str, group: &str, is_paused: bool) -> Result<(Command, Change), Failure> {
-        let (topic, found) = self.engine.base.state().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-        let creates_queue = is_paused && group == QUEUE_GROUP;
-        if !creates_queue && !found.paths.contains_key(group) {
-            return Err(unknown_group(name, group));
-        }
-
-        Ok((Command::SetPaused(SetPaused { topic, group: group.to_owned(), is_paused }), Change::Pause))
-    }
-
     /// The response to a pause or resume that apply has accepted.
-    pub(super) fn pause_applied(&self, outcome: &Outcome) -> Result<QueryResponse, Failure> {
+    pub(crate) fn pause_applied(
+        &self,
+        engine: &Engine,
+        consumers: &Consumers,
+        outcome: &Outcome,
+    ) -> Result<QueryResponse, Failure> {
         let Outcome::GroupDeclared { path, .. } = *outcome else {
             unreachable!("SetPaused ends in GroupDeclared or Refused, not {outcome:?}")
         };
-        self.describe_group(path)
+        self.describe_group(engine, consumers, path)
     }
+}
+
+pub(super) fn group_creation(
+    state: &State,
+    topic: TopicIncarnation,
+    group: String,
+    mut given: Settings,
+) -> Result<(Command, Change), Failure> {
+    let start = match given.remove("start") {
+        Some(value) => options::start(&value).map_err(options::refused)?,
+        None => StartPolicy::Earliest,
+    };
+    let settings = SettingsPatch::from_json(&given, Scope::Group).map_err(options::refused)?;
+
+    if let StartPolicy::At(positions) = &start {
+        let found = state.topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+        check_positions(positions, found.partitions.len())?;
+    }
+
+    let change = Change::CreateGroup { settings: settings.clone() };
+    Ok((Command::CreateGroup(CreateGroup { topic, group, settings, start }), change))
+}
+
+pub(super) fn pause_change(
+    state: &State,
+    name: &str,
+    group: &str,
+    is_paused: bool,
+) -> Result<(Command, Change), Failure> {
+    let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
+    // Beside other groups, a new queue would look like a pause while their workers continue.
+    let creates_queue = is_paused && group == QUEUE_GROUP && found.paths.is_empty();
+    if !creates_queue && !found.paths.contains_key(group) {
+        return Err(unknown_group(name, group));
+    }
+
+    Ok((Command::SetPaused(SetPaused { topic, group: group.to_owned(), is_paused }), Change::Pause))
 }

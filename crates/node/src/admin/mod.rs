@@ -4,16 +4,17 @@ pub(crate) mod ages;
 pub(crate) mod backups;
 mod catalog;
 pub(crate) mod changes;
+pub(crate) mod group_view;
 mod groups;
 pub(crate) mod jobs;
 pub(crate) mod operations;
 pub(crate) mod queries;
+pub(crate) mod summary;
 pub(crate) mod traces;
 
 use std::collections::BTreeMap;
 
-use mortarmq_shard::State;
-use mortarmq_types::{MonotonicTime, PathId};
+use mortarmq_types::PathId;
 
 use crate::admin::ages::Ages;
 use crate::admin::queries::PendingRead;
@@ -27,17 +28,5 @@ pub(crate) struct Admin {
     jobs: BTreeMap<u64, jobs::PendingJob>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, PathId)>,
-    ages: Ages,
-}
-
-impl Admin {
-    /// Samples the state for the age metrics. Called with every tick.
-    pub(crate) fn sample_ages(&mut self, state: &State, now: MonotonicTime) {
-        self.ages.sample(state, now);
-    }
-
-    /// Forgets the samples of a state that a snapshot has replaced.
-    pub(crate) fn forget_ages(&mut self) {
-        self.ages = Ages::default();
-    }
+    pub(crate) ages: Ages,
 }

@@ -2,171 +2,131 @@
 
 use mortarmq_admin_api::Moved;
 use mortarmq_calls::{AdminOperation, Failure, QueryResponse};
-use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget};
+use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget, State};
 use mortarmq_types::{Partition, Position, Seq, WallTime};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::queries::unknown_topic;
-use crate::api::config::Now;
+use crate::admin::Admin;
+use crate::admin::changes::propose_change;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{failure, not_leader};
-use crate::node::Node;
-use crate::read::read_index::PendingQuery;
+use crate::api::refusal::{failure, not_leader, unknown_topic};
+use crate::base::Base;
+use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
 
-impl Node {
-    /// Handles an admin operation. It is answered like a query and shares the sequence of query numbers.
-    ///
-    /// # Errors
-    /// The response is a refusal, and nothing changes, if this node is not the leader or the target does not exist. It is
-    /// `unknown` if the change was proposed and this node does not know the result (failure rule 6).
-    pub fn handle_admin(&mut self, now: Now, id: u64, operation: AdminOperation) {
-        self.turn(now);
-        if let AdminOperation::Transfer { to } = operation {
-            return self.begin_transfer(now, id, to);
-        }
-        if let AdminOperation::Readmit { node } = operation {
-            return self.begin_readmission(now, id, node);
-        }
-        if let AdminOperation::Backup(backup, step) = operation {
-            return self.continue_backup(now, id, backup, step);
-        }
-
-        // Under version 1 a follower cannot pass these on, and the leader would only reject them.
-        if matches!(operation, AdminOperation::Catalog(_))
-            && self.leader().is_some()
-            && let Some(failure) = self.engine.base.refusal_for_version()
-        {
-            return self.engine.base.reply(id, Err(failure));
-        }
-
-        match self.engine.refusal_to_serve() {
-            None => self.engine.reads.await_read_index(PendingQuery::Operation { query_id: id, operation }),
-            Some(failure) => self.engine.base.reply(id, Err(failure)),
-        }
-    }
-
-    /// Resolves an operation against the current state and proposes it.
-    pub(crate) fn propose_operation(&mut self, query_id: u64, operation: &AdminOperation) {
-        match operation {
-            AdminOperation::SeekTime { topic, group, time } => {
-                if let Err(failure) = self.begin_seek(query_id, topic, group, *time) {
-                    self.engine.base.reply(query_id, Err(failure));
-                }
-                return;
-            }
-            AdminOperation::DeadLetters(asked) => return self.begin_run(query_id, asked),
-            AdminOperation::Nodes(change) => return self.change_nodes(query_id, change),
-            AdminOperation::BeginBackup => return self.begin_backup(query_id),
-            _ => {}
-        }
-        if self.propose_change(query_id, operation) {
-            return;
-        }
-        match self.commands_of(operation) {
-            Err(failure) => self.engine.base.reply(query_id, Err(failure)),
-            // A topic without groups has nothing to purge.
-            Ok(commands) if commands.is_empty() => {
-                self.engine.base.reply(query_id, Ok(QueryResponse::Moved(Moved::default())))
-            }
-            Ok(commands) => self.engine.writes.add_commands(&commands, WaiterKind::Admin { query: query_id }),
-        }
-    }
-
-    /// Builds the commands of an operation, one per group.
-    fn commands_of(&self, operation: &AdminOperation) -> Result<Vec<Command>, Failure> {
-        let state = self.engine.base.state();
-        let name = operation.topic().unwrap_or_default();
-        let (_, topic) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-        let path = |group: &str| topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group));
-        match operation {
-            AdminOperation::Purge { group: None, .. } => {
-                Ok(topic.paths.values().map(|path| Command::PurgePath { path: *path }).collect())
-            }
-            AdminOperation::Purge { group: Some(group), .. } => Ok(vec![Command::PurgePath { path: path(group)? }]),
-            AdminOperation::Seek { group, to, .. } => {
-                let id = path(group)?;
-                if let SeekTarget::At(positions) = to {
-                    check_positions(positions, topic.partitions.len())?;
-                }
-                Ok(vec![Command::SeekPath { path: id, target: to.clone() }])
-            }
-            AdminOperation::SeekTime { .. } => {
-                unreachable!("the caller looks up the sequences of a seek by time first")
-            }
-            AdminOperation::DeadLetters(_) => unreachable!("the caller reads the dead letters first"),
-            AdminOperation::ChangeTopic { .. }
-            | AdminOperation::ChangeGroup { .. }
-            | AdminOperation::SetPaused { .. }
-            | AdminOperation::DeleteTopic { .. }
-            | AdminOperation::Job(_)
-            | AdminOperation::Catalog(_)
-            | AdminOperation::ChangeDefaults { .. } => unreachable!("the caller proposes this operation as a change"),
-            AdminOperation::Transfer { .. }
-            | AdminOperation::Readmit { .. }
-            | AdminOperation::Nodes(_)
-            | AdminOperation::BeginBackup
-            | AdminOperation::Backup(..) => {
-                unreachable!("the callers handle this operation")
-            }
-            AdminOperation::DeleteGroup { group, .. } => Ok(vec![Command::DeleteGroup { path: path(group)? }]),
-        }
-    }
-
+impl Admin {
     /// Looks up each partition's sequence for `time`, off the loop. Messages published meanwhile come after all of them.
-    fn begin_seek(&mut self, query_id: u64, name: &str, group: &str, time: WallTime) -> Result<(), Failure> {
-        let state = self.engine.base.state();
+    pub(crate) fn begin_seek(
+        &mut self,
+        engine: &mut Engine,
+        query_id: u64,
+        name: &str,
+        group: &str,
+        time: WallTime,
+    ) -> Result<(), Failure> {
+        let state = engine.base.state();
         let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = found.paths.get(group).copied().ok_or_else(|| unknown_group(name, group))?;
         let ends = found.partitions.iter().map(|partition| partition.last_seq.next()).collect();
-        let ticket = self.engine.read(self.engine.base.segments.last_ticket(), ReadJob::Since { topic, ends, time });
-        self.admin.seeking.insert(ticket, (query_id, path));
+        let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Since { topic, ends, time });
+        self.seeking.insert(ticket, (query_id, path));
         Ok(())
     }
 
     /// Proposes a seek by time once its sequences are found. Returns whether the read belonged to such a seek.
-    pub(crate) fn propose_seek(&mut self, ticket: u64, result: &ReadResult) -> bool {
-        let Some((query_id, path)) = self.admin.seeking.remove(&ticket) else { return false };
+    pub(super) fn propose_seek(&mut self, engine: &mut Engine, ticket: u64, result: &ReadResult) -> bool {
+        let Some((query_id, path)) = self.seeking.remove(&ticket) else { return false };
         match result {
-            _ if !self.is_leader() => self.engine.base.reply(query_id, Err(not_leader(self.leader()))),
+            _ if !engine.base.is_leader() => engine.base.reply(query_id, Err(not_leader(engine.base.leader()))),
             ReadResult::Since(seqs) => {
                 let positions = seqs.iter().enumerate().map(|(number, seq)| (Partition::from_index(number), *seq));
                 let command = Command::SeekPath { path, target: SeekTarget::At(positions.collect()) };
-                self.engine.writes.add_commands(&[command], WaiterKind::Admin { query: query_id });
+                engine.writes.add_commands(&[command], WaiterKind::Admin { query: query_id });
             }
-            ReadResult::Failed(reason) => self.engine.base.reply(query_id, Err(unreadable(reason))),
+            ReadResult::Failed(reason) => engine.base.reply(query_id, Err(unreadable(reason))),
             ReadResult::Records(_)
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::File(_)
             | ReadResult::Range(_) => {
-                self.engine.base.reply(query_id, Err(unreadable("unexpected kind of read result")));
+                engine.base.reply(query_id, Err(unreadable("unexpected kind of read result")));
             }
         }
         true
     }
+}
 
-    /// Responds to an operation whose commands have been applied; `position` is that of the last command.
-    pub(crate) fn operation_applied(&mut self, query_id: u64, outcomes: Vec<Outcome>, position: Position) {
-        let is_one = outcomes.len() == 1;
-        let mut sum = Moved::default();
-        for outcome in outcomes {
-            match outcome {
-                Outcome::Moved { replayed, dropped, is_partial } => {
-                    sum.replayed += replayed;
-                    sum.dropped += dropped;
-                    sum.partial |= is_partial;
-                }
-                // In a purge of several groups, one deleted meanwhile has nothing to purge. No other refusal is possible.
-                Outcome::Refused(Refusal::UnknownGroup) if !is_one => {}
-                Outcome::Refused(refusal) => {
-                    return self.engine.base.reply_at(query_id, position, Err(failure(&refusal)));
-                }
-                other => unreachable!("a purge or seek ends in Moved or Refused, not {other:?}"),
-            }
-        }
-        self.engine.base.reply_at(query_id, position, Ok(QueryResponse::Moved(sum)));
+/// Proposes an operation that needs only the state.
+pub(crate) fn propose_commands(engine: &mut Engine, query_id: u64, operation: &AdminOperation) {
+    if propose_change(engine, query_id, operation) {
+        return;
     }
+
+    match commands_of(engine.base.state(), operation) {
+        Err(failure) => engine.base.reply(query_id, Err(failure)),
+        // A topic without groups has nothing to purge.
+        Ok(commands) if commands.is_empty() => engine.base.reply(query_id, Ok(QueryResponse::Moved(Moved::default()))),
+        Ok(commands) => engine.writes.add_commands(&commands, WaiterKind::Admin { query: query_id }),
+    }
+}
+
+/// Builds the commands of an operation, one per group.
+fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>, Failure> {
+    let name = operation.topic().unwrap_or_default();
+    let (_, topic) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
+    let path = |group: &str| topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group));
+    match operation {
+        AdminOperation::Purge { group: None, .. } => {
+            Ok(topic.paths.values().map(|path| Command::PurgePath { path: *path }).collect())
+        }
+        AdminOperation::Purge { group: Some(group), .. } => Ok(vec![Command::PurgePath { path: path(group)? }]),
+        AdminOperation::Seek { group, to, .. } => {
+            let id = path(group)?;
+            if let SeekTarget::At(positions) = to {
+                check_positions(positions, topic.partitions.len())?;
+            }
+            Ok(vec![Command::SeekPath { path: id, target: to.clone() }])
+        }
+        AdminOperation::SeekTime { .. }
+        | AdminOperation::DeadLetters(_)
+        | AdminOperation::ChangeTopic { .. }
+        | AdminOperation::ChangeGroup { .. }
+        | AdminOperation::SetPaused { .. }
+        | AdminOperation::DeleteTopic { .. }
+        | AdminOperation::Job(_)
+        | AdminOperation::Catalog(_)
+        | AdminOperation::ChangeDefaults { .. }
+        | AdminOperation::Transfer { .. }
+        | AdminOperation::Readmit { .. }
+        | AdminOperation::Nodes(_)
+        | AdminOperation::BeginBackup
+        | AdminOperation::Backup(..) => {
+            unreachable!("the callers handle this operation")
+        }
+        AdminOperation::DeleteGroup { group, .. } => Ok(vec![Command::DeleteGroup { path: path(group)? }]),
+    }
+}
+
+/// Responds to an operation whose commands have been applied; `position` is that of the last command.
+pub(crate) fn operation_applied(base: &mut Base, query_id: u64, outcomes: Vec<Outcome>, position: Position) {
+    let is_one = outcomes.len() == 1;
+    let mut sum = Moved::default();
+    for outcome in outcomes {
+        match outcome {
+            Outcome::Moved { replayed, dropped, is_partial } => {
+                sum.replayed += replayed;
+                sum.dropped += dropped;
+                sum.partial |= is_partial;
+            }
+            // In a purge of several groups, one deleted meanwhile has nothing to purge. No other refusal is possible.
+            Outcome::Refused(Refusal::UnknownGroup) if !is_one => {}
+            Outcome::Refused(refusal) => {
+                return base.reply_at(query_id, position, Err(failure(&refusal)));
+            }
+            other => unreachable!("a purge or seek ends in Moved or Refused, not {other:?}"),
+        }
+    }
+    base.reply_at(query_id, position, Ok(QueryResponse::Moved(sum)));
 }
 
 /// Rejects a position in an unknown partition before it is proposed.

@@ -1,25 +1,25 @@
-//! Linearizable queries via a Raft read index. Waiting queries share one; peeks and traces then read the records.
+//! Statistics, peeks, and the responses that wait for a disk read.
 
-use mortarmq_admin_api::{LeaderView, StatsView};
-use mortarmq_calls::{Failure, PeekView, PeekedMessage, Query, QueryResponse};
-use mortarmq_shard::Topic;
+use mortarmq_admin_api::StatsView;
+use mortarmq_calls::{Failure, PeekView, PeekedMessage, QueryResponse};
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
-use mortarmq_types::{Mutant, NodeId, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_shard::{State, Topic};
+use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
-use crate::admin::ages::lease_scan_limit;
-use crate::api::config::Now;
+use crate::admin::Admin;
+use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::check_partition;
-use crate::api::reply::Response;
-use crate::api::views::{balance, dead_letters, defaults, groups, links, metadata, stats, summary, topics};
+use crate::api::views::{dead_letters, links, stats};
 use crate::base::Freshness;
-use crate::node::Node;
-use crate::read::read_index::PendingQuery;
+use crate::cluster::peers::quorum_state;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 use crate::read::recent::Stored;
-use crate::views;
-use crate::waiting::Diagnosis;
+use crate::schedules::publisher::Publisher;
+use crate::waiting::{Diagnosis, lease_scan_limit};
 
 /// Limits of one peek: messages, and approximate bytes.
 pub(super) const PEEK_MAX: u32 = 1000;
@@ -45,279 +45,122 @@ pub(crate) enum ResponseKind {
     Trace(Seq),
 }
 
-impl Node {
-    /// Handles an admin query.
-    pub fn handle_query(&mut self, now: Now, query_id: u64, query: Query) {
-        self.turn(now);
-        if Mutant::StaleRead.is_on() || (Mutant::ReadWithoutIndex.is_on() && self.is_leader()) {
-            if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
-                self.engine.base.reply(query_id, result);
-            }
+impl Admin {
+    /// Handles a finished read for a seek by time, job, peek or trace.
+    pub(crate) fn handle_read(&mut self, engine: &mut Engine, consumers: &Consumers, ticket: u64, result: ReadResult) {
+        if self.propose_seek(engine, ticket, &result) {
             return;
         }
-        if query == Query::Leader && !self.is_leader() && self.leader().is_some() {
-            // The leader is known from its heartbeats, so this needs no read index.
-            let view = self.leader_view();
-            return self.engine.base.reply(query_id, Ok(QueryResponse::Leader(view)));
+        if let Some(pending) = self.jobs.remove(&ticket) {
+            return self.handle_job_read(engine, consumers, pending, result);
         }
-        match self.engine.refusal_to_serve() {
-            None => self.engine.reads.await_read_index(PendingQuery::Query { query_id, query }),
-            Some(failure) => self.respond_without_index(query_id, &query, failure),
-        }
-    }
-
-    /// Responds without a read index. If no majority with a newer state is known, it serves the local state, marked stale. If
-    /// another leader is known, or this node has no peers and is not fenced, it returns `failure`.
-    fn respond_without_index(&mut self, query_id: u64, query: &Query, failure: Failure) {
-        let has_other_leader = !self.is_leader() && self.leader().is_some();
-        if has_other_leader || (!self.has_peers() && self.fence().is_none()) {
-            return self.engine.base.reply(query_id, Err(failure));
-        }
-        if let Some(result) = self.look_up(query_id, query, Freshness::Stale) {
-            self.engine.base.reply_with(query_id, self.position(), Freshness::Stale, result);
-        }
-    }
-
-    /// The requester of a query or operation has gone. A redrive that is not finished stops where it is.
-    pub fn handle_query_abandoned(&mut self, now: Now, query_id: u64) {
-        self.turn(now);
-        self.forget_cluster_query(query_id);
-        if let Some(leader) = &mut self.leading {
-            self.engine.reads.forget_query(query_id);
-            leader.redrives.forget(query_id);
-            leader.backups.forget(query_id);
-        }
-    }
-
-    /// Serves the queries whose read index is confirmed from the current state.
-    pub(crate) fn serve_queries(&mut self, token: u64) {
-        for asked in self.engine.reads.take_confirmed(token) {
-            match asked {
-                PendingQuery::Metadata { to, names } => {
-                    let view = metadata::view(
-                        self.engine.base.state(),
-                        self.engine.base.config.node_id,
-                        self.engine.base.replica.epoch(),
-                        &names,
-                    );
-                    self.engine.respond(to, Ok(Response::Metadata(view)));
-                }
-                PendingQuery::Query { query_id, query } => {
-                    if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
-                        self.engine.base.reply(query_id, result);
-                    }
-                }
-                PendingQuery::Operation { query_id, operation } => self.propose_operation(query_id, &operation),
-                PendingQuery::EmptyPull { pull_id } => self.consumers.empty_pull_confirmed(&mut self.engine, pull_id),
-                PendingQuery::EmptyTake { slot } => self.consumers.empty_take_confirmed(slot),
-                PendingQuery::Heartbeat(to) => self.engine.respond(to, Ok(Response::Heartbeat)),
-            }
-        }
-    }
-
-    /// Responds to the queries of a leadership that has ended.
-    pub(crate) fn fail_queries(&mut self, failure: &Failure) {
-        for asked in self.engine.reads.take_queries() {
-            match asked {
-                PendingQuery::Metadata { to, .. } | PendingQuery::Heartbeat(to) => {
-                    self.engine.respond(to, Err(failure.clone()));
-                }
-                PendingQuery::Query { query_id, query } => {
-                    self.respond_without_index(query_id, &query, failure.clone())
-                }
-                PendingQuery::Operation { query_id, .. } => self.engine.base.reply(query_id, Err(failure.clone())),
-                // All pulls and receives end with the leadership.
-                PendingQuery::EmptyPull { .. } | PendingQuery::EmptyTake { .. } => {}
-            }
-        }
-    }
-
-    /// Handles a finished read for a peek, trace, seek by time, dead-letter run or move task.
-    pub(crate) fn handle_query_read(&mut self, ticket: u64, result: ReadResult) {
-        if self.leading.as_ref().is_some_and(|leader| leader.redrives.is_reading(ticket)) {
-            return self.handle_dead_letters_read(ticket, result);
-        }
-        if self.propose_seek(ticket, &result) || self.keep_page(ticket, &result) {
-            return;
-        }
-        if let Some(pending) = self.admin.jobs.remove(&ticket) {
-            return self.handle_job_read(pending, result);
-        }
-        let Some(reading) = self.admin.reading.remove(&ticket) else { return };
+        let Some(reading) = self.reading.remove(&ticket) else { return };
         let response = match result {
             ReadResult::Records(records) => {
                 let found = records.into_iter().map(Stored::from);
                 let messages = found.filter_map(|stored| peeked(reading.partition, &stored)).collect();
-                Ok(self.messages_response(reading.kind, reading.topic, reading.name, messages))
+                Ok(messages_response(engine.base.state(), &reading, messages))
             }
-            ReadResult::Trace { record, ledger } => self.trace_response(&reading, record, ledger),
+            ReadResult::Trace { record, ledger } => trace_response(engine, consumers, &reading, record, ledger),
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
             ReadResult::Index(_) | ReadResult::Since(_) | ReadResult::File(_) | ReadResult::Range(_) => {
                 Err(Failure::new(ErrorCode::Internal, "unexpected kind of read result"))
             }
         };
-        self.engine.base.reply_with(reading.query_id, reading.position, reading.freshness, response);
+        engine.base.reply_with(reading.query_id, reading.position, reading.freshness, response);
     }
 
-    pub(crate) fn leader_view(&self) -> LeaderView {
-        let (leader_id, leader_epoch) = (self.leader().map(NodeId::get), self.engine.base.replica.epoch().get());
-        LeaderView { leader_id, leader_epoch, quorum_state: self.quorum_state() }
-    }
-
-    /// Responds from the state, or starts a read and returns `None` to respond later.
-    fn look_up(
-        &mut self,
-        query_id: u64,
-        query: &Query,
+    pub(crate) fn stats(
+        &self,
+        engine: &Engine,
+        consumers: &Consumers,
+        publisher: &Publisher,
+        only: Option<(TopicIncarnation, &Topic)>,
         freshness: Freshness,
-    ) -> Option<Result<QueryResponse, Failure>> {
-        let leader = self.leader().map(NodeId::get);
-        let state = self.engine.base.state();
-        let topic = match query.topic().map(|name| state.topic_by_name(name).ok_or(name)).transpose() {
-            Ok(topic) => topic,
-            Err(name) => return Some(Err(unknown_topic(name))),
-        };
-        let named = || topic.expect("an unknown topic was rejected above");
-        let response = match query {
-            Query::Stats { .. } => QueryResponse::Stats(self.stats(topic, freshness)),
-            Query::Balance { topic } => {
-                QueryResponse::Balance(balance::view(state, topic.as_deref(), self.engine.base.time()))
-            }
-            Query::Summary(selection) => QueryResponse::Summary(summary::view(self, selection)),
-            Query::Topics => QueryResponse::Topics(topics::list(state)),
-            Query::Schedules(selection) => QueryResponse::Schedules(self.list_schedules(selection)),
-            Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
-            Query::Groups { .. } => {
-                let diagnosis = Diagnosis::for_topic(self, named().1);
-                QueryResponse::Groups(groups::view(self, named().1, &self.admin.ages, &diagnosis))
-            }
-            Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
-            Query::Queue { .. } => QueryResponse::Queue(views::queue::view(state, named().0, named().1)),
-            Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(self.run_progress(named().0)),
-            Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
-            Query::Leader => QueryResponse::Leader(self.leader_view()),
-            Query::Nodes => QueryResponse::Nodes(self.cluster_view()),
-            Query::Peek { partition, from, max, .. } => {
-                let (id, topic) = named();
-                let name = topic.name.clone();
-                if let Err(failure) = check_partition(topic, *partition) {
-                    return Some(Err(failure));
-                }
-                let range = retained(topic, *partition, *from);
-                let requester = (query_id, freshness);
-                return self.peek(requester, ResponseKind::Messages, (id, name), *partition, range, *max);
-            }
-            Query::DeadLetters { partition, from, max, .. } => {
-                let (id, topic) = named();
-                if let Err(failure) = check_partition(topic, *partition) {
-                    return Some(Err(failure));
-                }
-                let name = dead_letter_name(&topic.name);
-                let Some(dead) = state.dead_letters_of(id) else {
-                    return Some(Ok(QueryResponse::DeadLetters(dead_letters::view(state, id, name, Vec::new()))));
-                };
-                let range = retained(&state.topics[&dead], *partition, *from);
-                let requester = (query_id, freshness);
-                return self.peek(requester, ResponseKind::DeadLetters, (dead, name), *partition, range, *max);
-            }
-            Query::Job(job) => return self.query_job(query_id, job, freshness).err().map(Err),
-            Query::Jobs { first, count } => return Some(self.job_summaries(first, *count)),
-            Query::Trace { partition, seq, .. } => {
-                let (id, topic) = named();
-                let name = topic.name.clone();
-                if let Err(failure) = check_message(topic, *partition, *seq) {
-                    return Some(Err(failure));
-                }
-                self.begin_trace((query_id, freshness), (id, name), *partition, *seq);
-                return None;
-            }
-        };
-        Some(Ok(response))
-    }
-
-    fn stats(&self, only: Option<(TopicIncarnation, &Topic)>, freshness: Freshness) -> StatsView {
-        let state = self.engine.base.state();
-        let leader = self.leader().map(NodeId::get);
+    ) -> StatsView {
+        let state = engine.base.state();
+        let leader = engine.base.leader().map(NodeId::get);
         let every = || state.topics.iter().map(|(id, topic)| (*id, &**topic)).collect();
         let shown: Vec<_> = only.map_or_else(every, |one| vec![one]);
         let lease_scan_limit = lease_scan_limit(shown.iter().map(|(_, topic)| *topic));
-        let diagnosis = Diagnosis::new(self, lease_scan_limit);
+        let diagnosis = Diagnosis::new(engine, consumers, lease_scan_limit);
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
-            let mut row = stats::topic_stats(state, id, topic, leader, self.engine.base.time());
-            row.schedules = self.schedule_stats(&topic.name);
+            let mut row = stats::topic_stats(state, id, topic, leader, engine.base.time());
+            row.schedules = publisher.schedule_stats(&engine.base, &topic.name);
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
-                self.admin.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
+                self.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
                 group.waiting_by = diagnosis.counts(*path);
-                self.consumers.fill_consumers(&self.engine.base, *path, group);
+                consumers.fill_consumers(&engine.base, *path, group);
             }
             row
         };
         StatsView {
-            node: self.engine.base.config.node_id.get(),
-            shard: self.engine.base.config.shard.get(),
+            node: engine.base.config.node_id.get(),
+            shard: engine.base.config.shard.get(),
             epoch: state.epoch.get(),
             commit_index: state.commit_index.get(),
-            quorum_state: self.quorum_state(),
+            quorum_state: quorum_state(engine),
             stale: freshness == Freshness::Stale,
-            groups_expired: self.engine.base.state().groups_expired,
+            groups_expired: engine.base.state().groups_expired,
             topics: shown.into_iter().map(row).collect(),
-            links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), self.engine.base.time()),
+            links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), engine.base.time()),
         }
     }
 
-    fn peek(
+    /// Responds with up to `max` messages or dead letters, or starts a read and returns `None` to respond later.
+    pub(crate) fn peek(
         &mut self,
-        (query_id, freshness): (u64, Freshness),
-        kind: ResponseKind,
-        (topic, name): (TopicIncarnation, String),
-        partition: Partition,
-        range: std::ops::Range<Seq>,
+        engine: &mut Engine,
+        mut reading: PendingRead,
+        from: Seq,
         max: u32,
     ) -> Option<Result<QueryResponse, Failure>> {
+        let state = engine.base.state();
+        if let Err(failure) = check_partition(&state.topics[&reading.topic], reading.partition) {
+            return Some(Err(failure));
+        }
+
+        if matches!(reading.kind, ResponseKind::DeadLetters) {
+            reading.name = dead_letter_name(&reading.name);
+            match state.dead_letters_of(reading.topic) {
+                Some(dead) => reading.topic = dead,
+                None => return Some(Ok(messages_response(state, &reading, Vec::new()))),
+            }
+        }
+
+        let PendingRead { topic, partition, .. } = reading;
+        let range = retained(&state.topics[&topic], partition, from);
         // The start comes from the request and may be close to `u64::MAX`.
         let end = Seq::new(range.start.get().saturating_add(u64::from(max.min(PEEK_MAX)))).min(range.end);
-        let in_memory = self.engine.reads.recent().first(topic, partition).unwrap_or(range.end);
+        let in_memory = engine.reads.recent().first(topic, partition).unwrap_or(range.end);
         if range.start >= in_memory || range.start >= end {
             let mut messages = Vec::new();
             let mut bytes = 0;
             let mut seq = range.start;
             while seq < end && bytes < PEEK_BYTES {
-                let Some(stored) = self.engine.reads.recent().get(topic, partition, seq) else { break };
+                let Some(stored) = engine.reads.recent().get(topic, partition, seq) else { break };
                 bytes += stored.record.len() as u64;
                 messages.extend(peeked(partition, stored));
                 seq = seq.next();
             }
-            return Some(Ok(self.messages_response(kind, topic, name, messages)));
+            return Some(Ok(messages_response(state, &reading, messages)));
         }
         let (from, to) = (range.start, end.min(in_memory));
-        let needed = self.engine.reads.recent().needed_ticket(topic, partition);
-        let ticket = self.engine.read(needed, ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES });
-        let reading = PendingRead { query_id, position: self.position(), freshness, topic, name, partition, kind };
-        self.admin.reading.insert(ticket, reading);
+        let needed = engine.reads.recent().needed_ticket(topic, partition);
+        let ticket = engine.read(needed, ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES });
+        self.reading.insert(ticket, reading);
         None
-    }
-
-    fn messages_response(
-        &self,
-        kind: ResponseKind,
-        topic: TopicIncarnation,
-        name: String,
-        messages: Vec<PeekedMessage>,
-    ) -> QueryResponse {
-        match kind {
-            ResponseKind::DeadLetters => {
-                QueryResponse::DeadLetters(dead_letters::view(self.engine.base.state(), topic, name, messages))
-            }
-            ResponseKind::Messages | ResponseKind::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
-        }
     }
 }
 
-pub(crate) fn unknown_topic(name: &str) -> Failure {
-    Failure::new(
-        ErrorCode::UnknownTopic,
-        format!("topic {name:?} does not exist; create it: mortarmq topics create {name}"),
-    )
+fn messages_response(state: &State, reading: &PendingRead, messages: Vec<PeekedMessage>) -> QueryResponse {
+    let name = reading.name.clone();
+    match reading.kind {
+        ResponseKind::DeadLetters => {
+            QueryResponse::DeadLetters(dead_letters::view(state, reading.topic, name, messages))
+        }
+        ResponseKind::Messages | ResponseKind::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
+    }
 }
 
 /// The retained sequences of an existing partition, starting at `from`.

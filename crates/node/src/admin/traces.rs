@@ -11,109 +11,104 @@ use mortarmq_storage::StoredRecord;
 use mortarmq_types::{KeyHash, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::jobs;
-use crate::admin::queries::{PendingRead, ResponseKind};
+use crate::admin::queries::{PendingRead, ResponseKind, check_message};
+use crate::admin::{Admin, jobs};
 use crate::api::envelope::key_and_size;
 use crate::api::output::ReadJob;
 use crate::api::views::trace;
-use crate::base::Freshness;
-use crate::node::Node;
+use crate::base::Base;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 use crate::read::recent::Stored;
 use crate::waiting::Diagnosis;
 
-impl Node {
-    /// The first retained sequence of a partition, or `Seq::FIRST` if the topic does not exist.
-    fn first_retained(&self, topic: TopicIncarnation, partition: Partition) -> Seq {
-        let topic = self.engine.base.state().topics.get(&topic);
-        topic.map_or(Seq::FIRST, |topic| topic.partitions[partition.index()].kept.first_seq)
-    }
-
+impl Admin {
     /// Starts a trace. The ledger is read once everything applied so far has been written to it.
-    pub(crate) fn begin_trace(
-        &mut self,
-        (query_id, freshness): (u64, Freshness),
-        (topic, name): (TopicIncarnation, String),
-        partition: Partition,
-        seq: Seq,
-    ) {
-        let ticket =
-            self.engine.read(self.engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
-        let (position, kind) = (self.position(), ResponseKind::Trace(seq));
-        let reading = PendingRead { query_id, position, freshness, topic, name, partition, kind };
-        self.admin.reading.insert(ticket, reading);
+    pub(crate) fn begin_trace(&mut self, engine: &mut Engine, reading: PendingRead, seq: Seq) -> Result<(), Failure> {
+        let PendingRead { topic, partition, .. } = reading;
+        check_message(&engine.base.state().topics[&topic], partition, seq)?;
+
+        let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
+        self.reading.insert(ticket, reading);
+        Ok(())
+    }
+}
+
+/// The first retained sequence of a partition, or `Seq::FIRST` if the topic does not exist.
+fn first_retained(state: &State, topic: TopicIncarnation, partition: Partition) -> Seq {
+    let topic = state.topics.get(&topic);
+    topic.map_or(Seq::FIRST, |topic| topic.partitions[partition.index()].kept.first_seq)
+}
+
+pub(super) fn trace_response(
+    engine: &Engine,
+    consumers: &Consumers,
+    reading: &PendingRead,
+    record: Result<Option<StoredRecord>, String>,
+    payloads: Vec<bytes::Bytes>,
+) -> Result<QueryResponse, Failure> {
+    let ResponseKind::Trace(seq) = reading.kind else {
+        return Err(Failure::new(ErrorCode::Internal, "unexpected trace result for a read that is not a trace"));
+    };
+    let mut events = Vec::with_capacity(payloads.len() + 1);
+    let kept_from = first_retained(engine.base.state(), reading.topic, reading.partition);
+    let stored = record.as_ref().ok().and_then(Option::as_ref);
+    let key = stored.and_then(|stored| key_and_size(&stored.record)).map_or(KeyHash::NONE, |(key, _)| key);
+    match record {
+        Ok(Some(record)) => events.push(stored_event(&Stored::from(record))),
+        Ok(None) if seq < kept_from => events.push(trimmed_event(kept_from)),
+        Ok(None) => {}
+        Err(reason) => events.push(unreadable_event(&reason)),
+    }
+    let unreadable = |error| Failure::new(ErrorCode::Internal, format!("cannot read the ledger: {error}"));
+    for payload in payloads {
+        if let Some(event) = LinkEvent::decode(&payload).map_err(unreadable)? {
+            events.push(link_event(engine.base.state(), &reading.name, &event, seq));
+            continue;
+        }
+        let event = LedgerEvent::decode(payload).map_err(unreadable)?;
+        let Some(event) = event.of_message(seq) else { continue };
+        events.push(ledger_event(engine.base.state(), &reading.name, &event));
+    }
+    let mut status = trace::statuses(engine.base.state(), (reading.topic, reading.partition, seq), engine.base.time());
+    for row in &mut status {
+        trace::resolve_settled(row, &events, seq >= kept_from);
     }
 
-    pub(crate) fn trace_response(
-        &self,
-        reading: &PendingRead,
-        record: Result<Option<StoredRecord>, String>,
-        payloads: Vec<bytes::Bytes>,
-    ) -> Result<QueryResponse, Failure> {
-        let ResponseKind::Trace(seq) = reading.kind else {
-            return Err(Failure::new(ErrorCode::Internal, "unexpected trace result for a read that is not a trace"));
-        };
-        let mut events = Vec::with_capacity(payloads.len() + 1);
-        let kept_from = self.first_retained(reading.topic, reading.partition);
-        let stored = record.as_ref().ok().and_then(Option::as_ref);
-        let key = stored.and_then(|stored| key_and_size(&stored.record)).map_or(KeyHash::NONE, |(key, _)| key);
-        match record {
-            Ok(Some(record)) => events.push(stored_event(&Stored::from(record))),
-            Ok(None) if seq < kept_from => events.push(trimmed_event(kept_from)),
-            Ok(None) => {}
-            Err(reason) => events.push(unreadable_event(&reason)),
+    if let Some(topic) = engine.base.state().topics.get(&reading.topic) {
+        let diagnosis = Diagnosis::for_topic(engine, consumers, topic);
+        for (row, id) in status.iter_mut().zip(topic.paths.values()) {
+            row.waiting = diagnosis.message_view(*id, reading.partition, seq, key);
         }
-        let unreadable = |error| Failure::new(ErrorCode::Internal, format!("cannot read the ledger: {error}"));
-        for payload in payloads {
-            if let Some(event) = LinkEvent::decode(&payload).map_err(unreadable)? {
-                events.push(link_event(self.engine.base.state(), &reading.name, &event, seq));
-                continue;
-            }
-            let event = LedgerEvent::decode(payload).map_err(unreadable)?;
-            let Some(event) = event.of_message(seq) else { continue };
-            events.push(ledger_event(self.engine.base.state(), &reading.name, &event));
-        }
-        let mut status =
-            trace::statuses(self.engine.base.state(), (reading.topic, reading.partition, seq), self.engine.base.time());
-        for row in &mut status {
-            trace::resolve_settled(row, &events, seq >= kept_from);
-        }
-
-        if let Some(topic) = self.engine.base.state().topics.get(&reading.topic) {
-            let diagnosis = Diagnosis::for_topic(self, topic);
-            for (row, id) in status.iter_mut().zip(topic.paths.values()) {
-                row.waiting = diagnosis.message_view(*id, reading.partition, seq, key);
-            }
-        }
-
-        let PendingRead { topic, partition, .. } = *reading;
-        let location = mortarmq_shard::MessageLocation { topic, partition, seq };
-        let cluster_id = self.engine.base.state().catalog.lineage.cluster_of(location);
-        let message_id = cluster_id.map(|id| MessageId::new(id, topic.get(), partition.get(), seq.get()).to_string());
-
-        let mut view = TraceView { events, standing: status, message_id, due_at_ms: None };
-        self.add_due_times(&mut view, location);
-        Ok(QueryResponse::Trace(view))
     }
 
-    fn add_due_times(&self, view: &mut TraceView, at: mortarmq_shard::MessageLocation) {
-        let state = self.engine.base.state();
-        let Some(topic) = state.topics.get(&at.topic) else { return };
-        let due_in = |group: &str| {
-            jobs::due_at_ms(state, state.job(at.topic, group, at.partition, at.seq, self.engine.base.time()).ok()?)
-        };
+    let PendingRead { topic, partition, .. } = *reading;
+    let location = mortarmq_shard::MessageLocation { topic, partition, seq };
+    let cluster_id = engine.base.state().catalog.lineage.cluster_of(location);
+    let message_id = cluster_id.map(|id| MessageId::new(id, topic.get(), partition.get(), seq.get()).to_string());
 
-        if topic.paths.is_empty() {
-            view.due_at_ms = due_in(QUEUE_GROUP);
-        }
+    let mut view = TraceView { events, standing: status, message_id, due_at_ms: None };
+    add_due_times(&engine.base, &mut view, location);
+    Ok(QueryResponse::Trace(view))
+}
 
-        // A link's delay counts from the publish, whose time is 0 if the record is unreadable.
-        let stored = view.events.first().filter(|event| event.stage == "stored" && event.time_ms > 0);
-        let groups = topic.paths.keys().map(|group| due_in(group));
-        let links = state.links_from(topic).map(|link| Some(stored?.time_ms + link.delay_ms));
-        for (row, due_at_ms) in view.standing.iter_mut().zip(groups.chain(links)) {
-            if row.standing == "scheduled" {
-                row.due_at_ms = due_at_ms;
-            }
+fn add_due_times(base: &Base, view: &mut TraceView, at: mortarmq_shard::MessageLocation) {
+    let state = base.state();
+    let Some(topic) = state.topics.get(&at.topic) else { return };
+    let due_in =
+        |group: &str| jobs::due_at_ms(state, state.job(at.topic, group, at.partition, at.seq, base.time()).ok()?);
+
+    if topic.paths.is_empty() {
+        view.due_at_ms = due_in(QUEUE_GROUP);
+    }
+
+    // A link's delay counts from the publish, whose time is 0 if the record is unreadable.
+    let stored = view.events.first().filter(|event| event.stage == "stored" && event.time_ms > 0);
+    let groups = topic.paths.keys().map(|group| due_in(group));
+    let links = state.links_from(topic).map(|link| Some(stored?.time_ms + link.delay_ms));
+    for (row, due_at_ms) in view.standing.iter_mut().zip(groups.chain(links)) {
+        if row.standing == "scheduled" {
+            row.due_at_ms = due_at_ms;
         }
     }
 }

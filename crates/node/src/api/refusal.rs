@@ -107,6 +107,13 @@ pub(crate) fn back_pressure(message: &str) -> Failure {
     Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::Backpressure, message) }
 }
 
+pub(crate) fn unknown_topic(name: &str) -> Failure {
+    Failure::new(
+        ErrorCode::UnknownTopic,
+        format!("topic {name:?} does not exist; create it: mortarmq topics create {name}"),
+    )
+}
+
 pub(crate) fn check_partition(topic: &Topic, partition: Partition) -> Result<(), Failure> {
     let count = topic.partitions.len();
     if partition.index() < count {

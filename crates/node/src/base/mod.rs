@@ -9,11 +9,11 @@ mod versions;
 
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_delivery::Now;
-use mortarmq_replica::{Conflict, Replica};
+use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, Replica, Snapshot};
 use mortarmq_shard::{Shard, State};
 use mortarmq_types::{ClusterTime, Epoch, NodeId, Position, WallTime};
 
-use crate::api::config::NodeConfig;
+use crate::api::config::{NodeConfig, node_of};
 use crate::api::output::Output;
 use crate::api::reply::QueryReply;
 use crate::base::clock::ClusterClock;
@@ -147,6 +147,14 @@ impl Base {
         let is_stale = freshness == Freshness::Stale;
         let reply = Box::new(QueryReply { position, is_stale, result });
         self.outputs.push(Output::Query { query: query_id, reply });
+    }
+
+    /// Sends a message outside Raft to the node with the Raft id `to`.
+    pub(crate) fn send_catch_up(&mut self, to: u64, snapshot: Snapshot, body: CatchUpBody) {
+        let (from, epoch) = (self.replica.id(), self.replica.epoch());
+        let message = CatchUpMessage { from, to, epoch, snapshot, word: body };
+        let to: NodeId = node_of(to);
+        self.outputs.push(Output::SendCatchUp { to, message: Box::new(message) });
     }
 }
 

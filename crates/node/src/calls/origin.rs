@@ -214,7 +214,7 @@ impl Node {
             _ if !is_enabled => None,
             Call::Query(_) if self.is_leader() => Some(false),
             _ if self.is_leader() => self.is_ready().then_some(false),
-            _ if self.holds_writes(now) && !open.is_read_only() => None,
+            _ if self.cluster.drain.holds_writes(now) && !open.is_read_only() => None,
             _ => self.leader_channel().map(|_| true),
         };
         let Some(is_remote) = is_remote else { return self.retry_later(id) };

@@ -103,7 +103,7 @@ impl Node {
             Kind::Query => None,
             // A new leader's state may lack topics and groups that exist. A call that a leader held during its transfer would
             // lose its reply with the link, and so end with an unknown outcome.
-            _ if !self.is_ready() || self.is_transferring() => Some(not_leader(None)),
+            _ if !self.is_ready() || self.cluster.transfers.is_transferring() => Some(not_leader(None)),
             _ => self.engine.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
         };
         self.calls.served.slots.insert(slot, ServedCall { caller, arrived_at: now.monotonic, kind });

@@ -8,42 +8,36 @@
 //! P1, P10; failure rule 4; docs/internals/repair.md.
 
 use mortarmq_replica::Conflict;
-use mortarmq_shard::Shard;
+use mortarmq_shard::{Shard, State};
 
-use crate::node::Node;
+use crate::base::Base;
+use crate::cluster::catch_up::CatchUp;
 
-impl Node {
-    /// The log index of the last entry, if all entries are applied.
-    #[must_use]
-    pub fn applied_log_end(&self) -> Option<u64> {
-        Some(self.engine.base.replica.applied_log_index())
-            .filter(|applied| *applied == self.engine.base.replica.last_log_index())
-    }
-
-    pub(crate) fn handle_conflict(&mut self, conflict: Conflict) {
-        self.engine.base.conflict = Some(conflict);
-        self.cluster.catch_up.stop_fetching();
-        self.engine.base.replica.withdraw();
+impl CatchUp {
+    pub(super) fn handle_conflict(&mut self, base: &mut Base, conflict: Conflict) {
+        base.conflict = Some(conflict);
+        self.fetching.end();
+        base.replica.withdraw();
         match conflict {
             Conflict::Lost { .. } => self.begin_rejoin(),
-            Conflict::Diverged { .. } => self.cluster.catch_up.rejoin = None,
+            Conflict::Diverged { .. } => self.rejoin = None,
         }
     }
 
     /// Handles a snapshot whose contents contradict the local data.
-    pub(crate) fn reject_snapshot(&mut self) {
-        self.handle_conflict(Conflict::Diverged { log_index: self.engine.base.replica.committed_log_index() });
+    pub(super) fn reject_snapshot(&mut self, base: &mut Base) {
+        self.handle_conflict(base, Conflict::Diverged { log_index: base.replica.committed_log_index() });
     }
+}
 
-    /// Whether a later state can have followed from the local one: topic incarnations and sequences never decrease (P10).
-    pub(crate) fn can_lead_to(&self, later: &Shard) -> bool {
-        let (own, later) = (self.engine.base.state(), later.state());
-        own.last_topic <= later.last_topic
-            && own.topics.iter().all(|(id, own)| {
-                later.topics.get(id).is_none_or(|later| {
-                    let mut partitions = own.partitions.iter().zip(&later.partitions);
-                    own.name == later.name && partitions.all(|(own, later)| own.last_seq <= later.last_seq)
-                })
+/// Whether a later state can have followed from the local one: topic incarnations and sequences never decrease (P10).
+pub(super) fn can_lead_to(state: &State, later: &Shard) -> bool {
+    let (own, later) = (state, later.state());
+    own.last_topic <= later.last_topic
+        && own.topics.iter().all(|(id, own)| {
+            later.topics.get(id).is_none_or(|later| {
+                let mut partitions = own.partitions.iter().zip(&later.partitions);
+                own.name == later.name && partitions.all(|(own, later)| own.last_seq <= later.last_seq)
             })
-    }
+        })
 }

@@ -5,10 +5,12 @@
 //! the replies to those that it has sent. Safety depends on neither message: without them, a write is reported as `unknown`.
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
+use mortarmq_shard::State;
 use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
-use crate::node::Node;
+use crate::base::Base;
+use crate::cluster::Cluster;
 
 /// A follower's part in draining. It is reset when the leader or the epoch changes.
 #[derive(Debug, Default)]
@@ -18,41 +20,42 @@ pub(crate) struct Drain {
     requested_by: Option<u64>,
 }
 
-impl Node {
-    /// Whether every node understands `Drain`.
-    pub(super) fn supports_drain(&self) -> bool {
-        self.engine.base.state().defaults().apply_version >= 3
+impl Cluster {
+    pub(crate) fn handle_drain(&mut self, now: Now, leader: u64) {
+        self.drain = Drain { paused_until: now.monotonic.after_ms(PAUSE_MS), requested_by: Some(leader) };
+        self.transfers.await_transferee(now.monotonic);
     }
+}
 
-    /// Asks every follower to hold its writes.
-    pub(super) fn request_drain(&mut self) {
-        let followers: Vec<u64> =
-            self.engine.base.replica.members().ids().filter(|id| *id != self.engine.base.replica.id()).collect();
-        for follower in followers {
-            self.send_catch_up(follower, Snapshot::default(), CatchUpBody::Drain);
-        }
-    }
-
-    pub(super) fn handle_drain(&mut self, now: Now, leader: u64) {
-        self.cluster.drain = Drain { paused_until: now.monotonic.after_ms(PAUSE_MS), requested_by: Some(leader) };
-        self.cluster.transfers.await_transferee(now.monotonic);
-    }
-
+impl Drain {
     /// Whether this follower holds new writes for the next leader.
     pub(crate) fn holds_writes(&self, now: Now) -> bool {
-        now.monotonic < self.cluster.drain.paused_until
+        now.monotonic < self.paused_until
     }
 
-    /// Sends `Drained` if the leader waits for it and no write is in flight. Returns whether it did.
-    pub(crate) fn poll_drain(&mut self, now: Now) -> bool {
-        let Some(leader) = self.cluster.drain.requested_by else { return false };
-        if !self.holds_writes(now) || self.has_writing_calls() || self.cluster.forwarded.has_in_flight() {
-            return false;
-        }
+    /// Whether the leader waits for `Drained`.
+    pub(crate) fn is_requested(&self, now: Now) -> bool {
+        self.requested_by.is_some() && self.holds_writes(now)
+    }
 
-        self.cluster.drain.requested_by = None;
-        self.send_catch_up(leader, Snapshot::default(), CatchUpBody::Drained);
-        true
+    /// Tells the leader that no write is in flight.
+    pub(crate) fn send_drained(&mut self, base: &mut Base) {
+        if let Some(leader) = self.requested_by.take() {
+            base.send_catch_up(leader, Snapshot::default(), CatchUpBody::Drained);
+        }
+    }
+}
+
+/// Whether every node understands `Drain`.
+pub(super) fn supports_drain(state: &State) -> bool {
+    state.defaults().apply_version >= 3
+}
+
+/// Asks every follower to hold its writes.
+pub(super) fn request_drain(base: &mut Base) {
+    let followers: Vec<u64> = base.replica.members().ids().filter(|id| *id != base.replica.id()).collect();
+    for follower in followers {
+        base.send_catch_up(follower, Snapshot::default(), CatchUpBody::Drain);
     }
 }
 

@@ -1,12 +1,14 @@
-//! Peers: incoming Raft messages, follower and quorum health, and the driver's entry points for leadership transfer.
+//! Peers: incoming Raft messages, and the health of the followers and the quorum.
 
-use mortarmq_replica::{Entry, Follower, PeerMessage, TransferError};
+use mortarmq_admin_api::LeaderView;
+use mortarmq_replica::{Entry, Follower, PeerMessage};
 use mortarmq_shard::command::Batch;
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
 
 use crate::api::config::{Now, TICK_MS, node_of};
-use crate::base::NO_MAJORITY_TICKS;
-use crate::node::Node;
+use crate::base::{Base, NO_MAJORITY_TICKS};
+use crate::cluster::Cluster;
+use crate::engine::Engine;
 
 /// The replication state of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
@@ -54,78 +56,41 @@ impl PeerState {
     }
 }
 
-impl Node {
+impl Cluster {
     /// Handles a Raft message from a peer. Drops it if it is addressed to another node.
-    pub fn handle_peer(&mut self, now: Now, message: PeerMessage) {
-        self.turn(now);
-        if self.is_installing() || self.engine.base.has_diverged() {
+    pub(crate) fn handle_peer(&mut self, base: &mut Base, now: Now, message: PeerMessage) {
+        if self.catch_up.fetching.is_installing() || base.has_diverged() {
             return;
         }
-        if self.is_rejoining() && !Mutant::RejoinVotes.is_on() {
-            return self.handle_peer_while_rejoining(now, &message);
+        if self.catch_up.is_rejoining() && !Mutant::RejoinVotes.is_on() {
+            return self.catch_up.handle_peer_while_rejoining(base, now, &message);
         }
-        if let Some(conflict) = self.engine.base.replica.conflict(&message) {
-            return self.handle_conflict(conflict);
+        if let Some(conflict) = base.replica.conflict(&message) {
+            return self.catch_up.handle_conflict(base, conflict);
         }
         // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
-        let is_behind = self.engine.base.is_segment_writer_behind() || self.engine.base.expects_too_many_copies();
-        if message.has_entries() && (is_behind || self.waits_for_checkpoint(now, message.commit())) {
-            return self.report_if_stuck();
+        let is_behind = base.is_segment_writer_behind() || base.expects_too_many_copies();
+        if message.has_entries() && (is_behind || self.repairs.waits_for_checkpoint(base, now, message.commit())) {
+            return self.repairs.report_if_stuck(base);
         }
-        self.clear_lost(message.from());
+        self.serving.clear_lost(message.from());
         let epoch = message.epoch();
         // A node that drops the leader's entries has no evidence that consumers could settle.
-        if self.engine.base.replica.handle_message(message) && !is_behind {
-            self.engine.base.clock.note_contact(epoch, now.monotonic);
-        }
-    }
-
-    /// Records the timestamps of entries received from the leader, whether or not they are committed.
-    pub(crate) fn note_timestamps(&mut self, now: Now, entries: &[Entry]) {
-        if let Some(first) = entries.first() {
-            self.engine.base.clock.replaced(first.log_index);
-        }
-        for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
-            // An entry that this build cannot decode stops the node later, when it is committed.
-            if let Ok(batch) = Batch::open(entry.data.clone()) {
-                let (time, epoch) = (batch.stamp.time, Epoch::new(entry.term));
-                self.engine.base.clock.received(entry.log_index, time, epoch, now.monotonic);
-            }
-        }
-    }
-
-    /// Transfers leadership to `to`, or else to the follower that can take over soonest. Nothing is proposed until the transfer
-    /// completes or 500 ms pass. The result arrives as [`crate::Output::Role`].
-    ///
-    /// # Errors
-    /// [`TransferError`]: nothing has changed.
-    pub fn handle_transfer(&mut self, now: Now, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        self.turn(now);
-        self.transfer_now(to)
-    }
-
-    /// Prepares for shutdown: the node campaigns only if no other node could be elected, and keeps trying to transfer leadership
-    /// until it succeeds. The driver calls this once, before it disconnects its clients.
-    pub fn handle_begin_shutdown(&mut self, now: Now) {
-        self.turn(now);
-        match self.is_leader() {
-            // Requests in flight are finished first.
-            true => self.start_transfer(now, None),
-            false => self.engine.base.replica.stand_aside(),
+        if base.replica.handle_message(message) && !is_behind {
+            base.clock.note_contact(epoch, now.monotonic);
         }
     }
 
     /// The state of each follower; empty unless this node is the leader.
-    #[must_use]
-    pub fn peers(&self) -> Vec<PeerView> {
+    pub(crate) fn peers(&self, base: &Base) -> Vec<PeerView> {
         let view = |follower: Follower| {
             let is_silent = follower.silent_ticks.is_none_or(|ticks| ticks >= NO_MAJORITY_TICKS);
             let state = match follower.lag_bytes {
                 // A node without data sends no Raft messages.
-                _ if self.is_rebuilding(follower.id) => PeerState::CatchUpRequired,
+                _ if self.serving.is_rebuilding(follower.id) => PeerState::CatchUpRequired,
                 _ if is_silent => PeerState::Silent,
                 None => PeerState::CatchUpRequired,
-                Some(bytes) if bytes > self.engine.base.config.peer_lag_bytes => PeerState::Lagging,
+                Some(bytes) if bytes > base.config.peer_lag_bytes => PeerState::Lagging,
                 Some(_) => PeerState::Current,
             };
             PeerView {
@@ -137,42 +102,57 @@ impl Node {
                 silent_ms: follower.silent_ticks.map(|ticks| ticks * TICK_MS),
             }
         };
-        self.engine.base.replica.followers().into_iter().map(view).collect()
-    }
-
-    /// 0 healthy, 1 soft (a follower lags), 2 read-only.
-    #[must_use]
-    pub fn quorum_state(&self) -> u8 {
-        if self.fence().is_some() {
-            return 2;
-        }
-        if !self.is_leader() {
-            return if self.engine.base.leadership.leader.is_some() { 0 } else { 2 };
-        }
-        if !self.engine.base.has_majority()
-            || self.engine.writes.is_halted(&self.engine.base, self.engine.base.clock.last_turn())
-        {
-            return 2;
-        }
-        let lags =
-            |follower: &Follower| follower.lag_bytes.is_none_or(|bytes| bytes > self.engine.base.config.peer_lag_bytes);
-        u8::from(self.engine.base.replica.followers().iter().any(lags))
+        base.replica.followers().into_iter().map(view).collect()
     }
 
     /// The last time at which consumers could settle, as far as this leader knows.
-    pub(crate) fn last_contact(&self) -> MonotonicTime {
-        let heard = self.cluster.ticks.ago(self.engine.base.replica.ticks_without_majority());
-        self.engine.writes.proposer().oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
+    pub(crate) fn last_contact(&self, engine: &Engine) -> MonotonicTime {
+        let heard = self.ticks.ago(engine.base.replica.ticks_without_majority());
+        engine.writes.proposer().oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
     }
 
     /// Ticks the replica, except while it receives no messages: during an install or a rebuild, and once it has diverged.
-    pub(crate) fn tick_replica(&mut self, now: MonotonicTime) {
-        if now >= self.cluster.next_raft_tick {
-            if !self.is_installing() && !self.is_rejoining() && !self.engine.base.has_diverged() {
-                self.engine.base.replica.handle_tick();
-                self.cluster.ticks.note(now);
+    pub(crate) fn tick_replica(&mut self, base: &mut Base, now: MonotonicTime) {
+        if now >= self.next_raft_tick {
+            if !self.catch_up.fetching.is_installing() && !self.catch_up.is_rejoining() && !base.has_diverged() {
+                base.replica.handle_tick();
+                self.ticks.note(now);
             }
-            self.cluster.next_raft_tick = now.after_ms(TICK_MS);
+            self.next_raft_tick = now.after_ms(TICK_MS);
         }
     }
+}
+
+/// Records the timestamps of entries received from the leader, whether or not they are committed.
+pub(crate) fn note_timestamps(base: &mut Base, now: Now, entries: &[Entry]) {
+    if let Some(first) = entries.first() {
+        base.clock.replaced(first.log_index);
+    }
+    for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
+        // An entry that this build cannot decode stops the node later, when it is committed.
+        if let Ok(batch) = Batch::open(entry.data.clone()) {
+            let (time, epoch) = (batch.stamp.time, Epoch::new(entry.term));
+            base.clock.received(entry.log_index, time, epoch, now.monotonic);
+        }
+    }
+}
+
+/// 0 healthy, 1 soft (a follower lags), 2 read-only.
+pub(crate) fn quorum_state(engine: &Engine) -> u8 {
+    if engine.base.fence().is_some() {
+        return 2;
+    }
+    if !engine.base.is_leader() {
+        return if engine.base.leadership.leader.is_some() { 0 } else { 2 };
+    }
+    if !engine.base.has_majority() || engine.writes.is_halted(&engine.base, engine.base.clock.last_turn()) {
+        return 2;
+    }
+    let lags = |follower: &Follower| follower.lag_bytes.is_none_or(|bytes| bytes > engine.base.config.peer_lag_bytes);
+    u8::from(engine.base.replica.followers().iter().any(lags))
+}
+
+pub(crate) fn leader_view(engine: &Engine) -> LeaderView {
+    let (leader_id, leader_epoch) = (engine.base.leader().map(NodeId::get), engine.base.replica.epoch().get());
+    LeaderView { leader_id, leader_epoch, quorum_state: quorum_state(engine) }
 }

@@ -15,7 +15,8 @@ use mortarmq_replica::{CatchUpBody, PeerMessage, Snapshot};
 use mortarmq_types::{Epoch, MonotonicTime, Mutant};
 
 use crate::api::config::Now;
-use crate::node::Node;
+use crate::base::Base;
+use crate::cluster::catch_up::CatchUp;
 
 /// The progress of a rebuild.
 #[derive(Debug, Default)]
@@ -33,48 +34,47 @@ struct Contact {
     last_log_index: Option<u64>,
 }
 
-impl Node {
+impl CatchUp {
     /// Starts a rebuild from peers, because the local data is corrupt or lacks acknowledged entries.
     pub(crate) fn begin_rejoin(&mut self) {
-        self.cluster.catch_up.rejoin = Some(Rejoin::default());
+        self.rejoin = Some(Rejoin::default());
     }
 
     /// Whether this node is rebuilding from peers after losing data. It neither votes nor acknowledges.
-    #[must_use]
-    pub fn is_rejoining(&self) -> bool {
-        self.cluster.catch_up.rejoin.is_some()
+    pub(crate) fn is_rejoining(&self) -> bool {
+        self.rejoin.is_some()
     }
 
     /// Handles a Raft message during a rebuild: notes the leader and ignores the rest.
-    pub(crate) fn handle_peer_while_rejoining(&mut self, now: Now, message: &PeerMessage) {
-        let is_outdated = message.is_a_leaders() && message.epoch() < self.engine.base.replica.epoch();
+    pub(super) fn handle_peer_while_rejoining(&mut self, base: &mut Base, now: Now, message: &PeerMessage) {
+        let is_outdated = message.is_a_leaders() && message.epoch() < base.replica.epoch();
         if is_outdated && !Mutant::LaterEpochUntold.is_on() {
             // This node raised its epoch in an election no peer saw. It cannot follow an older leader, so it sends its epoch.
-            return self.send_catch_up(message.from(), Snapshot::default(), CatchUpBody::Lost);
+            return base.send_catch_up(message.from(), Snapshot::default(), CatchUpBody::Lost);
         }
-        if self.is_installing() || !self.engine.base.replica.follow(message) {
+        if self.fetching.is_installing() || !base.replica.follow(message) {
             return;
         }
         let found = Contact { leader: message.from(), epoch: message.epoch(), last_log_index: None };
-        let Some(rejoin) = &mut self.cluster.catch_up.rejoin else { return };
+        let Some(rejoin) = &mut self.rejoin else { return };
         if rejoin.contact.is_none_or(|known| (known.leader, known.epoch) != (found.leader, found.epoch)) {
             *rejoin = Rejoin { contact: Some(found), next_report_at: now.monotonic };
         }
-        self.report_lost(now);
+        self.report_lost(base, now);
     }
 
     /// Periodically sends `Lost` to the leader, to report that this node has no data.
-    pub(crate) fn report_lost(&mut self, now: Now) {
-        let Some(rejoin) = &mut self.cluster.catch_up.rejoin else { return };
+    pub(crate) fn report_lost(&mut self, base: &mut Base, now: Now) {
+        let Some(rejoin) = &mut self.rejoin else { return };
         let Some(contact) = rejoin.contact.filter(|_| now.monotonic >= rejoin.next_report_at) else { return };
         rejoin.next_report_at = now.monotonic.after_ms(REPORT_INTERVAL_MS);
-        self.send_catch_up(contact.leader, Snapshot::default(), CatchUpBody::Lost);
+        base.send_catch_up(contact.leader, Snapshot::default(), CatchUpBody::Lost);
     }
 
     /// Handles the leader's reply to `Lost`: its last log index when it first received `Lost` from this node.
-    pub(crate) fn handle_lost_reply(&mut self, from: u64, last_log_index: u64) {
-        let epoch = self.engine.base.replica.epoch();
-        if let Some(contact) = self.cluster.catch_up.rejoin.as_mut().and_then(|rejoin| rejoin.contact.as_mut())
+    pub(crate) fn handle_lost_reply(&mut self, base: &Base, from: u64, last_log_index: u64) {
+        let epoch = base.replica.epoch();
+        if let Some(contact) = self.rejoin.as_mut().and_then(|rejoin| rejoin.contact.as_mut())
             && (contact.leader, contact.epoch) == (from, epoch)
         {
             contact.last_log_index.get_or_insert(last_log_index);
@@ -83,17 +83,17 @@ impl Node {
 
     /// Whether the leader's snapshot is acceptable. A rebuilding node needs one that covers all it may have acknowledged.
     pub(crate) fn accepts_snapshot(&self, snapshot: Snapshot) -> bool {
-        let Some(rejoin) = &self.cluster.catch_up.rejoin else { return true };
+        let Some(rejoin) = &self.rejoin else { return true };
         let last_log_index = rejoin.contact.and_then(|contact| contact.last_log_index);
         last_log_index.is_some_and(|last_log_index| snapshot.log_index >= last_log_index)
             || Mutant::RejoinTooEarly.is_on()
     }
 
     /// Ends the rebuild once the data directory records the install. The node then takes part normally.
-    pub(crate) fn end_rejoin(&mut self) {
-        assert!(self.installed_snapshots() > 0, "invariant 2: no snapshot was installed");
-        if self.cluster.catch_up.rejoin.take().is_some() {
-            self.engine.base.conflict = None;
+    pub(super) fn end_rejoin(&mut self, base: &mut Base) {
+        assert!(self.fetching.installed > 0, "invariant 2: no snapshot was installed");
+        if self.rejoin.take().is_some() {
+            base.conflict = None;
         }
     }
 }

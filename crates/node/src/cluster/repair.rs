@@ -15,11 +15,12 @@
 //! # Source
 //! Failure rule 3; P11; docs/internals/repair.md.
 
-mod supply;
+pub(crate) mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
+use mortarmq_shard::State;
 use mortarmq_storage::{DamagedRange, RepairOutcome};
 use mortarmq_types::{MonotonicTime, Mutant};
 
@@ -27,8 +28,11 @@ use crate::api::catch_up::CatchUpWork;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::request::Unsent;
+use crate::base::Base;
+use crate::cluster::Cluster;
 use crate::cluster::transfer::ineligibility;
-use crate::node::Node;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 use crate::read::Held;
 
 /// Open repairs of this node, and repair reads for peers.
@@ -140,36 +144,33 @@ impl Repairs {
         let is_in_flight = |repair: &&Repair| matches!(repair.step, Step::Requested { .. } | Step::Writing { .. });
         self.open.values().filter(is_in_flight).count()
     }
-}
 
-impl Node {
     /// Reports local damage in a segment, index or ledger, to be repaired from peers. If the damage blocks the segment writer
     /// from writing a copy, `copy` is the location of that copy.
-    pub fn handle_damage(&mut self, now: Now, range: DamagedRange, copy: Option<DamagedRange>) {
-        self.turn(now);
-        if copy.is_some() && self.has_peers() {
+    pub(crate) fn handle_damage(&mut self, base: &mut Base, range: DamagedRange, copy: Option<DamagedRange>) {
+        if copy.is_some() && base.has_peers() {
             // Exempt from `OPEN_MAX`: otherwise the copy would lose a message that peers still have.
-            self.cluster.repairs.open.entry(range).or_default();
+            self.open.entry(range).or_default();
         }
-        self.request_repair(range, None);
-        if let Some(repair) = self.cluster.repairs.open.get_mut(&range) {
+        self.request_repair(base, range, None);
+        if let Some(repair) = self.open.get_mut(&range) {
             repair.copy = copy.or(repair.copy);
         } else if copy.is_some() {
-            self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
+            base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
     }
 
     /// Registers damage; `held` is resumed after the repair. Does nothing on a node without peers.
-    pub(crate) fn request_repair(&mut self, range: DamagedRange, held: Option<Held>) {
-        if !self.has_peers() {
+    pub(crate) fn request_repair(&mut self, base: &Base, range: DamagedRange, held: Option<Held>) {
+        if !base.has_peers() {
             return;
         }
-        let has_capacity = self.cluster.repairs.open.len() < OPEN_MAX;
-        if !has_capacity && !self.cluster.repairs.open.contains_key(&range) {
-            self.cluster.repairs.overflow.extend(held);
+        let has_capacity = self.open.len() < OPEN_MAX;
+        if !has_capacity && !self.open.contains_key(&range) {
+            self.overflow.extend(held);
             return;
         }
-        let repair = self.cluster.repairs.open.entry(range).or_default();
+        let repair = self.open.entry(range).or_default();
         if repair.step == Step::Repaired {
             // The failed read predates the repair, or the range is corrupt again.
             repair.step = Step::Idle;
@@ -177,39 +178,26 @@ impl Node {
         repair.held.extend(held);
     }
 
-    /// Advances all open repairs.
-    pub(crate) fn advance_repairs(&mut self, now: Now) {
-        if (self.cluster.repairs.open.is_empty() && self.cluster.repairs.overflow.is_empty()) || self.is_installing() {
-            return;
-        }
-        let all: Vec<DamagedRange> = self.cluster.repairs.open.keys().copied().collect();
-        let mut active = self.cluster.repairs.in_flight();
-        for range in all {
-            self.advance_repair(now, range, &mut active);
-        }
-        let in_flight = self.cluster.repairs.in_flight();
-        assert!(in_flight <= IN_FLIGHT_MAX, "invariant 1: {in_flight} repairs are in flight");
-        self.transfer_if_stuck(now);
-        if self.cluster.repairs.open.len() <= OPEN_MAX / 2 {
-            // Their damage was repaired with other ranges, or will be detected again now that there is capacity.
-            let overflow = std::mem::take(&mut self.cluster.repairs.overflow);
-            self.cluster.repairs.overflow = self.resume_held(overflow);
-        }
-    }
-
-    fn advance_repair(&mut self, now: Now, range: DamagedRange, in_flight: &mut usize) {
-        let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
-        let exists = |range: DamagedRange| self.engine.base.state().topics.contains_key(&range.topic());
+    fn advance_repair(
+        &mut self,
+        engine: &mut Engine,
+        consumers: &mut Consumers,
+        now: Now,
+        range: DamagedRange,
+        in_flight: &mut usize,
+    ) {
+        let Some(repair) = self.open.get_mut(&range) else { return };
+        let exists = |range: DamagedRange| engine.base.state().topics.contains_key(&range.topic());
         let is_there = exists(range) || repair.copy.is_some_and(exists);
         match repair.step {
             Step::Writing { .. } => return,
             // Data of a deleted topic needs no repair, unless a copy in a former child waits for it.
-            _ if !is_there => return self.end_repair(range),
+            _ if !is_there => return self.end_repair(&mut engine.base, range),
             Step::Repaired => {
-                let mut repaired = self.cluster.repairs.open.remove(&range).expect("looked up above");
-                repaired.held = self.resume_held(repaired.held);
+                let mut repaired = self.open.remove(&range).expect("looked up above");
+                repaired.held = resume_held(engine, consumers, repaired.held);
                 if !repaired.held.is_empty() {
-                    self.cluster.repairs.open.insert(range, repaired);
+                    self.open.insert(range, repaired);
                 }
                 return;
             }
@@ -223,71 +211,51 @@ impl Node {
         if now.monotonic < repair.not_before || *in_flight >= IN_FLIGHT_MAX {
             return;
         }
-        match self.next_peer(range) {
+        match self.next_peer(&engine.base, range) {
             Some(peer) => {
                 *in_flight += 1;
-                let repair = self.cluster.repairs.open.get_mut(&range).expect("looked up above");
+                let repair = self.open.get_mut(&range).expect("looked up above");
                 repair.step = Step::Requested { peer, at: now.monotonic };
                 let (file, at) = repair.wanted(range).name();
-                self.send_catch_up(peer, Snapshot::default(), CatchUpBody::Ask { file, at });
+                engine.base.send_catch_up(peer, Snapshot::default(), CatchUpBody::Ask { file, at });
             }
-            None if self.is_obsolete(range) => self.end_repair(range),
-            None => self.end_round(now, range),
-        }
-    }
-
-    /// Transfers leadership if this leader is blocked on a copy that no node has: it can neither read past it nor checkpoint, and
-    /// needs another leader's checkpoint. Round-robin by node id reaches a healthy node even if two are blocked.
-    fn transfer_if_stuck(&mut self, now: Now) {
-        let Some(leader) = &self.leading else { return };
-        if now.monotonic < leader.transfer_not_before.after_ms(STUCK_LEADER_MS)
-            || !self.cluster.repairs.is_blocked_on_lost_copy()
-        {
-            return;
-        }
-        let able = self.peers().into_iter().filter(|peer| ineligibility(peer).is_none());
-        if let Some(transferee) =
-            able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.engine.base.config.node_id, *id))
-        {
-            self.leader_state_mut().transfer_not_before = now.monotonic;
-            self.start_transfer(now, Some(transferee));
+            None if self.is_obsolete(engine.base.state(), range) => self.end_repair(&mut engine.base, range),
+            None => self.end_round(&mut engine.base, now, range),
         }
     }
 
     /// Whether this follower drops an append with this commit index, because only a checkpoint beyond its log can unblock it.
     /// The quorum may need the node, so it holds back only briefly unless the leader commits without it.
-    pub(crate) fn waits_for_checkpoint(&mut self, now: Now, commit: u64) -> bool {
-        let repairs = &mut self.cluster.repairs;
+    pub(super) fn waits_for_checkpoint(&mut self, base: &Base, now: Now, commit: u64) -> bool {
         let needs_checkpoint =
             |repair: &Repair| repair.copy.is_some() && repair.is_copy_unavailable && repair.rounds >= FAILED_ROUNDS_MAX;
-        if !repairs.open.values().any(needs_checkpoint) || Mutant::StuckUntold.is_on() {
-            repairs.needs_checkpoint_since = None;
+        if !self.open.values().any(needs_checkpoint) || Mutant::StuckUntold.is_on() {
+            self.needs_checkpoint_since = None;
             return false;
         }
         // Two such nodes must not hold back in step.
-        let period_ms = HOLD_BACK_EVERY_MS + u64::from(self.engine.base.config.node_id.get() % 16) * HOLD_BACK_MS;
-        let since = *repairs.needs_checkpoint_since.get_or_insert(now.monotonic);
-        commit > self.engine.base.replica.last_log_index() || now.monotonic.since_ms(since) % period_ms < HOLD_BACK_MS
+        let period_ms = HOLD_BACK_EVERY_MS + u64::from(base.config.node_id.get() % 16) * HOLD_BACK_MS;
+        let since = *self.needs_checkpoint_since.get_or_insert(now.monotonic);
+        commit > base.replica.last_log_index() || now.monotonic.since_ms(since) % period_ms < HOLD_BACK_MS
     }
 
     /// The next peer to try: the leader first, then the others.
-    fn next_peer(&self, range: DamagedRange) -> Option<u64> {
-        let tried = &self.cluster.repairs.open.get(&range)?.tried;
-        let (me, leader) = (self.engine.base.replica.id(), self.engine.base.replica.leader());
-        let others = self.engine.base.replica.members().ids();
+    fn next_peer(&self, base: &Base, range: DamagedRange) -> Option<u64> {
+        let tried = &self.open.get(&range)?.tried;
+        let (me, leader) = (base.replica.id(), base.replica.leader());
+        let others = base.replica.members().ids();
         leader.into_iter().chain(others).find(|peer| *peer != me && !tried.contains_key(peer))
     }
 
     /// Whether retention has removed the record and nothing waits for it. Peers delete it too, so the repair would never end.
-    fn is_obsolete(&self, range: DamagedRange) -> bool {
+    fn is_obsolete(&self, state: &State, range: DamagedRange) -> bool {
         let DamagedRange::Records { topic, partition, seq } = range else { return false };
-        let state = self.engine.base.state();
         let is_settled = |(path, partition, seq): &Held| {
             state.paths.get(path).and_then(|path| path.partitions.get(partition.index())?.lease_of(*seq)).is_none()
         };
         let found = state.topics.get(&topic).and_then(|topic| topic.partitions.get(partition.index()));
         found.is_some_and(|found| seq < found.kept.first_seq)
-            && self.cluster.repairs.open.get(&range).is_some_and(|repair| {
+            && self.open.get(&range).is_some_and(|repair| {
                 let is_gone = repair.tried.values().all(|failure| *failure == PeerFailure::NotFound);
                 is_gone && repair.copy.is_none() && repair.held.iter().all(is_settled)
             })
@@ -295,9 +263,9 @@ impl Node {
 
     /// Ends a round in which no peer could help. Requests the copy next, if one is waiting, and otherwise retries with backoff.
     /// Gives up on the copy if the source is damaged on every peer and none has the copy.
-    fn end_round(&mut self, now: Now, range: DamagedRange) {
-        let others = self.engine.base.replica.members().ids().count() - 1;
-        let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
+    fn end_round(&mut self, base: &mut Base, now: Now, range: DamagedRange) {
+        let others = base.replica.members().ids().count() - 1;
+        let Some(repair) = self.open.get_mut(&range) else { return };
         if repair.target == RepairTarget::Source && repair.copy.is_some() {
             let is_source_lost = repair.all_failed_with(others, |failure| failure == PeerFailure::Damaged);
             repair.target = RepairTarget::Copy { is_source_lost };
@@ -306,7 +274,7 @@ impl Node {
         let needs_checkpoint = repair.target == RepairTarget::Copy { is_source_lost: true }
             && repair.all_failed_with(others, |failure| failure != PeerFailure::NoResponse);
         if needs_checkpoint && repair.copy.take().is_some() {
-            self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
+            base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
         (repair.target, repair.is_copy_unavailable) = (RepairTarget::Source, repair.copy.is_some());
         repair.tried.clear();
@@ -315,54 +283,101 @@ impl Node {
     }
 
     /// Abandons a repair that nothing needs any more.
-    fn end_repair(&mut self, range: DamagedRange) {
-        let Some(repair) = self.cluster.repairs.open.remove(&range) else { return };
-        let paths = &self.engine.base.state().paths;
+    fn end_repair(&mut self, base: &mut Base, range: DamagedRange) {
+        let Some(repair) = self.open.remove(&range) else { return };
+        let paths = &base.state().paths;
         let hold = |&(id, partition, seq): &Held| paths.get(&id)?.partitions.get(partition.index())?.hold_of(seq);
         assert_eq!(repair.held.iter().find_map(hold), None, "invariant 2: {range:?} is abandoned with a held message");
         if repair.copy.is_some() {
-            self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
+            base.outputs.push(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
     }
 
-    /// Proposes a retry for each message whose hold is applied. Returns those that are still leased: their hold may be in flight,
-    /// and no timeout bounds that.
-    fn resume_held(&mut self, mut held: BTreeSet<Held>) -> BTreeSet<Held> {
-        if !self.is_leader() {
-            // The next leader retries all held messages.
-            return BTreeSet::new();
+    /// The repair that is waiting for this range from peer `from`, if any.
+    fn pending_repair(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
+        let wanted = DamagedRange::of_name(file, at)?;
+        let mut open = self.open.iter_mut().map(|(range, repair)| (*range, repair));
+        open.find(|(range, repair)| {
+            matches!(repair.step, Step::Requested { peer, .. } if peer == from) && repair.wanted(*range) == wanted
+        })
+    }
+
+    /// Called after entries were dropped because of the segment writer's backlog. Sends `Stuck` if the writer is blocked on a
+    /// copy that no node has: the backlog would never clear, while the leader assumes that its log is enough for this node.
+    pub(super) fn report_if_stuck(&self, base: &mut Base) {
+        let is_stuck = self.is_blocked_on_lost_copy() && !base.is_leader() && !Mutant::StuckUntold.is_on();
+        if let Some(leader) = base.replica.leader().filter(|_| is_stuck) {
+            base.send_catch_up(
+                leader,
+                Snapshot::default(),
+                CatchUpBody::Stuck { log_index: base.replica.last_log_index() },
+            );
         }
-        let paths = &self.engine.base.state().paths;
-        let mut resumed = Vec::new();
-        held.retain(|&(id, partition, seq)| {
-            let Some(found) = paths.get(&id).and_then(|path| path.partitions.get(partition.index())) else {
-                return false;
-            };
-            resumed.extend(found.hold_of(seq).map(|delivery_id| (id, Unsent { partition, seq, delivery_id })));
-            found.lease_of(seq).is_some_and(|entry| entry.lease().is_some())
-        });
-        if !resumed.is_empty() {
-            self.consumers.retry_held(resumed.into_iter());
-            self.consumers.add_retries(&mut self.engine);
+    }
+}
+
+impl Cluster {
+    /// Advances all open repairs.
+    pub(crate) fn advance_repairs(&mut self, engine: &mut Engine, consumers: &mut Consumers, now: Now) {
+        if (self.repairs.open.is_empty() && self.repairs.overflow.is_empty()) || self.catch_up.fetching.is_installing()
+        {
+            return;
         }
-        held
+        let all: Vec<DamagedRange> = self.repairs.open.keys().copied().collect();
+        let mut active = self.repairs.in_flight();
+        for range in all {
+            self.repairs.advance_repair(engine, consumers, now, range, &mut active);
+        }
+        let in_flight = self.repairs.in_flight();
+        assert!(in_flight <= IN_FLIGHT_MAX, "invariant 1: {in_flight} repairs are in flight");
+        self.transfer_if_stuck(&mut engine.base, now);
+        if self.repairs.open.len() <= OPEN_MAX / 2 {
+            // Their damage was repaired with other ranges, or will be detected again now that there is capacity.
+            let overflow = std::mem::take(&mut self.repairs.overflow);
+            self.repairs.overflow = resume_held(engine, consumers, overflow);
+        }
+    }
+
+    /// Transfers leadership if this leader is blocked on a copy that no node has: it can neither read past it nor checkpoint, and
+    /// needs another leader's checkpoint. Round-robin by node id reaches a healthy node even if two are blocked.
+    fn transfer_if_stuck(&mut self, base: &mut Base, now: Now) {
+        if !base.is_leader()
+            || now.monotonic < self.transfers.not_before.after_ms(STUCK_LEADER_MS)
+            || !self.repairs.is_blocked_on_lost_copy()
+        {
+            return;
+        }
+        let able = self.peers(base).into_iter().filter(|peer| ineligibility(peer).is_none());
+        if let Some(transferee) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < base.config.node_id, *id)) {
+            self.transfers.not_before = now.monotonic;
+            self.transfers.start_transfer(base, now, Some(transferee));
+        }
     }
 
     /// Handles a repair message. Returns any other catch-up message to the caller.
-    pub(crate) fn handle_repair_message(&mut self, now: Now, from: u64, body: CatchUpBody) -> Option<CatchUpBody> {
+    pub(crate) fn handle_repair_message(
+        &mut self,
+        engine: &mut Engine,
+        consumers: &mut Consumers,
+        now: Now,
+        from: u64,
+        body: CatchUpBody,
+    ) -> Option<CatchUpBody> {
         let failure = match body {
             CatchUpBody::Ask { file, at } => {
-                DamagedRange::of_name(&file, at).into_iter().for_each(|range| self.read_for_peer(from, range));
+                DamagedRange::of_name(&file, at)
+                    .into_iter()
+                    .for_each(|range| self.repairs.read_for_peer(engine, from, range));
                 return None;
             }
             CatchUpBody::Intact { file, at, data } => {
-                if let Some((range, repair)) = self.pending_repair(from, &file, at) {
+                if let Some((range, repair)) = self.repairs.pending_repair(from, &file, at) {
                     repair.step = Step::Writing { peer: from };
                     let work = match repair.target {
                         RepairTarget::Source => CatchUpWork::Repair { range, data },
                         RepairTarget::Copy { .. } => CatchUpWork::AppendCopy { source: range, data },
                     };
-                    self.engine.base.outputs.push(Output::CatchUp { work });
+                    engine.base.outputs.push(Output::CatchUp { work });
                 }
                 return None;
             }
@@ -372,27 +387,25 @@ impl Node {
             other => return Some(other),
         };
         let (file, at, failure) = failure;
-        if let Some((_, repair)) = self.pending_repair(from, &file, at) {
+        if let Some((_, repair)) = self.repairs.pending_repair(from, &file, at) {
             repair.tried.insert(from, failure);
             repair.step = Step::Idle;
-            self.advance_repairs(now);
+            self.advance_repairs(engine, consumers, now);
         }
         None
     }
 
-    /// The repair that is waiting for this range from peer `from`, if any.
-    fn pending_repair(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
-        let wanted = DamagedRange::of_name(file, at)?;
-        let mut open = self.cluster.repairs.open.iter_mut().map(|(range, repair)| (*range, repair));
-        open.find(|(range, repair)| {
-            matches!(repair.step, Step::Requested { peer, .. } if peer == from) && repair.wanted(*range) == wanted
-        })
-    }
-
     /// Handles the segment writer's result for repair data from a peer.
-    pub(crate) fn repair_done(&mut self, now: Now, range: DamagedRange, outcome: &RepairOutcome) {
-        self.cluster.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
-        let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
+    pub(crate) fn repair_done(
+        &mut self,
+        engine: &mut Engine,
+        consumers: &mut Consumers,
+        now: Now,
+        range: DamagedRange,
+        outcome: &RepairOutcome,
+    ) {
+        self.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
+        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
         let Step::Writing { peer } = repair.step else { return };
         match outcome {
             RepairOutcome::Refused { .. } => {
@@ -402,15 +415,22 @@ impl Node {
             RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
                 repair.step = Step::Repaired;
                 // Wake the groups that were blocked on the unreadable entry.
-                self.consumers.wake_topic(&self.engine.base, range.topic());
+                consumers.wake_topic(&engine.base, range.topic());
             }
         }
-        self.advance_repairs(now);
+        self.advance_repairs(engine, consumers, now);
     }
 
     /// Handles the segment writer's result for a copy from a peer. If the source is still damaged, the scrub will find it.
-    pub(crate) fn copy_appended(&mut self, now: Now, source: DamagedRange, outcome: &RepairOutcome) {
-        let Some(repair) = self.cluster.repairs.open.get_mut(&source) else { return };
+    pub(crate) fn copy_appended(
+        &mut self,
+        engine: &mut Engine,
+        consumers: &mut Consumers,
+        now: Now,
+        source: DamagedRange,
+        outcome: &RepairOutcome,
+    ) {
+        let Some(repair) = self.repairs.open.get_mut(&source) else { return };
         let Step::Writing { peer } = repair.step else { return };
         repair.step = Step::Idle;
         match outcome {
@@ -418,11 +438,34 @@ impl Node {
             RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
                 (repair.copy, repair.target) = (None, RepairTarget::Source);
                 repair.tried.clear();
-                self.cluster.repairs.open.retain(|of, repair| *of != source || !repair.held.is_empty());
+                self.repairs.open.retain(|of, repair| *of != source || !repair.held.is_empty());
             }
         }
-        self.advance_repairs(now);
+        self.advance_repairs(engine, consumers, now);
     }
+}
+
+/// Proposes a retry for each message whose hold is applied. Returns those that are still leased: their hold may be in flight,
+/// and no timeout bounds that.
+fn resume_held(engine: &mut Engine, consumers: &mut Consumers, mut held: BTreeSet<Held>) -> BTreeSet<Held> {
+    if !engine.base.is_leader() {
+        // The next leader retries all held messages.
+        return BTreeSet::new();
+    }
+    let paths = &engine.base.state().paths;
+    let mut resumed = Vec::new();
+    held.retain(|&(id, partition, seq)| {
+        let Some(found) = paths.get(&id).and_then(|path| path.partitions.get(partition.index())) else {
+            return false;
+        };
+        resumed.extend(found.hold_of(seq).map(|delivery_id| (id, Unsent { partition, seq, delivery_id })));
+        found.lease_of(seq).is_some_and(|entry| entry.lease().is_some())
+    });
+    if !resumed.is_empty() {
+        consumers.retry_held(resumed.into_iter());
+        consumers.add_retries(engine);
+    }
+    held
 }
 
 /// Maximum damaged ranges tracked at once. Damage beyond that is detected again later.

@@ -11,21 +11,21 @@ use mortarmq_replica::TransferError;
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
-use crate::api::address::ReplySlot;
 use crate::api::config::{Now, node_of};
 use crate::api::refusal::not_leader;
-use crate::base::NO_MAJORITY_TICKS;
-use crate::cluster::forward::is_streams;
-use crate::cluster::forward::message::forwardable;
-use crate::cluster::peers::{PeerState, PeerView};
-use crate::node::Node;
-use crate::write::proposer::Parked;
+use crate::base::{Base, NO_MAJORITY_TICKS};
+use crate::cluster::Cluster;
+use crate::cluster::drain::{request_drain, supports_drain};
+use crate::cluster::peers::{PeerState, PeerView, leader_view};
+use crate::engine::Engine;
 
-/// Transfer state that outlives a leadership: the waiting operators, and the wait for the transferee.
+/// This leader's transfer, and what outlives its leadership: the waiting operators, and the wait for the transferee.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
+    outgoing: Option<OutgoingTransfer>,
+    /// From this time on, a full disk, a stuck repair or a removal may start a transfer.
+    pub(crate) not_before: MonotonicTime,
     waiting: Vec<Waiting>,
-
     /// Until this time, requests to be forwarded wait for the transferee to become leader.
     transferee_awaited_until: Option<MonotonicTime>,
 }
@@ -39,7 +39,7 @@ struct Waiting {
 
 /// A transfer that this leader is making.
 #[derive(Debug)]
-pub(super) struct OutgoingTransfer {
+struct OutgoingTransfer {
     /// The transferee; `None` keeps trying whichever follower can take over soonest.
     to: Option<NodeId>,
     stage: Stage,
@@ -74,84 +74,116 @@ impl Transfers {
     pub(crate) fn awaits_transferee(&self, now: MonotonicTime) -> bool {
         self.transferee_awaited_until.is_some_and(|until| now < until)
     }
-}
-
-impl Node {
-    /// Handles an operator's transfer request, and responds once `to` is the leader.
-    pub(crate) fn begin_transfer(&mut self, now: Now, query: u64, to: NodeId) {
-        if let Err(failure) = self.check_transferee(to) {
-            return self.engine.base.reply(query, Err(failure));
-        }
-        if self.engine.base.leadership.leader == Some(to) {
-            return self.reply_with_leader(query);
-        }
-        self.cluster.transfers.waiting.push(Waiting { query, to, since: now.monotonic });
-        self.start_transfer(now, Some(to));
-    }
 
     /// Starts a planned transfer: once the requests in flight are answered, the transferee is asked to lead.
-    pub(crate) fn start_transfer(&mut self, now: Now, to: Option<NodeId>) {
+    pub(crate) fn start_transfer(&mut self, base: &mut Base, now: Now, to: Option<NodeId>) {
         // A node that is stopping transfers to any node, which overrides an earlier choice.
-        if !self.is_leader()
-            || self.engine.base.replica.is_only_voter()
-            || (self.outgoing_transfer().is_some() && to.is_some())
-        {
+        if !base.is_leader() || base.replica.is_only_voter() || (self.outgoing.is_some() && to.is_some()) {
             return;
         }
 
-        let stage = if self.supports_drain() && !self.is_transferring() {
-            self.request_drain();
+        let stage = if supports_drain(base.state()) && !self.is_transferring() {
+            request_drain(base);
             Stage::DrainingFollowers
         } else {
             Stage::DrainingLeader
         };
-        self.leader_state_mut().transfer =
-            Some(OutgoingTransfer { to, stage, since: now.monotonic, drained: BTreeSet::new() });
-    }
-
-    fn outgoing_transfer(&self) -> Option<&OutgoingTransfer> {
-        self.leading.as_ref()?.transfer.as_ref()
-    }
-
-    fn outgoing_transfer_mut(&mut self) -> Option<&mut OutgoingTransfer> {
-        self.leading.as_mut()?.transfer.as_mut()
+        self.outgoing = Some(OutgoingTransfer { to, stage, since: now.monotonic, drained: BTreeSet::new() });
     }
 
     /// Whether this leader has begun a planned transfer that can still succeed.
-    pub(crate) fn has_planned_transfer(&self) -> bool {
-        self.outgoing_transfer().is_some() && self.engine.base.has_majority()
+    pub(crate) fn has_planned_transfer(&self, base: &Base) -> bool {
+        self.outgoing.is_some() && base.has_majority()
     }
 
     /// Whether this leader is transferring leadership, and parks new requests for the next leader.
     pub(crate) fn is_transferring(&self) -> bool {
-        self.outgoing_transfer().is_some_and(|transfer| transfer.stage != Stage::DrainingFollowers)
+        self.outgoing.as_ref().is_some_and(|transfer| transfer.stage != Stage::DrainingFollowers)
     }
 
-    pub(super) fn handle_drained(&mut self, follower: u64) {
-        if let Some(transfer) = self.outgoing_transfer_mut() {
+    pub(crate) fn handle_drained(&mut self, follower: u64) {
+        if let Some(transfer) = self.outgoing.as_mut() {
             transfer.drained.insert(node_of(follower));
         }
     }
 
     /// A leader whose disk is nearly full transfers leadership to a node that has free space.
-    pub(crate) fn transfer_if_disk_low(&mut self, now: Now) {
-        let Some(leader) = &mut self.leading else { return };
-        let may = self.engine.base.disk.is_low && now.monotonic >= leader.transfer_not_before;
-        if may
-            && self.engine.base.replica.has_transferee_with_room(NO_MAJORITY_TICKS)
-            && self.engine.base.replica.transfer(None).is_ok()
-        {
-            leader.transfer_not_before = now.monotonic.after_ms(TRANSFER_RETRY_MS);
+    pub(crate) fn transfer_if_disk_low(&mut self, base: &mut Base, now: Now) {
+        let may = base.is_leader() && base.disk.is_low && now.monotonic >= self.not_before;
+        if may && base.replica.has_transferee_with_room(NO_MAJORITY_TICKS) && base.replica.transfer(None).is_ok() {
+            self.not_before = now.monotonic.after_ms(TRANSFER_RETRY_MS);
         }
     }
 
+    /// Ends the outgoing transfer when leadership ends.
+    pub(crate) fn end_leadership(&mut self, base: &mut Base, now: Now) {
+        match self.outgoing.take() {
+            Some(OutgoingTransfer { stage: Stage::Started, .. }) => self.await_transferee(now.monotonic),
+            // This stopping node lost leadership before the transfer started, and must not be re-elected.
+            Some(OutgoingTransfer { to: None, .. }) => base.replica.stand_aside(),
+            Some(_) | None => {}
+        }
+    }
+
+    /// Responds to waiting operators after the leader has changed or become known.
+    pub(crate) fn respond_to_transfers(&mut self, engine: &mut Engine) {
+        let Some(leader) = engine.base.leadership.leader else { return };
+        self.transferee_awaited_until = None;
+        for waiting in std::mem::take(&mut self.waiting) {
+            match leader {
+                leader if leader == waiting.to => reply_with_leader(engine, waiting.query),
+                // The transfer has not happened yet.
+                leader if leader == engine.base.config.node_id => self.waiting.push(waiting),
+                leader => {
+                    let text = format!("node {leader} was elected instead of node {}", waiting.to);
+                    engine.base.reply(waiting.query, Err(transfer_failed(&text)));
+                }
+            }
+        }
+    }
+
+    /// Repeats `Drain`, and times out the waiting operators.
+    pub(crate) fn tick(&mut self, base: &mut Base, now: Now) {
+        if self.outgoing.is_some() && supports_drain(base.state()) {
+            request_drain(base);
+        }
+
+        let is_kept = base.is_leader() && self.outgoing.is_none();
+        for waiting in std::mem::take(&mut self.waiting) {
+            if is_kept {
+                let text =
+                    format!("node {} did not become the leader in time; this node is still the leader", waiting.to);
+                base.reply(waiting.query, Err(transfer_failed(&text)));
+            } else if now.monotonic.since_ms(waiting.since) >= REQUEST_TIMEOUT_MS {
+                let text = format!("this node knows of no leader after {REQUEST_TIMEOUT_MS} ms");
+                base.reply(waiting.query, Err(transfer_failed(&text)));
+            } else {
+                self.waiting.push(waiting);
+            }
+        }
+    }
+}
+
+impl Cluster {
+    /// Handles an operator's transfer request, and responds once `to` is the leader.
+    pub(crate) fn begin_transfer(&mut self, engine: &mut Engine, now: Now, query: u64, to: NodeId) {
+        if let Err(failure) = self.check_transferee(&engine.base, to) {
+            return engine.base.reply(query, Err(failure));
+        }
+        if engine.base.leadership.leader == Some(to) {
+            return reply_with_leader(engine, query);
+        }
+        self.transfers.waiting.push(Waiting { query, to, since: now.monotonic });
+        self.transfers.start_transfer(&mut engine.base, now, Some(to));
+    }
+
     /// Moves the outgoing transfer to its next stage, if the current one is over. Returns whether it did.
-    pub(crate) fn poll_transfer(&mut self, now: Now) -> bool {
-        if !self.outgoing_transfer().is_some_and(|transfer| self.is_stage_over(now, transfer)) {
+    pub(crate) fn poll_transfer(&mut self, engine: &mut Engine, now: Now) -> bool {
+        if !self.transfers.outgoing.as_ref().is_some_and(|transfer| self.is_stage_over(engine, now, transfer)) {
             return false;
         }
 
-        let transfer = self.outgoing_transfer_mut().expect("checked above");
+        let transfer = self.transfers.outgoing.as_mut().expect("checked above");
         if transfer.stage == Stage::DrainingFollowers {
             transfer.stage = Stage::DrainingLeader;
             transfer.since = now.monotonic;
@@ -160,130 +192,63 @@ impl Node {
 
         transfer.stage = Stage::Started;
         match transfer.to {
-            None => self.engine.base.replica.stand_aside(),
-            // An error needs no handling: `tick_transfers` soon ends the transfer.
-            to => _ = self.transfer_now(to),
+            None => engine.base.replica.stand_aside(),
+            // An error needs no handling: `advance_transfer` soon ends the transfer.
+            to => _ = transfer_now(&mut engine.base, to),
         }
         true
     }
 
-    fn is_stage_over(&self, now: Now, transfer: &OutgoingTransfer) -> bool {
+    fn is_stage_over(&self, engine: &Engine, now: Now, transfer: &OutgoingTransfer) -> bool {
         let elapsed_ms = now.monotonic.since_ms(transfer.since);
         match transfer.stage {
             Stage::DrainingFollowers => {
                 let is_drained =
                     |peer: &PeerView| peer.state == PeerState::Silent || transfer.drained.contains(&peer.node_id);
-                elapsed_ms >= DRAIN_FOLLOWERS_MS || self.peers().iter().all(is_drained)
+                elapsed_ms >= DRAIN_FOLLOWERS_MS || self.peers(&engine.base).iter().all(is_drained)
             }
             Stage::DrainingLeader => {
-                elapsed_ms >= DRAIN_MS
-                    || (self.engine.writes.batch().is_empty() && !self.engine.writes.proposer().has_proposed())
+                elapsed_ms >= DRAIN_MS || (engine.writes.batch().is_empty() && !engine.writes.proposer().has_proposed())
             }
             Stage::Started => false,
         }
     }
 
-    /// Forwards a parked request to the next leader when leadership ends. Returns the request if it cannot be forwarded.
-    pub(crate) fn forward_to_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
-        let Parked { to: ReplySlot { address: connection, slot }, ref request, .. } = parked;
-        if !self.cluster.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
-            return Some(parked);
-        }
-        let Some(is_repeatable) = forwardable(request) else { return Some(parked) };
-        if !self.cluster.forwarded.has_room(request, self.engine.base.config.max_pending_bytes) {
-            return Some(parked);
-        }
-        self.cluster.forwarded.push(now.monotonic, (connection, slot), parked.request, is_repeatable);
-        None
-    }
-
-    /// Ends the outgoing transfer when leadership ends.
-    pub(crate) fn end_transfer(&mut self, now: Now) {
-        match self.leader_state_mut().transfer.take() {
-            Some(OutgoingTransfer { stage: Stage::Started, .. }) => {
-                self.cluster.transfers.await_transferee(now.monotonic)
-            }
-            // This stopping node lost leadership before the transfer started, and must not be re-elected.
-            Some(OutgoingTransfer { to: None, .. }) => self.engine.base.replica.stand_aside(),
-            Some(_) | None => {}
-        }
-    }
-
-    /// Starts the Raft transfer immediately, without draining.
-    pub(crate) fn transfer_now(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        // An unknown node maps to id 0, which the replica rejects.
-        let to = to.map(|node| self.engine.base.replica.members().life_of(node.get().into()).unwrap_or(0));
-        self.engine.base.replica.transfer(to).map(node_of)
-    }
-
-    /// Responds to waiting operators after the leader has changed or become known.
-    pub(crate) fn respond_to_transfers(&mut self) {
-        let Some(leader) = self.engine.base.leadership.leader else { return };
-        self.cluster.transfers.transferee_awaited_until = None;
-        for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
-            match leader {
-                leader if leader == waiting.to => self.reply_with_leader(waiting.query),
-                // The transfer has not happened yet.
-                leader if leader == self.engine.base.config.node_id => self.cluster.transfers.waiting.push(waiting),
-                leader => {
-                    let text = format!("node {leader} was elected instead of node {}", waiting.to);
-                    self.engine.base.reply(waiting.query, Err(transfer_failed(&text)));
-                }
-            }
-        }
-    }
-
-    /// Advances the outgoing transfer, and times out the transfer and waiting operators.
-    pub(crate) fn tick_transfers(&mut self, now: Now) {
-        self.poll_transfer(now);
-        let is_over = |transfer: &OutgoingTransfer| {
-            let is_given_up = transfer.stage == Stage::Started
-                && transfer.to.is_some()
-                && !self.engine.base.replica.is_transferring();
+    /// Advances the outgoing transfer. Returns whether no node took over, so that the parked requests must be served here.
+    pub(crate) fn advance_transfer(&mut self, engine: &mut Engine, now: Now) -> bool {
+        self.poll_transfer(engine, now);
+        let is_over = |transfer: &mut OutgoingTransfer| {
+            let is_given_up =
+                transfer.stage == Stage::Started && transfer.to.is_some() && !engine.base.replica.is_transferring();
             is_given_up || now.monotonic.since_ms(transfer.since) >= TRANSFER_TIMEOUT_MS
         };
-        if self.is_transferring() && self.outgoing_transfer().is_some_and(is_over) {
-            // No node took over, so serve the parked requests here.
-            self.leader_state_mut().transfer = None;
-            self.admit_overflow(now);
-        }
-
-        if self.outgoing_transfer().is_some() && self.supports_drain() {
-            self.request_drain();
-        }
-
-        let is_kept = self.is_leader() && self.outgoing_transfer().is_none();
-        for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
-            if is_kept {
-                let text =
-                    format!("node {} did not become the leader in time; this node is still the leader", waiting.to);
-                self.engine.base.reply(waiting.query, Err(transfer_failed(&text)));
-            } else if now.monotonic.since_ms(waiting.since) >= REQUEST_TIMEOUT_MS {
-                let text = format!("this node knows of no leader after {REQUEST_TIMEOUT_MS} ms");
-                self.engine.base.reply(waiting.query, Err(transfer_failed(&text)));
-            } else {
-                self.cluster.transfers.waiting.push(waiting);
-            }
-        }
-    }
-
-    fn reply_with_leader(&mut self, query: u64) {
-        let view = self.leader_view();
-        self.engine.base.reply(query, Ok(QueryResponse::Leader(view)));
+        self.transfers.is_transferring() && self.transfers.outgoing.take_if(is_over).is_some()
     }
 
     /// Checks that `to` could become the leader.
-    fn check_transferee(&self, to: NodeId) -> Result<(), Failure> {
-        self.raft_id_of(to, ErrorCode::MalformedPayload)?;
-        if self.engine.base.leadership.leader == Some(to) {
+    fn check_transferee(&self, base: &Base, to: NodeId) -> Result<(), Failure> {
+        self.raft_id_of(base, to, ErrorCode::MalformedPayload)?;
+        if base.leadership.leader == Some(to) {
             return Ok(());
         }
-        if !self.is_leader() {
-            return Err(not_leader(self.engine.base.leadership.leader));
+        if !base.is_leader() {
+            return Err(not_leader(base.leadership.leader));
         }
-        let view = self.peers().into_iter().find(|view| view.node_id == to);
+        let view = self.peers(base).into_iter().find(|view| view.node_id == to);
         view.and_then(|view| ineligibility(&view)).map_or(Ok(()), |text| Err(transfer_failed(&text)))
     }
+}
+
+/// Starts the Raft transfer immediately, without draining.
+pub(crate) fn transfer_now(base: &mut Base, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+    // An unknown node maps to id 0, which the replica rejects.
+    let to = to.map(|node| base.replica.members().life_of(node.get().into()).unwrap_or(0));
+    base.replica.transfer(to).map(node_of)
+}
+
+fn reply_with_leader(engine: &mut Engine, query: u64) {
+    let view = leader_view(engine);
+    engine.base.reply(query, Ok(QueryResponse::Leader(view)));
 }
 
 /// The reason why a follower cannot become the leader now, if any.

@@ -19,8 +19,10 @@ use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, Top
 use mortarmq_wire::{RecordBody, write_body};
 
 use crate::api::envelope::encode_record;
+use crate::engine::Engine;
+use crate::links::feeds::may_copy;
 use crate::write::waiter::WaiterKind;
-use crate::{Node, Now, ReadJob, ReadResult};
+use crate::{Now, ReadJob, ReadResult};
 
 /// The leader's progress with each running task, by source.
 #[derive(Debug, Default)]
@@ -65,75 +67,48 @@ impl Movers {
     pub(crate) fn next_wake(&self, after: MonotonicTime) -> Option<MonotonicTime> {
         self.0.values().map(|mover| mover.next_at).filter(|at| *at > after).min()
     }
-}
 
-impl Node {
-    /// Advances every running move task. Like links, they wait while the disk is full or behind.
-    pub(crate) fn add_moves(&mut self, now: Now) {
-        let Some(leader) = &mut self.leading else { return };
-        let tasks = &self.engine.base.state().move_tasks;
-        leader.movers.0.retain(|source, _| tasks.running_of(*source).is_some());
-        if tasks.running().len() == 0 || !self.may_copy() {
-            return;
+    /// Advances every running move task. Like links, they wait while the disk is full or behind. Returns the damage that they found.
+    pub(crate) fn add_moves(&mut self, engine: &mut Engine, now: Now) -> Vec<DamagedRange> {
+        let tasks = &engine.base.state().move_tasks;
+        self.0.retain(|source, _| tasks.running_of(*source).is_some());
+        if tasks.running().len() == 0 || !may_copy(&engine.base) {
+            return Vec::new();
         }
+
+        let mut damaged = Vec::new();
         for source in tasks.running().collect::<Vec<_>>() {
-            let task = self.engine.base.state().move_tasks.running_of(source).expect("listed as running").clone();
+            let task = engine.base.state().move_tasks.running_of(source).expect("listed as running").clone();
             let cursor =
-                (task.id, task.ranges[0].0, task.ranges[0].1.start, self.engine.base.state().move_awaits_due(source));
+                (task.id, task.ranges[0].0, task.ranges[0].1.start, engine.base.state().move_awaits_due(source));
             let mut mover =
-                self.movers().remove(&source).unwrap_or(Mover { cursor, step: Step::Idle, next_at: now.monotonic });
+                self.0.remove(&source).unwrap_or(Mover { cursor, step: Step::Idle, next_at: now.monotonic });
             if std::mem::replace(&mut mover.cursor, cursor) != cursor {
                 mover.step = Step::Idle;
             }
             mover.step = match mover.step {
-                Step::Idle if mover.next_at <= now.monotonic => self.read_page(now, source, &task),
-                Step::Read(page) if self.has_space_for(&page) => {
-                    let command = self.next_command(source, &task, &page, now.wall);
+                Step::Idle if mover.next_at <= now.monotonic => read_page(engine, now, source, &task),
+                Step::Read(page) if has_space_for(engine, &page) => {
+                    let (command, damage) = next_command(engine.base.state(), source, &task, &page, now.wall);
+                    damaged.extend(damage);
                     if let (Command::MoveMessages(next), Some(rate)) = (&command, task.rate) {
                         let pause_ms = (next.messages.len() as u64 * 1000).div_ceil(u64::from(rate));
                         mover.next_at = now.monotonic.after_ms(pause_ms);
                     }
-                    self.engine.writes.add_command(&command, WaiterKind::Nobody);
+                    engine.writes.add_command(&command, WaiterKind::Nobody);
                     Step::Proposed { at: now.monotonic }
                 }
                 Step::Proposed { at } if at.after_ms(REPEAT_AFTER_MS) <= now.monotonic => Step::Idle,
                 step => step,
             };
-            self.movers().insert(source, mover);
+            self.0.insert(source, mover);
         }
-    }
-
-    /// Starts reading at the task's next visible message. If there is none nearby, the task skips ahead.
-    fn read_page(&mut self, now: Now, topic: TopicIncarnation, task: &MoveTask) -> Step {
-        let (state, (partition, range)) = (self.engine.base.state(), task.ranges[0].clone());
-        let found = &state.topics[&topic].partitions[partition.index()];
-        let queue =
-            state.topics[&topic].paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[partition.index()]);
-        let first = queue.map_or(range.end, |queue| {
-            // The floor includes redriven messages, which can be read only while their own record is retained.
-            let floor = queue.floor(found.last_seq, None).max(found.kept.first_seq);
-            found.settled_below(queue).min(floor)
-        });
-        let start = first.max(range.start);
-        // Due messages must become visible first, or later ones would overtake them (P8).
-        let scan = if state.move_awaits_due(topic).is_some() { 0 } else { SCAN_MAX };
-        let limit = start.plus(scan).min(range.end);
-        let mut nearby = (start.get()..limit.get()).map(Seq::new);
-        let Some(from) = nearby.find(|seq| is_visible(state, topic, partition, *seq)) else {
-            let skip = MoveMessages { topic, task: task.id, partition, end: limit, messages: Vec::new() };
-            self.engine.writes.add_command(&Command::MoveMessages(skip), WaiterKind::Nobody);
-            return Step::Proposed { at: now.monotonic };
-        };
-        let count = task.rate.map_or(u64::MAX, |rate| u64::from(rate).div_ceil(STEPS_PER_SECOND));
-        let end = from.plus(count.min(ITEMS_MAX as u64)).min(range.end);
-        let job = ReadJob::Records { topic, partition, from, to: end, max_bytes: PAGE_BYTES };
-        // The newest records are readable only after the segment writer has written them.
-        Step::Reading { ticket: self.engine.read(self.engine.base.segments.last_ticket(), job), from, end }
+        damaged
     }
 
     /// Keeps the result of a read if a move task started it, and returns whether one did.
     pub(crate) fn keep_page(&mut self, finished: u64, result: &ReadResult) -> bool {
-        for mover in self.leading.iter_mut().flat_map(|leader| leader.movers.0.values_mut()) {
+        for mover in self.0.values_mut() {
             let Step::Reading { ticket, from, end } = mover.step else { continue };
             if ticket != finished {
                 continue;
@@ -147,41 +122,70 @@ impl Node {
         }
         false
     }
+}
 
-    /// The command that moves a page, up to the first message that cannot be moved. If that one is next, the task fails.
-    fn next_command(&mut self, topic: TopicIncarnation, task: &MoveTask, page: &Page, wall: WallTime) -> Command {
-        let (state, partition) = (self.engine.base.state(), task.ranges[0].0);
-        let (mut messages, mut end) = (Vec::new(), page.range.end);
-        for seq in
-            (page.range.start.get()..end.get()).map(Seq::new).filter(|seq| is_visible(state, topic, partition, *seq))
-        {
-            let found = page.records.get(&seq).and_then(|record| moved(seq, record, wall)).ok_or(MoveFault::Unreadable);
-            match found.and_then(|(from, it)| Ok(MovedMessage { to: destination(state, topic, task, from)?, ..it })) {
-                Ok(message) => messages.push(message),
-                Err(fault) if messages.is_empty() => {
-                    if fault == MoveFault::Unreadable {
-                        self.request_repair(DamagedRange::Records { topic, partition, seq }, None);
-                    }
-                    return Command::EndMove(EndMove { topic, task: task.id, status: MoveStatus::Failed(fault) });
-                }
-                Err(_) => {
-                    end = seq;
-                    break;
-                }
+/// Starts reading at the task's next visible message. If there is none nearby, the task skips ahead.
+fn read_page(engine: &mut Engine, now: Now, topic: TopicIncarnation, task: &MoveTask) -> Step {
+    let (state, (partition, range)) = (engine.base.state(), task.ranges[0].clone());
+    let found = &state.topics[&topic].partitions[partition.index()];
+    let queue = state.topics[&topic].paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[partition.index()]);
+    let first = queue.map_or(range.end, |queue| {
+        // The floor includes redriven messages, which can be read only while their own record is retained.
+        let floor = queue.floor(found.last_seq, None).max(found.kept.first_seq);
+        found.settled_below(queue).min(floor)
+    });
+    let start = first.max(range.start);
+    // Due messages must become visible first, or later ones would overtake them (P8).
+    let scan = if state.move_awaits_due(topic).is_some() { 0 } else { SCAN_MAX };
+    let limit = start.plus(scan).min(range.end);
+    let mut nearby = (start.get()..limit.get()).map(Seq::new);
+    let Some(from) = nearby.find(|seq| is_visible(state, topic, partition, *seq)) else {
+        let skip = MoveMessages { topic, task: task.id, partition, end: limit, messages: Vec::new() };
+        engine.writes.add_command(&Command::MoveMessages(skip), WaiterKind::Nobody);
+        return Step::Proposed { at: now.monotonic };
+    };
+    let count = task.rate.map_or(u64::MAX, |rate| u64::from(rate).div_ceil(STEPS_PER_SECOND));
+    let end = from.plus(count.min(ITEMS_MAX as u64)).min(range.end);
+    let job = ReadJob::Records { topic, partition, from, to: end, max_bytes: PAGE_BYTES };
+    // The newest records are readable only after the segment writer has written them.
+    Step::Reading { ticket: engine.read(engine.base.segments.last_ticket(), job), from, end }
+}
+
+/// The command that moves a page, up to the first message that cannot be moved. If that one is next, the task fails. Also
+/// returns its location if it is unreadable.
+fn next_command(
+    state: &State,
+    topic: TopicIncarnation,
+    task: &MoveTask,
+    page: &Page,
+    wall: WallTime,
+) -> (Command, Option<DamagedRange>) {
+    let partition = task.ranges[0].0;
+    let (mut messages, mut end) = (Vec::new(), page.range.end);
+    for seq in (page.range.start.get()..end.get()).map(Seq::new).filter(|seq| is_visible(state, topic, partition, *seq))
+    {
+        let found = page.records.get(&seq).and_then(|record| moved(seq, record, wall)).ok_or(MoveFault::Unreadable);
+        match found.and_then(|(from, it)| Ok(MovedMessage { to: destination(state, topic, task, from)?, ..it })) {
+            Ok(message) => messages.push(message),
+            Err(fault) if messages.is_empty() => {
+                let damage =
+                    (fault == MoveFault::Unreadable).then_some(DamagedRange::Records { topic, partition, seq });
+                let end = EndMove { topic, task: task.id, status: MoveStatus::Failed(fault) };
+                return (Command::EndMove(end), damage);
+            }
+            Err(_) => {
+                end = seq;
+                break;
             }
         }
-        Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages })
     }
+    (Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages }), None)
+}
 
-    /// Whether the open batch and the log can take a command with this page.
-    fn has_space_for(&self, page: &Page) -> bool {
-        let bytes = page.records.values().map(|record| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
-        !self.engine.writes.batch().is_full() && self.engine.writes.log_has_capacity(&self.engine.base, bytes)
-    }
-
-    fn movers(&mut self) -> &mut BTreeMap<TopicIncarnation, Mover> {
-        &mut self.leader_state_mut().movers.0
-    }
+/// Whether the open batch and the log can take a command with this page.
+fn has_space_for(engine: &Engine, page: &Page) -> bool {
+    let bytes = page.records.values().map(|record| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
+    !engine.writes.batch().is_full() && engine.writes.log_has_capacity(&engine.base, bytes)
 }
 
 fn is_visible(state: &State, source: TopicIncarnation, partition: Partition, seq: Seq) -> bool {

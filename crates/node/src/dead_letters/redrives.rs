@@ -14,17 +14,17 @@ use std::collections::{BTreeMap, VecDeque};
 use mortarmq_admin_api::{DeadLetterCounts, DeadLetterProgress};
 use mortarmq_calls::{DeadLetterOperation, Failure, QueryResponse};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
-use mortarmq_shard::{DeadLetterCode, Outcome};
+use mortarmq_shard::{DeadLetterCode, Outcome, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::queries::unknown_topic;
 use crate::api::config::Now;
 use crate::api::envelope::parse_dead_letter;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{back_pressure, check_partition, failure, unknown};
+use crate::api::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
+use crate::base::Base;
 use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Run, SeqRange, count, refuse};
-use crate::node::Node;
+use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
 
 /// The runs in progress, by query number.
@@ -48,25 +48,22 @@ impl Redrives {
     pub(crate) fn is_reading(&self, ticket: u64) -> bool {
         self.reads.contains_key(&ticket)
     }
-}
 
-impl Node {
     /// Starts a run.
-    pub(crate) fn begin_run(&mut self, query: u64, operation: &DeadLetterOperation) {
-        match self.new_run(operation) {
-            Ok(Some(run)) => _ = self.redrives().runs.insert(query, run),
+    pub(crate) fn begin_run(&mut self, base: &mut Base, query: u64, operation: &DeadLetterOperation) {
+        match self.new_run(base.state(), operation) {
+            Ok(Some(run)) => _ = self.runs.insert(query, run),
             Ok(None) => {
                 let mut view = DeadLetterCounts::default();
                 operation.sequences.iter().for_each(|_| refuse(&mut view, DeadLetterCode::Unknown));
-                self.engine.base.reply(query, Ok(QueryResponse::DeadLetterCounts(view)));
+                base.reply(query, Ok(QueryResponse::DeadLetterCounts(view)));
             }
-            Err(failure) => self.engine.base.reply(query, Err(failure)),
+            Err(failure) => base.reply(query, Err(failure)),
         }
     }
 
     /// Validates the request and plans the run; `None` if the topic has no dead letters.
-    fn new_run(&self, operation: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
-        let state = self.engine.base.state();
+    fn new_run(&self, state: &State, operation: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
         let (topic, found) = state.topic_by_name(&operation.topic).ok_or_else(|| unknown_topic(&operation.topic))?;
         if let Some(partition) = operation.partition {
             check_partition(found, partition)?;
@@ -77,12 +74,12 @@ impl Node {
                 format!("topic {:?} has {count} partitions: specify the partition of the sequences", operation.topic);
             return Err(Failure::new(ErrorCode::UnknownPartition, text));
         }
-        if self.leader_state().redrives.runs.values().any(|run| run.topic == topic) {
+        if self.runs.values().any(|run| run.topic == topic) {
             let text = "a redrive or purge of this topic's dead letters is in progress; nothing was changed: retry \
                  when it finishes";
             return Err(Failure { retry_after_ms: BUSY_RETRY_AFTER_MS, ..back_pressure(text) });
         }
-        if self.leader_state().redrives.runs.len() >= RUNS_MAX {
+        if self.runs.len() >= RUNS_MAX {
             let text = format!(
                 "{RUNS_MAX} dead-letter redrives or purges are in progress; nothing was changed: retry when one \
                  finishes"
@@ -124,21 +121,21 @@ impl Node {
     }
 
     /// Advances every run: reads the next page and proposes as much as capacity and the rate limit allow.
-    pub(crate) fn advance_runs(&mut self, now: Now) {
-        let queries: Vec<u64> = self.redrives().runs.keys().copied().collect();
+    pub(crate) fn advance_runs(&mut self, engine: &mut Engine, now: Now) {
+        let queries: Vec<u64> = self.runs.keys().copied().collect();
         for query in queries {
-            self.read_dead_letters(query);
-            let run = self.leading.as_mut().and_then(|leader| leader.redrives.runs.get_mut(&query));
-            let command = run.and_then(|run| run.next_command(self.engine.base.state(), now.monotonic));
+            self.read_dead_letters(engine, query);
+            let run = self.runs.get_mut(&query);
+            let command = run.and_then(|run| run.next_command(engine.base.state(), now.monotonic));
             if let Some(command) = command {
-                self.engine.writes.add_command(&command, WaiterKind::Redrive { query });
+                engine.writes.add_command(&command, WaiterKind::Redrive { query });
             }
-            self.finish_run(query);
+            self.finish_run(&mut engine.base, query);
         }
     }
 
-    fn read_dead_letters(&mut self, query: u64) {
-        let Some(run) = self.redrives().runs.get_mut(&query) else { return };
+    fn read_dead_letters(&mut self, engine: &mut Engine, query: u64) {
+        let Some(run) = self.runs.get_mut(&query) else { return };
         run.ranges.retain(|range| range.from < range.to);
         if run.is_reading || run.is_full() || run.found.len() >= DEAD_LETTERS_PER_COMMAND {
             return;
@@ -149,24 +146,23 @@ impl Node {
         let to = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
         let job = ReadJob::Records { topic, partition, from, to, max_bytes: PAGE_BYTES };
         // Dead letters are copies, so they are readable only after the segment writer has built them.
-        let ticket = self.engine.read(self.engine.reads.recent().needed_ticket(topic, partition), job);
-        self.redrives().reads.insert(ticket, query);
+        let ticket = engine.read(engine.reads.recent().needed_ticket(topic, partition), job);
+        self.reads.insert(ticket, query);
     }
 
     /// Handles a page of dead letters that has been read.
-    pub(crate) fn handle_dead_letters_read(&mut self, ticket: u64, result: ReadResult) {
-        let Some(leader) = &mut self.leading else { return };
-        let Some(query) = leader.redrives.reads.remove(&ticket) else { return };
-        let Some(run) = leader.redrives.runs.get_mut(&query) else { return };
+    pub(crate) fn handle_read(&mut self, base: &mut Base, ticket: u64, result: ReadResult) {
+        let Some(query) = self.reads.remove(&ticket) else { return };
+        let Some(run) = self.runs.get_mut(&query) else { return };
         assert!(std::mem::take(&mut run.is_reading), "invariant 1: a read ended that the run did not start");
         let Some(&SeqRange { partition, from, to }) = run.ranges.front() else { return };
         let end = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
-        let state = self.engine.base.state();
+        let state = base.state();
         let group =
             state.topics.get(&run.dead_letters).and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
         let Some(group) = group.map(|group| &group.partitions[partition.index()]) else {
             let failure = Failure::new(ErrorCode::UnknownTopic, "the topic was deleted during the operation");
-            return self.end_run(query, failure);
+            return self.end_run(base, query, failure);
         };
         let mut next = from;
         let is_named = !run.operation.sequences.is_empty();
@@ -205,20 +201,18 @@ impl Node {
             | ReadResult::Since(_)
             | ReadResult::File(_)
             | ReadResult::Range(_) => {
-                return self.end_run(query, Failure::new(ErrorCode::Internal, "unexpected kind of read result"));
+                return self.end_run(base, query, Failure::new(ErrorCode::Internal, "unexpected kind of read result"));
             }
         }
         if let Some(range) = run.ranges.front_mut() {
             range.from = next;
         }
-        self.check_dry_run(query);
+        self.check_dry_run(base.state(), query);
     }
 
     /// For a dry run, checks against the state which dead letters would be refused. Proposes nothing.
-    fn check_dry_run(&mut self, query: u64) {
-        let Some(leader) = &mut self.leading else { return };
-        let Some(run) = leader.redrives.runs.get_mut(&query).filter(|run| run.operation.dry_run) else { return };
-        let state = self.engine.base.state();
+    fn check_dry_run(&mut self, state: &State, query: u64) {
+        let Some(run) = self.runs.get_mut(&query).filter(|run| run.operation.dry_run) else { return };
         for found in std::mem::take(&mut run.found) {
             let code = run.code_of(state, &found);
             if let Some(code) =
@@ -230,57 +224,51 @@ impl Node {
     }
 
     /// Records the outcome of a run's applied command.
-    pub(crate) fn run_command_applied(&mut self, query: u64, outcome: Outcome, position: Position) {
+    pub(crate) fn command_applied(&mut self, base: &mut Base, query: u64, outcome: Outcome, position: Position) {
         // The requester may have gone.
-        let Some(run) = self.leading.as_mut().and_then(|leader| leader.redrives.runs.get_mut(&query)) else { return };
+        let Some(run) = self.runs.get_mut(&query) else { return };
         assert!(!run.proposed.is_empty(), "invariant 1: a command was applied that the run did not propose");
         run.position = Some(position);
         match outcome {
-            Outcome::Letters(codes) => run.handle_codes(self.engine.base.state(), codes),
-            Outcome::Refused(refusal) => self.end_run(query, failure(&refusal)),
+            Outcome::Letters(codes) => run.handle_codes(base.state(), codes),
+            Outcome::Refused(refusal) => self.end_run(base, query, failure(&refusal)),
             other => unreachable!("a dead-letter command ends in result codes or Refused, not {other:?}"),
         }
     }
 
     /// The progress of a topic's run.
-    pub(crate) fn run_progress(&self, topic: TopicIncarnation) -> DeadLetterProgress {
-        let run = self.leading.iter().flat_map(|leader| leader.redrives.runs.values()).find(|run| run.topic == topic);
-        DeadLetterProgress { running: run.map(|run| run.progress(self.engine.base.state())) }
+    pub(crate) fn progress(&self, state: &State, topic: TopicIncarnation) -> DeadLetterProgress {
+        let run = self.runs.values().find(|run| run.topic == topic);
+        DeadLetterProgress { running: run.map(|run| run.progress(state)) }
     }
 
     /// Responds to a run that has nothing left to do.
-    fn finish_run(&mut self, query: u64) {
+    fn finish_run(&mut self, base: &mut Base, query: u64) {
         let is_done = |run: &Run| {
             let has_all = run.is_full() || run.ranges.is_empty();
             has_all && !run.is_reading && run.proposed.is_empty() && run.found.is_empty()
         };
-        if !self.redrives().runs.get(&query).is_some_and(is_done) {
+        if !self.runs.get(&query).is_some_and(is_done) {
             return;
         }
-        let run = self.redrives().runs.remove(&query).expect("looked up above");
-        let position = run.position.unwrap_or_else(|| self.position());
-        self.engine.base.reply_at(query, position, Ok(QueryResponse::DeadLetterCounts(run.view)));
+        let run = self.runs.remove(&query).expect("looked up above");
+        let position = run.position.unwrap_or_else(|| base.position());
+        base.reply_at(query, position, Ok(QueryResponse::DeadLetterCounts(run.view)));
     }
 
     /// Stops a run with an error.
-    pub(crate) fn end_run(&mut self, query: u64, failure: Failure) {
-        if let Some(run) = self.redrives().runs.remove(&query) {
-            self.engine.base.reply(query, Err(run.stopped(failure)));
+    pub(crate) fn end_run(&mut self, base: &mut Base, query: u64, failure: Failure) {
+        if let Some(run) = self.runs.remove(&query) {
+            base.reply(query, Err(run.stopped(failure)));
         }
     }
 
     /// Stops the runs of a leadership that has ended.
-    pub(crate) fn end_runs(&mut self, redrives: Redrives) {
-        for (query, run) in redrives.runs {
-            self.engine.base.reply(
-                query,
-                Err(run.stopped(unknown(ErrorCode::ReadOnlyDegraded, "this node is no longer the leader; retry"))),
-            );
+    pub(crate) fn end_runs(self, base: &mut Base) {
+        for (query, run) in self.runs {
+            let failure = unknown(ErrorCode::ReadOnlyDegraded, "this node is no longer the leader; retry");
+            base.reply(query, Err(run.stopped(failure)));
         }
-    }
-
-    fn redrives(&mut self) -> &mut Redrives {
-        &mut self.leader_state_mut().redrives
     }
 }
 

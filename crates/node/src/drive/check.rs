@@ -26,7 +26,8 @@ use super::identity::{ForeignData, find_as_peer};
 use super::nodes_file::{NODES_FILE, read_nodes};
 use super::recover::{RecoverError, stop};
 use crate::api::config::{NodeConfig, Now};
-use crate::node::recovery::{NodeError, NodeRecovery};
+use crate::api::error::NodeError;
+use crate::node::recovery::NodeRecovery;
 
 /// Reads every file of a data directory or a backup, and calls `on_finding` for each problem. Nothing is changed. If there is no
 /// damage, the node that owns the directory can start with it, or the backup can be restored.

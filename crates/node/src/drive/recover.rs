@@ -17,9 +17,10 @@ use super::disk_space::{DiskSpace, WriteKind};
 use super::segments::{SegmentError, Segments, Stuck};
 use super::{FLUSH_BYTES, rejoin};
 use crate::api::config::{NodeConfig, Now};
+use crate::api::error::NodeError;
 use crate::api::output::SegmentWork;
 use crate::node::Node;
-use crate::node::recovery::{NodeError, NodeRecovery};
+use crate::node::recovery::NodeRecovery;
 
 /// A node's storage options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

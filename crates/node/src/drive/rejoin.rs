@@ -14,7 +14,8 @@ use mortarmq_util::error_chain;
 use super::recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode};
 use super::segments::Segments;
 use crate::api::config::NodeConfig;
-use crate::node::recovery::{NodeError, NodeRecovery};
+use crate::api::error::NodeError;
+use crate::node::recovery::NodeRecovery;
 
 /// Sets the corrupt files aside if `error` indicates corruption and the vote survives. Otherwise returns an error.
 pub(super) fn begin(
@@ -62,7 +63,7 @@ pub(super) fn start(
     segments.wait_for_repairs(true);
     segments.begin_rejoin(Arc::clone(disk), data_dir);
     let mut node = recovery.finish(watch.now()).map_err(RecoverError::Node)?;
-    node.begin_rejoin();
+    node.cluster.catch_up.begin_rejoin();
     Ok(RecoveredNode { node, journal, segments, unwritten: None, is_new: false, checkpoint: None, found })
 }
 

@@ -28,7 +28,7 @@ use super::identity::ForeignData;
 use super::recover::{RecoverError, stop};
 use crate::api::config::{NodeConfig, Peer};
 use crate::api::envelope::key_and_size;
-use crate::node::recovery::NodeError;
+use crate::api::error::NodeError;
 use crate::tasks::apply_version::check_supported;
 use crate::write::journal_queue::{from_journal, to_journal};
 use crate::write::open_batch::BATCH_MAX_BYTES;

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use mortarmq_shard::apply::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_shard::{Command, Feed, IndexRange, Outcome};
-use mortarmq_types::{ClusterTime, CommitIndex, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
 
 use crate::api::config::Now;
-use crate::node::Node;
+use crate::base::Base;
+use crate::engine::Engine;
 use crate::read::index_ranges::{PathPartitionId, READ_ENTRIES};
 use crate::write::proposer::FEED_COMMAND_BYTES;
 use crate::write::waiter::{RoundFeed, WaiterKind};
@@ -74,6 +75,172 @@ impl Feeds {
     pub(crate) fn forget(&mut self, link: PathId) {
         self.links.remove(&link);
     }
+
+    /// Adds a `Feed` for every link that has messages to copy, or will have once the open batch is applied.
+    pub(crate) fn add_feeds(&mut self, engine: &mut Engine, now: Now) {
+        let (state, backlog_max) = (engine.base.state(), engine.base.config.unwritten_bytes_max / BACKLOG_SHARE);
+        if state.links.is_empty() || !may_copy(&engine.base) {
+            return;
+        }
+        let time = state.delay_time(engine.base.clock.time(now.monotonic));
+        let mut lagging: Vec<PathId> = state.links.due(time).filter(|id| self.is_ready(*id, now.monotonic)).collect();
+        lagging.sort_by_key(|id| self.links.get(id).map(|rounds| rounds.served));
+        let is_link = |id| state.links.get(id).is_some();
+        let held_entries = if lagging.is_empty() { 0 } else { engine.reads.index_entries_held(is_link) };
+        let mut budget = Budget {
+            command_bytes: FEED_COMMAND_BYTES,
+            copy_bytes: BATCH_COPY_BYTES,
+            read_entries: READ_ENTRIES_MAX.saturating_sub(held_entries),
+            has_round: false,
+        };
+        // A link without lag can copy only the unapplied publishes, so their size bounds its copies.
+        let keeps_up = |id: &PathId| {
+            let link = &state.links[*id];
+            link.delay_ms == 0 && link.lag(&state.topics[&link.parent]) == 0
+        };
+        let pending_bytes = engine.writes.proposer().pending_bytes();
+        let parents = engine.writes.batch().published().keys().filter_map(|topic| state.topics.get(topic));
+        let children = parents.filter(|topic| pending_bytes * topic.children.len() as u64 <= backlog_max);
+        let current = children.flat_map(|topic| &topic.children).copied().filter(keeps_up);
+        let current: Vec<PathId> = current.collect();
+        for id in lagging {
+            if !budget.is_spent() {
+                let cached = self.start_round(engine, id, now.monotonic, &mut budget);
+                self.add_cached_feeds(engine, id, Some(cached), &mut budget);
+            }
+        }
+        for id in current {
+            if !budget.is_spent() {
+                self.add_cached_feeds(engine, id, None, &mut budget);
+            }
+        }
+    }
+
+    /// Feeds the open batch's publishes, and in a round, this many older messages whose index entries the state caches.
+    fn add_cached_feeds(&mut self, engine: &mut Engine, id: PathId, of_round: Option<u64>, budget: &mut Budget) {
+        let link = &engine.base.state().links[id];
+        let published = engine.writes.batch().published().get(&link.parent).copied().filter(|_| link.delay_ms == 0);
+        let (child, messages) = (link.child, of_round.unwrap_or(0) + published.unwrap_or(0));
+        for _ in 0..messages.div_ceil(u64::from(STEPS_MAX)).min(FEEDS_MAX) {
+            self.add_feed(engine, id, None, of_round.is_some(), budget);
+        }
+        // The child's consumers can then be served in this batch too.
+        published.into_iter().for_each(|count| engine.writes.expect_copies(child, count));
+    }
+
+    /// Feeds the due messages whose index entries the state does not cache, and returns the number of the other due messages.
+    fn start_round(&mut self, engine: &mut Engine, id: PathId, now: MonotonicTime, budget: &mut Budget) -> u64 {
+        self.rounds(id).has_copied = false;
+        let state = engine.base.state();
+        let time = state.delay_time(engine.base.clock.time(now));
+        let link = &state.links[id];
+        let (topic, mut cached, mut uncached) = (link.parent, 0, Vec::new());
+        let parent = &state.topics[&topic];
+        for number in link.visiting_order() {
+            let due = link.partitions[number].position..link.due_below(parent, number, time);
+            if due.start >= parent.partitions[number].facts.base() {
+                cached += due.end.above(due.start);
+            } else if !due.is_empty() {
+                uncached.push(((id, Partition::from_index(number)), due));
+            }
+        }
+        for (key, due) in uncached {
+            if budget.read_entries > 0
+                && let Some(from) = engine.reads.next_index_read(topic, key, due.start, due.end)
+                && self.rounds(id).may_read(key.1, from, now)
+            {
+                engine.reads.read_index(
+                    &mut engine.base,
+                    topic,
+                    key,
+                    from,
+                    due.end.above(from).min(u64::from(READ_ENTRIES)) as u32,
+                );
+                budget.read_entries = budget.read_entries.saturating_sub(u64::from(READ_ENTRIES));
+            }
+            self.add_ranged_feeds(engine, topic, key, due, budget);
+        }
+        cached
+    }
+
+    /// Feeds the first of these messages, as far as their index entries are in this node's memory.
+    fn add_ranged_feeds(
+        &mut self,
+        engine: &mut Engine,
+        topic: TopicIncarnation,
+        key @ (id, partition): PathPartitionId,
+        mut due: std::ops::Range<Seq>,
+        budget: &mut Budget,
+    ) {
+        for _ in 0..FEEDS_MAX {
+            let most = due.end.above(due.start).min(u64::from(STEPS_MAX)) as usize;
+            let entries = engine.reads.index_entries(topic, key, due.start).take(most).take_while(|entry| {
+                let has_capacity = !budget.is_spent();
+                budget.copy_bytes = budget.copy_bytes.saturating_sub(u64::from(entry.size_bytes) + COPY_OVERHEAD_BYTES);
+                has_capacity
+            });
+            let range = IndexRange { partition, first: due.start, facts: entries.collect() };
+            if range.facts.is_empty() {
+                return;
+            }
+            due.start = due.start.plus(range.facts.len() as u64);
+            self.add_feed(engine, id, Some(range), true, budget);
+        }
+    }
+
+    fn add_feed(
+        &mut self,
+        engine: &mut Engine,
+        link: PathId,
+        range: Option<IndexRange>,
+        is_of_round: bool,
+        budget: &mut Budget,
+    ) {
+        let mut waiter = WaiterKind::Nobody;
+        if is_of_round {
+            let is_first = !std::mem::replace(&mut budget.has_round, true);
+            self.batches += usize::from(is_first);
+            self.rounds(link).in_flight += 1;
+            waiter = WaiterKind::Feed(RoundFeed { link, is_first });
+        }
+        let before = engine.writes.batch().len();
+        engine.writes.add_command(&Command::Feed(Feed { link, max_messages: STEPS_MAX, range }), waiter);
+        budget.command_bytes = budget.command_bytes.saturating_sub(engine.writes.batch().len() - before);
+    }
+
+    /// Handles the outcome of a round's command.
+    pub(crate) fn feed_applied(
+        &mut self,
+        engine: &mut Engine,
+        now: Now,
+        feed: RoundFeed,
+        outcome: &Outcome,
+        commit_index: CommitIndex,
+    ) {
+        self.end(feed);
+        let (rounds, link) = (self.links.get_mut(&feed.link), engine.base.state().links.get(feed.link));
+        let Some((rounds, link)) = rounds.zip(link) else { return };
+        match outcome {
+            Outcome::Fed { copied: 1.., .. } => {
+                (rounds.served, rounds.has_copied, rounds.paused_until) = (commit_index, true, MonotonicTime::ZERO);
+            }
+            Outcome::Fed { is_blocked: true, .. } if !rounds.has_copied => {
+                rounds.paused_until = now.monotonic.after_ms(BLOCKED_RETRY_MS);
+            }
+            _ => {}
+        }
+        if rounds.in_flight == 0 && rounds.paused_until > now.monotonic {
+            // A blocked link must not hold the memory that other links need for their reads.
+            rounds.reads.clear();
+            engine.reads.forget_path(feed.link);
+        } else if rounds.in_flight == 0 {
+            engine.reads.forget_index_below(feed.link, |partition| link.partitions[partition.index()].position);
+        }
+    }
+
+    fn rounds(&mut self, link: PathId) -> &mut Rounds {
+        self.links.entry(link).or_default()
+    }
 }
 
 impl Rounds {
@@ -88,167 +255,11 @@ impl Rounds {
     }
 }
 
-impl Node {
-    /// Whether the leader may copy messages in the background: it is ready, and its disk is neither full nor behind.
-    pub(crate) fn may_copy(&self) -> bool {
-        self.is_ready()
-            && self.engine.base.segments.unwritten_bytes()
-                <= self.engine.base.config.unwritten_bytes_max / BACKLOG_SHARE
-            && self.engine.base.refusal_for_space().is_none()
-    }
-
-    /// Adds a `Feed` for every link that has messages to copy, or will have once the open batch is applied.
-    pub(crate) fn add_feeds(&mut self, now: Now) {
-        let (state, backlog_max) =
-            (self.engine.base.state(), self.engine.base.config.unwritten_bytes_max / BACKLOG_SHARE);
-        if state.links.is_empty() || !self.may_copy() {
-            return;
-        }
-        let (feeds, time) = (&self.leader_state().feeds, state.delay_time(self.engine.base.clock.time(now.monotonic)));
-        let mut lagging: Vec<PathId> = state.links.due(time).filter(|id| feeds.is_ready(*id, now.monotonic)).collect();
-        lagging.sort_by_key(|id| feeds.links.get(id).map(|rounds| rounds.served));
-        let is_link = |id| state.links.get(id).is_some();
-        let held_entries = if lagging.is_empty() { 0 } else { self.engine.reads.index_entries_held(is_link) };
-        let mut budget = Budget {
-            command_bytes: FEED_COMMAND_BYTES,
-            copy_bytes: BATCH_COPY_BYTES,
-            read_entries: READ_ENTRIES_MAX.saturating_sub(held_entries),
-            has_round: false,
-        };
-        // A link without lag can copy only the unapplied publishes, so their size bounds its copies.
-        let keeps_up = |id: &PathId| {
-            let link = &state.links[*id];
-            link.delay_ms == 0 && link.lag(&state.topics[&link.parent]) == 0
-        };
-        let pending_bytes = self.engine.writes.proposer().pending_bytes();
-        let parents = self.engine.writes.batch().published().keys().filter_map(|topic| state.topics.get(topic));
-        let children = parents.filter(|topic| pending_bytes * topic.children.len() as u64 <= backlog_max);
-        let current = children.flat_map(|topic| &topic.children).copied().filter(keeps_up);
-        let current: Vec<PathId> = current.collect();
-        for id in lagging {
-            if !budget.is_spent() {
-                let cached = self.start_round(id, now.monotonic, time, &mut budget);
-                self.add_cached_feeds(id, Some(cached), &mut budget);
-            }
-        }
-        for id in current {
-            if !budget.is_spent() {
-                self.add_cached_feeds(id, None, &mut budget);
-            }
-        }
-    }
-
-    /// Feeds the open batch's publishes, and in a round, this many older messages whose index entries the state caches.
-    fn add_cached_feeds(&mut self, id: PathId, of_round: Option<u64>, budget: &mut Budget) {
-        let link = &self.engine.base.state().links[id];
-        let published =
-            self.engine.writes.batch().published().get(&link.parent).copied().filter(|_| link.delay_ms == 0);
-        let (child, messages) = (link.child, of_round.unwrap_or(0) + published.unwrap_or(0));
-        for _ in 0..messages.div_ceil(u64::from(STEPS_MAX)).min(FEEDS_MAX) {
-            self.add_feed(id, None, of_round.is_some(), budget);
-        }
-        // The child's consumers can then be served in this batch too.
-        published.into_iter().for_each(|count| self.engine.writes.expect_copies(child, count));
-    }
-
-    /// Feeds the due messages whose index entries the state does not cache, and returns the number of the other due messages.
-    fn start_round(&mut self, id: PathId, now: MonotonicTime, time: ClusterTime, budget: &mut Budget) -> u64 {
-        self.rounds(id).has_copied = false;
-        let state = self.engine.base.state();
-        let link = &state.links[id];
-        let (topic, mut cached, mut uncached) = (link.parent, 0, Vec::new());
-        let parent = &state.topics[&topic];
-        for number in link.visiting_order() {
-            let due = link.partitions[number].position..link.due_below(parent, number, time);
-            if due.start >= parent.partitions[number].facts.base() {
-                cached += due.end.above(due.start);
-            } else if !due.is_empty() {
-                uncached.push(((id, Partition::from_index(number)), due));
-            }
-        }
-        for (key, due) in uncached {
-            if budget.read_entries > 0
-                && let Some(from) = self.engine.reads.next_index_read(topic, key, due.start, due.end)
-                && self.rounds(id).may_read(key.1, from, now)
-            {
-                self.engine.reads.read_index(
-                    &mut self.engine.base,
-                    topic,
-                    key,
-                    from,
-                    due.end.above(from).min(u64::from(READ_ENTRIES)) as u32,
-                );
-                budget.read_entries = budget.read_entries.saturating_sub(u64::from(READ_ENTRIES));
-            }
-            self.add_ranged_feeds(topic, key, due, budget);
-        }
-        cached
-    }
-
-    /// Feeds the first of these messages, as far as their index entries are in this node's memory.
-    fn add_ranged_feeds(
-        &mut self,
-        topic: TopicIncarnation,
-        key @ (id, partition): PathPartitionId,
-        mut due: std::ops::Range<Seq>,
-        budget: &mut Budget,
-    ) {
-        for _ in 0..FEEDS_MAX {
-            let most = due.end.above(due.start).min(u64::from(STEPS_MAX)) as usize;
-            let entries = self.engine.reads.index_entries(topic, key, due.start).take(most).take_while(|entry| {
-                let has_capacity = !budget.is_spent();
-                budget.copy_bytes = budget.copy_bytes.saturating_sub(u64::from(entry.size_bytes) + COPY_OVERHEAD_BYTES);
-                has_capacity
-            });
-            let range = IndexRange { partition, first: due.start, facts: entries.collect() };
-            if range.facts.is_empty() {
-                return;
-            }
-            due.start = due.start.plus(range.facts.len() as u64);
-            self.add_feed(id, Some(range), true, budget);
-        }
-    }
-
-    fn add_feed(&mut self, link: PathId, range: Option<IndexRange>, is_of_round: bool, budget: &mut Budget) {
-        let mut waiter = WaiterKind::Nobody;
-        if is_of_round {
-            let is_first = !std::mem::replace(&mut budget.has_round, true);
-            self.leader_state_mut().feeds.batches += usize::from(is_first);
-            self.rounds(link).in_flight += 1;
-            waiter = WaiterKind::Feed(RoundFeed { link, is_first });
-        }
-        let before = self.engine.writes.batch().len();
-        self.engine.writes.add_command(&Command::Feed(Feed { link, max_messages: STEPS_MAX, range }), waiter);
-        budget.command_bytes = budget.command_bytes.saturating_sub(self.engine.writes.batch().len() - before);
-    }
-
-    /// Handles the outcome of a round's command.
-    pub(crate) fn feed_applied(&mut self, now: Now, feed: RoundFeed, outcome: &Outcome, commit_index: CommitIndex) {
-        let Some(leader) = &mut self.leading else { return };
-        leader.feeds.end(feed);
-        let (rounds, link) = (leader.feeds.links.get_mut(&feed.link), self.engine.base.state().links.get(feed.link));
-        let Some((rounds, link)) = rounds.zip(link) else { return };
-        match outcome {
-            Outcome::Fed { copied: 1.., .. } => {
-                (rounds.served, rounds.has_copied, rounds.paused_until) = (commit_index, true, MonotonicTime::ZERO);
-            }
-            Outcome::Fed { is_blocked: true, .. } if !rounds.has_copied => {
-                rounds.paused_until = now.monotonic.after_ms(BLOCKED_RETRY_MS);
-            }
-            _ => {}
-        }
-        if rounds.in_flight == 0 && rounds.paused_until > now.monotonic {
-            // A blocked link must not hold the memory that other links need for their reads.
-            rounds.reads.clear();
-            self.engine.reads.forget_path(feed.link);
-        } else if rounds.in_flight == 0 {
-            self.engine.reads.forget_index_below(feed.link, |partition| link.partitions[partition.index()].position);
-        }
-    }
-
-    fn rounds(&mut self, link: PathId) -> &mut Rounds {
-        self.leader_state_mut().feeds.links.entry(link).or_default()
-    }
+/// Whether the leader may copy messages in the background: it is ready, and its disk is neither full nor behind.
+pub(crate) fn may_copy(base: &Base) -> bool {
+    base.is_ready()
+        && base.segments.unwritten_bytes() <= base.config.unwritten_bytes_max / BACKLOG_SHARE
+        && base.refusal_for_space().is_none()
 }
 
 /// The most commands in one batch for a link's cached messages, and for each of its lagging partitions.

@@ -46,7 +46,7 @@ impl Node {
             return;
         }
 
-        if (self.is_leader() && self.engine.writes.proposer().is_full()) || self.is_transferring() {
+        if (self.is_leader() && self.engine.writes.proposer().is_full()) || self.cluster.transfers.is_transferring() {
             self.engine.writes.proposer_mut().park(now.monotonic, to, request);
         } else {
             self.add_request(now, to, request);
@@ -55,7 +55,7 @@ impl Node {
 
     /// Moves parked requests into the new open batch.
     pub(crate) fn admit_overflow(&mut self, now: Now) {
-        while !self.engine.writes.batch().is_full() && !self.is_transferring() {
+        while !self.engine.writes.batch().is_full() && !self.cluster.transfers.is_transferring() {
             let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|_| true) else { return };
             self.add_request(now, parked.to, parked.request);
         }

@@ -38,7 +38,11 @@ impl Node {
 
     /// The time before which this leader does not propose its open batch. A transfer is never delayed.
     pub(super) fn throttled_until(&self) -> Option<MonotonicTime> {
-        if self.is_transferring() { None } else { self.engine.writes.proposer().throttled_until(&self.engine.base) }
+        if self.cluster.transfers.is_transferring() {
+            None
+        } else {
+            self.engine.writes.proposer().throttled_until(&self.engine.base)
+        }
     }
 
     /// Proposes the open batch if the journal is idle and there is a reason to. Returns whether it did.
@@ -50,7 +54,7 @@ impl Node {
             return false;
         }
 
-        let is_transferring = self.is_transferring();
+        let is_transferring = self.cluster.transfers.is_transferring();
         if is_transferring {
             // If the transfer fails, this leader must still deliver the batch's messages.
             self.consumers.wake_batch_paths(&self.engine);
@@ -150,9 +154,13 @@ impl Node {
                 WaiterKind::Redrive { query } => {
                     let text = "the last batch of dead letters may or may not have been processed; retry";
                     let message = if failure.outcome == Outcome::Unknown { text } else { &failure.message };
-                    self.end_run(query, Failure { message: message.to_owned(), ..failure.clone() });
+                    self.redrives.end_run(
+                        &mut self.engine.base,
+                        query,
+                        Failure { message: message.to_owned(), ..failure.clone() },
+                    );
                 }
-                WaiterKind::Feed(feed) => self.leader_state_mut().feeds.end(feed),
+                WaiterKind::Feed(feed) => self.feeds.end(feed),
                 WaiterKind::Pull { pull_id } => self.consumers.fail_pull(&mut self.engine, pull_id, failure),
                 WaiterKind::Take { slot } => self.consumers.fail_take(&mut self.engine, slot, failure.clone()),
             }

@@ -5,6 +5,7 @@ use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, Effect, Gone, Outcome, State};
 use mortarmq_types::{CommitIndex, Epoch, PathId, Position, WallTime};
 
+use crate::admin::operations::operation_applied;
 use crate::api::address::Address;
 use crate::api::config::Now;
 use crate::api::output::Output;
@@ -58,7 +59,7 @@ impl Node {
                     taken.push(outcomes.next().expect("a batch has an outcome for each of its commands"));
                     position = positions.next();
                 }
-                self.operation_applied(query, taken, position);
+                operation_applied(&mut self.engine.base, query, taken, position);
                 continue;
             }
             for offset in 0..waiter.commands {
@@ -85,8 +86,12 @@ impl Node {
                     WaiterKind::Take { slot } => {
                         self.consumers.take_applied(&mut self.engine, *slot, outcome, position.commit_index)
                     }
-                    WaiterKind::Feed(feed) => self.feed_applied(now, *feed, &outcome, position.commit_index),
-                    WaiterKind::Redrive { query } => self.run_command_applied(*query, outcome, position),
+                    WaiterKind::Feed(feed) => {
+                        self.feeds.feed_applied(&mut self.engine, now, *feed, &outcome, position.commit_index)
+                    }
+                    WaiterKind::Redrive { query } => {
+                        self.redrives.command_applied(&mut self.engine.base, *query, outcome, position)
+                    }
                     WaiterKind::Change { query, change } => {
                         self.change_applied(*query, (**change).clone(), outcome, position);
                     }
@@ -118,9 +123,9 @@ impl Node {
                 Effect::Link(_) | Effect::Ledger(_) | Effect::SegmentBytes(_) => {}
                 Effect::TopicDeleted(topic) => {
                     self.engine.reads.forget_topic(topic);
-                    self.note_topic_deleted();
+                    self.tasks.checkpoints.note_topic_deleted(&self.engine.base);
                 }
-                Effect::Trim { .. } => self.tasks.note_trim(),
+                Effect::Trim { .. } => self.tasks.retention.note_trim(),
                 Effect::PathDeleted(path) => self.path_deleted(path),
                 Effect::MemberEnded { path, member } => self.consumers.forget_member(&mut self.engine, (path, member)),
                 // Only the leader reports it.
@@ -137,7 +142,7 @@ impl Node {
             }
             work.add(effect, self.engine.base.state(), self.engine.reads.recent_mut());
         }
-        self.tasks.note_copied(work.copied_bytes);
+        self.tasks.checkpoints.note_copied(work.copied_bytes);
         let (bytes, work) = (work.bytes, work.finish());
         if !work.is_empty() {
             self.engine.base.write_segments(work, bytes);
@@ -157,9 +162,7 @@ impl Node {
     fn path_deleted(&mut self, path: PathId) {
         self.engine.reads.forget_path(path);
         self.consumers.forget_path(&mut self.engine, path);
-        if let Some(leader) = &mut self.leading {
-            leader.feeds.forget(path);
-        }
+        self.feeds.forget(path);
     }
 }
 

@@ -10,7 +10,7 @@ impl Node {
     pub fn handle_journal_written(&mut self, now: Now, ready_number: u64) {
         self.turn(now);
         self.engine.writes.journal_written(&mut self.engine.base, now, ready_number);
-        self.end_install();
+        self.cluster.catch_up.fetching.end_install(&mut self.engine.base, &self.tasks.checkpoints);
         self.engine.writes.write_journal(&mut self.engine.base, now);
     }
 
@@ -29,17 +29,21 @@ impl Node {
     /// Takes the result of a read, and passes it to the subsystem that started it.
     pub fn handle_read(&mut self, now: Now, ticket: u64, result: ReadResult) {
         self.turn(now);
-        let Some(result) = self.served(ticket, result) else { return };
-        let Some(result) = self.range_read(ticket, result) else { return };
-        let Some(result) = self.backup_read(ticket, result) else { return };
+        let Some(result) =
+            self.cluster.serving.handle_read(&mut self.engine.base, &mut self.tasks.checkpoints, ticket, result)
+        else {
+            return;
+        };
+        let Some(result) = self.cluster.repairs.handle_read(&mut self.engine.base, ticket, result) else { return };
+        let Some(result) = self.backups.handle_read(&mut self.engine.base, ticket, result) else { return };
         let Some(effect) = self.engine.reads.finish(&mut self.engine.base, ticket, result) else { return };
 
         match effect {
             ReadEffect::Wake(path) => self.consumers.wake_path(path),
-            ReadEffect::Repair(range) => self.request_repair(range, None),
+            ReadEffect::Repair(range) => self.cluster.repairs.request_repair(&self.engine.base, range, None),
             ReadEffect::Unclaimed(result) if self.consumers.is_reading(ticket) => {
                 for (range, held) in self.consumers.records_read(&mut self.engine, ticket, result) {
-                    self.request_repair(range, Some(held));
+                    self.cluster.repairs.request_repair(&self.engine.base, range, Some(held));
                 }
             }
             ReadEffect::Unclaimed(result) => self.handle_query_read(ticket, result),

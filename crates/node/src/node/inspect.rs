@@ -8,6 +8,7 @@ use mortarmq_types::{ConnectionId, MemberId, NodeId, Partition, PathId, Position
 use crate::api::address::Address;
 use crate::base::fence::PeerFindings;
 use crate::node::Node;
+use crate::waiting::Diagnosis;
 
 /// A node's current gauges and counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,7 +112,6 @@ impl Node {
     #[must_use]
     pub fn gauges(&self) -> Gauges {
         let (sessions, pulls) = self.consumers.counts();
-        let (repairing, repaired) = self.cluster.repair_counts();
         Gauges {
             pending_bytes: if self.is_leader() { self.engine.writes.proposer().pending_bytes() } else { 0 },
             unwritten_bytes: self.engine.base.segments.unwritten_bytes(),
@@ -121,8 +121,8 @@ impl Node {
             pulls,
             unreadable: self.engine.reads.unreadable(),
             back_pressure: self.engine.writes.back_pressure,
-            repairing,
-            repaired,
+            repairing: self.cluster.repairs.open(),
+            repaired: self.cluster.repairs.repaired(),
         }
     }
 
@@ -138,7 +138,7 @@ impl Node {
     pub fn is_idle_leader(&self) -> bool {
         self.is_ready()
             && self.engine.writes.can_propose(&self.engine.base)
-            && !self.is_transferring()
+            && !self.cluster.transfers.is_transferring()
             && !self.is_collecting()
             && !self.engine.writes.proposer().has_proposed()
             && !self.engine.base.is_segment_writer_behind()
@@ -171,6 +171,12 @@ impl Node {
         // A newer setting gets its value when the apply version rises.
         let is_pending = |key| matches!(key, DefaultKey::Setting(setting) if !used.supports(setting));
         values.filter(|(key, configured, used)| configured != used && !is_pending(*key)).collect()
+    }
+
+    /// Explains why messages wait. A search for the message to name gives up after `scan_limit` messages of a partition.
+    #[must_use]
+    pub fn diagnosis(&self, scan_limit: usize) -> Diagnosis<'_> {
+        Diagnosis::new(&self.engine, &self.consumers, scan_limit)
     }
 
     /// The state machine.

@@ -9,12 +9,18 @@ mod clients;
 mod commit;
 mod disk;
 pub(crate) mod inspect;
+mod operations;
+mod peers;
+mod queries;
 pub(crate) mod recovery;
+mod role;
+mod tasks;
 
 use mortarmq_replica::EntryKind;
 use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::admin::Admin;
+use crate::admin::backups::Backups;
 use crate::api::address::{Address, StreamOutput};
 use crate::api::config::{Now, node_of};
 use crate::api::output::Output;
@@ -22,9 +28,14 @@ use crate::base::outputs::Outgoing;
 use crate::base::{Base, Leadership};
 use crate::calls::Calls;
 use crate::cluster::Cluster;
-use crate::cluster::leadership::LeaderState;
+use crate::cluster::peers::note_timestamps;
 use crate::consume::Consumers;
+use crate::dead_letters::moves::Movers;
+use crate::dead_letters::redrives::Redrives;
 use crate::engine::Engine;
+use crate::links::feeds::Feeds;
+use crate::node::role::LeaderState;
+use crate::schedules::publisher::Publisher;
 use crate::tasks::Tasks;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
 
@@ -37,9 +48,15 @@ pub struct Node {
     pub(crate) engine: Engine,
     pub(crate) consumers: Consumers,
     pub(crate) calls: Calls,
-    pub(crate) admin: Admin,
+    admin: Admin,
     pub(crate) cluster: Cluster,
-    pub(crate) tasks: Tasks,
+    tasks: Tasks,
+    // These are empty unless this node leads.
+    feeds: Feeds,
+    redrives: Redrives,
+    movers: Movers,
+    publisher: Publisher,
+    backups: Backups,
     /// Present exactly while this node leads.
     pub(crate) leading: Option<LeaderState>,
 }
@@ -52,7 +69,12 @@ impl Node {
             calls: Calls::default(),
             admin: Admin::default(),
             cluster: Cluster::default(),
-            tasks: Tasks::new(checkpoints),
+            tasks: Tasks { checkpoints, ..Tasks::default() },
+            feeds: Feeds::default(),
+            redrives: Redrives::default(),
+            movers: Movers::default(),
+            publisher: Publisher::default(),
+            backups: Backups::default(),
             leading: None,
         }
     }
@@ -60,7 +82,7 @@ impl Node {
     /// Advances timers and runs the periodic tasks.
     pub fn handle_tick(&mut self, now: Now) {
         self.turn(now);
-        self.tick_replica(now.monotonic);
+        self.cluster.tick_replica(&mut self.engine.base, now.monotonic);
         self.engine.reads.sweep(now.monotonic);
         self.run_timed_tasks(now);
     }
@@ -70,7 +92,10 @@ impl Node {
     pub fn next_wake(&self) -> Option<MonotonicTime> {
         // Each turn of the loop frees part of the memory of deleted topics.
         let remains = self.engine.base.shard.has_remains().then_some(MonotonicTime::ZERO);
-        let Some(LeaderState { redrives, movers, .. }) = &self.leading else { return remains };
+        if !self.is_leader() {
+            return remains;
+        }
+
         let due = self
             .engine
             .writes
@@ -78,9 +103,9 @@ impl Node {
             .next_due(&self.engine.base)
             .map(|time| self.engine.base.clock.monotonic(time));
         // Work that needs a batch has to wait for the journal anyway.
-        let moves = movers.next_wake(self.engine.base.clock.last_turn());
+        let moves = self.movers.next_wake(self.engine.base.clock.last_turn());
         let batch =
-            [due, self.consumers.next_session_deadline(), redrives.next_wake(), moves].into_iter().flatten().min();
+            [due, self.consumers.next_session_deadline(), self.redrives.next_wake(), moves].into_iter().flatten().min();
         let batch = self.throttled_until().or(batch).filter(|_| self.engine.writes.can_propose(&self.engine.base));
         [remains, batch, self.consumers.next_pull_deadline(), self.consumers.next_rate_timer(&self.engine.base)]
             .into_iter()
@@ -118,14 +143,20 @@ impl Node {
             if let Some(output) = self.poll_forward(now).or_else(|| self.poll_channels()) {
                 return Some(output);
             }
-            if self.poll_transfer(now) || self.poll_drain(now) || self.poll_change(now) {
+            if self.cluster.poll_transfer(&mut self.engine, now)
+                || self.poll_drain(now)
+                || self.cluster.membership.poll_change(&mut self.engine)
+            {
                 continue;
             }
             // Closing a batch may start a read without proposing a command, so check the outputs again.
             let has_moved = self.close_batch(now)
                 || self.engine.reads.poll_read_index(&mut self.engine.base)
                 || self.poll_calls(now);
-            if !has_moved && self.engine.base.outputs.is_empty() && !self.begin_install() {
+            if !has_moved
+                && self.engine.base.outputs.is_empty()
+                && !self.cluster.begin_install(&mut self.engine, &self.tasks.checkpoints)
+            {
                 return None;
             }
         }
@@ -157,7 +188,7 @@ impl Node {
         match asked {
             ReplicaOutput::Append { ready_number, hard_state, entries } => {
                 if self.has_peers() && !self.is_leader() {
-                    self.note_timestamps(now, &entries);
+                    note_timestamps(&mut self.engine.base, now, &entries);
                 }
                 self.engine.writes.append_to_journal(&mut self.engine.base, now, ready_number, hard_state, entries);
             }
@@ -169,7 +200,7 @@ impl Node {
                     self.handle_committed(now, entry);
                     self.engine.base.replica.handle_applied(log_index);
                     if changes_members {
-                        self.membership_changed(now, (log_index, term), had_peers);
+                        self.cluster.membership_changed(&mut self.engine, now, (log_index, term), had_peers);
                     }
                     self.count_applied(log_index, term, bytes);
                 }

@@ -5,61 +5,22 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use mortarmq_replica::{Entry, EntryKind, HardState, Membership, Recovery, Replica, ReplicaConfig};
 use mortarmq_shard::command::Batch;
-use mortarmq_shard::{CommandError, Effect, Shard, SnapshotError};
+use mortarmq_shard::{Effect, Shard};
 use mortarmq_storage::{CheckpointMeta, Clock, JournalBatch, LoadedCheckpoint};
 use mortarmq_types::{ClusterTime, CommitIndex, Epoch, MonotonicTime, Mutant, ShardId, WallTime, mutants};
 
-use crate::api::config::{NodeConfig, Now, PeersError};
+use crate::api::config::{NodeConfig, Now};
+use crate::api::error::NodeError;
 use crate::api::output::SegmentWork;
 use crate::base::Base;
 use crate::base::clock::ClusterClock;
+use crate::cluster::membership::report_membership;
 use crate::node::Node;
 use crate::read::recent::Recent;
 use crate::tasks::apply_version::check_supported;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
 use crate::write::journal_queue::{from_journal, to_journal};
 use crate::write::segment_work::BatchWork;
-
-/// A fatal error. The process reports it and exits, because stopping is safer than serving wrong results.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The configured peers cannot be the voters of the shard.
-    #[error("invalid peers for this shard")]
-    Peers(#[source] PeersError),
-    /// The journal is inconsistent.
-    #[error("the journal is inconsistent")]
-    Recovery(#[source] mortarmq_replica::RecoveryError),
-    /// The checkpoint's state snapshot is corrupt, or was written by another version.
-    #[error("cannot read the checkpoint's state snapshot")]
-    Snapshot(#[source] SnapshotError),
-    /// The checkpoint or the journal belongs to another node, shard or set of voters.
-    #[error("the {file_kind} belongs to {found}, not to {expected}: check data_dir")]
-    Foreign {
-        /// The kind of file: checkpoint or journal.
-        file_kind: &'static str,
-        /// The owner recorded in the file.
-        found: String,
-        /// The identity of the node that is starting.
-        expected: String,
-    },
-    /// A log entry was written by another version.
-    #[error("cannot decode log entry {log_index}: start the version that wrote it")]
-    Command {
-        /// The entry's log index.
-        log_index: u64,
-        /// The decoding error.
-        #[source]
-        source: CommandError,
-    },
-    /// The cluster's apply version is newer than this build supports.
-    #[error("the cluster has apply_version {found}, and this build supports up to {supported}: start a newer build")]
-    ApplyVersion {
-        /// The version in effect.
-        found: u32,
-        /// The highest version that this build supports.
-        supported: u32,
-    },
-}
 
 /// A node under recovery: feed it the journal's batches in order, then call [`NodeRecovery::finish`].
 #[derive(Debug)]
@@ -356,10 +317,10 @@ impl NodeRecovery {
         }
         let mut node = Node::new(Base::new(self.config, self.shard, replica, clock), self.checkpoints);
         if self.has_freed {
-            node.tasks.note_trim();
+            node.tasks.retention.note_trim();
         }
         if node.has_peers() {
-            node.report_membership();
+            report_membership(&mut node.engine.base);
         }
         Ok(node)
     }

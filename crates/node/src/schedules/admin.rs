@@ -12,65 +12,31 @@ use mortarmq_types::{TopicIncarnation, WallTime};
 
 use super::publisher::obstacle;
 use super::{calendar, message};
+use crate::ErrorCode;
 use crate::api::refusal::{failure, unknown};
+use crate::base::Base;
+use crate::schedules::publisher::Publisher;
 use crate::write::waiter::Change;
-use crate::{ErrorCode, Node};
 
-impl Node {
-    pub(crate) fn schedule_change(
-        &self,
-        topic: TopicIncarnation,
-        name: String,
-        change: ScheduleChange,
-    ) -> Result<(Command, Change), Failure> {
-        let found = self.engine.base.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
-        let (action, change) = match change {
-            ScheduleChange::Set { editor, definition, schema_version } => {
-                let first_at = self.first_occurrence(found, &name, &definition)?;
-                let change = Change::Schedule { topic: found.name.clone(), name: name.clone() };
-                (RecurringAction::Set { editor, definition, schema_version, first_at }, change)
-            }
-            ScheduleChange::Delete(editor) => (RecurringAction::Delete(editor), Change::Other),
-            ScheduleChange::Validate(revision, result) => (RecurringAction::Validate(revision, result), Change::Other),
-        };
-
-        Ok((Command::Recurring(RecurringCommand { topic, name, action }.into()), change))
-    }
-
-    /// Checks that a definition can be published, and returns when it first will be.
-    fn first_occurrence(&self, topic: &Topic, name: &str, definition: &Arc<Definition>) -> Result<WallTime, Failure> {
-        let state = self.engine.base.state();
-        let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
-        definition.check_target(topic).map_err(|refusal| failure(&refusal))?;
-
-        let trial = Recurring {
-            topic: topic.name.clone(),
-            name: name.to_owned(),
-            definition: Arc::clone(definition),
-            ..Recurring::default()
-        };
-        let longest = Occurrences { count: u64::MAX, last_ms: u64::MAX, next_ms: u64::MAX };
-        message::encode(state, &trial, longest).map_err(invalid)?;
-
-        // The last message may come from a leader whose clock was ahead.
-        let last = state.recurring.get(&topic.name, name).and_then(|stored| stored.last);
-        let start = last.map(|last| last.at).unwrap_or_default().max(self.engine.base.wall);
-        let first_ms = calendar(&definition.timing).and_then(|calendar| calendar.first_after(start.get()));
-        first_ms.map(WallTime::new).map_err(|error| invalid(error.to_string()))
-    }
-
+impl Publisher {
     /// The response to a [`ScheduleChange::Set`] that apply has accepted.
-    pub(crate) fn schedule_set(&self, topic: &str, name: &str, outcome: &Outcome) -> Result<QueryResponse, Failure> {
+    pub(crate) fn schedule_set(
+        &self,
+        base: &Base,
+        topic: &str,
+        name: &str,
+        outcome: &Outcome,
+    ) -> Result<QueryResponse, Failure> {
         let gone =
             || unknown(ErrorCode::UnknownSchedule, "the schedule was set, and another request deleted it at once");
-        let stored = self.engine.base.state().recurring.get(topic, name).ok_or_else(gone)?;
+        let stored = base.state().recurring.get(topic, name).ok_or_else(gone)?;
 
         let existed = matches!(outcome, Outcome::RecurringSet { existed: true });
-        Ok(QueryResponse::ScheduleSet { status: self.schedule_status(stored), existed })
+        Ok(QueryResponse::ScheduleSet { status: self.schedule_status(base, stored), existed })
     }
 
-    pub(crate) fn list_schedules(&self, selection: &ScheduleSelection) -> ScheduleList {
-        let state = self.engine.base.state();
+    pub(crate) fn list_schedules(&self, base: &Base, selection: &ScheduleSelection) -> ScheduleList {
+        let state = base.state();
         let start = selection.start.clone().max((selection.topic.clone().unwrap_or_default(), String::new()));
 
         let mut list = ScheduleList::default();
@@ -91,28 +57,28 @@ impl Node {
                 break;
             }
             bytes += stored.definition.bytes();
-            list.schedules.push(self.schedule_status(stored));
+            list.schedules.push(self.schedule_status(base, stored));
         }
         list
     }
 
-    pub(crate) fn schedule_stats(&self, topic: &str) -> Vec<ScheduleStats> {
+    pub(crate) fn schedule_stats(&self, base: &Base, topic: &str) -> Vec<ScheduleStats> {
         let row = |stored: &Arc<Recurring>| ScheduleStats {
             name: stored.name.clone(),
             published: stored.published,
             missed: stored.missed,
-            blocked: self.blocked_reason(stored),
+            blocked: self.blocked_reason(base, stored),
         };
-        self.engine.base.state().recurring.of_topic(topic).map(row).collect()
+        base.state().recurring.of_topic(topic).map(row).collect()
     }
 
-    fn schedule_status(&self, stored: &Arc<Recurring>) -> ScheduleStatus {
-        ScheduleStatus { stored: Arc::clone(stored), blocked: self.blocked_reason(stored) }
+    fn schedule_status(&self, base: &Base, stored: &Arc<Recurring>) -> ScheduleStatus {
+        ScheduleStatus { stored: Arc::clone(stored), blocked: self.blocked_reason(base, stored) }
     }
 
-    fn blocked_reason(&self, stored: &Recurring) -> Option<String> {
+    fn blocked_reason(&self, base: &Base, stored: &Recurring) -> Option<String> {
         let reached = stored.last.map_or(stored.updated_at, |last| last.at.max(stored.updated_at));
-        let behind_s = reached.get().saturating_sub(self.engine.base.wall.get()) / 1000;
+        let behind_s = reached.get().saturating_sub(base.wall.get()) / 1000;
         if behind_s > CLOCK_SKEW_S {
             return Some(format!(
                 "the leader's clock is {behind_s} s behind this schedule's last message or change; correct the clock, \
@@ -120,10 +86,52 @@ impl Node {
             ));
         }
 
-        obstacle(self.engine.base.state(), stored)
-            .or_else(|| self.engine.base.refusal_for_space().map(|failure| failure.message))
-            .or_else(|| self.leading.as_ref()?.schedules.error(stored.turn))
+        obstacle(base.state(), stored)
+            .or_else(|| base.refusal_for_space().map(|failure| failure.message))
+            .or_else(|| self.error(stored.turn))
     }
+}
+
+pub(crate) fn schedule_change(
+    base: &Base,
+    topic: TopicIncarnation,
+    name: String,
+    change: ScheduleChange,
+) -> Result<(Command, Change), Failure> {
+    let found = base.state().topics.get(&topic).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+    let (action, change) = match change {
+        ScheduleChange::Set { editor, definition, schema_version } => {
+            let first_at = first_occurrence(base, found, &name, &definition)?;
+            let change = Change::Schedule { topic: found.name.clone(), name: name.clone() };
+            (RecurringAction::Set { editor, definition, schema_version, first_at }, change)
+        }
+        ScheduleChange::Delete(editor) => (RecurringAction::Delete(editor), Change::Other),
+        ScheduleChange::Validate(revision, result) => (RecurringAction::Validate(revision, result), Change::Other),
+    };
+
+    Ok((Command::Recurring(RecurringCommand { topic, name, action }.into()), change))
+}
+
+/// Checks that a definition can be published, and returns when it first will be.
+fn first_occurrence(base: &Base, topic: &Topic, name: &str, definition: &Arc<Definition>) -> Result<WallTime, Failure> {
+    let state = base.state();
+    let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
+    definition.check_target(topic).map_err(|refusal| failure(&refusal))?;
+
+    let trial = Recurring {
+        topic: topic.name.clone(),
+        name: name.to_owned(),
+        definition: Arc::clone(definition),
+        ..Recurring::default()
+    };
+    let longest = Occurrences { count: u64::MAX, last_ms: u64::MAX, next_ms: u64::MAX };
+    message::encode(state, &trial, longest).map_err(invalid)?;
+
+    // The last message may come from a leader whose clock was ahead.
+    let last = state.recurring.get(&topic.name, name).and_then(|stored| stored.last);
+    let start = last.map(|last| last.at).unwrap_or_default().max(base.wall);
+    let first_ms = calendar(&definition.timing).and_then(|calendar| calendar.first_after(start.get()));
+    first_ms.map(WallTime::new).map_err(|error| invalid(error.to_string()))
 }
 
 /// A smaller difference between the clocks of two leaders passes before anybody could act on it.

@@ -1,6 +1,6 @@
 //! Schedules: the leader's part of [recurring messages](mortarmq_shard::recurring).
 
-mod admin;
+pub(crate) mod admin;
 mod message;
 pub(crate) mod publisher;
 

@@ -12,9 +12,10 @@ use mortarmq_shard::{Command, State};
 use mortarmq_types::{MonotonicTime, WallTime};
 
 use super::{calendar, message};
+use crate::engine::Engine;
 use crate::write::open_batch::BATCH_MAX_BYTES;
 use crate::write::waiter::WaiterKind;
-use crate::{Node, Now, TICK_MS};
+use crate::{Now, TICK_MS};
 
 /// The leader's progress with the schedules that are due.
 #[derive(Debug, Default)]
@@ -66,6 +67,24 @@ impl Publisher {
         }
         commands
     }
+
+    /// Adds the messages of due schedules. They may join a full batch, so that busy producers cannot starve them.
+    pub(crate) fn add_scheduled_messages(&mut self, engine: &mut Engine, now: Now) {
+        let state = engine.base.state();
+        if state.recurring.is_empty()
+            || !engine.base.is_ready()
+            || now.monotonic < self.next_scan_at
+            || engine.base.refusal_for_space().is_some()
+            || engine.writes.batch().len() > 2 * BATCH_MAX_BYTES
+            || !engine.writes.log_has_capacity(&engine.base, 2 * SCAN_BYTES)
+        {
+            return;
+        }
+
+        for command in self.scan(state, now) {
+            engine.writes.add_command(&command, WaiterKind::Nobody);
+        }
+    }
 }
 
 impl Attempt {
@@ -104,27 +123,6 @@ impl Attempt {
             command,
         });
         Ok(Some(Command::Recurring(RecurringCommand { topic, name: stored.name.clone(), action }.into())))
-    }
-}
-
-impl Node {
-    /// Adds the messages of due schedules. They may join a full batch, so that busy producers cannot starve them.
-    pub(crate) fn add_scheduled_messages(&mut self, now: Now) {
-        let state = self.engine.base.state();
-        if state.recurring.is_empty()
-            || !self.is_ready()
-            || now.monotonic < self.leader_state().schedules.next_scan_at
-            || self.engine.base.refusal_for_space().is_some()
-            || self.engine.writes.batch().len() > 2 * BATCH_MAX_BYTES
-            || !self.engine.writes.log_has_capacity(&self.engine.base, 2 * SCAN_BYTES)
-        {
-            return;
-        }
-
-        let Some(leader) = &mut self.leading else { return };
-        for command in leader.schedules.scan(state, now) {
-            self.engine.writes.add_command(&command, WaiterKind::Nobody);
-        }
     }
 }
 

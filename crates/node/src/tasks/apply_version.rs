@@ -16,9 +16,10 @@ use mortarmq_shard::{Command, Defaults, Shard};
 use mortarmq_types::{MonotonicTime, NodeId};
 
 use crate::api::config::{NodeConfig, Now, node_of};
-use crate::node::Node;
-use crate::node::recovery::NodeError;
-use crate::tasks::Tasks;
+use crate::api::error::NodeError;
+use crate::base::Base;
+use crate::engine::Engine;
+use crate::tasks::defaults::pin_initial_defaults;
 use crate::write::waiter::WaiterKind;
 
 /// The apply versions that other nodes have reported.
@@ -36,56 +37,49 @@ impl ApplyVersions {
         let (version, at) = self.reported.get(&node_of(member))?;
         (now.monotonic.since_ms(*at) <= REPORT_TTL_MS).then_some(*version)
     }
-}
 
-impl Tasks {
     /// Records the highest version that another node supports.
     pub(crate) fn handle_apply_version(&mut self, now: Now, from: u64, version: u32) {
-        self.apply_versions.reported.insert(node_of(from), (version, now.monotonic));
+        self.reported.insert(node_of(from), (version, now.monotonic));
     }
-}
 
-impl Node {
     /// On a follower, reports the highest supported version to the leader if it exceeds the one in effect.
-    pub(super) fn report_apply_version(&mut self, now: Now) {
-        if let Some(leader) =
-            self.engine.base.replica.leader().filter(|_| !self.is_leader() && self.wants_later_version(now))
+    pub(crate) fn report(&mut self, base: &mut Base, now: Now) {
+        if let Some(leader) = base.replica.leader().filter(|_| !base.is_leader() && self.wants_later_version(base, now))
         {
-            self.tasks.apply_versions.not_before = now.monotonic.after_ms(RETRY_MS);
-            self.send_catch_up(
+            self.not_before = now.monotonic.after_ms(RETRY_MS);
+            base.send_catch_up(
                 leader,
                 Snapshot::default(),
-                CatchUpBody::Supports { apply_version: self.engine.base.config.apply_version_max },
+                CatchUpBody::Supports { apply_version: base.config.apply_version_max },
             );
         }
     }
 
     /// Proposes the highest version that all nodes support, if it is newer. Learners count too, because they apply the log.
-    pub(super) fn add_apply_version(&mut self, now: Now) {
-        if !self.wants_later_version(now) {
+    pub(crate) fn propose(&mut self, engine: &mut Engine, now: Now) {
+        if !self.wants_later_version(&engine.base, now) {
             return;
         }
-        let others =
-            || self.engine.base.replica.members().ids().filter(|member| *member != self.engine.base.replica.id());
-        let of_all = others().try_fold(self.engine.base.config.apply_version_max, |least, member| {
-            Some(least.min(self.tasks.apply_versions.supported_by(now, member)?))
+        let others = || engine.base.replica.members().ids().filter(|member| *member != engine.base.replica.id());
+        let of_all = others().try_fold(engine.base.config.apply_version_max, |least, member| {
+            Some(least.min(self.supported_by(now, member)?))
         });
-        if let Some(version) = of_all.filter(|version| *version > active_version(&self.engine.base.shard)) {
-            self.tasks.apply_versions.not_before = now.monotonic.after_ms(RETRY_MS);
-            self.engine.writes.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
+        if let Some(version) = of_all.filter(|version| *version > active_version(&engine.base.shard)) {
+            self.not_before = now.monotonic.after_ms(RETRY_MS);
+            engine.writes.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
             // In the same batch, so that every receipt of this version is salted.
-            if let Some(command) = self.engine.base.config.cluster_id.map(Command::SetClusterId)
+            if let Some(command) = engine.base.config.cluster_id.map(Command::SetClusterId)
                 && command.apply_version() <= version
             {
-                self.engine.writes.add_command(&command, WaiterKind::Nobody);
+                engine.writes.add_command(&command, WaiterKind::Nobody);
             }
-            self.pin_initial_defaults(version);
+            pin_initial_defaults(engine, version);
         }
     }
 
-    fn wants_later_version(&self, now: Now) -> bool {
-        self.engine.base.config.apply_version_max > active_version(&self.engine.base.shard)
-            && now.monotonic >= self.tasks.apply_versions.not_before
+    fn wants_later_version(&self, base: &Base, now: Now) -> bool {
+        base.config.apply_version_max > active_version(&base.shard) && now.monotonic >= self.not_before
     }
 }
 

@@ -4,9 +4,8 @@ use mortarmq_replica::{Entry, Snapshot};
 use mortarmq_storage::{CheckpointMeta, CheckpointWritten};
 use mortarmq_types::{CommitIndex, MonotonicTime, Mutant};
 
-use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::node::Node;
+use crate::base::Base;
 
 /// Checkpoint progress.
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,86 +77,64 @@ impl Checkpoints {
         let snapshot = Snapshot { log_index: self.durable, term: self.terms.1, bytes: self.last_bytes };
         (self.last_bytes > 0 && !self.is_suspect).then_some(snapshot)
     }
-}
 
-impl Node {
-    /// Records an applied entry, and takes a checkpoint if a restart would have enough to replay.
-    pub(crate) fn count_applied(&mut self, log_index: u64, term: u64, bytes: u64) {
-        self.tasks.checkpoints.note_applied(log_index, term, bytes);
-        let Checkpoints { journal_bytes, copied_bytes, .. } = self.tasks.checkpoints;
-        if journal_bytes >= self.checkpoint_after_bytes()
-            || copied_bytes >= self.engine.base.config.checkpoint_after_bytes
-        {
-            self.take_checkpoint();
-        }
-    }
-
-    /// Takes a checkpoint now, unless one is being written or nothing was applied since the last.
-    pub fn handle_checkpoint_request(&mut self, now: Now) {
-        self.turn(now);
-        self.take_checkpoint();
-    }
-
-    /// Reports that a checkpoint is durable, which releases the journal that it covers.
-    pub fn handle_checkpoint_written(&mut self, now: Now, log_index: u64, written: CheckpointWritten) {
-        self.turn(now);
-        assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
-        self.tasks.checkpoints.durable = log_index;
-        self.tasks.checkpoints.terms.1 = self.tasks.checkpoints.terms.0;
-        self.tasks.checkpoints.commits.1 = Some(self.tasks.checkpoints.commits.0);
-        (self.tasks.checkpoints.last_bytes, self.tasks.checkpoints.last_synced) = (written.bytes, written.synced);
-        self.tasks.checkpoints.is_suspect = false;
-        self.start_backups(now);
-        self.release_journal();
-    }
-
-    /// Whether a checkpoint is being written.
-    #[must_use]
-    pub fn is_writing_checkpoint(&self) -> bool {
-        self.tasks.checkpoints.writing.is_some()
-    }
-
-    /// Takes a checkpoint that reaches the in-memory log. That log may have dropped the empty entries that start each epoch,
+    /// Makes the next checkpoint reach the in-memory log. That log may have dropped the empty entries that start each epoch,
     /// which the replica never outputs, and no further entry may be able to commit until a follower has this checkpoint.
-    pub(crate) fn take_checkpoint_to_offer(&mut self) {
+    pub(crate) fn reach_log(&mut self, base: &Base) {
         if !Mutant::CheckpointShortOfLog.is_on() {
-            self.tasks.checkpoints.applied =
-                (self.engine.base.replica.applied_log_index(), self.engine.base.replica.applied_epoch().get());
+            self.applied = (base.replica.applied_log_index(), base.replica.applied_epoch().get());
         }
-        self.take_checkpoint();
     }
 
-    pub(crate) fn take_checkpoint(&mut self) {
-        let (log_index, term) = self.tasks.checkpoints.applied;
-        // During an install or a rebuild, the state is either obsolete or not yet recorded in the journal.
-        if self.is_installing()
-            || self.is_rejoining()
-            || self.tasks.checkpoints.writing.is_some()
-            || (log_index <= self.tasks.checkpoints.durable && !self.tasks.checkpoints.is_suspect)
-        {
+    /// Starts a checkpoint, unless one is being written or nothing has changed. The checkpoints in `holds` keep their files.
+    pub(crate) fn start(&mut self, base: &mut Base, holds: impl Iterator<Item = u64>) {
+        let (log_index, term) = self.applied;
+        if self.writing.is_some() || (log_index <= self.durable && !self.is_suspect) {
             return;
         }
         let log_index = if Mutant::CheckpointIndexApart.is_on() { log_index - 1 } else { log_index };
-        let state = self.engine.base.state();
+        let state = base.state();
         let meta = CheckpointMeta {
-            shard: self.engine.base.config.shard,
+            shard: base.config.shard,
             log_index,
             term,
             commit_index: state.commit_index,
-            membership: self.engine.base.replica.members().encode(),
+            membership: base.replica.members().encode(),
             last_stamp_ms: state.time.get(),
         };
-        let snapshot = Box::new(self.engine.base.shard.snapshot());
-        (self.tasks.checkpoints.journal_bytes, self.tasks.checkpoints.copied_bytes) = (0, 0);
-        self.tasks.checkpoints.writing = Some(log_index);
-        (self.tasks.checkpoints.terms.0, self.tasks.checkpoints.commits.0) = (term, state.commit_index);
-        let holds = self.pinned_checkpoint().into_iter().chain(self.backup_checkpoints()).collect();
-        self.engine.base.outputs.push(Output::Checkpoint { meta, snapshot, holds });
+        let snapshot = Box::new(base.shard.snapshot());
+        (self.journal_bytes, self.copied_bytes) = (0, 0);
+        self.writing = Some(log_index);
+        (self.terms.0, self.commits.0) = (term, state.commit_index);
+        base.outputs.push(Output::Checkpoint { meta, snapshot, holds: holds.collect() });
     }
 
     /// A follower could not use a checkpoint. If it is the durable one, it is written again even if nothing was applied since.
-    pub(crate) const fn suspect_checkpoint(&mut self, log_index: u64) {
-        self.tasks.checkpoints.is_suspect = log_index == self.tasks.checkpoints.durable;
+    pub(crate) const fn suspect(&mut self, log_index: u64) {
+        self.is_suspect = log_index == self.durable;
+    }
+
+    /// Whether a restart would have enough to replay.
+    pub(crate) fn is_due(&self, base: &Base) -> bool {
+        self.journal_bytes >= self.checkpoint_after_bytes(base)
+            || self.copied_bytes >= base.config.checkpoint_after_bytes
+    }
+
+    /// Notes that the checkpoint being written is durable.
+    pub(crate) fn note_written(&mut self, log_index: u64, written: CheckpointWritten) {
+        assert_eq!(self.writing.take(), Some(log_index), "one checkpoint is written at a time");
+        self.durable = log_index;
+        self.terms.1 = self.terms.0;
+        self.commits.1 = Some(self.commits.0);
+        (self.last_bytes, self.last_synced) = (written.bytes, written.synced);
+        self.is_suspect = false;
+    }
+
+    /// Pins the log, so that it still reaches back to the checkpoint being written once that is durable.
+    pub(crate) fn pin_log(&self, base: &mut Base) {
+        if self.writing.is_some() {
+            base.replica.hold_log_from(self.writing);
+        }
     }
 }
 

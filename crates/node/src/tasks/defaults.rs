@@ -3,35 +3,31 @@
 use mortarmq_shard::defaults::PIN;
 use mortarmq_shard::{Command, DefaultKey, DefaultsPatch, Setting};
 
-use crate::node::Node;
+use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
 
-impl Node {
-    pub(super) fn add_defaults(&mut self) {
-        if self.engine.writes.proposer().is_forced() && self.engine.base.state().defaults.is_none() {
-            self.engine
-                .writes
-                .add_command(&Command::SetDefaults(self.engine.base.config.initial.clone()), WaiterKind::Nobody);
+pub(crate) fn add_defaults(engine: &mut Engine) {
+    if engine.writes.proposer().is_forced() && engine.base.state().defaults.is_none() {
+        engine.writes.add_command(&Command::SetDefaults(engine.base.config.initial.clone()), WaiterKind::Nobody);
+    }
+}
+
+/// Marks the configured defaults that equal the built-in ones as explicit, as soon as the apply `version` can record that.
+/// Also sets those that `SetDefaults` cannot hold.
+pub(super) fn pin_initial_defaults(engine: &mut Engine, version: u32) {
+    let mut values = Vec::new();
+    for &setting in Setting::ALL {
+        let key = DefaultKey::Setting(setting);
+        if engine.base.config.initial_set.contains(&key)
+            && engine.base.config.initial.get(key) == setting.default_value()
+        {
+            values.push((key, PIN));
+        } else if engine.base.config.initial_set.contains(&key) && setting.is_of_version_3() {
+            values.push((key, engine.base.config.initial.get(key)));
         }
     }
 
-    /// Marks the configured defaults that equal the built-in ones as explicit, as soon as the apply `version` can record that.
-    /// Also sets those that `SetDefaults` cannot hold.
-    pub(super) fn pin_initial_defaults(&mut self, version: u32) {
-        let mut values = Vec::new();
-        for &setting in Setting::ALL {
-            let key = DefaultKey::Setting(setting);
-            if self.engine.base.config.initial_set.contains(&key)
-                && self.engine.base.config.initial.get(key) == setting.default_value()
-            {
-                values.push((key, PIN));
-            } else if self.engine.base.config.initial_set.contains(&key) && setting.is_of_version_3() {
-                values.push((key, self.engine.base.config.initial.get(key)));
-            }
-        }
-
-        if version >= 3 && !self.engine.base.state().defaults().has_presets() && !values.is_empty() {
-            self.engine.writes.add_command(&Command::ChangeDefaults(DefaultsPatch { values }), WaiterKind::Nobody);
-        }
+    if version >= 3 && !engine.base.state().defaults().has_presets() && !values.is_empty() {
+        engine.writes.add_command(&Command::ChangeDefaults(DefaultsPatch { values }), WaiterKind::Nobody);
     }
 }

@@ -7,76 +7,59 @@ use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::base::disk::DiskState;
-use crate::node::Node;
+use crate::base::Base;
+use crate::tasks::checkpoint::Checkpoints;
 
-impl Node {
-    /// Reports a change in free disk space.
-    ///
-    /// When space becomes low, the node takes a checkpoint and releases all journal that it covers, including the part
-    /// that is normally retained. It also trims settled messages immediately in topics that allow it.
-    pub fn handle_disk(&mut self, now: Now, disk: DiskState) {
-        self.turn(now);
-        let was_low = std::mem::replace(&mut self.engine.base.disk, disk).is_low;
-        self.engine.base.replica.handle_room(disk.is_low);
-        if disk.is_low && !was_low {
-            if self.tasks.checkpoints.durable > 0 {
-                self.release_journal();
-            }
-            self.request_checkpoint(now.monotonic);
-            self.tasks.retention.restart_urgently();
-            self.reclaim_space(now);
-        }
-    }
-
+impl Checkpoints {
     /// Reports that a checkpoint did not fit on disk. The previous one stays valid, and this one is retried later.
-    pub fn handle_checkpoint_deferred(&mut self, now: Now, log_index: u64) {
-        self.turn(now);
-        assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
-        self.request_checkpoint(now.monotonic.after_ms(CHECKPOINT_RETRY_MS));
-    }
-
-    /// Takes the checkpoint that was requested to free space, once it is due.
-    pub(super) fn reclaim_space(&mut self, now: Now) {
-        let is_due = self.tasks.checkpoints.due_at.is_some_and(|from| from <= now.monotonic);
-        if is_due && self.tasks.checkpoints.writing.is_none() {
-            self.tasks.checkpoints.due_at = None;
-            self.take_checkpoint();
-        }
+    pub(crate) fn handle_deferred(&mut self, now: Now, log_index: u64) {
+        assert_eq!(self.writing.take(), Some(log_index), "one checkpoint is written at a time");
+        self.request(now.monotonic.after_ms(CHECKPOINT_RETRY_MS));
     }
 
     /// Requests a checkpoint at `from`. An earlier pending request takes precedence.
-    pub(crate) fn request_checkpoint(&mut self, from: MonotonicTime) {
-        let wanted_from = self.tasks.checkpoints.due_at.map_or(from, |earlier| earlier.min(from));
-        self.tasks.checkpoints.due_at = Some(wanted_from);
+    pub(crate) fn request(&mut self, from: MonotonicTime) {
+        let wanted_from = self.due_at.map_or(from, |earlier| earlier.min(from));
+        self.due_at = Some(wanted_from);
     }
 
     /// The next checkpoint removes a deleted topic's files. If space is low, requests that checkpoint immediately.
-    pub(crate) fn note_topic_deleted(&mut self) {
-        if self.engine.base.disk.is_low {
-            self.request_checkpoint(MonotonicTime::ZERO);
+    pub(crate) fn note_topic_deleted(&mut self, base: &Base) {
+        if base.disk.is_low {
+            self.request(MonotonicTime::ZERO);
         }
     }
 
     /// Releases the journal that the last durable checkpoint covers.
-    pub(crate) fn release_journal(&mut self) {
-        let (log_index, frees_spares) = (self.tasks.checkpoints.durable, self.engine.base.disk.is_low);
-        let keep_bytes =
-            if self.engine.base.disk.is_low { 0 } else { self.engine.base.config.kept_journal_bytes(self.has_peers()) };
-        self.engine.base.outputs.push(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
+    pub(crate) fn release_journal(&self, base: &mut Base) {
+        let (log_index, frees_spares) = (self.durable, base.disk.is_low);
+        let keep_bytes = if base.disk.is_low { 0 } else { base.config.kept_journal_bytes(base.has_peers()) };
+        base.outputs.push(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
     }
 
     /// The journal bytes after which the next checkpoint is taken. The journal is the space that the node can free by itself.
     ///
     /// Small checkpoints are taken early, so that few journal files are ever zero-filled, they are recycled soon, and a
     /// restart has little to replay.
-    pub(super) fn checkpoint_after_bytes(&self) -> u64 {
-        let most = self.engine.base.config.checkpoint_after_bytes;
-        if self.engine.base.disk.is_low {
+    pub(super) fn checkpoint_after_bytes(&self, base: &Base) -> u64 {
+        let most = base.config.checkpoint_after_bytes;
+        if base.disk.is_low {
             return most / LOW_CHECKPOINT_SHARE;
         }
-        let last = &self.tasks.checkpoints;
-        early_checkpoint(last.last_bytes + last.last_synced * SYNC_BYTES).min(most)
+        early_checkpoint(self.last_bytes + self.last_synced * SYNC_BYTES).min(most)
+    }
+
+    /// Releases the journal that the last checkpoint covers, and requests the next one.
+    pub(crate) fn free_journal(&mut self, base: &mut Base, now: Now) {
+        if self.durable > 0 {
+            self.release_journal(base);
+        }
+        self.request(now.monotonic);
+    }
+
+    /// Clears the request for a checkpoint if it can be served now, and returns whether it did.
+    pub(crate) fn take_due_request(&mut self, now: Now) -> bool {
+        self.writing.is_none() && self.due_at.take_if(|from| *from <= now.monotonic).is_some()
     }
 }
 

@@ -12,7 +12,8 @@ use mortarmq_shard::{Command, State};
 use mortarmq_types::{MonotonicTime, Partition, TopicIncarnation};
 
 use crate::api::config::Now;
-use crate::node::Node;
+use crate::base::Base;
+use crate::engine::Engine;
 use crate::tasks::Tasks;
 use crate::write::waiter::WaiterKind;
 
@@ -65,46 +66,44 @@ impl RetentionScan {
         }
         turn
     }
-}
 
-impl Tasks {
     /// Notes that a trim was applied, so that a checkpoint will remove the files that it freed.
     pub(crate) const fn note_trim(&mut self) {
-        self.retention.has_freed = true;
+        self.has_freed = true;
     }
-}
 
-impl Node {
-    pub(super) fn add_trims(&mut self, now: Now) {
-        if !self.is_ready() {
+    pub(crate) fn add_trims(&mut self, engine: &mut Engine, now: Now) {
+        if !engine.base.is_ready() {
             return;
         }
-        let mut partitions = std::mem::take(&mut self.tasks.retention.unfinished);
+        let mut partitions = std::mem::take(&mut self.unfinished);
         if partitions.is_empty() {
-            partitions = self.tasks.retention.next_partitions(now, self.engine.base.state());
+            partitions = self.next_partitions(now, engine.base.state());
         }
         if partitions.is_empty() {
             return;
         }
         // Use the clock, not the last command's timestamp, which can be old on an idle shard.
-        let time = self.engine.base.clock.time(now.monotonic);
-        let pace = if self.engine.base.refusal_for_space().is_some() { TrimPace::Urgent } else { TrimPace::Normal };
+        let time = engine.base.clock.time(now.monotonic);
+        let pace = if engine.base.refusal_for_space().is_some() { TrimPace::Urgent } else { TrimPace::Normal };
         let mut left = TRIMS_MAX;
         for (topic, partition) in partitions {
-            let Some(below) = self.engine.base.state().trimmable(topic, partition, time, pace) else { continue };
-            if left > 0 && !self.engine.writes.batch().is_full() {
+            let Some(below) = engine.base.state().trimmable(topic, partition, time, pace) else { continue };
+            if left > 0 && !engine.writes.batch().is_full() {
                 left -= 1;
-                self.engine.writes.add_command(&Command::Trim(Trim { topic, partition, below }), WaiterKind::Nobody);
+                engine.writes.add_command(&Command::Trim(Trim { topic, partition, below }), WaiterKind::Nobody);
             }
-            self.tasks.retention.unfinished.push((topic, partition));
+            self.unfinished.push((topic, partition));
         }
     }
+}
 
+impl Tasks {
     /// Schedules a checkpoint to remove the files that trims have freed: immediately if space is low, otherwise after a delay.
-    pub(super) fn schedule_file_removal(&mut self, now: Now) {
-        if std::mem::take(&mut self.tasks.retention.has_freed) {
-            let wait_ms = if self.engine.base.disk.is_low { 0 } else { FILE_REMOVAL_DELAY_MS };
-            self.request_checkpoint(now.monotonic.after_ms(wait_ms));
+    pub(crate) fn schedule_file_removal(&mut self, base: &Base, now: Now) {
+        if std::mem::take(&mut self.retention.has_freed) {
+            let wait_ms = if base.disk.is_low { 0 } else { FILE_REMOVAL_DELAY_MS };
+            self.checkpoints.request(now.monotonic.after_ms(wait_ms));
         }
     }
 }

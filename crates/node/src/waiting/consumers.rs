@@ -48,7 +48,7 @@ enum Readiness {
 
 impl<'a> Demand<'a> {
     pub(super) fn new(diagnosis: &'a Diagnosis<'a>, id: PathId) -> Self {
-        let path = &diagnosis.node.engine.base.state().paths[&id];
+        let path = &diagnosis.engine.base.state().paths[&id];
         let has_leases = path.partitions.made().any(|(_, partition)| partition.in_flight() > 0);
         let has_isolated = path.partitions.made().any(|(_, partition)| partition.ready_alone() > 0);
         let isolated_with = path.alone_with();
@@ -123,7 +123,7 @@ impl<'a> Demand<'a> {
 fn reached_limit(diagnosis: &Diagnosis<'_>, path: &Path) -> Option<(WaitReason, Option<u64>)> {
     if path.is_paused {
         Some((WaitReason::Paused, None))
-    } else if path.rate_limited_until(diagnosis.node.state_time()).is_some() {
+    } else if path.rate_limited_until(diagnosis.engine.base.state_time()).is_some() {
         Some((WaitReason::RateLimit, Some(path.settings.get(Setting::RateLimit))))
     } else if path.lease_allowance(0) == 0 {
         Some((WaitReason::MaxLeases, Some(path.settings.get(Setting::MaxLeases))))
@@ -134,12 +134,12 @@ fn reached_limit(diagnosis: &Diagnosis<'_>, path: &Path) -> Option<(WaitReason, 
 
 /// A member's readiness, leaving isolation aside.
 fn session_readiness(diagnosis: &Diagnosis<'_>, id: PathId, member: MemberId) -> Readiness {
-    let node = diagnosis.node;
-    let Some(session) = node.consumers.session_of(id, member) else { return Readiness::Disconnected };
+    let Diagnosis { engine, consumers, .. } = diagnosis;
+    let Some(session) = consumers.session_of(id, member) else { return Readiness::Disconnected };
     let Some((connection, _)) = session.connection else { return Readiness::Disconnected };
-    let held = &node.engine.base.state().paths[&id].members[&member];
+    let held = &engine.base.state().paths[&id].members[&member];
 
-    if node.engine.connections.is_congested(connection) {
+    if engine.connections.is_congested(connection) {
         Readiness::Congested
     } else if diagnosis.pulls.contains(&(id, member)) {
         // A pull that is too small for the next message fails instead of waiting.

@@ -4,6 +4,7 @@
 //! 1. A partition with unsettled messages has a reason, unless a waiting consumer can be given one of them. The simulator checks
 //!    this, and that each reason is true.
 //! 2. The cost does not grow with the backlog: a partition takes a few lookups and three scans of at most `scan_limit` messages.
+//! 3. A response scans at most [`LEASES_PER_RESPONSE`] messages, or [`LEASES_MIN`] per partition of each group if that is more.
 
 mod consumers;
 mod partition;
@@ -18,13 +19,14 @@ use mortarmq_types::{MemberId, Partition, PathId};
 use self::consumers::Demand;
 use self::partition::PartitionDiagnosis;
 pub use self::reason::{Wait, WaitReason};
-use crate::admin::ages::lease_scan_limit;
-use crate::node::Node;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 
 /// Finds the reasons why messages wait on a node. Create one for each response, because that visits all parked requests.
 #[derive(Debug)]
 pub struct Diagnosis<'a> {
-    node: &'a Node,
+    pub(crate) engine: &'a Engine,
+    pub(crate) consumers: &'a Consumers,
     scan_limit: usize,
     /// The reason why the node leases nothing to any group.
     outage: Option<WaitReason>,
@@ -34,22 +36,21 @@ pub struct Diagnosis<'a> {
 
 impl<'a> Diagnosis<'a> {
     /// Examines a node. A search for the message to name gives up after `scan_limit` messages of a partition.
-    #[must_use]
-    pub fn new(node: &'a Node, scan_limit: usize) -> Self {
-        let outage = if node.engine.refusal_to_serve().is_some() {
+    pub(crate) fn new(engine: &'a Engine, consumers: &'a Consumers, scan_limit: usize) -> Self {
+        let outage = if engine.refusal_to_serve().is_some() {
             Some(WaitReason::Unavailable)
         } else {
-            node.engine.base.is_segment_writer_behind().then_some(WaitReason::Disk)
+            engine.base.is_segment_writer_behind().then_some(WaitReason::Disk)
         };
 
-        let pulls = node.consumers.parked_pulls().collect();
-        let receives = node.consumers.waiting_receives().collect();
-        Self { node, scan_limit, outage, pulls, receives }
+        let pulls = consumers.parked_pulls().collect();
+        let receives = consumers.waiting_receives().collect();
+        Self { engine, consumers, scan_limit, outage, pulls, receives }
     }
 
     /// Examines a node for a response about one topic.
-    pub(crate) fn for_topic(node: &'a Node, topic: &Topic) -> Self {
-        Self::new(node, lease_scan_limit(std::iter::once(topic)))
+    pub(crate) fn for_topic(engine: &'a Engine, consumers: &'a Consumers, topic: &Topic) -> Self {
+        Self::new(engine, consumers, lease_scan_limit(std::iter::once(topic)))
     }
 
     /// The reasons of each partition that has unsettled messages and delivers none.
@@ -58,7 +59,7 @@ impl<'a> Diagnosis<'a> {
     /// If the group does not exist.
     #[must_use]
     pub fn waits(&self, id: PathId) -> Vec<Wait> {
-        let state = self.node.engine.base.state();
+        let state = self.engine.base.state();
         let path = &state.paths[&id];
 
         let mut demand = None;
@@ -70,5 +71,42 @@ impl<'a> Diagnosis<'a> {
             }
         }
         waits
+    }
+}
+
+/// The number of messages to scan for leases, per group and partition, in a response about these topics.
+pub(crate) fn lease_scan_limit<'a>(topics: impl Iterator<Item = &'a Topic>) -> usize {
+    let path_partitions = topics.map(|topic| topic.paths.len() * topic.partitions.len()).sum();
+    let each = share(path_partitions);
+    assert!(
+        each == LEASES_MIN || each * path_partitions <= LEASES_PER_RESPONSE,
+        "invariant 3: {each} messages in each of {path_partitions} partitions"
+    );
+    each
+}
+
+/// Divides the scan budget among `path_partitions` group partitions.
+fn share(path_partitions: usize) -> usize {
+    (LEASES_PER_RESPONSE / path_partitions.max(1)).clamp(LEASES_MIN, LEASES_MAX)
+}
+
+/// Maximum messages scanned for leases per group and partition, starting from the lowest sequence.
+const LEASES_MAX: usize = 4096;
+/// Maximum over all partitions of all groups, so that a response takes only milliseconds.
+const LEASES_PER_RESPONSE: usize = 65_536;
+/// Minimum per group and partition; overrides the total.
+const LEASES_MIN: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::{LEASES_MAX, LEASES_MIN, LEASES_PER_RESPONSE, share};
+
+    #[test]
+    fn lease_scan_is_bounded() {
+        assert_eq!([share(0), share(1), share(16)], [LEASES_MAX; 3]);
+        for path_partitions in 17..LEASES_PER_RESPONSE / LEASES_MIN {
+            assert!(share(path_partitions) * path_partitions <= LEASES_PER_RESPONSE);
+        }
+        assert_eq!(share(usize::MAX), LEASES_MIN);
     }
 }

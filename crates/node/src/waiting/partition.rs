@@ -40,7 +40,7 @@ enum Candidate {
 
 impl<'a> PartitionDiagnosis<'a> {
     pub(super) fn new(diagnosis: &'a Diagnosis<'a>, demand: &'a Demand<'a>, id: PathId, partition: Partition) -> Self {
-        let state = diagnosis.node.engine.base.state();
+        let state = diagnosis.engine.base.state();
         let path = &state.paths[&id];
         let deliveries = &path.partitions[partition.index()];
         let stored = &state.topics[&path.topic].partitions[partition.index()];
@@ -241,14 +241,14 @@ impl<'a> PartitionDiagnosis<'a> {
     }
 
     fn unreadable_index(&self, seq: Seq) -> Option<Wait> {
-        let has_failed = self.diagnosis.node.engine.reads.unreadable_index((self.id, self.partition)) == Some(seq);
+        let has_failed = self.diagnosis.engine.reads.unreadable_index((self.id, self.partition)) == Some(seq);
         (has_failed && self.index_entry(seq).is_none()).then(|| self.wait(WaitReason::UnreadableIndex, Some(seq)))
     }
 
     /// A message's index entry, if it is in memory.
     fn index_entry(&self, seq: Seq) -> Option<MessageMeta> {
         let topic = self.state.paths[&self.id].topic;
-        let read = || self.diagnosis.node.engine.reads.index_entries(topic, (self.id, self.partition), seq).next();
+        let read = || self.diagnosis.engine.reads.index_entries(topic, (self.id, self.partition), seq).next();
         self.stored.facts().fact(seq).or_else(read)
     }
 

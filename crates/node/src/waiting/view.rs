@@ -20,7 +20,7 @@ impl Diagnosis<'_> {
 
     /// A group's reasons, most serious first. Each describes the partition whose wait ends first.
     pub(crate) fn group_view(&self, id: PathId) -> Vec<WaitView> {
-        let state = self.node.engine.base.state();
+        let state = self.engine.base.state();
         let due = |wait: &&Wait| Awaited::new(state, &state.paths[&id], wait).due.map_or(u64::MAX, ClusterTime::get);
 
         let mut views = Vec::new();
@@ -47,10 +47,10 @@ impl Diagnosis<'_> {
     }
 
     fn view(&self, id: PathId, wait: &Wait) -> WaitView {
-        let state = self.node.engine.base.state();
+        let state = self.engine.base.state();
         let path = &state.paths[&id];
         let awaited = Awaited::new(state, path, wait);
-        let due_in_ms = awaited.due.map(|due| due.since_ms(self.node.engine.base.time()));
+        let due_in_ms = awaited.due.map(|due| due.since_ms(self.engine.base.time()));
         let member = awaited.member.map(|member| format!("{:016x}", member.get()));
 
         let subject = match (wait.seq, &member) {

@@ -15,16 +15,17 @@ use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, S
 use mortarmq_types::{ClusterTime, KeyHash, PathId, Position, Seq};
 use mortarmq_wire::ErrorCode;
 
+pub(crate) use self::view::due_at_ms;
+use crate::admin::Admin;
 use crate::admin::operations::unknown_group;
-use crate::admin::queries::{PEEK_MAX, check_message, unknown_topic};
+use crate::admin::queries::{PEEK_MAX, check_message};
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::failure;
-use crate::base::Freshness;
-use crate::node::Node;
+use crate::api::refusal::{failure, unknown_topic};
+use crate::base::{Base, Freshness};
+use crate::consume::Consumers;
+use crate::engine::Engine;
 use crate::write::waiter::{Change, Job, ProposedChange};
-
-pub(crate) use self::view::due_at_ms;
 
 /// A response that may lack the job's history.
 #[derive(Debug)]
@@ -108,106 +109,133 @@ impl Job {
     }
 }
 
-impl Node {
+impl Admin {
     /// Responds with a job's status, at once or after a read, unless it returns an error.
-    pub(super) fn query_job(
+    pub(crate) fn query_job(
         &mut self,
+        engine: &mut Engine,
+        consumers: &Consumers,
         query_id: u64,
         address: &JobAddress,
         freshness: Freshness,
     ) -> Result<(), Failure> {
-        let state = self.engine.base.state();
+        let state = engine.base.state();
         let job = Job::resolve(state, address)?;
-        let status = job.status(state, self.engine.base.time())?;
+        let status = job.status(state, engine.base.time())?;
 
-        let mut response = view::describe(self, &job, status);
+        let mut response = view::describe(engine, consumers, &job, status);
         response.warnings.extend(view::group_warning(state, &job));
 
         let needs_read = has_history(status) || view::needs_key(state, &job, status);
-        self.finish_job(PendingJob { query_id, position: self.position(), freshness, job, response }, needs_read);
+        self.finish_job(
+            engine,
+            PendingJob { query_id, position: engine.base.position(), freshness, job, response },
+            needs_read,
+        );
         Ok(())
     }
 
-    /// The states of up to `count` consecutive jobs.
-    pub(super) fn job_summaries(&self, first: &JobAddress, count: u32) -> Result<QueryResponse, Failure> {
-        let state = self.engine.base.state();
-        let job = Job::resolve(state, first)?;
-
-        let summary =
-            |seq| match state.job(job.topic, &job.group, job.partition, Seq::new(seq), self.engine.base.time()) {
-                Ok(status) => {
-                    JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, status) }
-                }
-                Err(_) => JobSummary { state: "not_owed".into(), due_at_ms: None },
-            };
-        let end = job.seq.get().saturating_add(count.min(PEEK_MAX).into());
-        Ok(QueryResponse::Jobs((job.seq.get()..end).map(summary).collect()))
-    }
-
-    /// Builds the command of a change.
-    pub(super) fn job_change(&self, change: &JobChange) -> Result<(Command, Change), Failure> {
-        let JobChange { action, request_id, .. } = *change;
-        let state = self.engine.base.state();
-        let job = Job::resolve(state, &change.job)?;
-        let status = job.status(state, self.engine.base.time())?;
-        job.check_implied_group(state, self.engine.base.time())?;
-
-        let Job { topic, partition, seq, .. } = job;
-        let command = ChangeJob { topic, group: job.group.clone(), partition, seq, action, request_id };
-        Ok((Command::ChangeJob(command), Change::Job(ProposedChange { job, action, attempts: status.attempts })))
-    }
-
     /// Responds to a change that apply has not refused.
-    pub(super) fn job_changed(&mut self, query_id: u64, change: ProposedChange, outcome: &Outcome, position: Position) {
+    pub(crate) fn job_changed(
+        &mut self,
+        engine: &mut Engine,
+        consumers: &Consumers,
+        query_id: u64,
+        change: ProposedChange,
+        outcome: &Outcome,
+        position: Position,
+    ) {
         let Outcome::Job { code, status } = *outcome else {
             unreachable!("ChangeJob ends in Job or Refused, not {outcome:?}")
         };
         let ProposedChange { job, action, attempts } = change;
 
-        let mut response = view::describe(self, &job, status);
+        let mut response = view::describe(engine, consumers, &job, status);
         response.is_conflict = code == JobCode::Conflict;
-        response.warnings.extend(view::scope_warning(self.engine.base.state(), &job, &response.view));
+        response.warnings.extend(view::scope_warning(engine.base.state(), &job, &response.view));
 
         let mut needs_read = has_history(status);
         if code == JobCode::Done && action == JobAction::Cancel {
             history::set_dropped(&mut response.view, DropReason::Canceled);
             needs_read = attempts > 0;
         }
-        self.finish_job(PendingJob { query_id, position, freshness: Freshness::Confirmed, job, response }, needs_read);
+        self.finish_job(
+            engine,
+            PendingJob { query_id, position, freshness: Freshness::Confirmed, job, response },
+            needs_read,
+        );
     }
 
-    fn finish_job(&mut self, pending: PendingJob, needs_read: bool) {
+    fn finish_job(&mut self, engine: &mut Engine, pending: PendingJob, needs_read: bool) {
         if needs_read {
             let Job { topic, partition, seq, .. } = pending.job;
-            let ticket =
-                self.engine.read(self.engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
-            self.admin.jobs.insert(ticket, pending);
+            let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::Trace { topic, partition, seq });
+            self.jobs.insert(ticket, pending);
         } else {
             let response = QueryResponse::Job(Box::new(pending.response));
-            self.engine.base.reply_with(pending.query_id, pending.position, pending.freshness, Ok(response));
+            engine.base.reply_with(pending.query_id, pending.position, pending.freshness, Ok(response));
         }
     }
 
     /// Completes a response with the job's history. A failed read is only a warning, because a change has been applied by now.
-    pub(super) fn handle_job_read(&mut self, mut pending: PendingJob, result: ReadResult) {
+    pub(super) fn handle_job_read(
+        &mut self,
+        engine: &mut Engine,
+        consumers: &Consumers,
+        mut pending: PendingJob,
+        result: ReadResult,
+    ) {
         let PendingJob { job, response, position, .. } = &mut pending;
-        let state = self.engine.base.state();
+        let state = engine.base.state();
 
         let mut is_complete = false;
         if let ReadResult::Trace { record, ledger } = result {
             is_complete = history::add(&mut response.view, ledger, job.path(state), position.commit_index).is_ok();
 
             let stored = record.ok().flatten().and_then(|stored| key_and_size(&stored.record));
-            if let Ok(status) = job.status(state, self.engine.base.time()) {
-                view::explain(self, job, status, stored.map_or(KeyHash::NONE, |(key, _)| key), &mut response.view);
+            if let Ok(status) = job.status(state, engine.base.time()) {
+                view::explain(
+                    engine,
+                    consumers,
+                    job,
+                    status,
+                    stored.map_or(KeyHash::NONE, |(key, _)| key),
+                    &mut response.view,
+                );
             }
         }
 
         if !is_complete {
             response.warnings.push("the job's history is unreadable; mortarmq trace shows the error".to_owned());
         }
-        self.finish_job(pending, false);
+        self.finish_job(engine, pending, false);
     }
+}
+
+/// The states of up to `count` consecutive jobs.
+pub(crate) fn job_summaries(base: &Base, first: &JobAddress, count: u32) -> Result<QueryResponse, Failure> {
+    let state = base.state();
+    let job = Job::resolve(state, first)?;
+
+    let summary = |seq| match state.job(job.topic, &job.group, job.partition, Seq::new(seq), base.time()) {
+        Ok(status) => JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, status) },
+        Err(_) => JobSummary { state: "not_owed".into(), due_at_ms: None },
+    };
+    let end = job.seq.get().saturating_add(count.min(PEEK_MAX).into());
+    Ok(QueryResponse::Jobs((job.seq.get()..end).map(summary).collect()))
+}
+
+/// Builds the command of a change.
+pub(super) fn job_change(base: &Base, change: &JobChange) -> Result<(Command, Change), Failure> {
+    let JobChange { action, request_id, .. } = *change;
+    let state = base.state();
+    let job = Job::resolve(state, &change.job)?;
+    let status = job.status(state, base.time())?;
+    job.check_implied_group(state, base.time())?;
+
+    let Job { topic, partition, seq, .. } = job;
+    let command = ChangeJob { topic, group: job.group.clone(), partition, seq, action, request_id };
+    Ok((Command::ChangeJob(command), Change::Job(ProposedChange { job, action, attempts: status.attempts })))
 }
 
 /// Whether a call is about jobs, which a node before apply version 3 cannot decode.

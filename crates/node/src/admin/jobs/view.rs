@@ -7,14 +7,15 @@ use mortarmq_shard::State;
 use mortarmq_types::KeyHash;
 
 use crate::api::views::trace;
-use crate::node::Node;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 use crate::waiting::{Diagnosis, WaitReason};
 use crate::write::waiter::Job;
 
 /// Everything about a job that needs no disk read. Its topic or group may have been deleted since `status` was taken.
-pub(super) fn describe(node: &Node, job: &Job, status: JobStatus) -> JobResponse {
-    let state = node.engine.base.state();
-    let now = node.engine.base.time();
+pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status: JobStatus) -> JobResponse {
+    let state = engine.base.state();
+    let now = engine.base.time();
 
     let mut view = JobView {
         topic: job.topic_name.clone(),
@@ -26,11 +27,11 @@ pub(super) fn describe(node: &Node, job: &Job, status: JobStatus) -> JobResponse
         due_at_ms: due_at_ms(state, status),
         due_in_ms: status.due.map(|due| due.since_ms(now)),
         attempts: status.attempts,
-        others: others(node, job),
+        others: others(engine, job),
         ..JobView::default()
     };
     if let Ok(current) = job.status(state, now) {
-        explain(node, job, current, cached_key(state, job).unwrap_or(KeyHash::NONE), &mut view);
+        explain(engine, consumers, job, current, cached_key(state, job).unwrap_or(KeyHash::NONE), &mut view);
     }
 
     let mut warnings = Vec::new();
@@ -42,14 +43,26 @@ pub(super) fn describe(node: &Node, job: &Job, status: JobStatus) -> JobResponse
 }
 
 /// Sets the reason why a job waits, unless its `current` state is no longer that of the view.
-pub(super) fn explain(node: &Node, job: &Job, current: JobStatus, key: KeyHash, view: &mut JobView) {
+pub(super) fn explain(
+    engine: &Engine,
+    consumers: &Consumers,
+    job: &Job,
+    current: JobStatus,
+    key: KeyHash,
+    view: &mut JobView,
+) {
     if current.state == JobState::Settled || name(current.state) != view.state {
         return;
     }
 
-    let state = node.engine.base.state();
+    let state = engine.base.state();
     view.waiting = match job.path(state) {
-        Some(id) => Diagnosis::for_topic(node, &state.topics[&job.topic]).message_view(id, job.partition, job.seq, key),
+        Some(id) => Diagnosis::for_topic(engine, consumers, &state.topics[&job.topic]).message_view(
+            id,
+            job.partition,
+            job.seq,
+            key,
+        ),
         None => Some(wait_without_group(view)),
     };
 
@@ -109,11 +122,10 @@ fn cached_key(state: &State, job: &Job) -> Option<KeyHash> {
 }
 
 /// The other groups in which the job's message is unsettled, and the links that copy it.
-fn others(node: &Node, job: &Job) -> Vec<TraceStanding> {
+fn others(engine: &Engine, job: &Job) -> Vec<TraceStanding> {
     let own = format!("{}/{}", job.topic_name, job.group);
 
-    let mut rows =
-        trace::statuses(node.engine.base.state(), (job.topic, job.partition, job.seq), node.engine.base.time());
+    let mut rows = trace::statuses(engine.base.state(), (job.topic, job.partition, job.seq), engine.base.time());
     rows.retain(|row| row.path != own && !matches!(row.standing.as_str(), "acked" | "not_owed"));
     rows.truncate(LISTED_MAX);
     rows

@@ -17,7 +17,7 @@ pub(crate) fn view(state: &State) -> DefaultsView {
 }
 
 /// The source of each setting in `shown`, if the cluster records sources.
-pub(super) fn sources(state: &State, shown: &Settings, source: impl Fn(Setting) -> Source) -> BTreeMap<String, String> {
+pub(crate) fn sources(state: &State, shown: &Settings, source: impl Fn(Setting) -> Source) -> BTreeMap<String, String> {
     let mut sources = BTreeMap::new();
     for &setting in Setting::ALL.iter().chain([&Setting::MaxPriority]) {
         let key = [setting.key(), DefaultKey::Setting(setting).key()].into_iter().find(|key| shown.contains_key(*key));

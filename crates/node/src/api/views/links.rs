@@ -22,7 +22,7 @@ pub(crate) fn balances(state: &State, only: Option<&str>, now: ClusterTime) -> V
 }
 
 /// The counters of the link that feeds a topic, or that last fed it.
-pub(super) fn balance(state: &State, id: TopicIncarnation, child: &Topic, now: ClusterTime) -> Option<LinkBalance> {
+pub(crate) fn balance(state: &State, id: TopicIncarnation, child: &Topic, now: ClusterTime) -> Option<LinkBalance> {
     let Some(link) = child.parent.map(|link| &state.links[link]) else {
         return state.links.ended(id).map(|ended| LinkBalance {
             parent: ended.parent.clone(),

@@ -3,12 +3,10 @@
 pub(crate) mod balance;
 pub(crate) mod dead_letters;
 pub(crate) mod defaults;
-pub(crate) mod groups;
 pub(crate) mod links;
 pub(crate) mod metadata;
 pub(crate) mod queue;
 pub(crate) mod stats;
-pub(crate) mod summary;
 pub(crate) mod topics;
 pub(crate) mod trace;
 

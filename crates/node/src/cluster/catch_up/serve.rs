@@ -12,8 +12,9 @@ use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::base::NO_MAJORITY_TICKS;
-use crate::node::Node;
+use crate::base::{Base, NO_MAJORITY_TICKS};
+use crate::engine::Engine;
+use crate::tasks::checkpoint::Checkpoints;
 
 /// The leader's state for serving snapshots.
 #[derive(Debug, Default)]
@@ -33,148 +34,154 @@ pub(crate) struct Serving {
     sent: BTreeMap<u64, u64>,
 }
 
+/// A follower needs a snapshot, and no checkpoint is recent enough.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct NeedsCheckpoint;
+
+/// A follower's request for a piece of a file.
 #[derive(Debug)]
-struct PieceRequest {
-    to: u64,
-    snapshot: Snapshot,
-    file: String,
-    offset: u64,
+pub(crate) struct PieceRequest {
+    pub(crate) to: u64,
+    pub(crate) snapshot: Snapshot,
+    pub(crate) file: String,
+    pub(crate) offset: u64,
 }
 
 impl Serving {
     /// Records that a follower accepts nothing after `log_index`. It needs a snapshot although the entries are in memory.
-    pub(super) fn note_stuck(&mut self, follower: u64, log_index: u64) {
+    pub(crate) fn note_stuck(&mut self, follower: u64, log_index: u64) {
         self.stuck.insert(follower, log_index);
     }
-}
 
-impl Node {
     /// Offers a snapshot to the followers that need one, and unpins it when none does.
-    pub(crate) fn offer_snapshots(&mut self, now: Now) {
-        let leads = self.is_leader();
-        let mut heard = self.engine.base.replica.followers();
+    pub(crate) fn offer_snapshots(
+        &mut self,
+        base: &mut Base,
+        checkpoints: &Checkpoints,
+        now: Now,
+    ) -> Result<(), NeedsCheckpoint> {
+        let leads = base.is_leader();
+        let mut heard = base.replica.followers();
         heard.retain(|follower| follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS));
-        let (serving, applied) = (&mut self.cluster.catch_up.serving, self.engine.base.replica.applied_log_index());
+        let applied = base.replica.applied_log_index();
         // A follower can install only a snapshot ahead of its log. One that is removed too early sends `Stuck` again.
-        serving.stuck.retain(|id, last| {
+        self.stuck.retain(|id, last| {
             *last < applied && heard.iter().any(|follower| follower.id == *id && follower.acknowledged <= *last)
         });
         let behind =
-            heard.iter().filter(|follower| follower.lag_bytes.is_none() || serving.stuck.contains_key(&follower.id));
+            heard.iter().filter(|follower| follower.lag_bytes.is_none() || self.stuck.contains_key(&follower.id));
         let mut behind: Vec<u64> = behind.map(|follower| follower.id).collect();
 
-        let is_member = |id: u64| self.engine.base.replica.members().role(id).is_some();
-        serving.lost.retain(|id, (_, heard)| leads && is_member(*id) && now.monotonic.since_ms(*heard) < LOST_MS);
-        behind.extend(serving.lost.keys());
-        serving.sent.retain(|id, _| behind.contains(id));
+        let is_member = |id: u64| base.replica.members().role(id).is_some();
+        self.lost.retain(|id, (_, heard)| leads && is_member(*id) && now.monotonic.since_ms(*heard) < LOST_MS);
+        behind.extend(self.lost.keys());
+        self.sent.retain(|id, _| behind.contains(id));
         if !behind.is_empty() {
-            serving.used = now.monotonic;
+            self.used = now.monotonic;
         }
-        let is_over = !leads || now.monotonic.since_ms(serving.used) > PIN_MS || self.engine.base.disk.is_low;
-        if is_over && serving.offered.is_some() {
-            self.unpin_snapshot();
+        let is_over = !leads || now.monotonic.since_ms(self.used) > PIN_MS || base.disk.is_low;
+        if is_over && self.offered.is_some() {
+            self.unpin_snapshot(base);
         }
-        if behind.is_empty() || is_over || now.monotonic < self.cluster.catch_up.serving.next_offer {
-            return;
+        if behind.is_empty() || is_over || now.monotonic < self.next_offer {
+            return Ok(());
         }
-        let Some(snapshot) = self.snapshot_to_offer() else { return };
-        self.cluster.catch_up.serving.next_offer = now.monotonic.after_ms(OFFER_MS);
+
+        let snapshot = self.snapshot_to_offer(base, checkpoints).ok_or(NeedsCheckpoint)?;
+        self.next_offer = now.monotonic.after_ms(OFFER_MS);
         for to in behind {
-            self.send_catch_up(to, snapshot, CatchUpBody::Offer);
+            base.send_catch_up(to, snapshot, CatchUpBody::Offer);
         }
+        Ok(())
     }
 
-    /// Returns a snapshot from which the in-memory log continues. If there is none, starts a checkpoint.
-    fn snapshot_to_offer(&mut self) -> Option<Snapshot> {
+    /// Returns a snapshot from which the in-memory log continues, if there is one.
+    fn snapshot_to_offer(&mut self, base: &mut Base, checkpoints: &Checkpoints) -> Option<Snapshot> {
         // A rebuilding node waits for uncommitted entries. Other followers must not: their acks may be needed to commit them.
-        let applied = self.engine.base.replica.applied_log_index();
-        let reaches = self.cluster.catch_up.serving.lost.values().map(|(reach, _)| *reach);
-        let reaches = reaches.chain(self.cluster.catch_up.serving.stuck.values().map(|last| last + 1));
+        let applied = base.replica.applied_log_index();
+        let reaches = self.lost.values().map(|(reach, _)| *reach);
+        let reaches = reaches.chain(self.stuck.values().map(|last| last + 1));
         let reach = reaches.filter(|reach| *reach <= applied).max().unwrap_or(0);
         // With a snapshot from before the last membership change, the follower would not recognize the node that it added.
-        let base = self.engine.base.replica.base_log_index().max(reach).max(self.engine.base.replica.changed_at());
-        if let Some(offered) = self.cluster.catch_up.serving.offered.filter(|offered| offered.log_index >= base) {
+        let oldest = base.replica.base_log_index().max(reach).max(base.replica.changed_at());
+        if let Some(offered) = self.offered.filter(|offered| offered.log_index >= oldest) {
             return Some(offered);
         }
-        let Some(snapshot) = self.tasks.checkpoints().offerable().filter(|snapshot| snapshot.log_index >= base) else {
-            self.take_checkpoint_to_offer();
-            // Pin the log, so that it still reaches back to the checkpoint once that is durable.
-            if let Some(writing) = self.tasks.checkpoints().writing() {
-                self.engine.base.replica.hold_log_from(Some(writing));
-            }
-            return None;
-        };
+        let snapshot = checkpoints.offerable().filter(|snapshot| snapshot.log_index >= oldest)?;
         assert!(snapshot.log_index <= applied, "invariant 1: checkpoint {} is ahead of the log", snapshot.log_index);
-        self.cluster.catch_up.serving.offered = Some(snapshot);
-        self.engine.base.replica.hold_log_from(Some(snapshot.log_index));
+        self.offered = Some(snapshot);
+        base.replica.hold_log_from(Some(snapshot.log_index));
         Some(snapshot)
     }
 
     /// Withdraws a snapshot that either side found unreadable. A new one has an intact file and may list no damaged files.
-    pub(super) fn renew_offer(&mut self, snapshot: Snapshot) {
-        if self.cluster.catch_up.serving.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
-            self.suspect_checkpoint(snapshot.log_index);
-            self.unpin_snapshot();
+    pub(crate) fn renew_offer(&mut self, base: &mut Base, checkpoints: &mut Checkpoints, snapshot: Snapshot) {
+        if self.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
+            checkpoints.suspect(snapshot.log_index);
+            self.unpin_snapshot(base);
         }
     }
 
-    fn unpin_snapshot(&mut self) {
-        self.cluster.catch_up.serving.offered = None;
-        self.engine.base.replica.hold_log_from(None);
+    fn unpin_snapshot(&mut self, base: &mut Base) {
+        self.offered = None;
+        base.replica.hold_log_from(None);
     }
 
     /// Handles `Lost`: replies with the last log index, and later offers a checkpoint that covers it.
-    pub(super) fn handle_lost(&mut self, now: Now, from: u64) {
-        if !self.is_leader() || self.engine.base.replica.members().role(from).is_none() {
+    pub(crate) fn handle_lost(&mut self, base: &mut Base, now: Now, from: u64) {
+        if !base.is_leader() || base.replica.members().role(from).is_none() {
             return;
         }
-        let reached = (self.engine.base.replica.last_log_index(), now.monotonic);
-        let known = self.cluster.catch_up.serving.lost.entry(from).or_insert(reached);
+        let reached = (base.replica.last_log_index(), now.monotonic);
+        let known = self.lost.entry(from).or_insert(reached);
         known.1 = now.monotonic;
         let log_index = known.0;
-        self.send_catch_up(from, Snapshot::default(), CatchUpBody::Reaches { log_index });
+        base.send_catch_up(from, Snapshot::default(), CatchUpBody::Reaches { log_index });
     }
 
     /// Clears a node's `Lost` record on a Raft message, which a rebuilding node never sends. A second loss needs a newer index.
     pub(crate) fn clear_lost(&mut self, from: u64) {
-        self.cluster.catch_up.serving.lost.remove(&from);
+        self.lost.remove(&from);
     }
 
     /// Handles a follower's request for a piece of a file.
-    pub(super) fn serve(&mut self, now: Now, to: u64, snapshot: Snapshot, (file, offset, bytes): (String, u64, u32)) {
-        if !self.is_leader() {
+    pub(crate) fn serve(&mut self, engine: &mut Engine, now: Now, request: PieceRequest, bytes: u32) {
+        let PieceRequest { to, snapshot, ref file, offset } = request;
+        if !engine.base.is_leader() {
             return;
         }
-        if self.cluster.catch_up.serving.offered != Some(snapshot) {
-            return self.send_catch_up(to, snapshot, CatchUpBody::Gone);
+        if self.offered != Some(snapshot) {
+            return engine.base.send_catch_up(to, snapshot, CatchUpBody::Gone);
         }
-        self.cluster.catch_up.serving.used = now.monotonic;
-        if self.cluster.catch_up.serving.reads.len() < READS_MAX {
-            let ticket = self.engine.read(0, ReadJob::File { file: file.clone(), offset, bytes });
-            self.cluster.catch_up.serving.reads.insert(ticket, PieceRequest { to, snapshot, file, offset });
-            assert!(
-                self.cluster.catch_up.serving.reads.len() <= READS_MAX,
-                "invariant 2: too many reads are in flight"
-            );
+        self.used = now.monotonic;
+        if self.reads.len() < READS_MAX {
+            let ticket = engine.read(0, ReadJob::File { file: file.clone(), offset, bytes });
+            self.reads.insert(ticket, request);
+            assert!(self.reads.len() <= READS_MAX, "invariant 2: too many reads are in flight");
         }
     }
 
     /// Consumes the result of a read for a follower. Returns any other result to the caller.
-    pub(crate) fn served(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some(PieceRequest { to, snapshot, file, offset }) = self.cluster.catch_up.serving.reads.remove(&ticket)
-        else {
+    pub(crate) fn handle_read(
+        &mut self,
+        base: &mut Base,
+        checkpoints: &mut Checkpoints,
+        ticket: u64,
+        result: ReadResult,
+    ) -> Option<ReadResult> {
+        let Some(PieceRequest { to, snapshot, file, offset }) = self.reads.remove(&ticket) else {
             return Some(result);
         };
         let data: Option<Bytes> = if let ReadResult::File(data) = result { Some(data) } else { None };
-        if self.is_leader() && self.cluster.catch_up.serving.offered == Some(snapshot) {
+        if base.is_leader() && self.offered == Some(snapshot) {
             match data {
                 Some(data) => {
-                    *self.cluster.catch_up.serving.sent.entry(to).or_default() += data.len() as u64;
-                    self.send_catch_up(to, snapshot, CatchUpBody::Piece { file, offset, data });
+                    *self.sent.entry(to).or_default() += data.len() as u64;
+                    base.send_catch_up(to, snapshot, CatchUpBody::Piece { file, offset, data });
                 }
                 None => {
-                    self.renew_offer(snapshot);
-                    self.send_catch_up(to, snapshot, CatchUpBody::Gone);
+                    self.renew_offer(base, checkpoints, snapshot);
+                    base.send_catch_up(to, snapshot, CatchUpBody::Gone);
                 }
             }
         }
@@ -183,17 +190,17 @@ impl Node {
 
     /// Whether a node has recently told this leader that it has no data.
     pub(crate) fn is_rebuilding(&self, id: u64) -> bool {
-        self.cluster.catch_up.serving.lost.contains_key(&id)
+        self.lost.contains_key(&id)
     }
 
     /// The bytes that a node has been sent of the snapshot that it needs.
     pub(crate) fn snapshot_bytes_sent(&self, id: u64) -> u64 {
-        self.cluster.catch_up.serving.sent.get(&id).copied().unwrap_or_default()
+        self.sent.get(&id).copied().unwrap_or_default()
     }
 
     /// The log index of the checkpoint whose files are pinned because followers are fetching them.
     pub(crate) fn pinned_checkpoint(&self) -> Option<u64> {
-        self.cluster.catch_up.serving.offered.map(|snapshot| snapshot.log_index)
+        self.offered.map(|snapshot| snapshot.log_index)
     }
 }
 

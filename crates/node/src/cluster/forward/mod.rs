@@ -21,6 +21,7 @@ use crate::api::request::Request;
 use crate::cluster::forward::message::{ForwardBody, ForwardMessage, StreamId, forwardable};
 use crate::cluster::forward::requests::Resolution;
 use crate::node::Node;
+use crate::write::proposer::Parked;
 
 impl Node {
     /// Handles a forwarding message from a peer. Drops it if it is for another node or epoch.
@@ -101,7 +102,7 @@ impl Node {
         } else {
             let leader = self.engine.base.leadership.leader?;
             let to = self.engine.base.replica.leader().filter(|id| crate::api::config::node_of(*id) == leader)?;
-            let body = if self.holds_writes(now) {
+            let body = if self.cluster.drain.holds_writes(now) {
                 self.cluster.forwarded.poll_resend()
             } else {
                 self.cluster.forwarded.poll()
@@ -143,6 +144,28 @@ impl Node {
         };
         for (place, reply) in (0..).zip(replies) {
             self.engine.connections.respond(ReplySlot { address: connection, slot: slot + place }, reply);
+        }
+    }
+
+    /// Forwards a parked request to the next leader when leadership ends. Returns the request if it cannot be forwarded.
+    pub(crate) fn forward_to_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
+        let Parked { to: ReplySlot { address: connection, slot }, ref request, .. } = parked;
+        if !self.cluster.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
+            return Some(parked);
+        }
+        let Some(is_repeatable) = forwardable(request) else { return Some(parked) };
+        if !self.cluster.forwarded.has_room(request, self.engine.base.config.max_pending_bytes) {
+            return Some(parked);
+        }
+        self.cluster.forwarded.push(now.monotonic, (connection, slot), parked.request, is_repeatable);
+        None
+    }
+
+    /// Asserts the invariants of forwarding.
+    pub(crate) fn check_cluster(&self) {
+        self.cluster.forwarded.check();
+        if let Some(leader) = &self.leading {
+            leader.streams.check();
         }
     }
 }

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Change, Follower};
-use mortarmq_shard::NodeStatus;
+use mortarmq_shard::{NodeStatus, State};
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, Peer, node_of};
 use crate::api::refusal::not_leader;
-use crate::base::NO_MAJORITY_TICKS;
-use crate::node::Node;
+use crate::base::{Base, NO_MAJORITY_TICKS};
+use crate::cluster::Cluster;
+use crate::engine::Engine;
 
 /// The requests of nodes without data.
 #[derive(Debug, Default)]
@@ -49,15 +50,12 @@ impl Readmissions {
             !incarnations.is_empty()
         });
     }
-}
 
-impl Node {
     /// Records that a node with an empty data directory asks to be admitted, under the incarnation in `peer`.
-    pub fn handle_admission_request(&mut self, now: Now, peer: Peer, apply_version_max: u32) {
-        self.turn(now);
-        let requests = &mut self.cluster.readmissions.requests;
+    pub(crate) fn handle_request(&mut self, base: &Base, now: Now, peer: Peer, apply_version_max: u32) {
+        let requests = &mut self.requests;
         let has_capacity = requests.len() < NODES_MAX || requests.contains_key(&peer.node_id);
-        if !has_capacity || peer.node_id == self.engine.base.config.node_id || peer.data_incarnation == 0 {
+        if !has_capacity || peer.node_id == base.config.node_id || peer.data_incarnation == 0 {
             return;
         }
         let incarnations = requests.entry(peer.node_id).or_default();
@@ -67,10 +65,10 @@ impl Node {
     }
 
     /// The error for admitting a node whose build would stop at the log's apply version.
-    pub(super) fn refusal_for_build(&self, node: NodeId) -> Option<Failure> {
-        let requests = self.cluster.readmissions.requests.get(&node)?;
+    pub(super) fn refusal_for_build(&self, state: &State, node: NodeId) -> Option<Failure> {
+        let requests = self.requests.get(&node)?;
         let supported = requests.values().map(|request| request.apply_version_max).max()?;
-        let active = self.engine.base.state().defaults().apply_version;
+        let active = state.defaults().apply_version;
         if supported >= active {
             return None;
         }
@@ -81,35 +79,39 @@ impl Node {
         );
         Some(Failure::new(ErrorCode::UpgradeRequired, text))
     }
+}
 
+impl Cluster {
     /// Handles an operator's request to readmit a node.
-    pub(crate) fn begin_readmission(&mut self, now: Now, query: u64, node: NodeId) {
-        match self.check_readmission(node) {
-            Err(failure) => self.engine.base.reply(query, Err(failure)),
+    pub(crate) fn begin_readmission(&mut self, engine: &mut Engine, now: Now, query: u64, node: NodeId) {
+        match self.check_readmission(engine, node) {
+            Err(failure) => engine.base.reply(query, Err(failure)),
             // The node is already admitted and is catching up.
-            Ok(None) => self.reply_with_cluster(query),
-            Ok(Some(change)) => self.queue_change(now, change, Some(query)),
+            Ok(None) => self.reply_with_cluster(&mut engine.base, query),
+            Ok(Some(change)) => self.membership.queue_change(&engine.base, now, change, Some(query)),
         }
     }
 
     /// Validates a readmission. Returns the change that admits the node, or `None` if it is already admitted.
-    fn check_readmission(&self, node: NodeId) -> Result<Option<Change>, Failure> {
-        let old = self.raft_id_of(node, ErrorCode::MalformedPayload)?;
-        if !self.is_leader() {
-            return Err(not_leader(self.engine.base.leadership.leader));
+    fn check_readmission(&self, engine: &Engine, node: NodeId) -> Result<Option<Change>, Failure> {
+        let old = self.raft_id_of(&engine.base, node, ErrorCode::MalformedPayload)?;
+        if !engine.base.is_leader() {
+            return Err(not_leader(engine.base.leadership.leader));
         }
-        if node == self.engine.base.config.node_id {
+        if node == engine.base.config.node_id {
             return Err(not_readmitted(&format!("node {node} is the leader and has its data")));
         }
-        if let Some(failure) = self.engine.refusal_to_serve().or_else(|| self.refusal_for_build(node)) {
+        if let Some(failure) =
+            engine.refusal_to_serve().or_else(|| self.readmissions.refusal_for_build(engine.base.state(), node))
+        {
             return Err(failure);
         }
-        let incarnations: Vec<u32> = self.cluster.readmissions.incarnations(node).collect();
+        let incarnations: Vec<u32> = self.readmissions.incarnations(node).collect();
         let incarnation = match incarnations[..] {
-            [] if self.is_reachable(old) => {
+            [] if is_reachable(&engine.base, old) => {
                 return Err(not_readmitted(&format!("node {node} is running and has its data")));
             }
-            [] if let Some(warning) = self.engine.base.findings.warning(node) => return Err(not_readmitted(&warning)),
+            [] if let Some(warning) = engine.base.findings.warning(node) => return Err(not_readmitted(&warning)),
             [] => {
                 return Err(not_readmitted(&format!(
                     "node {node} has not requested readmission: start it with an empty data directory, then retry"
@@ -133,26 +135,26 @@ impl Node {
                  new request shortly"
             )));
         }
-        if self.is_reachable(old) {
+        if is_reachable(&engine.base, old) {
             return Err(not_readmitted(&format!(
                 "node {node} was just seen with its data, and another process requests readmission under its id: \
                  stop that process if the node is running, or retry if the node has gone down"
             )));
         }
-        let table = &self.engine.base.state().nodes;
+        let table = &engine.base.state().nodes;
         if table.status(node) == Some(NodeStatus::Leaving) {
             return Err(not_readmitted(&format!("node {node} is being removed: add it again once that is done")));
         }
         // Nodes that are being added may be waiting for this one.
         let is_other = |id: &u64| node_of(*id) != node && !table.is_in_use();
-        if let Some(other) = self.engine.base.replica.members().learners().iter().copied().find(is_other) {
+        if let Some(other) = engine.base.replica.members().learners().iter().copied().find(is_other) {
             let other = node_of(other);
             return Err(not_readmitted(&format!("node {other} is being readmitted: wait until it is a voter")));
         }
-        if !self.may_start_change() {
+        if !self.membership.may_start_change(&engine.base) {
             return Err(not_readmitted("another membership change is in progress: retry shortly"));
         }
-        if !self.engine.base.replica.has_majority_without(old, NO_MAJORITY_TICKS) {
+        if !engine.base.replica.has_majority_without(old, NO_MAJORITY_TICKS) {
             return Err(not_readmitted(&format!(
                 "without node {node}, too few nodes are running and caught up to form a majority: start the others \
                  first"
@@ -160,14 +162,13 @@ impl Node {
         }
         Ok(Some(Change::Replace { old, new }))
     }
+}
 
-    /// Whether this leader has recently heard from a follower.
-    pub(super) fn is_reachable(&self, id: u64) -> bool {
-        let is_it = |follower: &Follower| {
-            follower.id == id && follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS)
-        };
-        self.engine.base.replica.followers().iter().any(is_it)
-    }
+/// Whether this leader has recently heard from a follower.
+pub(super) fn is_reachable(base: &Base, id: u64) -> bool {
+    let is_it =
+        |follower: &Follower| follower.id == id && follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS);
+    base.replica.followers().iter().any(is_it)
 }
 
 /// The error for a rejected readmission; nothing has changed.

@@ -9,8 +9,12 @@ use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{PEERS_MAX, node_of, peer_of};
-use crate::cluster::peers::PeerState;
-use crate::node::Node;
+use crate::base::Base;
+use crate::cluster::Cluster;
+use crate::cluster::membership::readmission::is_reachable;
+use crate::cluster::membership::steps::role_of;
+use crate::cluster::peers::{PeerState, PeerView};
+use crate::engine::Engine;
 use crate::write::waiter::{Change, WaiterKind};
 
 /// The table that a request would produce, and the reasons to reject it.
@@ -106,50 +110,56 @@ fn check(node: NodeId, address: &str) -> Result<(), Failure> {
     Err(Failure::new(ErrorCode::MalformedPayload, text))
 }
 
-impl Node {
+impl Cluster {
     /// Handles a request whose read index is confirmed. The response lists the objections if there are any or it is a dry run,
     /// and otherwise describes the cluster once the new table is applied.
-    pub(crate) fn change_nodes(&mut self, query: u64, change: &NodeChange) {
-        match self.draft(change) {
-            Err(failure) => self.engine.base.reply(query, Err(failure)),
+    pub(crate) fn change_nodes(&mut self, engine: &mut Engine, query: u64, change: &NodeChange) {
+        match self.draft(&engine.base, change) {
+            Err(failure) => engine.base.reply(query, Err(failure)),
             Ok((Draft { objections, .. }, _)) if change.dry_run || !objections.is_empty() => {
-                self.engine.base.reply(query, Ok(QueryResponse::Objections(objections)));
+                engine.base.reply(query, Ok(QueryResponse::Objections(objections)));
             }
-            Ok((_, false)) => self.reply_with_cluster(query),
+            Ok((_, false)) => self.reply_with_cluster(&mut engine.base, query),
             Ok((draft, true)) => {
-                self.propose_table(draft.table, WaiterKind::Change { query, change: Box::new(Change::Nodes) });
+                self.membership.propose_table(
+                    engine,
+                    draft.table,
+                    WaiterKind::Change { query, change: Box::new(Change::Nodes) },
+                );
             }
         }
     }
 
     /// Returns the result of a request, and whether it differs from the current table.
-    fn draft(&self, change: &NodeChange) -> Result<(Draft, bool), Failure> {
-        if let Some(failure) = self.engine.base.refusal_for_version() {
+    fn draft(&self, base: &Base, change: &NodeChange) -> Result<(Draft, bool), Failure> {
+        if let Some(failure) = base.refusal_for_version() {
             return Err(failure);
         }
-        if !self.is_ready() || self.is_transferring() || !self.may_start_change() {
+        if !base.is_ready() || self.transfers.is_transferring() || !self.membership.may_start_change(base) {
             // A call is retried after this error.
             let text = "another membership change is in progress; nothing was changed: retry shortly";
             return Err(Failure::new(ErrorCode::ReadOnlyDegraded, text));
         }
-        let mut draft = self.first_table(&change.configured);
+        let mut draft = first_table(base, &change.configured);
         let (before, mut sizes) = (draft.table.clone(), SizeRule::Any);
         match &change.edit {
             NodeEdit::Resize { add, remove, sizes: rule } => {
-                if let Some(failure) = add.iter().find_map(|(node, _)| self.refusal_for_build(*node)) {
+                if let Some(failure) =
+                    add.iter().find_map(|(node, _)| self.readmissions.refusal_for_build(base.state(), *node))
+                {
                     return Err(failure);
                 }
 
-                remove.iter().try_for_each(|node| self.mark_leaving(&mut draft, *node))?;
+                remove.iter().try_for_each(|node| mark_leaving(base, &mut draft, *node))?;
                 add.iter().for_each(|(node, addresses)| draft.add(*node, addresses));
                 sizes = *rule;
             }
             NodeEdit::Forget { node, sizes: rule } => {
-                self.check_forgotten(&mut draft, *node)?;
-                self.mark_leaving(&mut draft, *node)?;
+                check_forgotten(base, &mut draft, *node)?;
+                mark_leaving(base, &mut draft, *node)?;
                 sizes = *rule;
             }
-            NodeEdit::Keep { node } => self.cancel_removal(&mut draft, *node)?,
+            NodeEdit::Keep { node } => cancel_removal(base, &mut draft, *node)?,
             NodeEdit::Address { node, addresses } => draft.readdress(*node, addresses)?,
         }
         let is_changed = draft.table != before;
@@ -157,78 +167,19 @@ impl Node {
             draft.check_addresses()?;
         }
         if is_changed && !matches!(change.edit, NodeEdit::Address { .. }) {
-            self.check_voters(&mut draft, sizes);
+            self.check_voters(base, &mut draft, sizes);
         }
         Ok((draft, is_changed))
     }
 
-    /// The current table. Before the first change, that is the members at their configured addresses.
-    fn first_table(&self, configured: &[(NodeId, NodeAddresses)]) -> Draft {
-        let mut draft = Draft { table: NodeTable::clone(&self.engine.base.state().nodes), objections: Vec::new() };
-        if draft.table.is_in_use() {
-            return draft;
-        }
-        for node in self.engine.base.replica.members().ids().map(node_of) {
-            let addresses = configured.iter().find(|(id, _)| *id == node).map(|(_, addresses)| addresses.clone());
-            if addresses.is_none() {
-                let text = format!(
-                    "node {node} has no address for other nodes: set peers, peer_secret and join = true in its \
-                     configuration, and send it SIGHUP"
-                );
-                draft.add_objection("address_unknown", text);
-            }
-            let row = NodeRow { status: NodeStatus::Wanted, incarnation: 0, addresses: addresses.unwrap_or_default() };
-            draft.table.rows.insert(node, row);
-        }
-        draft
-    }
-
-    fn mark_leaving(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
-        let row = draft.row(node)?;
-        if row.status == NodeStatus::Wanted {
-            let member = self.engine.base.replica.members().life_of(node.get().into());
-            row.incarnation = member.map_or(row.incarnation, |id| peer_of(id).data_incarnation);
-            row.status = NodeStatus::Leaving;
-        }
-        Ok(())
-    }
-
-    fn check_forgotten(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
-        if node == self.engine.base.config.node_id {
-            let text = format!("node {node} is the leader and cannot be forgotten: decommission it instead");
-            return Err(Failure::new(ErrorCode::MalformedPayload, text));
-        }
-        if self.engine.base.replica.members().life_of(node.get().into()).is_some_and(|id| self.is_reachable(id)) {
-            draft.add_objection("node_alive", format!("node {node} is running: decommission it instead"));
-        }
-        Ok(())
-    }
-
-    /// Cancels the removal of a node that is still a member.
-    fn cancel_removal(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
-        let incarnation = draft.table.retired(node);
-        let row = draft.row(node)?;
-        match row.status {
-            NodeStatus::Wanted => {}
-            NodeStatus::Leaving if self.role_of(node).is_some() => {
-                (row.status, row.incarnation) = (NodeStatus::Wanted, incarnation);
-            }
-            NodeStatus::Leaving | NodeStatus::Removed => {
-                let text = format!("node {node} was already removed: empty its data directory, and add it again");
-                draft.add_objection("already_removed", text);
-            }
-        }
-        Ok(())
-    }
-
     /// Checks the voters that the change would end with.
-    fn check_voters(&self, draft: &mut Draft, sizes: SizeRule) {
+    fn check_voters(&self, base: &Base, draft: &mut Draft, sizes: SizeRule) {
         let wanted: Vec<NodeId> = draft.table.with_status(NodeStatus::Wanted).collect();
-        let (count, voters) = (wanted.len(), self.engine.base.replica.members().voters().len());
+        let (count, voters) = (wanted.len(), base.replica.members().voters().len());
         // A new node is no risk, because the voters change only after it has caught up.
         let is_down = |node: &&NodeId| {
-            let is_it = |peer: &crate::PeerView| peer.node_id == **node && peer.state != PeerState::Current;
-            self.role_of(**node) == Some(NodeRole::Voter) && self.peers().iter().any(is_it)
+            let is_it = |peer: &PeerView| peer.node_id == **node && peer.state != PeerState::Current;
+            role_of(base, **node) == Some(NodeRole::Voter) && self.peers(base).iter().any(is_it)
         };
         let down: Vec<String> = wanted.iter().filter(is_down).map(|node| format!("node {node}")).collect();
         if count == 0 {
@@ -253,4 +204,63 @@ impl Node {
             draft.add_objection("even_voters", text);
         }
     }
+}
+
+/// The current table. Before the first change, that is the members at their configured addresses.
+fn first_table(base: &Base, configured: &[(NodeId, NodeAddresses)]) -> Draft {
+    let mut draft = Draft { table: NodeTable::clone(&base.state().nodes), objections: Vec::new() };
+    if draft.table.is_in_use() {
+        return draft;
+    }
+    for node in base.replica.members().ids().map(node_of) {
+        let addresses = configured.iter().find(|(id, _)| *id == node).map(|(_, addresses)| addresses.clone());
+        if addresses.is_none() {
+            let text = format!(
+                "node {node} has no address for other nodes: set peers, peer_secret and join = true in its \
+                 configuration, and send it SIGHUP"
+            );
+            draft.add_objection("address_unknown", text);
+        }
+        let row = NodeRow { status: NodeStatus::Wanted, incarnation: 0, addresses: addresses.unwrap_or_default() };
+        draft.table.rows.insert(node, row);
+    }
+    draft
+}
+
+fn mark_leaving(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+    let row = draft.row(node)?;
+    if row.status == NodeStatus::Wanted {
+        let member = base.replica.members().life_of(node.get().into());
+        row.incarnation = member.map_or(row.incarnation, |id| peer_of(id).data_incarnation);
+        row.status = NodeStatus::Leaving;
+    }
+    Ok(())
+}
+
+fn check_forgotten(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+    if node == base.config.node_id {
+        let text = format!("node {node} is the leader and cannot be forgotten: decommission it instead");
+        return Err(Failure::new(ErrorCode::MalformedPayload, text));
+    }
+    if base.replica.members().life_of(node.get().into()).is_some_and(|id| is_reachable(base, id)) {
+        draft.add_objection("node_alive", format!("node {node} is running: decommission it instead"));
+    }
+    Ok(())
+}
+
+/// Cancels the removal of a node that is still a member.
+fn cancel_removal(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+    let incarnation = draft.table.retired(node);
+    let row = draft.row(node)?;
+    match row.status {
+        NodeStatus::Wanted => {}
+        NodeStatus::Leaving if role_of(base, node).is_some() => {
+            (row.status, row.incarnation) = (NodeStatus::Wanted, incarnation);
+        }
+        NodeStatus::Leaving | NodeStatus::Removed => {
+            let text = format!("node {node} was already removed: empty its data directory, and add it again");
+            draft.add_objection("already_removed", text);
+        }
+    }
+    Ok(())
 }

@@ -6,45 +6,47 @@ use mortarmq_storage::DamagedRange;
 
 use crate::api::catch_up::CatchUpWork;
 use crate::api::output::{Output, ReadJob, ReadResult};
-use crate::node::Node;
+use crate::base::Base;
+use crate::cluster::repair::Repairs;
+use crate::engine::Engine;
 
-impl Node {
-    pub(super) fn read_for_peer(&mut self, peer: u64, range: DamagedRange) {
-        if self.cluster.repairs.reads.len() < READS_MAX {
-            let ticket = self.engine.read(0, ReadJob::Range { range });
-            self.cluster.repairs.reads.insert(ticket, (peer, range));
+impl Repairs {
+    pub(super) fn read_for_peer(&mut self, engine: &mut Engine, peer: u64, range: DamagedRange) {
+        if self.reads.len() < READS_MAX {
+            let ticket = engine.read(0, ReadJob::Range { range });
+            self.reads.insert(ticket, (peer, range));
         }
     }
 
     /// Consumes the result of a read for a peer's repair. Returns any other result to the caller.
-    pub(crate) fn range_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some((peer, range)) = self.cluster.repairs.reads.remove(&ticket) else { return Some(result) };
-        let is_blocked = self.cluster.repairs.open.values().any(|repair| repair.copy.is_some());
+    pub(crate) fn handle_read(&mut self, base: &mut Base, ticket: u64, result: ReadResult) -> Option<ReadResult> {
+        let Some((peer, range)) = self.reads.remove(&ticket) else { return Some(result) };
+        let is_blocked = self.open.values().any(|repair| repair.copy.is_some());
         match result {
             // Release 0.1.0 would take an unwritten record for a damaged one.
-            ReadResult::Range(None) if is_blocked && self.supports_calls() => {
-                self.engine.base.outputs.push(Output::CatchUp { work: CatchUpWork::FindUnwritten { range, peer } });
+            ReadResult::Range(None) if is_blocked && base.supports_calls() => {
+                base.outputs.push(Output::CatchUp { work: CatchUpWork::FindUnwritten { range, peer } });
             }
-            ReadResult::Range(data) => self.supply(peer, range, data),
+            ReadResult::Range(data) => supply(base, peer, range, data),
             _ => {
                 // The range is damaged here too. A third node may have it intact.
-                self.request_repair(range, None);
+                self.request_repair(base, range, None);
                 let (file, at) = range.name();
-                self.send_catch_up(peer, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
+                base.send_catch_up(peer, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
             }
         }
         None
     }
+}
 
-    /// Sends a peer the data of a range, or tells it that this node does not have it.
-    pub(crate) fn supply(&mut self, peer: u64, range: DamagedRange, data: Option<Bytes>) {
-        let (file, at) = range.name();
-        let body = match data {
-            Some(data) => CatchUpBody::Intact { file, at, data },
-            None => CatchUpBody::None { file, at, is_damaged: false },
-        };
-        self.send_catch_up(peer, Snapshot::default(), body);
-    }
+/// Sends a peer the data of a range, or tells it that this node does not have it.
+pub(crate) fn supply(base: &mut Base, peer: u64, range: DamagedRange, data: Option<Bytes>) {
+    let (file, at) = range.name();
+    let body = match data {
+        Some(data) => CatchUpBody::Intact { file, at, data },
+        None => CatchUpBody::None { file, at, is_damaged: false },
+    };
+    base.send_catch_up(peer, Snapshot::default(), body);
 }
 
 /// Maximum concurrent reads for peers.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_node::{Diagnosis, Node, Wait};
+use mortarmq_node::{Node, Wait};
 use mortarmq_shard::state::PartitionState;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{MemberId, Partition, PathId};
@@ -62,7 +62,7 @@ impl World {
 /// Describes a partition that keeps a consumer waiting, and whose stated reasons are missing, false or incomplete.
 fn find_unexplained(node: &Node, consumers: &BTreeSet<Consumer>, is_corrupt: bool) -> Option<String> {
     let state = node.shard().state();
-    let diagnosis = Diagnosis::new(node, usize::MAX);
+    let diagnosis = node.diagnosis(usize::MAX);
     let mut stated = BTreeMap::new();
 
     for &(id, member, only) in consumers {

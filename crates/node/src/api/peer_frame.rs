@@ -5,12 +5,10 @@ use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerBytesError, PeerMessage}
 use mortarmq_types::ShardId;
 use thiserror::Error;
 
-use crate::api::config::Now;
 use crate::api::request::Request;
 use crate::calls::frame::{CallFrame, CallFrameError};
 use crate::cluster::forward::codec::ForwardBytesError;
 use crate::cluster::forward::message::{ForwardBody, ForwardMessage};
-use crate::node::Node;
 
 /// A message to or from another node.
 #[derive(Clone, Debug)]
@@ -120,20 +118,5 @@ impl PeerFrame {
         }
         let (shard, message) = PeerMessage::decode(bytes)?;
         Ok((shard, Self::Log(message)))
-    }
-}
-
-impl Node {
-    /// Handles a frame from another node.
-    ///
-    /// # Panics
-    /// As [`Node::handle_peer`].
-    pub fn handle_peer_frame(&mut self, now: Now, frame: PeerFrame) {
-        match frame {
-            PeerFrame::Log(message) => self.handle_peer(now, message),
-            PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
-            PeerFrame::Forward(message) => self.handle_forward(now, message),
-            PeerFrame::Calls(calls) => self.handle_call_frame(now, calls),
-        }
     }
 }

@@ -5,30 +5,31 @@ use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Assignment, Path, Setting, State, Topic};
 use mortarmq_types::PathId;
 
-use super::stats::group_stats;
-use crate::admin::ages::{Ages, lease_scan_limit};
-use crate::node::Node;
-use crate::waiting::Diagnosis;
+use crate::admin::ages::Ages;
+use crate::api::views::defaults;
+use crate::api::views::stats::group_stats;
+use crate::waiting::{Diagnosis, lease_scan_limit};
 
-pub(crate) fn view(node: &Node, topic: &Topic, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupsView {
-    GroupsView { groups: topic.paths.values().map(|id| group(node, *id, ages, diagnosis)).collect() }
+pub(crate) fn view(topic: &Topic, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupsView {
+    GroupsView { groups: topic.paths.values().map(|id| group(*id, ages, diagnosis)).collect() }
 }
 
-pub(crate) fn group(node: &Node, id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
-    let state = node.engine.base.state();
+pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> GroupView {
+    let Diagnosis { engine, consumers, .. } = diagnosis;
+    let state = engine.base.state();
     let path = &state.paths[&id];
     let waiting = diagnosis.group_view(id);
 
     let mut stats = group_stats(state, path);
     stats.waiting_by = waiting.iter().map(|wait| (wait.reason.clone(), wait.partitions)).collect();
-    node.consumers.fill_consumers(&node.engine.base, id, &mut stats);
+    consumers.fill_consumers(&engine.base, id, &mut stats);
     ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Group && state.defaults().supports(**setting))
         .map(|setting| (setting.key().to_owned(), setting.show(path.settings.get(*setting))))
         .collect();
-    let sources = super::defaults::sources(state, &settings, |setting| path.settings.source(setting));
+    let sources = defaults::sources(state, &settings, |setting| path.settings.source(setting));
     let members = path
         .members
         .iter()
@@ -43,7 +44,7 @@ pub(crate) fn group(node: &Node, id: PathId, ages: &Ages, diagnosis: &Diagnosis<
         settings,
         sources,
         members,
-        workers: node.consumers.worker_views(&node.engine.base, id),
+        workers: consumers.worker_views(&engine.base, id),
         assignment: assignment(state, path),
         waiting,
     }

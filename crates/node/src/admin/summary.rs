@@ -10,13 +10,14 @@ use mortarmq_shard::names::{is_reserved, source_name};
 use mortarmq_shard::{State, Topic};
 use mortarmq_types::Cause;
 
-use crate::admin::ages::lease_scan_limit;
-use crate::node::Node;
-use crate::waiting::{Diagnosis, WaitReason};
+use crate::api::views::{links, topics};
+use crate::consume::Consumers;
+use crate::engine::Engine;
+use crate::waiting::{Diagnosis, WaitReason, lease_scan_limit};
 
-pub(crate) fn view(node: &Node, selection: &TopicSelection) -> SummaryView {
-    let state = node.engine.base.state();
-    let diagnosis = Diagnosis::new(node, lease_scan_limit(state.topics.values().map(|topic| &**topic)));
+pub(crate) fn view(engine: &Engine, consumers: &Consumers, selection: &TopicSelection) -> SummaryView {
+    let state = engine.base.state();
+    let diagnosis = Diagnosis::new(engine, consumers, lease_scan_limit(state.topics.values().map(|topic| &**topic)));
     let search = selection.search.to_ascii_lowercase();
     let dead_letter_topics: BTreeMap<&str, _> =
         state.names.iter().filter_map(|(name, id)| Some((source_name(name)?, &state.topics[id]))).collect();
@@ -38,7 +39,7 @@ pub(crate) fn view(node: &Node, selection: &TopicSelection) -> SummaryView {
             totals.dead_letters =
                 dead.paths.get(DEAD_LETTER_GROUP).map_or(0, |id| state.counters(&state.paths[id]).depth);
         }
-        if let Some(link) = super::links::balance(state, *id, topic, node.engine.base.time()) {
+        if let Some(link) = links::balance(state, *id, topic, engine.base.time()) {
             (totals.links, totals.link_due) = (u64::from(link.attached), link.due);
             summary.unbalanced.extend((link.difference() != 0).then(|| link.name()));
         }
@@ -66,8 +67,8 @@ pub(crate) fn view(node: &Node, selection: &TopicSelection) -> SummaryView {
 /// Sums a topic's groups. Each is checked by itself, because two errors could cancel out in a sum.
 fn sum_groups(state: &State, topic: &Topic, unbalanced: &mut Vec<String>) -> TopicTotals {
     let mut totals = TopicTotals {
-        stored: super::topics::messages(topic),
-        unread: super::topics::unread_messages(topic),
+        stored: topics::messages(topic),
+        unread: topics::unread_messages(topic),
         bytes: topic.partitions.iter().map(|partition| partition.kept_bytes()).sum(),
         ..TopicTotals::default()
     };

@@ -1,0 +1,90 @@
+//! Dispatch of admin operations, and of their outcomes.
+
+use mortarmq_admin_api::Moved;
+use mortarmq_calls::{AdminOperation, QueryResponse};
+use mortarmq_shard::Outcome;
+use mortarmq_types::Position;
+
+use crate::admin::changes::describe_topic;
+use crate::admin::operations::propose_commands;
+use crate::api::config::Now;
+use crate::api::refusal::{failure, unknown, unknown_topic};
+use crate::api::views::defaults;
+use crate::node::Node;
+use crate::read::read_index::PendingQuery;
+use crate::write::waiter::Change;
+
+impl Node {
+    /// Handles an admin operation. It is answered like a query and shares the sequence of query numbers.
+    ///
+    /// # Errors
+    /// The response is a refusal, and nothing changes, if this node is not the leader or the target does not exist. It is
+    /// `unknown` if the change was proposed and this node does not know the result (failure rule 6).
+    pub fn handle_admin(&mut self, now: Now, id: u64, operation: AdminOperation) {
+        self.turn(now);
+        if let AdminOperation::Transfer { to } = operation {
+            return self.cluster.begin_transfer(&mut self.engine, now, id, to);
+        }
+        if let AdminOperation::Readmit { node } = operation {
+            return self.cluster.begin_readmission(&mut self.engine, now, id, node);
+        }
+        if let AdminOperation::Backup(backup, step) = operation {
+            return self.backups.handle_operation(&mut self.engine, &mut self.tasks.checkpoints, id, backup, step);
+        }
+
+        // Under version 1 a follower cannot pass these on, and the leader would only reject them.
+        if matches!(operation, AdminOperation::Catalog(_))
+            && self.engine.base.leader().is_some()
+            && let Some(failure) = self.engine.base.refusal_for_version()
+        {
+            return self.engine.base.reply(id, Err(failure));
+        }
+
+        match self.engine.refusal_to_serve() {
+            None => self.engine.reads.await_read_index(PendingQuery::Operation { query_id: id, operation }),
+            Some(failure) => self.engine.base.reply(id, Err(failure)),
+        }
+    }
+
+    /// Resolves an operation against the current state and proposes it.
+    pub(super) fn propose_operation(&mut self, query_id: u64, operation: &AdminOperation) {
+        match operation {
+            AdminOperation::SeekTime { topic, group, time } => {
+                if let Err(failure) = self.admin.begin_seek(&mut self.engine, query_id, topic, group, *time) {
+                    self.engine.base.reply(query_id, Err(failure));
+                }
+            }
+            AdminOperation::DeadLetters(asked) => self.redrives.begin_run(&mut self.engine.base, query_id, asked),
+            AdminOperation::Nodes(change) => self.cluster.change_nodes(&mut self.engine, query_id, change),
+            AdminOperation::BeginBackup => self.backups.begin(&mut self.engine.base, query_id),
+            _ => propose_commands(&mut self.engine, query_id, operation),
+        }
+    }
+
+    /// Responds to a change whose command has been applied.
+    pub(super) fn change_applied(&mut self, query: u64, change: Change, outcome: Outcome, position: Position) {
+        let response = match (outcome, change) {
+            (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
+            (outcome, Change::Job(change)) => {
+                return self.admin.job_changed(&mut self.engine, &self.consumers, query, change, &outcome, position);
+            }
+            (Outcome::TopicDeleted { topic: None }, Change::Delete { name }) => Err(unknown_topic(&name)),
+            (Outcome::TopicDeclared { topic, .. }, Change::Create) => describe_topic(&self.engine.base, topic)
+                .map_err(|gone| unknown(gone.code, "the topic was created, and another request deleted it at once")),
+            (outcome, Change::CreateGroup { settings }) => {
+                self.admin.group_created(&self.engine, &self.consumers, &outcome, settings)
+            }
+            (outcome, Change::Pause) => self.admin.pause_applied(&self.engine, &self.consumers, &outcome),
+            (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
+            (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
+            (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),
+            (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster.cluster_view(&self.engine.base))),
+            (outcome, Change::Schedule { topic, name }) => {
+                self.publisher.schedule_set(&self.engine.base, &topic, &name, &outcome)
+            }
+            (_, Change::Topic { topic }) => describe_topic(&self.engine.base, topic),
+            (_, Change::Group { path }) => self.admin.describe_group(&self.engine, &self.consumers, path),
+        };
+        self.engine.base.reply_at(query, position, response);
+    }
+}

@@ -1,0 +1,269 @@
+//! The driver's interface to the cluster: dispatch of peer messages, and the switch to an installed snapshot.
+
+use mortarmq_admin_api::ClusterView;
+use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerMessage, TransferError};
+use mortarmq_shard::NodeStatus;
+use mortarmq_storage::DamagedRange;
+use mortarmq_types::{ClusterTime, Mutant, NodeId};
+
+use crate::admin::ages::Ages;
+use crate::api::catch_up::CatchUpDone;
+use crate::api::config::{Now, Peer, peer_of};
+use crate::api::output::SegmentWork;
+use crate::api::peer_frame::PeerFrame;
+use crate::cluster::catch_up::fetch::CompleteSnapshot;
+use crate::cluster::catch_up::serve::PieceRequest;
+use crate::cluster::membership::report_membership;
+use crate::cluster::membership::steps::pending_nodes;
+use crate::cluster::peers::{PeerView, quorum_state};
+use crate::cluster::repair::supply::supply;
+use crate::cluster::transfer::transfer_now;
+use crate::node::Node;
+use crate::tasks::checkpoint::Checkpoints;
+use crate::tasks::retention::RetentionScan;
+
+impl Node {
+    /// Handles a frame from another node.
+    ///
+    /// # Panics
+    /// As [`Node::handle_peer`].
+    pub fn handle_peer_frame(&mut self, now: Now, frame: PeerFrame) {
+        match frame {
+            PeerFrame::Log(message) => self.handle_peer(now, message),
+            PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
+            PeerFrame::Forward(message) => self.handle_forward(now, message),
+            PeerFrame::Calls(calls) => self.handle_call_frame(now, calls),
+        }
+    }
+
+    /// Transfers leadership to `to`, or else to the follower that can take over soonest. Nothing is proposed until the transfer
+    /// completes or 500 ms pass. The result arrives as [`crate::Output::Role`].
+    ///
+    /// # Errors
+    /// [`TransferError`]: nothing has changed.
+    pub fn handle_transfer(&mut self, now: Now, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+        self.turn(now);
+        transfer_now(&mut self.engine.base, to)
+    }
+
+    /// Prepares for shutdown: the node campaigns only if no other node could be elected, and keeps trying to transfer leadership
+    /// until it succeeds. The driver calls this once, before it disconnects its clients.
+    pub fn handle_begin_shutdown(&mut self, now: Now) {
+        self.turn(now);
+        match self.engine.base.is_leader() {
+            // Requests in flight are finished first.
+            true => self.cluster.transfers.start_transfer(&mut self.engine.base, now, None),
+            false => self.engine.base.replica.stand_aside(),
+        }
+    }
+
+    /// Handles a Raft message from a peer. Drops it if it is addressed to another node.
+    pub fn handle_peer(&mut self, now: Now, message: PeerMessage) {
+        self.turn(now);
+        self.cluster.handle_peer(&mut self.engine.base, now, message);
+    }
+
+    /// The state of each follower; empty unless this node is the leader.
+    #[must_use]
+    pub fn peers(&self) -> Vec<PeerView> {
+        self.cluster.peers(&self.engine.base)
+    }
+
+    /// 0 healthy, 1 soft (a follower lags), 2 read-only.
+    #[must_use]
+    pub fn quorum_state(&self) -> u8 {
+        quorum_state(&self.engine)
+    }
+
+    pub(crate) fn has_planned_transfer(&self) -> bool {
+        self.cluster.transfers.has_planned_transfer(&self.engine.base)
+    }
+
+    /// The log index of the last entry, if all entries are applied.
+    #[must_use]
+    pub fn applied_log_end(&self) -> Option<u64> {
+        Some(self.engine.base.replica.applied_log_index())
+            .filter(|applied| *applied == self.engine.base.replica.last_log_index())
+    }
+
+    /// Whether this node is rebuilding from peers after losing data. It neither votes nor acknowledges.
+    #[must_use]
+    pub fn is_rejoining(&self) -> bool {
+        self.cluster.catch_up.is_rejoining()
+    }
+
+    /// Records that a node with an empty data directory asks to be admitted, under the incarnation in `peer`.
+    pub fn handle_admission_request(&mut self, now: Now, peer: Peer, apply_version_max: u32) {
+        self.turn(now);
+        self.cluster.readmissions.handle_request(&self.engine.base, now, peer, apply_version_max);
+    }
+
+    /// The membership as this node knows it. Only the leader knows the state and lag of the other nodes.
+    #[must_use]
+    pub fn cluster_view(&self) -> ClusterView {
+        self.cluster.cluster_view(&self.engine.base)
+    }
+
+    /// The incarnation to report to a node without data, which then asks to be admitted under a later one.
+    #[must_use]
+    pub fn incarnation_of(&self, node: NodeId) -> u32 {
+        let member =
+            self.engine.base.replica.members().life_of(node.get().into()).map_or(0, |id| peer_of(id).data_incarnation);
+        member.max(self.engine.base.state().nodes.retired(node)).max(1)
+    }
+
+    /// Whether this node is about to be removed: it is leaving, and waits for no new node.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.engine.base.state().nodes.status(self.engine.base.config.node_id) == Some(NodeStatus::Leaving)
+            && pending_nodes(&self.engine.base).all(|(_, status)| status == NodeStatus::Leaving)
+    }
+
+    /// Reports local damage in a segment, index or ledger, to be repaired from peers. If the damage blocks the segment writer
+    /// from writing a copy, `copy` is the location of that copy.
+    pub fn handle_damage(&mut self, now: Now, range: DamagedRange, copy: Option<DamagedRange>) {
+        self.turn(now);
+        self.cluster.repairs.handle_damage(&mut self.engine.base, range, copy);
+    }
+
+    /// Handles a catch-up or repair message. Drops it if it is for another node or epoch, or is snapshot data from a non-leader.
+    pub fn handle_catch_up(&mut self, now: Now, message: CatchUpMessage) {
+        self.turn(now);
+        let is_of_member = self.engine.base.replica.members().may_speak(message.from);
+        let is_for_me = is_of_member && message.to == self.engine.base.replica.id();
+        if !is_for_me || self.cluster.catch_up.fetching.is_installing() || self.engine.base.has_diverged() {
+            return;
+        }
+        if message.word == CatchUpBody::Lost && message.epoch > self.engine.base.replica.epoch() {
+            return self.engine.base.replica.handle_epoch(message.epoch);
+        }
+        if message.epoch != self.engine.base.replica.epoch() {
+            return;
+        }
+        let (from, snapshot) = (message.from, message.snapshot);
+        let Some(body) =
+            self.cluster.handle_repair_message(&mut self.engine, &mut self.consumers, now, from, message.word)
+        else {
+            return;
+        };
+        match body {
+            CatchUpBody::Fetch { file, offset, bytes } => {
+                return self.cluster.serving.serve(
+                    &mut self.engine,
+                    now,
+                    PieceRequest { to: from, snapshot, file, offset },
+                    bytes,
+                );
+            }
+            CatchUpBody::Lost => return self.cluster.serving.handle_lost(&mut self.engine.base, now, from),
+            CatchUpBody::Stuck { log_index } => return self.cluster.serving.note_stuck(from, log_index),
+            CatchUpBody::Supports { apply_version } => {
+                return self.tasks.apply_versions.handle_apply_version(now, from, apply_version);
+            }
+            CatchUpBody::Drained => return self.cluster.transfers.handle_drained(from),
+            CatchUpBody::Gone if self.engine.base.is_leader() => {
+                return self.cluster.serving.renew_offer(&mut self.engine.base, &mut self.tasks.checkpoints, snapshot);
+            }
+            _ => {}
+        }
+        if self.engine.base.is_leader() || self.engine.base.replica.leader() != Some(from) {
+            return;
+        }
+        match body {
+            CatchUpBody::Offer if self.cluster.catch_up.accepts_snapshot(snapshot) => {
+                self.cluster.catch_up.handle_offer(&mut self.engine.base, now, snapshot)
+            }
+            CatchUpBody::Reaches { log_index } => {
+                self.cluster.catch_up.handle_lost_reply(&self.engine.base, from, log_index)
+            }
+            CatchUpBody::Piece { file, offset, data } => {
+                self.cluster.catch_up.fetching.handle_piece(&mut self.engine.base, now, snapshot, &file, offset, data)
+            }
+            CatchUpBody::Gone => self.cluster.catch_up.fetching.forget_snapshot(snapshot),
+            CatchUpBody::Drain => self.cluster.handle_drain(now, from),
+            CatchUpBody::Offer
+            | CatchUpBody::Drained
+            | CatchUpBody::Fetch { .. }
+            | CatchUpBody::Lost
+            | CatchUpBody::Stuck { .. }
+            | CatchUpBody::Supports { .. }
+            | CatchUpBody::Ask { .. }
+            | CatchUpBody::Intact { .. }
+            | CatchUpBody::None { .. } => {}
+        }
+    }
+
+    /// Handles the segment writer's result for a `CatchUpWork` job.
+    ///
+    /// # Panics
+    /// If it is the result of a snapshot job and none is in flight.
+    pub fn handle_catch_up_done(&mut self, now: Now, done: CatchUpDone) {
+        self.turn(now);
+        match done {
+            CatchUpDone::Repaired { range, outcome } => {
+                self.cluster.repair_done(&mut self.engine, &mut self.consumers, now, range, &outcome)
+            }
+            CatchUpDone::CopyAppended { source, outcome } => {
+                self.cluster.copy_appended(&mut self.engine, &mut self.consumers, now, source, &outcome)
+            }
+            CatchUpDone::Found { range, peer, data } => supply(&mut self.engine.base, peer, range, data),
+            CatchUpDone::GivenUp => {}
+            done => {
+                if let Some(installed) = self.cluster.catch_up.fetched(&mut self.engine.base, now, done) {
+                    self.switch_to_snapshot(*installed);
+                }
+            }
+        }
+    }
+
+    /// The number of snapshots that this node has installed since it started.
+    #[must_use]
+    pub fn installed_snapshots(&self) -> u64 {
+        self.cluster.catch_up.fetching.installed
+    }
+
+    /// Whether this node is fetching or installing a snapshot.
+    #[must_use]
+    pub fn is_catching_up(&self) -> bool {
+        self.cluster.catch_up.fetching.is_in_progress()
+    }
+
+    /// Switches to the snapshot's state in memory, now that a restart would recover it from disk.
+    fn switch_to_snapshot(&mut self, snapshot: CompleteSnapshot) {
+        let CompleteSnapshot { meta, membership, mut shard, bytes, offered } = snapshot;
+        if Mutant::DedupLostInSnapshot.is_on() {
+            shard.forget_producers();
+        }
+
+        self.engine.base.shard = shard;
+        self.engine.reads.forget_state(self.engine.base.config.recent_bytes);
+        self.engine.base.segments.forget_unwritten();
+        self.consumers.forget_paths();
+        self.admin.ages = Ages::default();
+        self.cluster.repairs.forget();
+        self.tasks.checkpoints = Checkpoints::at(meta.log_index, meta.term).with_bytes(bytes);
+        self.tasks.retention = RetentionScan::default();
+
+        // The command that set the segment size may be among the skipped entries.
+        if let Some(bytes) = self.engine.base.state().defaults.as_ref().map(|defaults| defaults.segment_max_bytes) {
+            self.engine.base.write_segments(vec![SegmentWork::SegmentBytes(bytes)], 0);
+        }
+
+        // The timestamp predates the offer. Contact since then proves nothing, because this node acknowledged nothing.
+        let timestamped = self.engine.base.state().position().epoch;
+        self.engine.base.clock.resume_from_snapshot((ClusterTime::new(meta.last_stamp_ms), timestamped), offered);
+        let began = self.engine.base.replica.install(meta.log_index, meta.term, &membership);
+        assert!(began, "P1: the log already holds entry {}, or this node is not a follower", meta.log_index);
+        report_membership(&mut self.engine.base);
+    }
+
+    /// Sends `Drained` if the leader waits for it and no write is in flight. Returns whether it did.
+    pub(super) fn poll_drain(&mut self, now: Now) -> bool {
+        if !self.cluster.drain.is_requested(now) || self.has_writing_calls() || self.cluster.forwarded.has_in_flight() {
+            return false;
+        }
+
+        self.cluster.drain.send_drained(&mut self.engine.base);
+        true
+    }
+}
