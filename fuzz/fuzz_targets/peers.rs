@@ -1,4 +1,4 @@
-//! Fuzzes decoding of Raft, catch-up, forwarding and call frames: any input is rejected or re-encodes identically, without panic.
+//! Fuzzes decoding of Raft, catch-up and call frames: any input is rejected or re-encodes identically, without panic.
 //! Each input is also tried with a valid magic, length and checksum patched in, to reach the code behind those checks.
 #![no_main]
 

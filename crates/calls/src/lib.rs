@@ -1,4 +1,4 @@
-//! The [`Call`]s that a node routes to the leader, their [`CallReply`]s, and their encoding between peers ([`Item`]).
+//! The [`Call`]s and [streams](StreamInput) that a node routes to the leader, their replies, and their encoding between peers ([`Item`]).
 //!
 //! The names of fields and variants are the peer protocol, both here and in the types of other crates that these contain. To rename
 //! one, keep its encoded name with `#[serde(rename)]`. The golden bytes in `tests/golden` fail otherwise.
@@ -33,5 +33,5 @@ pub use request::{Request, Source, Subscribe, Unsent};
 pub use response::{CreditGranted, MetadataView, Reply, Response, TopicMetadata};
 pub use resume::Resume;
 pub use schedules::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
-pub use stream::StreamInput;
+pub use stream::{StreamInput, StreamOutput};
 pub use views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView};

@@ -12,12 +12,13 @@
 //! - `engine`: those four together, which the subsystems that follow borrow.
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
 //! - `waiting`: the reasons why a group delivers nothing.
-//! - `calls`: routing and retries of [`Call`]s, the requests that belong to no connection.
+//! - `calls`: routing to the leader, for single [`Call`]s and for the streams of connections.
+//! - `compat`: sharing a cluster with nodes of release 0.2.0.
 //! - `pipeline`: a client's [`Pipeline`], which resumes its subscriptions when the leader changes.
 //! - `dead_letters`: building and reading dead letters, redrives, and move tasks.
 //! - `links`: copying a parent's messages into its children.
 //! - `admin`: queries and operations of the admin API, and backups.
-//! - `cluster`: leadership, peer messages, forwarding to the leader, catch-up, repair, rebuilding from peers, membership.
+//! - `cluster`: leadership, peer messages, catch-up, repair, rebuilding from peers, membership.
 //! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
 //! - [`drive`]: the steps that a driver uses to execute the disk outputs.
 
@@ -28,6 +29,7 @@ mod api;
 mod base;
 mod calls;
 mod cluster;
+mod compat;
 mod connections;
 mod consume;
 mod dead_letters;
@@ -42,6 +44,7 @@ mod tasks;
 mod waiting;
 mod write;
 
+pub use api::call_frame::{CallFrame, CallFrameError};
 pub use api::catch_up::{CatchUpDone, CatchUpWork};
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError, TICK_MS};
 pub use api::copies::{Copied, CopyWork};
@@ -57,9 +60,6 @@ pub use api::views;
 pub use base::disk::DiskState;
 pub use base::fence::{ForeignPeer, PeerFindings};
 pub use calls::CallCounts;
-pub use calls::frame::{CallFrame, CallFrameError};
-pub use cluster::forward::codec::ForwardBytesError;
-pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
 pub use cluster::peers::{PeerState, PeerView};
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,

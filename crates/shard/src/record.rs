@@ -136,6 +136,17 @@ pub fn open_record(bytes: &Bytes) -> Result<Record, RecordError> {
 }
 
 impl Record {
+    /// Assembles a record that another node has verified.
+    #[must_use]
+    pub const fn from_verified(
+        producer_id: ProducerId,
+        producer_seq: ProducerSeq,
+        has_headers: bool,
+        body: Bytes,
+    ) -> Self {
+        Self { producer_id, producer_seq, has_headers, body }
+    }
+
     /// Key, headers and value with their lengths: the bytes a delivery carries.
     #[must_use]
     pub fn body(&self) -> &Bytes {

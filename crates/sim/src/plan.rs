@@ -60,6 +60,8 @@ settings! {
     peer_lag_bytes = 67_108_864;
     /// Bytes of journal that a cluster node keeps from before a checkpoint.
     journal_keep_bytes = 1_099_511_627_776;
+    /// Bytes of requests that may wait for the journal or the leader.
+    max_pending_bytes = 67_108_864;
     /// Duration of the workload before all faults are healed, in milliseconds.
     work_ms = 20_000;
     /// Topics.

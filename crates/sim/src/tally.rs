@@ -122,7 +122,6 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "client timed out and reconnected",
     "snapshot installed under load",
     "catch-up resumed after a crash",
-    "request forwarded",
     "corrupt record repaired",
     "rebuilt from peers after corruption",
     "wiped node rejoined",

@@ -1,11 +1,7 @@
 //! The recipients of a node's replies and deliveries.
 
-use mortarmq_calls::{Delivery, Failure};
-use mortarmq_shard::Notice;
-use mortarmq_types::{ConnectionId, Position};
-
-use crate::api::output::Output;
-use crate::api::reply::Reply;
+pub(crate) use mortarmq_calls::StreamOutput;
+use mortarmq_types::ConnectionId;
 
 /// The sender of a request, to which its results go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,29 +34,5 @@ impl ReplySlot {
 
     pub(crate) const fn plus(self, slots: u64) -> Self {
         Self { slot: self.slot + slots, ..self }
-    }
-}
-
-/// An output for any address. The variants are those of [`Output`].
-#[derive(Debug)]
-pub(crate) enum StreamOutput {
-    Replies(Vec<Reply>),
-    Deliveries { subscription: u16, ownership_epoch: u64, messages: Vec<Delivery> },
-    Notice { subscription: u16, notice: Notice },
-    PullEnded { subscription: u16, position: Position, result: Result<u16, Failure> },
-}
-
-impl StreamOutput {
-    pub(crate) fn for_client(self, connection: ConnectionId) -> Output {
-        match self {
-            Self::Replies(replies) => Output::Replies { connection, replies },
-            Self::Deliveries { subscription, ownership_epoch, messages } => {
-                Output::Deliveries { connection, subscription, ownership_epoch, messages }
-            }
-            Self::Notice { subscription, notice } => Output::Notice { connection, subscription, notice },
-            Self::PullEnded { subscription, position, result } => {
-                Output::PullEnded { connection, subscription, position, result }
-            }
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! The types that a driver exchanges with a node: configuration, requests, replies and outputs.
 
 pub(crate) mod address;
+pub(crate) mod call_frame;
 pub(crate) mod catch_up;
 pub(crate) mod config;
 pub(crate) mod copies;

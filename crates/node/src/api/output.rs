@@ -1,18 +1,17 @@
 //! The outputs that a node emits for its driver. The driver executes them in order, except that reads may complete later.
 
 use bytes::Bytes;
-use mortarmq_calls::{CallReply, Delivery, Failure};
+use mortarmq_calls::{CallReply, Delivery, Failure, StreamOutput};
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
 use mortarmq_types::{ConnectionId, Epoch, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime};
 
+use crate::api::call_frame::CallFrame;
 use crate::api::catch_up::CatchUpWork;
-use crate::api::config::Peer;
+use crate::api::config::{Peer, node_of};
 use crate::api::copies::CopyWork;
 use crate::api::reply::{QueryReply, Reply};
-use crate::calls::frame::CallFrame;
-use crate::cluster::forward::message::ForwardMessage;
 
 /// An action for the driver to execute.
 #[derive(Debug)]
@@ -151,14 +150,14 @@ pub enum Output {
         /// The message.
         message: Box<CatchUpMessage>,
     },
-    /// Send to another node immediately; it calls `handle_forward`. As with [`Output::SendPeer`], lost messages are resent.
+    /// Send the responses to its forwarded requests to a 0.2.0 node. Lost messages are resent.
     SendForward {
         /// The node.
         to: NodeId,
         /// The message.
-        message: ForwardMessage,
+        message: Bytes,
     },
-    /// Send to another node immediately; it calls `handle_call_frame`. Lost frames are resent.
+    /// Send to another node immediately; it calls `handle_peer_frame`. Lost frames are resent.
     SendCalls {
         /// The node.
         to: NodeId,
@@ -181,6 +180,27 @@ pub enum Output {
         /// Whether this node is the leader.
         is_leader: bool,
     },
+}
+
+impl Output {
+    pub(crate) fn for_client(connection: ConnectionId, output: StreamOutput) -> Self {
+        match output {
+            StreamOutput::Replies(replies) => Self::Replies { connection, replies },
+            StreamOutput::Deliveries { subscription, ownership_epoch, messages } => {
+                Self::Deliveries { connection, subscription, ownership_epoch, messages }
+            }
+            StreamOutput::Notice { subscription, notice } => Self::Notice { connection, subscription, notice },
+            StreamOutput::PullEnded { subscription, position, result } => {
+                Self::PullEnded { connection, subscription, position, result }
+            }
+        }
+    }
+}
+
+impl From<CallFrame> for Output {
+    fn from(frame: CallFrame) -> Self {
+        Self::SendCalls { to: node_of(frame.to), frame }
+    }
 }
 
 /// How a stream ended.

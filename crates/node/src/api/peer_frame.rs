@@ -5,10 +5,7 @@ use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerBytesError, PeerMessage}
 use mortarmq_types::ShardId;
 use thiserror::Error;
 
-use crate::api::request::Request;
-use crate::calls::frame::{CallFrame, CallFrameError};
-use crate::cluster::forward::codec::ForwardBytesError;
-use crate::cluster::forward::message::{ForwardBody, ForwardMessage};
+use crate::api::call_frame::{CallFrame, CallFrameError};
 
 /// A message to or from another node.
 #[derive(Clone, Debug)]
@@ -17,9 +14,9 @@ pub enum PeerFrame {
     Log(PeerMessage),
     /// File transfer: a snapshot for a follower that cannot catch up from the log, or repair data.
     CatchUp(Box<CatchUpMessage>),
-    /// Forwarded requests and their responses.
-    Forward(ForwardMessage),
-    /// Calls and their replies.
+    /// Requests that a 0.2.0 node forwards, or their responses. The node decodes and validates them.
+    Forward(Bytes),
+    /// Calls and streams.
     Calls(CallFrame),
 }
 
@@ -29,9 +26,6 @@ pub enum PeerFrameError {
     /// Not a valid log or catch-up message.
     #[error(transparent)]
     Log(#[from] PeerBytesError),
-    /// Not a valid forwarding message.
-    #[error(transparent)]
-    Forward(#[from] ForwardBytesError),
     /// Not a valid frame of calls.
     #[error(transparent)]
     Calls(#[from] CallFrameError),
@@ -75,15 +69,7 @@ impl PeerFrame {
                     }
             }
             Self::Calls(frame) => frame.held_bytes(),
-            Self::Forward(message) => match &message.body {
-                ForwardBody::Ask { requests, .. } => {
-                    size_of::<ForwardMessage>() + requests.iter().map(Request::held_bytes).sum::<usize>()
-                }
-                ForwardBody::Answers { answers: responses, .. } => {
-                    size_of::<ForwardMessage>()
-                        + responses.iter().map(|(_, replies)| size_of_val(&**replies)).sum::<usize>()
-                }
-            },
+            Self::Forward(message) => message.len(),
         }
     }
 
@@ -92,7 +78,7 @@ impl PeerFrame {
         match self {
             Self::Log(message) => message.encode(shard, out),
             Self::CatchUp(message) => message.encode(shard, out),
-            Self::Forward(message) => message.encode(shard, out),
+            Self::Forward(message) => out.extend_from_slice(message),
             Self::Calls(frame) => frame.encode(shard, out),
         }
     }
@@ -104,9 +90,8 @@ impl PeerFrame {
     /// # Source
     /// P11.
     pub fn decode(bytes: Bytes) -> Result<(ShardId, Self), PeerFrameError> {
-        if ForwardMessage::is_one(&bytes) {
-            let (shard, message) = ForwardMessage::decode(bytes)?;
-            return Ok((shard, Self::Forward(message)));
+        if bytes.starts_with(b"MMQF") {
+            return Ok((ShardId::ZERO, Self::Forward(bytes)));
         }
         if CallFrame::has_magic(&bytes) {
             let (shard, frame) = CallFrame::decode(bytes)?;

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use mortarmq_calls::{DecodeError, Item};
 
+use crate::api::call_frame::Segment;
+
 /// The sending and receiving state of one end.
 #[derive(Debug, Default)]
 pub(super) struct Channel {
@@ -35,17 +37,6 @@ pub(super) struct Channel {
     unacked_bytes: usize,
     /// Whether to send a segment even without data.
     must_send: bool,
-}
-
-/// The part of a frame that a channel reads and writes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Segment {
-    /// Cumulative acknowledgement: the number of chunks that the sender has received.
-    pub(super) received: u64,
-    /// The number of the chunk in `data`.
-    pub(super) number: u64,
-    /// A chunk, or nothing.
-    pub(super) data: Bytes,
 }
 
 impl Channel {

@@ -1,33 +1,56 @@
-//! Calls: the requests of the queue service, which belong to no connection and may arrive at any node.
+//! The path from any node to the leader, for calls (single requests of the queue service) and streams (a connection's requests).
 //!
-//! `origin` routes each call to the leader and decides what a failed attempt means. `serve` runs it there, through the same
-//! admission, scheduling and read paths as a connection's request. `remote`, `channel` and `frame` carry it between the two nodes.
+//! On the node that accepts them, `router` finds the leader. Its `origin` decides what a failed attempt of a call means, and its
+//! `streams` report their breaks. `channel` carries both to another node, where `followers` receives them. `serve` runs a call
+//! through the same admission, scheduling and read paths as a connection's request.
 
 mod channel;
-pub(crate) mod frame;
+mod follower_clock;
+pub(crate) mod followers;
 mod origin;
-pub(crate) mod remote;
+pub(crate) mod router;
 pub(crate) mod serve;
+mod streams;
 
-use mortarmq_calls::StreamInput;
-use mortarmq_types::{ConnectionId, MonotonicTime, NodeId};
+use mortarmq_calls::{Call, Failure, StreamInput};
+use mortarmq_types::MonotonicTime;
 
-use crate::api::config::{Now, TICK_MS};
-use crate::calls::origin::Origin;
-use crate::calls::remote::LeaderChannel;
-use crate::calls::serve::ServedCalls;
-use crate::node::Node;
+use crate::api::address::Address;
+use crate::api::call_frame::ChannelId;
+use crate::api::config::{NodeConfig, TICK_MS};
+use crate::api::output::Output;
+use crate::api::refusal::back_pressure;
+use crate::calls::followers::Followers;
+use crate::calls::router::Router;
+use crate::calls::serve::{Caller, ServedCalls};
 
-/// The state of calls that outlives a leadership. The leader's own is in [`remote::FollowerChannels`] and in `consume`.
-#[derive(Debug, Default)]
+/// Both sides of calls and streams.
+#[derive(Debug)]
 pub(crate) struct Calls {
-    peer_versions: std::collections::BTreeMap<NodeId, u16>,
-    origin: Origin,
-    served: ServedCalls,
-    leader_channel: Option<LeaderChannel>,
-    channels_opened: u64,
+    pub(crate) router: Router,
+    pub(crate) followers: Followers,
+    pub(crate) served: ServedCalls,
     next_tick: MonotonicTime,
-    pub(crate) counts: CallCounts,
+}
+
+/// Work that routing leaves to the node.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    Output(Output),
+    /// Serve a call.
+    Call {
+        caller: Caller,
+        call: Call,
+        is_retry: bool,
+    },
+    /// Stop serving a call.
+    Abandon(Caller),
+    /// Stop serving the calls of a follower's link.
+    LinkClosed(u64, ChannelId),
+    /// Serve an input of a stream.
+    Stream(Address, StreamInput),
+    /// Stop or resume the deliveries of a stream.
+    Congestion(Address, bool),
 }
 
 /// How often calls have taken their rare paths since the node started.
@@ -45,54 +68,30 @@ pub struct CallCounts {
     pub channels_closed: u64,
 }
 
-impl Node {
-    /// Handles an event of a client's connection.
-    pub fn handle_stream(&mut self, now: Now, connection: ConnectionId, input: StreamInput) {
-        match input {
-            StreamInput::Open => self.handle_connected(connection),
-            StreamInput::Requests(requests) => self.handle_requests(now, connection, requests),
-            StreamInput::Unsent { subscription, unsent } | StreamInput::Refused { subscription, unsent } => {
-                self.handle_unsent(now, connection, subscription, unsent);
-            }
-            StreamInput::NoMoreRequests => self.handle_no_more_requests(now, connection),
-            StreamInput::Evicted => self.handle_evicted(now, connection),
-            StreamInput::Close => self.handle_disconnected(now, connection),
+impl Calls {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
+        Self {
+            router: Router::new(config),
+            followers: Followers::default(),
+            served: ServedCalls::default(),
+            next_tick: MonotonicTime::ZERO,
         }
     }
 
-    /// Records the version of a peer's latest handshake.
-    pub fn handle_peer_version(&mut self, node: NodeId, handshake_version: u16) {
-        self.calls.peer_versions.insert(node, handshake_version);
-    }
-
-    /// Runs the timers of calls and links, at most once per [`TICK_MS`].
-    pub(crate) fn tick_calls(&mut self, now: Now) {
-        if now.monotonic >= self.calls.next_tick {
-            self.calls.next_tick = now.monotonic.after_ms(TICK_MS);
-            self.tick_channels(now);
-            self.tick_origin(now);
+    /// Whether to run the timers, which count ticks: at most once per [`TICK_MS`].
+    pub(crate) fn begin_tick(&mut self, now: MonotonicTime) -> bool {
+        let is_due = now >= self.next_tick;
+        if is_due {
+            self.next_tick = now.after_ms(TICK_MS);
         }
+        is_due
     }
 
-    /// Moves calls along that can make progress. Returns whether any did.
-    pub(crate) fn poll_calls(&mut self, now: Now) -> bool {
-        self.poll_served(now) || self.poll_origin(now) || self.consumers.poll_overdue_takes(&mut self.engine, now)
+    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
+        self.followers.effects.pop_front().or_else(|| self.router.effects.pop_front())
     }
+}
 
-    /// Returns the counters of calls.
-    #[must_use]
-    pub const fn call_counts(&self) -> CallCounts {
-        CallCounts { leases_recovered: self.consumers.leases_recovered, ..self.calls.counts }
-    }
-
-    /// Whether this node has accepted a call, or is serving one, that is not finished.
-    #[must_use]
-    pub fn has_calls(&self) -> bool {
-        !self.calls.origin.is_idle() || !self.calls.served.is_idle()
-    }
-
-    /// Asserts the invariants of calls.
-    pub(crate) fn check_calls(&self) {
-        self.calls.origin.check();
-    }
+fn overloaded() -> Failure {
+    back_pressure("too many writes are waiting for the leader; nothing was stored: retry")
 }

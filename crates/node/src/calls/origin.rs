@@ -11,16 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_calls::{
     AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, Query, Received, Settlement, ToLeader,
 };
-use mortarmq_shard::Refusal;
-use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant};
+use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant, Position};
 use mortarmq_wire::{ErrorCode, Outcome};
 
+use super::router::{Leader, Router, View};
 use super::serve::Caller;
+use super::{Effect, overloaded};
 use crate::admin::jobs::is_job_call;
-use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::api::refusal::{back_pressure, failure, not_leader, unknown};
-use crate::node::Node;
+use crate::api::refusal::{not_leader, unknown, upgrade_required};
 
 /// The calls that this node has accepted and not finished.
 #[derive(Debug, Default)]
@@ -28,9 +27,8 @@ pub(super) struct Origin {
     open: BTreeMap<u64, PendingCall>,
     bytes: usize,
     deadlines: BTreeSet<(MonotonicTime, u64)>,
-    /// Calls that wait for their next attempt, and whether to make it now.
+    /// Calls that wait for their next attempt.
     unsent: BTreeSet<u64>,
-    is_retry_due: bool,
     /// [`Call::Sync`]s that wait for this node to apply a command.
     syncing: BTreeSet<(CommitIndex, u64)>,
     /// The number of calls that the node has made itself.
@@ -53,8 +51,9 @@ struct PendingCall {
 }
 
 impl Origin {
-    pub(super) fn is_idle(&self) -> bool {
-        self.open.is_empty()
+    /// A sync that is complete at this position.
+    pub(super) fn next_synced(&self, applied: Position) -> Option<u64> {
+        self.syncing.first().filter(|(needed, _)| *needed <= applied.commit_index).map(|(_, id)| *id)
     }
 
     fn remove(&mut self, id: u64) -> Option<PendingCall> {
@@ -95,85 +94,53 @@ impl PendingCall {
         }
     }
 
+    const fn awaits_upgrade(&self, view: &View) -> bool {
+        view.apply_version < 2 && !matches!(self.call, Call::Query(_) | Call::Admin(_))
+    }
+
     const fn is_read_only(&self) -> bool {
         matches!(self.call, Call::Query(_) | Call::Sync)
     }
 }
 
-impl Node {
-    /// Accepts a call. Its reply arrives as [`Output::Call`]. The id must be below 2^63 and new in this process.
-    ///
-    /// A call waits up to `publish_timeout_ms` for a leader and for its commit, and a receive also for its `wait_ms`.
-    pub fn handle_call(&mut self, now: Now, id: u64, call: Call) {
-        self.turn(now);
-        // A query is answered from the local state, so that an operator can read the messages that only this node has.
-        if let Some(failure) = self.divergence().filter(|_| !matches!(call, Call::Query(_))) {
-            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
-        }
-        // An older leader could not decode it.
-        if matches!(
-            call,
-            Call::Admin(
-                AdminOperation::SetPaused { .. }
-                    | AdminOperation::Catalog(
-                        CatalogChange::SetOwner { .. }
-                            | CatalogChange::CreateGroup { .. }
-                            | CatalogChange::Schedule { .. }
-                            | CatalogChange::CreateTopic { omits_queue: true, .. }
-                    )
-            ) | Call::Query(crate::Query::Schedules(_))
-        ) && let Some(failure) = self.engine.base.refusal_for_owners()
-        {
-            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
-        }
-        if is_job_call(&call)
-            && let Some(failure) = self.engine.base.refusal_for_owners()
-        {
-            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
-        }
-        let backlog = self.calls.leader_channel.as_ref().map_or(0, |uplink| uplink.channel.backlog());
-        let pending = self.calls.origin.bytes.max(backlog) + call.held_bytes();
-        // Other calls are small, and refusing a settle would only keep memory in use for longer.
-        if matches!(call, Call::Publish(_) | Call::Transaction { .. })
-            && pending as u64 > self.engine.base.config.max_pending_bytes
-        {
-            let failure = back_pressure("too many writes are waiting for the leader; nothing was stored: retry");
-            return self.engine.base.outputs.push(Output::Call { id, reply: self.failed(failure) });
-        }
-        self.open_call(now, id, call, true);
+impl Router {
+    /// Accepts a call of the driver.
+    pub(crate) fn handle_call(&mut self, view: &View, id: u64, call: Call) {
+        let pending = self.origin.bytes.max(self.backlog()) + call.held_bytes();
+        let failure = match call {
+            _ if view.apply_version < 3 && needs_version_3(&call) => upgrade_required(3, view.apply_version),
+            // Other calls are small, and refusing a settle would only keep memory in use for longer.
+            Call::Publish(_) | Call::Transaction { .. } if pending as u64 > self.max_pending_bytes => overloaded(),
+            _ => return self.open_call(view, id, call, true),
+        };
+        self.effects.push_back(Effect::Output(Output::Call { id, reply: view.failed(failure) }));
     }
 
-    /// Makes a call whose reply nobody waits for, such as the release of messages that could not be sent.
-    pub fn handle_detached_call(&mut self, now: Now, call: Call) {
-        self.turn(now);
-        self.calls.origin.own_calls += 1;
-        self.open_call(now, FIRST_OWN_ID + self.calls.origin.own_calls, call, false);
+    pub(crate) fn handle_detached_call(&mut self, view: &View, call: Call) {
+        self.origin.own_calls += 1;
+        self.open_call(view, FIRST_OWN_ID + self.origin.own_calls, call, false);
     }
 
-    /// The caller has gone, and the call gets no reply. A receive stops waiting and releases what it leased, and a redrive stops.
-    /// A publish or settle may still take effect.
-    pub fn handle_call_abandoned(&mut self, now: Now, id: u64) {
-        self.turn(now);
-        let Some(open) = self.calls.origin.open.get_mut(&id) else { return };
+    pub(crate) fn handle_call_abandoned(&mut self, view: &View, id: u64) {
+        let Some(open) = self.origin.open.get_mut(&id) else { return };
         open.is_awaited = false;
         if let Call::Receive(receive) = &mut open.call {
             // A retry then only collects the leases of earlier attempts.
             (receive.max_messages, receive.wait_ms) = (0, 0);
         }
         match open.attempt {
-            Some((true, _)) => {
-                self.calls.leader_channel.iter_mut().for_each(|link| link.channel.send(&ToLeader::Abandon { id }))
-            }
-            Some((false, _)) => self.abandon_served(now, Caller { channel: None, id }),
+            Some((true, _)) => self.send(view, &ToLeader::Abandon { id }),
+            Some((false, _)) => self.effects.push_back(Effect::Abandon(Caller { channel: None, id })),
             None if open.is_uncertain && matches!(open.call, Call::Receive(_)) => {}
-            None => drop(self.calls.origin.remove(id)),
+            None => drop(self.origin.remove(id)),
         }
     }
 
-    fn open_call(&mut self, now: Now, id: u64, call: Call, is_awaited: bool) {
+    fn open_call(&mut self, view: &View, id: u64, call: Call, is_awaited: bool) {
         let wait_ms = if let Call::Receive(receive) = &call { receive.wait_ms } else { 0 };
-        let (accepted_at, origin) = (now.monotonic, &mut self.calls.origin);
-        let deadline = accepted_at.after_ms(wait_ms.saturating_add(self.engine.base.config.publish_timeout_ms));
+        let accepted_at = view.now;
+        let origin = &mut self.origin;
+        let deadline = accepted_at.after_ms(wait_ms.saturating_add(self.timeout_ms));
         origin.bytes += call.held_bytes();
         origin.deadlines.insert((deadline, id));
         let open = PendingCall {
@@ -186,68 +153,65 @@ impl Node {
             last_failure: None,
         };
         assert!(origin.open.insert(id, open).is_none(), "invariant 1: call id {id} is reused");
-        self.attempt(now, id);
+        self.attempt(view, id);
     }
 
     /// Starts an attempt of a call, or queues it until one can start.
-    fn attempt(&mut self, now: Now, id: u64) {
-        let (is_enabled, has_leader) = (self.supports_calls(), self.leader().is_some());
-        let Some(open) = self.calls.origin.open.get(&id) else { return };
+    fn attempt(&mut self, view: &View, id: u64) {
+        let Some(open) = self.origin.open.get(&id) else { return };
+        // An operator can still read the messages that only this node has.
         if !matches!(open.call, Call::Query(_))
-            && let Some(failure) = self.fence()
+            && let Some(failure) = view.fence.clone()
         {
-            return self.finish_call(now, id, self.failed(failure));
+            return self.finish_call(view, id, view.failed(failure));
         }
 
-        let (mut call, is_retry) = (open.call.clone(), open.is_uncertain);
+        let mut call = open.call.clone();
+        let is_retry = open.is_uncertain;
         if let Call::Receive(receive) = &mut call {
-            receive.wait_ms = receive.wait_ms.saturating_sub(now.monotonic.since_ms(open.accepted_at));
+            receive.wait_ms = receive.wait_ms.saturating_sub(view.now.since_ms(open.accepted_at));
             if is_retry && Mutant::RetriedReceiveLeasesTwice.is_on() {
                 receive.holder = next_holder(receive.holder);
             }
         }
-        let is_remote = match &call {
+
+        let is_remote = match (&call, view.leader) {
             // Without a leader, a query is answered from the local state and marked as stale.
-            Call::Query(query) if !has_leader || *query == Query::Leader => Some(false),
-            // Under version 1 the leader may not understand calls, and the driver proxies these requests instead.
-            Call::Query(_) | Call::Admin(_) if !is_enabled => Some(false),
-            _ if !is_enabled => None,
-            Call::Query(_) if self.is_leader() => Some(false),
-            _ if self.is_leader() => self.is_ready().then_some(false),
-            _ if self.cluster.drain.holds_writes(now) && !open.is_read_only() => None,
-            _ => self.leader_channel().map(|_| true),
+            (Call::Query(_), Leader::Unknown | Leader::Local { .. }) | (Call::Query(Query::Leader), _) => Some(false),
+            _ if open.awaits_upgrade(view) => None,
+            (_, Leader::Unknown) => None,
+            (_, Leader::Local { is_ready }) => is_ready.then_some(false),
+            (_, Leader::Remote { .. }) => (!view.holds_writes || open.is_read_only()).then_some(true),
         };
         let Some(is_remote) = is_remote else { return self.retry_later(id) };
-        self.calls.origin.open.get_mut(&id).expect("looked up above").attempt = Some((is_remote, now.monotonic));
-        self.calls.counts.retries += u64::from(is_retry);
-        match &mut self.calls.leader_channel {
-            Some(uplink) if is_remote => uplink.channel.send(&ToLeader::Call { id, call, is_retry }),
-            _ => self.serve_call(now, Caller { channel: None, id }, call, is_retry),
+        self.origin.open.get_mut(&id).expect("looked up above").attempt = Some((is_remote, view.now));
+        self.counts.retries += u64::from(is_retry);
+
+        if is_remote {
+            self.send(view, &ToLeader::Call { id, call, is_retry });
+        } else {
+            self.effects.push_back(Effect::Call { caller: Caller { channel: None, id }, call, is_retry });
         }
     }
 
-    /// Whether a write is in flight, whose caller would not learn its outcome if this node or the leader stopped now.
-    #[must_use]
-    pub fn has_writing_calls(&self) -> bool {
-        self.calls.origin.open.values().any(|open| open.is_write() && open.attempt.is_some())
+    pub(crate) fn has_calls(&self) -> bool {
+        !self.origin.open.is_empty()
+    }
+
+    pub(crate) fn has_writing_calls(&self) -> bool {
+        self.origin.open.values().any(|open| open.is_write() && open.attempt.is_some())
     }
 
     fn retry_later(&mut self, id: u64) {
-        self.calls.origin.unsent.insert(id);
-    }
-
-    /// Has the waiting calls attempted at once, because the leader has changed or become ready.
-    pub(crate) const fn retry_calls(&mut self) {
-        self.calls.origin.is_retry_due = true;
+        self.origin.unsent.insert(id);
     }
 
     /// Handles the result of an attempt. Lease times in it count from the start of the attempt.
-    pub(super) fn attempt_ended(&mut self, now: Now, id: u64, mut reply: CallReply) {
-        let is_enabled = self.supports_calls();
-        let Some(open) = self.calls.origin.open.get_mut(&id) else { return self.discard(now, reply) };
+    pub(crate) fn attempt_ended(&mut self, view: &View, id: u64, mut reply: CallReply) {
+        let Some(open) = self.origin.open.get_mut(&id) else { return self.discard(view, reply) };
         let Some((_, began_at)) = open.attempt.take() else { return };
         match &mut reply.result {
-            Err(failure) if is_transient(failure) && is_enabled => {
+            Err(failure) if is_transient(failure) => {
                 open.is_uncertain |= failure.outcome == Outcome::Unknown && !open.is_read_only();
                 let is_wanted = match open.call {
                     _ if open.is_awaited => true,
@@ -267,16 +231,16 @@ impl Node {
                 }
                 if let Call::Receive(receive) = &mut open.call
                     && (open.is_awaited && receive.lease_ms != Some(0))
-                    && received.messages.iter().any(|message| message.send_before <= now.monotonic)
+                    && received.messages.iter().any(|message| message.send_before <= view.now)
                 {
                     // Failure rule 7. The old holder would get these leases again if its take overtook their release.
                     // Repeatable leases are not released. The retry restarts them, and the client's repeats must find them.
                     if !received.is_repeatable {
                         receive.holder = next_holder(receive.holder);
-                        self.calls.counts.released_late += 1;
+                        self.counts.released_late += 1;
                     }
                     self.retry_later(id);
-                    return self.discard(now, reply);
+                    return self.discard(view, reply);
                 }
             }
             Ok(CallResponse::Settled(results)) if open.is_uncertain => {
@@ -293,25 +257,25 @@ impl Node {
                 *response = CallResponse::Settled(vec![Settlement::Retried]);
             }
             Ok(CallResponse::Synced) => {
-                self.calls.origin.syncing.insert((reply.position.commit_index, id));
+                self.origin.syncing.insert((reply.position.commit_index, id));
                 return;
             }
             Ok(_) | Err(_) => {}
         }
-        self.finish_call(now, id, reply);
+        self.finish_call(view, id, reply);
     }
 
     /// Ends the attempts that were in flight on a link that has closed.
-    pub(super) fn interrupt_remote_calls(&mut self, now: Now) {
-        let remote = self.calls.origin.open.iter().filter(|(_, open)| matches!(open.attempt, Some((true, _))));
+    pub(super) fn interrupt_remote_calls(&mut self, view: &View) {
+        let remote = self.origin.open.iter().filter(|(_, open)| matches!(open.attempt, Some((true, _))));
         for id in remote.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.attempt_ended(now, id, self.failed(unknown(ErrorCode::QuorumLost, INTERRUPTED)));
+            self.attempt_ended(view, id, view.failed(unknown(ErrorCode::QuorumLost, INTERRUPTED)));
         }
     }
 
-    fn finish_call(&mut self, now: Now, id: u64, mut reply: CallReply) {
-        let Some(open) = self.calls.origin.remove(id).filter(|open| open.is_awaited) else {
-            return self.discard(now, reply);
+    fn finish_call(&mut self, view: &View, id: u64, mut reply: CallReply) {
+        let Some(open) = self.origin.remove(id).filter(|open| open.is_awaited) else {
+            return self.discard(view, reply);
         };
         match &mut reply.result {
             Err(failure) if open.is_uncertain && failure.outcome == Outcome::Refused => {
@@ -323,57 +287,55 @@ impl Node {
             }
             Err(_) | Ok(_) => {}
         }
-        self.engine.base.outputs.push(Output::Call { id, reply });
+        self.effects.push_back(Effect::Output(Output::Call { id, reply }));
     }
 
     /// Drops a reply, and releases its messages (invariant 3).
-    fn discard(&mut self, now: Now, reply: CallReply) {
+    fn discard(&mut self, view: &View, reply: CallReply) {
         if let Ok(CallResponse::Received(received)) = reply.result
             && let Some(release) = Received::release(received)
         {
-            self.calls.counts.released += 1;
-            self.handle_detached_call(now, release);
+            self.counts.released += 1;
+            self.handle_detached_call(view, release);
         }
     }
 
-    /// Starts the attempts that are due, and finishes a sync whose command is applied. Returns whether there was any.
-    pub(super) fn poll_origin(&mut self, now: Now) -> bool {
-        let (position, origin) = (self.position(), &mut self.calls.origin);
-        if let Some(&(_, id)) = origin.syncing.first().filter(|(needed, _)| *needed <= position.commit_index) {
-            origin.syncing.pop_first();
-            self.finish_call(now, id, CallReply { position, is_stale: false, result: Ok(CallResponse::Synced) });
-            return true;
-        }
-        if !std::mem::take(&mut origin.is_retry_due) {
-            return false;
-        }
-        let unsent = std::mem::take(&mut origin.unsent);
-        unsent.iter().for_each(|id| self.attempt(now, *id));
-        !unsent.is_empty()
+    /// Finishes a sync whose command is applied. Returns whether there was one.
+    pub(super) fn finish_sync(&mut self, view: &View) -> bool {
+        let position = view.position;
+        let Some(id) = self.origin.next_synced(position) else { return false };
+
+        self.origin.syncing.pop_first();
+        self.finish_call(view, id, CallReply { position, is_stale: false, result: Ok(CallResponse::Synced) });
+        true
     }
 
-    /// Times out calls, and has the others that wait attempted again.
-    pub(super) fn tick_origin(&mut self, now: Now) {
-        while let Some(&(_, id)) = self.calls.origin.deadlines.first().filter(|(at, _)| *at <= now.monotonic) {
-            self.calls.origin.deadlines.pop_first();
-            self.time_out(now, id);
+    pub(super) fn attempt_unsent(&mut self, view: &View) {
+        for id in std::mem::take(&mut self.origin.unsent) {
+            self.attempt(view, id);
         }
-        self.retry_calls();
     }
 
-    fn time_out(&mut self, now: Now, id: u64) {
-        let active = self.engine.base.state().defaults().apply_version;
-        let needs_upgrade = !self.supports_calls() && self.leader().is_some();
-        let open = self.calls.origin.open.get_mut(&id).expect("a deadline is removed with its call");
+    pub(super) fn time_out_calls(&mut self, view: &View) {
+        while let Some(&(_, id)) = self.origin.deadlines.first().filter(|(at, _)| *at <= view.now) {
+            self.origin.deadlines.pop_first();
+            self.time_out(view, id);
+        }
+    }
+
+    fn time_out(&mut self, view: &View, id: u64) {
+        let open = self.origin.open.get_mut(&id).expect("a deadline is removed with its call");
         let failure = match (open.attempt, &open.call) {
             // These may take long, as a redrive does. They end with a reply or with the link, and may then be retried briefly.
             (Some(_), Call::Query(_) | Call::Admin(_)) => {
-                open.deadline = now.monotonic.after_ms(self.engine.base.config.publish_timeout_ms);
-                self.calls.origin.deadlines.insert((open.deadline, id));
+                open.deadline = view.now.after_ms(self.timeout_ms);
+                self.origin.deadlines.insert((open.deadline, id));
                 return;
             }
             (Some(_), _) => unknown(ErrorCode::QuorumLost, INTERRUPTED),
-            (None, _) if needs_upgrade => failure(&Refusal::ApplyVersion { needed: 2, active }),
+            (None, _) if open.awaits_upgrade(view) && view.leader != Leader::Unknown => {
+                upgrade_required(2, view.apply_version)
+            }
             (None, _) => open.last_failure.take().unwrap_or_else(|| not_leader(None)),
         };
         // The holder may have leases. Keep asking for them for another timeout, in order to release them.
@@ -384,14 +346,14 @@ impl Node {
             _ => None,
         };
         let retry_after_ms = if failure.outcome == Outcome::Refused { RETRY_AFTER_MS } else { 0 };
-        self.finish_call(now, id, self.failed(Failure { retry_after_ms, ..failure }));
+        self.finish_call(view, id, view.failed(Failure { retry_after_ms, ..failure }));
         if let Some((call, attempt)) = cleanup {
-            let (origin, deadline) =
-                (&mut self.calls.origin, now.monotonic.after_ms(self.engine.base.config.publish_timeout_ms));
+            let origin = &mut self.origin;
+            let deadline = view.now.after_ms(self.timeout_ms);
             origin.bytes += call.held_bytes();
             origin.deadlines.insert((deadline, id));
             origin.unsent.extend(attempt.is_none().then_some(id));
-            let accepted_at = now.monotonic;
+            let accepted_at = view.now;
             let open = PendingCall {
                 call,
                 accepted_at,
@@ -402,12 +364,24 @@ impl Node {
                 last_failure: None,
             };
             origin.open.insert(id, open);
-            self.handle_call_abandoned(now, id);
+            self.handle_call_abandoned(view, id);
         }
     }
+}
 
-    pub(crate) fn failed(&self, failure: Failure) -> CallReply {
-        CallReply { position: self.position(), is_stale: false, result: Err(failure) }
+/// Whether an older leader could not decode a call.
+fn needs_version_3(call: &Call) -> bool {
+    use CatalogChange::{CreateGroup, CreateTopic, Schedule, SetOwner};
+
+    match call {
+        Call::Admin(AdminOperation::Catalog(change)) => {
+            matches!(
+                change,
+                SetOwner { .. } | CreateGroup { .. } | Schedule { .. } | CreateTopic { omits_queue: true, .. }
+            )
+        }
+        Call::Admin(AdminOperation::SetPaused { .. }) | Call::Query(Query::Schedules(_)) => true,
+        _ => is_job_call(call),
     }
 }
 

@@ -6,15 +6,17 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use mortarmq_calls::{Call, CallReply, CallResponse, Failure, GroupName, Receipt, Received, Settlement};
+use mortarmq_calls::{
+    AdminOperation, Call, CallReply, CallResponse, Failure, GroupName, Query, Receipt, Receive, Received, Settlement,
+};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::{LeaseStyle, Outcome, Refusal, SettleCode, SettleItem, SettleKind, State};
 use mortarmq_types::{DeliveryId, MonotonicTime, PathId, Position};
 use mortarmq_wire::ErrorCode;
 
-use super::frame::ChannelId;
 use crate::api::address::{ReplySlot, StreamOutput};
+use crate::api::call_frame::ChannelId;
 use crate::api::config::Now;
 use crate::api::fold::{SingleSettle, fold};
 use crate::api::output::Output;
@@ -22,12 +24,13 @@ use crate::api::refusal::{failure, not_leader};
 use crate::api::reply::{QueryReply, Reply, Response, common_response};
 use crate::api::request::{Request, Source};
 use crate::connections::Connections;
-use crate::node::Node;
+use crate::consume::Consumers;
+use crate::engine::Engine;
 use crate::read::read_index::PendingQuery;
 
 /// The calls that this node is serving.
 #[derive(Debug, Default)]
-pub(super) struct ServedCalls {
+pub(crate) struct ServedCalls {
     slots: BTreeMap<u64, ServedCall>,
     last_slot: u64,
     /// The slots of calls that can be abandoned, by [`Caller::key`].
@@ -39,11 +42,11 @@ type CallerKey = (Option<(u64, u64, u64)>, u64);
 
 /// The sender of a call.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
+pub(crate) struct Caller {
     /// The Raft id of its node and the link; `None` for this node.
-    pub(super) channel: Option<(u64, ChannelId)>,
+    pub(crate) channel: Option<(u64, ChannelId)>,
     /// The call's id on that node.
-    pub(super) id: u64,
+    pub(crate) id: u64,
 }
 
 #[derive(Debug)]
@@ -76,13 +79,29 @@ impl Caller {
     }
 }
 
-impl Node {
+/// The part of a call that the node runs as it would for its driver.
+#[derive(Debug)]
+pub(crate) enum Work {
+    Request(ReplySlot, Request),
+    Receive(u64, Receive),
+    Query(u64, Query),
+    Admin(u64, AdminOperation),
+}
+
+impl ServedCalls {
     /// Starts serving a call.
-    pub(super) fn serve_call(&mut self, now: Now, caller: Caller, call: Call, is_retry: bool) {
+    pub(crate) fn begin(
+        &mut self,
+        engine: &mut Engine,
+        now: Now,
+        caller: Caller,
+        call: Call,
+        is_transferring: bool,
+    ) -> Option<Work> {
         let kind = match &call {
             Call::Publish(_) | Call::Transaction { .. } => Kind::Publish,
             Call::Settle { group, items } => {
-                let is_foreign = |index: &usize| self.delivery_of(group, items[*index].0).is_none();
+                let is_foreign = |index: &usize| delivery_of(engine.base.state(), group, items[*index].0).is_none();
                 Kind::Settle { items: items.len(), foreign: (0..items.len()).filter(is_foreign).collect() }
             }
             Call::Query(_) | Call::Admin(_) => Kind::Query,
@@ -92,156 +111,93 @@ impl Node {
                 Kind::Receive { received: Received { group, messages: Vec::new(), is_repeatable } }
             }
         };
-        let served = &mut self.calls.served;
-        served.last_slot += 1;
-        let slot = served.last_slot;
+
+        self.last_slot += 1;
+        let slot = self.last_slot;
         if matches!(kind, Kind::Query | Kind::Receive { .. }) {
-            served.abandonable.insert(caller.key(), slot);
+            self.abandonable.insert(caller.key(), slot);
         }
         let refusal = match kind {
             // These check for themselves, and a query may be answered without a quorum.
             Kind::Query => None,
             // A new leader's state may lack topics and groups that exist. A call that a leader held during its transfer would
             // lose its reply with the link, and so end with an unknown outcome.
-            _ if !self.is_ready() || self.cluster.transfers.is_transferring() => Some(not_leader(None)),
-            _ => self.engine.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
+            _ if !engine.base.is_ready() || is_transferring => Some(not_leader(None)),
+            _ => engine.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
         };
-        self.calls.served.slots.insert(slot, ServedCall { caller, arrived_at: now.monotonic, kind });
+        self.slots.insert(slot, ServedCall { caller, arrived_at: now.monotonic, kind });
         if let Some(failure) = refusal {
-            return self.engine.fail_call(slot, failure);
+            engine.fail_call(slot, failure);
+            return None;
         }
         if call.needs_batch() {
-            self.engine.connections.note_call_arrived();
+            engine.connections.note_call_arrived();
         }
-        match call {
-            Call::Publish(run) => self.admit_at(now, ReplySlot::call(slot), Request::Publish(run)),
-            // The caller knows the incarnation, so it was committed before this ready leader's state and has been deleted since.
-            Call::Settle { group, .. } | Call::Transaction { group, .. }
-                if !self.engine.base.state().topics.contains_key(&group.topic) =>
-            {
-                self.engine.fail_call(slot, failure(&Refusal::UnknownTopic));
-            }
-            Call::Settle { group, items } => {
-                let (path, items) = self.settle_items(&group, items);
-                self.admit_at(now, ReplySlot::call(slot), Request::SettleGroup { path, items });
-            }
-            Call::Transaction { group, acks, run } => {
-                let (path, acks) = self.settle_items(&group, acks.into_iter().map(|ack| (ack, SettleKind::Ack)));
-                self.admit_at(
-                    now,
-                    ReplySlot::call(slot),
-                    Request::Transaction { source: Source::Group(path), acks, run },
-                );
-            }
-            Call::Receive(receive) => self.consumers.admit_take(&mut self.engine, now, slot, receive, is_retry),
-            Call::Query(query) => self.handle_query(now, FIRST_ID + slot, query),
-            Call::Admin(operation) => self.handle_admin(now, FIRST_ID + slot, operation),
-            Call::Sync => self.engine.reads.await_read_index(PendingQuery::Heartbeat(ReplySlot::call(slot))),
+        translate(engine, slot, call)
+    }
+
+    /// The caller of a receive, query or admin operation has gone. Returns the id of a query that must be stopped.
+    pub(crate) fn abandon(&mut self, engine: &mut Engine, consumers: &mut Consumers, caller: Caller) -> Option<u64> {
+        let slot = self.abandonable.remove(&caller.key())?;
+        if matches!(self.slots[&slot].kind, Kind::Receive { .. }) {
+            consumers.abandon_take(engine, slot);
+            return None;
         }
+
+        engine.fail_call(slot, not_leader(None));
+        Some(FIRST_ID + slot)
     }
 
-    /// Resolves a group and its receipts. The request goes through the log even if the group is unknown, because a deposed leader
-    /// may not know a group that exists.
-    fn settle_items(
-        &self,
-        group: &GroupName,
-        items: impl IntoIterator<Item = (Receipt, SettleKind)>,
-    ) -> (PathId, Vec<SettleItem>) {
-        let topic = self.engine.base.state().topics.get(&group.topic);
-        let path = topic.and_then(|topic| topic.paths.get(&group.name)).copied().unwrap_or_default();
-        let single = |(receipt, kind): (Receipt, SettleKind)| SingleSettle {
-            partition: receipt.partition,
-            seq: receipt.seq,
-            // No delivery has the id 0.
-            delivery_id: self.delivery_of(group, receipt).unwrap_or(DeliveryId::ZERO),
-            kind,
-        };
-        (path, fold(items.into_iter().map(single)))
-    }
-
-    fn delivery_of(&self, group: &GroupName, receipt: Receipt) -> Option<DeliveryId> {
-        let state = self.engine.base.state();
-        state.catalog.lineage.unsalt(group.delivery_id(receipt), state.last_delivery)
-    }
-
-    /// The caller of a receive, query or admin operation has gone.
-    pub(super) fn abandon_served(&mut self, now: Now, caller: Caller) {
-        let Some(slot) = self.calls.served.abandonable.remove(&caller.key()) else { return };
-        if matches!(self.calls.served.slots[&slot].kind, Kind::Receive { .. }) {
-            return self.consumers.abandon_take(&mut self.engine, slot);
-        }
-        self.handle_query_abandoned(now, FIRST_ID + slot);
-        self.engine.fail_call(slot, not_leader(None));
-    }
-
-    /// Abandons the calls of a link that has closed. Their leases stay, because the replies may have arrived.
-    pub(super) fn abandon_channel(&mut self, now: Now, channel: (u64, ChannelId)) {
-        let key = |id| Caller { channel: Some(channel), id }.key();
-        let ids: Vec<u64> =
-            self.calls.served.abandonable.range(key(0)..=key(u64::MAX)).map(|((_, id), _)| *id).collect();
-        ids.into_iter().for_each(|id| self.abandon_served(now, Caller { channel: Some(channel), id }));
-    }
-
-    /// Keeps the response to a call's query, and returns any other output.
-    pub(crate) fn divert(&mut self, output: Output) -> Option<Output> {
-        match output {
-            Output::Query { query, reply } if let Some(slot) = slot_of(query) => {
-                let QueryReply { position, is_stale, result } = *reply;
-                let result = result.map(|response| CallResponse::Query(Box::new(response)));
-                self.engine.connections.finish_call(slot, CallReply { position, is_stale, result });
-                None
-            }
-            other => Some(other),
-        }
+    /// The callers on a link whose calls can be abandoned.
+    pub(crate) fn callers_on(&self, from: u64, channel_id: ChannelId) -> Vec<Caller> {
+        let caller = |id| Caller { channel: Some((from, channel_id)), id };
+        self.abandonable.range(caller(0).key()..=caller(u64::MAX).key()).map(|((_, id), _)| caller(*id)).collect()
     }
 
     /// Collects the messages of a receive, and finishes it after the last.
-    pub(crate) fn collect_received(&mut self, slot: u64, output: StreamOutput) {
-        let served = &mut self.calls.served;
+    pub(crate) fn collect_received(
+        &mut self,
+        engine: &mut Engine,
+        consumers: &mut Consumers,
+        slot: u64,
+        output: StreamOutput,
+    ) {
         match output {
             StreamOutput::Deliveries { messages, .. } => {
-                let Some(ServedCall { kind: Kind::Receive { received }, .. }) = served.slots.get_mut(&slot) else {
+                let Some(ServedCall { kind: Kind::Receive { received }, .. }) = self.slots.get_mut(&slot) else {
                     return;
                 };
-                let lineage = &self.engine.base.state().catalog.lineage;
+                let lineage = &engine.base.state().catalog.lineage;
                 for mut message in messages {
                     message.salt = NonZeroU64::new(lineage.delivery_salt(message.delivery_id));
                     received.messages.push(message);
                 }
             }
             StreamOutput::PullEnded { position, .. } => {
-                if !self.consumers.take_waits_again(&self.engine.base, slot, served.received_count(slot)) {
-                    served.finish_receive(&mut self.engine.connections, slot, position);
+                if !consumers.take_waits_again(&engine.base, slot, self.received_count(slot)) {
+                    self.finish_receive(&mut engine.connections, slot, position);
                 }
             }
             StreamOutput::Replies(_) | StreamOutput::Notice { .. } => unreachable!("a call has no connection"),
         }
     }
 
-    /// Passes one finished call to its caller. Returns whether there was one.
-    pub(super) fn poll_served(&mut self, now: Now) -> bool {
-        let served = &mut self.calls.served;
-        let applied =
-            self.engine.connections.poll_call_reply().map(|(slot, reply)| (slot, served.reply_of(slot, reply)));
-        let Some((slot, reply)) = applied.or_else(|| self.engine.connections.poll_finished_call()) else {
-            return false;
-        };
-        // An abandoned query may still be answered.
-        let Some(ServedCall { caller, kind, .. }) = served.slots.remove(&slot) else { return true };
-        if matches!(kind, Kind::Query | Kind::Receive { .. }) {
-            served.abandonable.remove(&caller.key());
-        }
-        match (caller.channel, &mut self.leading) {
-            (None, _) => self.attempt_ended(now, caller.id, reply),
-            (Some(channel), Some(leader)) => leader.follower_channels.reply(channel, caller.id, reply),
-            (Some(_), None) => {}
-        }
-        true
-    }
-}
+    /// The next finished call.
+    pub(crate) fn poll(&mut self, connections: &mut Connections) -> Option<(Caller, CallReply)> {
+        loop {
+            let applied = connections.poll_call_reply().map(|(slot, reply)| (slot, self.reply_of(slot, reply)));
+            let (slot, reply) = applied.or_else(|| connections.poll_finished_call())?;
 
-impl ServedCalls {
-    pub(super) fn is_idle(&self) -> bool {
+            // An abandoned query may still be answered.
+            let Some(ServedCall { caller, kind, .. }) = self.slots.remove(&slot) else { continue };
+            if matches!(kind, Kind::Query | Kind::Receive { .. }) {
+                self.abandonable.remove(&caller.key());
+            }
+            return Some((caller, reply));
+        }
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
         self.slots.is_empty() && self.abandonable.is_empty()
     }
 
@@ -292,6 +248,71 @@ impl ServedCalls {
             (Err(failure), _) => Err(failure),
         };
         CallReply { position, is_stale: false, result }
+    }
+}
+
+fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
+    let state = engine.base.state();
+    let to = ReplySlot::call(slot);
+
+    match call {
+        Call::Publish(run) => Some(Work::Request(to, Request::Publish(run))),
+        // The caller knows the incarnation, so it was committed before this ready leader's state and has been deleted since.
+        Call::Settle { group, .. } | Call::Transaction { group, .. } if !state.topics.contains_key(&group.topic) => {
+            engine.fail_call(slot, failure(&Refusal::UnknownTopic));
+            None
+        }
+        Call::Settle { group, items } => {
+            let (path, items) = settle_items(state, &group, items);
+            Some(Work::Request(to, Request::SettleGroup { path, items }))
+        }
+        Call::Transaction { group, acks, run } => {
+            let (path, acks) = settle_items(state, &group, acks.into_iter().map(|ack| (ack, SettleKind::Ack)));
+            Some(Work::Request(to, Request::Transaction { source: Source::Group(path), acks, run }))
+        }
+        Call::Receive(receive) => Some(Work::Receive(slot, receive)),
+        Call::Query(query) => Some(Work::Query(FIRST_ID + slot, query)),
+        Call::Admin(operation) => Some(Work::Admin(FIRST_ID + slot, operation)),
+        Call::Sync => {
+            engine.reads.await_read_index(PendingQuery::Heartbeat(to));
+            None
+        }
+    }
+}
+
+/// Resolves a group and its receipts. The request goes through the log even if the group is unknown, because a deposed leader
+/// may not know a group that exists.
+fn settle_items(
+    state: &State,
+    group: &GroupName,
+    items: impl IntoIterator<Item = (Receipt, SettleKind)>,
+) -> (PathId, Vec<SettleItem>) {
+    let topic = state.topics.get(&group.topic);
+    let path = topic.and_then(|topic| topic.paths.get(&group.name)).copied().unwrap_or_default();
+    let single = |(receipt, kind): (Receipt, SettleKind)| SingleSettle {
+        partition: receipt.partition,
+        seq: receipt.seq,
+        // No delivery has the id 0.
+        delivery_id: delivery_of(state, group, receipt).unwrap_or(DeliveryId::ZERO),
+        kind,
+    };
+    (path, fold(items.into_iter().map(single)))
+}
+
+fn delivery_of(state: &State, group: &GroupName, receipt: Receipt) -> Option<DeliveryId> {
+    state.catalog.lineage.unsalt(group.delivery_id(receipt), state.last_delivery)
+}
+
+/// Keeps the response to a call's query, and returns any other output.
+pub(crate) fn divert(connections: &mut Connections, output: Output) -> Option<Output> {
+    match output {
+        Output::Query { query, reply } if let Some(slot) = slot_of(query) => {
+            let QueryReply { position, is_stale, result } = *reply;
+            let result = result.map(|response| CallResponse::Query(Box::new(response)));
+            connections.finish_call(slot, CallReply { position, is_stale, result });
+            None
+        }
+        other => Some(other),
     }
 }
 

@@ -1,9 +1,8 @@
-//! Replication: leadership, peers, forwarding, catch-up, repair and membership changes.
+//! Replication: leadership, peers, catch-up, repair and membership changes.
 
 pub(crate) mod catch_up;
 mod conflict;
 pub(crate) mod drain;
-pub(crate) mod forward;
 pub(crate) mod membership;
 pub(crate) mod peers;
 pub(crate) mod rejoin;
@@ -16,7 +15,6 @@ use crate::base::clock::Ticks;
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::catch_up::serve::Serving;
 use crate::cluster::drain::Drain;
-use crate::cluster::forward::requests::ForwardedRequests;
 use crate::cluster::membership::{MembershipChange, Readmissions};
 use crate::cluster::repair::Repairs;
 use crate::cluster::transfer::Transfers;
@@ -29,8 +27,6 @@ pub(crate) struct Cluster {
     pub(crate) transfers: Transfers,
     pub(crate) drain: Drain,
     pub(crate) readmissions: Readmissions,
-    /// Requests that this node has forwarded to the leader.
-    pub(crate) forwarded: ForwardedRequests,
     pub(crate) membership: MembershipChange,
     pub(crate) serving: Serving,
     pub(crate) catch_up: CatchUp,

@@ -1,8 +1,8 @@
 //! Leadership transfer without losing requests. An operator who requested the transfer receives its result.
 //!
 //! The replica drops proposals during a transfer. The leader therefore first drains its followers (`drain.rs`), then proposes its
-//! open batch, and starts the Raft transfer once that is applied. Requests that arrive meanwhile are parked, then forwarded to the
-//! next leader as any follower would. Producers see a pause of a few milliseconds and no error.
+//! open batch, and starts the Raft transfer once that is applied. Requests that arrive meanwhile wait at their origin
+//! for the next leader. Producers see a pause of a few milliseconds and no error.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ pub(crate) struct Transfers {
     /// From this time on, a full disk, a stuck repair or a removal may start a transfer.
     pub(crate) not_before: MonotonicTime,
     waiting: Vec<Waiting>,
-    /// Until this time, requests to be forwarded wait for the transferee to become leader.
+    /// Until this time, streams wait for the transferee to become leader.
     transferee_awaited_until: Option<MonotonicTime>,
 }
 
@@ -53,7 +53,7 @@ struct OutgoingTransfer {
 enum Stage {
     /// The leader serves as usual, until the followers have the replies to their writes.
     DrainingFollowers,
-    /// The leader parks new requests, until its batches are applied.
+    /// The leader admits no requests, until its batches are applied and its streams are closed.
     DrainingLeader,
     /// The transferee was asked to lead.
     Started,
@@ -96,7 +96,7 @@ impl Transfers {
         self.outgoing.is_some() && base.has_majority()
     }
 
-    /// Whether this leader is transferring leadership, and parks new requests for the next leader.
+    /// Whether this leader is transferring leadership, and leaves new requests to the next leader.
     pub(crate) fn is_transferring(&self) -> bool {
         self.outgoing.as_ref().is_some_and(|transfer| transfer.stage != Stage::DrainingFollowers)
     }
@@ -178,8 +178,13 @@ impl Cluster {
     }
 
     /// Moves the outgoing transfer to its next stage, if the current one is over. Returns whether it did.
-    pub(crate) fn poll_transfer(&mut self, engine: &mut Engine, now: Now) -> bool {
-        if !self.transfers.outgoing.as_ref().is_some_and(|transfer| self.is_stage_over(engine, now, transfer)) {
+    pub(crate) fn poll_transfer(&mut self, engine: &mut Engine, now: Now, has_busy_streams: bool) -> bool {
+        if !self
+            .transfers
+            .outgoing
+            .as_ref()
+            .is_some_and(|transfer| self.is_stage_over(engine, now, transfer, has_busy_streams))
+        {
             return false;
         }
 
@@ -199,7 +204,7 @@ impl Cluster {
         true
     }
 
-    fn is_stage_over(&self, engine: &Engine, now: Now, transfer: &OutgoingTransfer) -> bool {
+    fn is_stage_over(&self, engine: &Engine, now: Now, transfer: &OutgoingTransfer, has_busy_streams: bool) -> bool {
         let elapsed_ms = now.monotonic.since_ms(transfer.since);
         match transfer.stage {
             Stage::DrainingFollowers => {
@@ -208,7 +213,8 @@ impl Cluster {
                 elapsed_ms >= DRAIN_FOLLOWERS_MS || self.peers(&engine.base).iter().all(is_drained)
             }
             Stage::DrainingLeader => {
-                elapsed_ms >= DRAIN_MS || (engine.writes.batch().is_empty() && !engine.writes.proposer().has_proposed())
+                let is_applied = engine.writes.batch().is_empty() && !engine.writes.proposer().has_proposed();
+                elapsed_ms >= DRAIN_MS || (is_applied && !has_busy_streams)
             }
             Stage::Started => false,
         }
@@ -216,7 +222,8 @@ impl Cluster {
 
     /// Advances the outgoing transfer. Returns whether no node took over, so that the parked requests must be served here.
     pub(crate) fn advance_transfer(&mut self, engine: &mut Engine, now: Now) -> bool {
-        self.poll_transfer(engine, now);
+        // Only a timeout ends a stage here.
+        self.poll_transfer(engine, now, true);
         let is_over = |transfer: &mut OutgoingTransfer| {
             let is_given_up =
                 transfer.stage == Stage::Started && transfer.to.is_some() && !engine.base.replica.is_transferring();

@@ -232,6 +232,15 @@ impl Connections {
         self.open.get(&address).is_none_or(|open| open.head > slot)
     }
 
+    /// Whether every request of a connection has its response.
+    pub(crate) fn is_answered(&self, address: Address) -> bool {
+        self.open.get(&address).is_none_or(|open| open.head == open.next_slot)
+    }
+
+    pub(crate) fn are_clients_answered(&self) -> bool {
+        self.open.values().all(|open| open.is_relay || open.head == open.next_slot)
+    }
+
     /// Takes the responses that are ready for one connection.
     pub(crate) fn poll(&mut self) -> Option<(Address, Vec<Reply>)> {
         let address = self.with_replies.pop_first()?;

@@ -31,7 +31,6 @@ impl Node {
         let publishes = matches!(request, Request::Publish(_) | Request::Transaction { .. });
         let Some(to) = self.engine.connections.take_slots(address, slots, publishes) else { return };
         let request = self.engine.downgrade(request);
-        let Some(request) = self.forward(now, to, request) else { return };
         self.admit_at(now, to, request);
     }
 
@@ -55,8 +54,14 @@ impl Node {
 
     /// Moves parked requests into the new open batch.
     pub(crate) fn admit_overflow(&mut self, now: Now) {
-        while !self.engine.writes.batch().is_full() && !self.cluster.transfers.is_transferring() {
-            let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|_| true) else { return };
+        // Streams admit nothing during a transfer, so their parked requests came before it and must be answered.
+        let is_transferring = self.cluster.transfers.is_transferring();
+        let is_due = |address| !is_transferring || !matches!(address, Address::Forwarder(_));
+
+        while !self.engine.writes.batch().is_full() {
+            let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|parked| is_due(parked.to.address)) else {
+                return;
+            };
             self.add_request(now, parked.to, parked.request);
         }
     }

@@ -107,16 +107,14 @@ impl Node {
         }
     }
 
-    /// Responds to every write when leadership ends: `unknown` if it was proposed, otherwise a refusal. After a transfer, parked
-    /// requests go to the next leader instead.
-    pub(crate) fn abandon_writes(&mut self, now: Now, failure: &Failure) {
+    /// Responds to every write when leadership ends: `unknown` if it was proposed, otherwise a refusal.
+    pub(crate) fn abandon_writes(&mut self, failure: &Failure) {
         while let Some(batch) = self.engine.writes.proposer_mut().pop_proposed(u64::MAX) {
             self.forget_waiters(batch.waiters);
         }
         let waiters = self.engine.writes.proposer_mut().open.abandon();
         self.refuse_waiters(waiters);
         while let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|_| true) {
-            let Some(parked) = self.forward_to_transferee(now, parked) else { continue };
             self.engine.respond_all(parked.to, parked.request.reply_slots(), failure);
         }
     }

@@ -116,7 +116,7 @@ impl Node {
             pending_bytes: if self.is_leader() { self.engine.writes.proposer().pending_bytes() } else { 0 },
             unwritten_bytes: self.engine.base.segments.unwritten_bytes(),
             recent_bytes: self.engine.reads.recent().bytes(),
-            connections: self.engine.connections.clients() as u64,
+            connections: (self.engine.connections.clients() + self.calls.router.unserved_clients()) as u64,
             sessions,
             pulls,
             unreadable: self.engine.reads.unreadable(),
@@ -200,8 +200,7 @@ impl Node {
     pub fn check(&self) {
         self.engine.base.shard.check();
         self.engine.base.replica.check();
-        self.check_cluster();
-        self.check_calls();
+        self.calls.router.check();
         self.engine.base.segments.check();
         self.consumers.check();
     }

@@ -14,6 +14,7 @@ mod peers;
 mod queries;
 pub(crate) mod recovery;
 mod role;
+mod routing;
 mod tasks;
 
 use mortarmq_replica::EntryKind;
@@ -27,14 +28,15 @@ use crate::api::output::Output;
 use crate::base::outputs::Outgoing;
 use crate::base::{Base, Leadership};
 use crate::calls::Calls;
+use crate::calls::serve::divert;
 use crate::cluster::Cluster;
 use crate::cluster::peers::note_timestamps;
+use crate::compat::Compat;
 use crate::consume::Consumers;
 use crate::dead_letters::moves::Movers;
 use crate::dead_letters::redrives::Redrives;
 use crate::engine::Engine;
 use crate::links::feeds::Feeds;
-use crate::node::role::LeaderState;
 use crate::schedules::publisher::Publisher;
 use crate::tasks::Tasks;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
@@ -48,6 +50,7 @@ pub struct Node {
     pub(crate) engine: Engine,
     pub(crate) consumers: Consumers,
     pub(crate) calls: Calls,
+    compat: Compat,
     admin: Admin,
     pub(crate) cluster: Cluster,
     tasks: Tasks,
@@ -57,16 +60,15 @@ pub struct Node {
     movers: Movers,
     publisher: Publisher,
     backups: Backups,
-    /// Present exactly while this node leads.
-    pub(crate) leading: Option<LeaderState>,
 }
 
 impl Node {
     fn new(base: Base, checkpoints: Checkpoints) -> Self {
         Self {
+            calls: Calls::new(&base.config),
+            compat: Compat::default(),
             engine: Engine::new(base),
             consumers: Consumers::default(),
-            calls: Calls::default(),
             admin: Admin::default(),
             cluster: Cluster::default(),
             tasks: Tasks { checkpoints, ..Tasks::default() },
@@ -75,7 +77,6 @@ impl Node {
             movers: Movers::default(),
             publisher: Publisher::default(),
             backups: Backups::default(),
-            leading: None,
         }
     }
 
@@ -122,8 +123,8 @@ impl Node {
         loop {
             if let Some(outgoing) = self.engine.base.outputs.pop() {
                 let output = match outgoing {
-                    Outgoing::Driver(output) => self.divert(output),
-                    Outgoing::Addressed(address, output) => self.route(address, output),
+                    Outgoing::Driver(output) => divert(&mut self.engine.connections, output),
+                    Outgoing::Addressed(address, output) => self.route(now, address, output),
                 };
                 match output {
                     Some(output) => return Some(output),
@@ -135,17 +136,15 @@ impl Node {
             }
             if let Some((address, replies)) = self.engine.connections.poll() {
                 self.consumers.open_gates(&mut self.engine, address);
-                match self.route(address, StreamOutput::Replies(replies)) {
+                match self.route(now, address, StreamOutput::Replies(replies)) {
                     Some(output) => return Some(output),
                     None => continue,
                 }
             }
-            if let Some(output) = self.poll_forward(now).or_else(|| self.poll_channels()) {
+            if let Some(output) = self.poll_links(now) {
                 return Some(output);
             }
-            if self.cluster.poll_transfer(&mut self.engine, now)
-                || self.poll_drain(now)
-                || self.cluster.membership.poll_change(&mut self.engine)
+            if self.poll_transfer(now) || self.poll_drain(now) || self.cluster.membership.poll_change(&mut self.engine)
             {
                 continue;
             }
@@ -163,12 +162,17 @@ impl Node {
     }
 
     /// Passes an output to the subsystem behind its address, or returns it for the driver.
-    fn route(&mut self, address: Address, output: StreamOutput) -> Option<Output> {
+    fn route(&mut self, now: Now, address: Address, output: StreamOutput) -> Option<Output> {
         match address {
-            Address::Client(connection) => return Some(output.for_client(connection)),
-            Address::Call(slot) => self.collect_received(slot, output),
-            Address::Stream(_) => unreachable!("no peer opens a stream"),
-            Address::Forwarder(_) => self.keep_for_forwarder(address, output),
+            Address::Client(connection) => return Some(Output::for_client(connection, output)),
+            Address::Call(slot) => {
+                self.calls.served.collect_received(&mut self.engine, &mut self.consumers, slot, output)
+            }
+            Address::Stream(number) => {
+                self.calls.followers.send(now.monotonic, number, output);
+                self.execute_routed(now);
+            }
+            Address::Forwarder(index) => self.compat.forwarders.collect(index, output),
         }
         None
     }

@@ -32,7 +32,7 @@ impl Node {
             PeerFrame::Log(message) => self.handle_peer(now, message),
             PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
             PeerFrame::Forward(message) => self.handle_forward(now, message),
-            PeerFrame::Calls(calls) => self.handle_call_frame(now, calls),
+            PeerFrame::Calls(calls) => self.handle_call_frame(now, &calls),
         }
     }
 
@@ -259,7 +259,7 @@ impl Node {
 
     /// Sends `Drained` if the leader waits for it and no write is in flight. Returns whether it did.
     pub(super) fn poll_drain(&mut self, now: Now) -> bool {
-        if !self.cluster.drain.is_requested(now) || self.has_writing_calls() || self.cluster.forwarded.has_in_flight() {
+        if !self.cluster.drain.is_requested(now) || self.has_writing_calls() || self.calls.router.awaits_replies() {
             return false;
         }
 

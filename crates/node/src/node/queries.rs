@@ -170,7 +170,11 @@ impl Node {
                 return self.admin.peek(&mut self.engine, reading, *from, *max);
             }
             Query::Job(job) => {
-                return self.admin.query_job(&mut self.engine, &self.consumers, query_id, job, freshness).err().map(Err);
+                return self
+                    .admin
+                    .query_job(&mut self.engine, &self.consumers, query_id, job, freshness)
+                    .err()
+                    .map(Err);
             }
             Query::Jobs { first, count } => return Some(job_summaries(&self.engine.base, first, *count)),
             Query::Trace { partition, seq, .. } => {

@@ -6,34 +6,21 @@ use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::not_leader;
 use crate::base::{Leadership, Role};
-use crate::calls::remote::FollowerChannels;
 use crate::cluster::drain::Drain;
-use crate::cluster::forward::streams::Streams;
 use crate::dead_letters::moves::Movers;
 use crate::links::feeds::Feeds;
 use crate::node::Node;
 use crate::schedules::publisher::Publisher;
 
-/// The leader's ends of the links from other nodes.
-#[derive(Debug, Default)]
-pub(crate) struct LeaderState {
-    pub(crate) streams: Streams,
-    pub(crate) follower_channels: FollowerChannels,
-}
-
 impl Node {
-    /// The leader's state, for code that only a leader can reach.
-    #[track_caller]
-    pub(crate) const fn leader_state_mut(&mut self) -> &mut LeaderState {
-        self.leading.as_mut().expect("only a leader gets here")
-    }
-
     /// The replica reports a new epoch, leader or role.
     pub(super) fn handle_role(&mut self, now: Now, leadership: Leadership) {
         let before = std::mem::replace(&mut self.engine.base.leadership, leadership);
         if before == leadership {
             return;
         }
+
+        self.break_streams(now);
         let is_new_epoch = before.epoch != leadership.epoch;
         if self.engine.base.is_leader() && (is_new_epoch || !leadership.is_leader) {
             self.end_leadership(now);
@@ -41,12 +28,7 @@ impl Node {
         if leadership.is_leader && !self.engine.base.is_leader() {
             self.begin_leadership(now);
         }
-        if is_new_epoch || leadership.is_leader != before.is_leader {
-            self.restart_forwarding(now);
-        }
         self.cluster.drain = Drain::default();
-        self.close_leader_channel(now);
-        self.retry_calls();
         let Leadership { leader, epoch, is_leader } = leadership;
         self.engine.base.outputs.push(Output::Role { leader, epoch, is_leader });
         self.cluster.transfers.respond_to_transfers(&mut self.engine);
@@ -57,7 +39,6 @@ impl Node {
             !self.cluster.catch_up.is_rejoining() || Mutant::RejoinVotes.is_on(),
             "P1: a node that is rebuilding from its peers cannot be the leader"
         );
-        self.leading = Some(LeaderState::default());
         self.cluster.transfers.not_before = now.monotonic;
         self.engine.base.role = Role::Elected;
         self.engine.writes.begin_leadership();
@@ -73,7 +54,7 @@ impl Node {
         self.engine.base.role = Role::Ready;
         self.consumers.begin_sessions(&self.engine.base, now);
         self.consumers.begin_retries(&self.engine.base);
-        self.retry_calls();
+        self.calls.router.retry();
     }
 
     /// Responds to everything that is in flight, and drops the leader's state.
@@ -85,7 +66,7 @@ impl Node {
         self.engine.base.clock.end_leadership(last_contact, self.engine.writes.proposer().undeclared_downtime_ms());
 
         let failure = not_leader(self.engine.base.leader());
-        self.abandon_writes(now, &failure);
+        self.abandon_writes(&failure);
         self.consumers.end_subscriptions(&mut self.engine, &failure);
         self.backups.end_leadership(&mut self.engine.base, &failure);
 
@@ -97,14 +78,10 @@ impl Node {
         self.movers = Movers::default();
         self.publisher = Publisher::default();
         let redrives = std::mem::take(&mut self.redrives);
-        let Some(LeaderState { streams, .. }) = self.leading.take() else { return };
         let membership = &self.cluster.membership;
         assert!(membership.is_idle(), "membership invariant 2: {membership:?} outlives its leadership");
 
         self.fail_queries(&failure);
-        for connection in streams.into_connections() {
-            self.engine.connections.close(connection);
-        }
         redrives.end_runs(&mut self.engine.base);
     }
 }

@@ -32,7 +32,6 @@ impl Node {
         self.consumers.expire_takes(now);
         self.time_out_requests(now);
         self.tick_calls(now);
-        self.tick_forwarded(now);
         if self.cluster.advance_transfer(&mut self.engine, now) {
             self.admit_overflow(now);
         }

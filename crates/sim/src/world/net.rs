@@ -74,9 +74,6 @@ pub(crate) fn links_of(shape: Shape, node: usize, nodes: usize) -> BTreeSet<(usi
 impl World {
     /// Sends a message to a peer.
     pub(super) fn send_word(&mut self, from: usize, to: NodeId, word: &PeerFrame) {
-        if matches!(word, PeerFrame::Forward(_)) {
-            self.tally.reach("request forwarded");
-        }
         if let PeerFrame::Log(message) = word
             && let Some(promise) = message.promise()
         {

@@ -311,7 +311,7 @@ impl World {
             Input::Peer { word } => match &**word {
                 PeerFrame::Log(message) => ("in peer", message.from() >> 32),
                 PeerFrame::CatchUp(message) => ("in catch-up", message.from >> 32),
-                PeerFrame::Forward(message) => ("in forwarded", message.from >> 32),
+                PeerFrame::Forward(_) => ("in forwarded", 0),
                 PeerFrame::Calls(frame) => ("in calls", frame.from >> 32),
             },
             Input::HandOver => ("in hand over", 0),

@@ -7,4 +7,5 @@ mod planted;
 mod regressions;
 mod schedules;
 mod seeds;
+mod streams;
 mod support;

@@ -1,4 +1,4 @@
-//! The peer frame that carries calls and their replies. It is sent only under apply version 2, so older builds never see it.
+//! The peer frame that carries calls and streams.
 //!
 //! Integers are big-endian.
 //!
@@ -16,22 +16,20 @@
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use mortarmq_types::{Epoch, ShardId};
 
-use super::channel::Segment;
-
 /// One frame of a link between a caller's node and the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallFrame {
     /// The sender's Raft id.
     pub from: u64,
-    pub(super) to: u64,
-    pub(super) kind: FrameKind,
-    pub(super) channel_id: ChannelId,
-    pub(super) segment: Segment,
+    pub(crate) to: u64,
+    pub(crate) kind: FrameKind,
+    pub(crate) channel_id: ChannelId,
+    pub(crate) segment: Segment,
 }
 
 /// The direction and purpose of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FrameKind {
+pub(crate) enum FrameKind {
     /// To the leader.
     Calls = 1,
     /// From the leader.
@@ -42,12 +40,23 @@ pub(super) enum FrameKind {
 
 /// Identifies a link. It lasts at most one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ChannelId {
-    pub(super) epoch: Epoch,
+pub(crate) struct ChannelId {
+    pub(crate) epoch: Epoch,
     /// The caller's process.
-    pub(super) incarnation: u64,
+    pub(crate) incarnation: u64,
     /// Counts that process's links.
-    pub(super) serial: u64,
+    pub(crate) serial: u64,
+}
+
+/// The part of a frame that a channel reads and writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Segment {
+    /// Cumulative acknowledgement: the number of chunks that the sender has received.
+    pub(crate) received: u64,
+    /// The number of the chunk in `data`.
+    pub(crate) number: u64,
+    /// A chunk, or nothing.
+    pub(crate) data: Bytes,
 }
 
 /// A call frame could not be decoded. The caller must drop it; its content is retransmitted.
