@@ -7,4 +7,4 @@ mod files;
 mod router;
 mod runbooks;
 
-pub use router::{router, serves};
+pub use router::router;

@@ -19,12 +19,6 @@ pub fn router() -> Router {
         .route("/console/{*path}", get(async |Path(path): Path<String>| respond(media_type(&path), files::find(&path))))
 }
 
-/// Whether a request path belongs to the console.
-#[must_use]
-pub fn serves(path: &str) -> bool {
-    path == "/" || path.starts_with("/console/")
-}
-
 fn respond(media_type: &'static str, body: Option<impl IntoResponse>) -> Response {
     let Some(body) = body else { return (StatusCode::NOT_FOUND, "404 page not found\n").into_response() };
     let headers = [

@@ -10,7 +10,7 @@
 //! | read pool | `disk/read_pool.rs` | reads payloads for deliveries, peeks and traces |
 //! | disk watch | `disk/space_watch.rs` | checks free disk space once a second |
 //! | certificates | `cluster/certificates/watch.rs` | reloads changed TLS files |
-//! | tokio | `listener.rs`, `client/`, `admin/`, `cluster/` | client sockets, frames and WebSocket; the admin API; peer links and proxying |
+//! | tokio | `listener.rs`, `client/`, `admin/`, `cluster/` | client sockets, frames and WebSocket; the admin API; peer links |
 //!
 //! Reading order: [`server`] (start and stop), `disk/recovery.rs` (journal to node), `event.rs`, `inbox.rs` and `shard_loop.rs`
 //! in `runtime/`, then in `client/connection/`: `mod.rs` (one task per connection), `intake.rs` (frames to requests) and
@@ -19,6 +19,7 @@
 mod admin;
 mod client;
 mod cluster;
+mod compat;
 pub mod config;
 mod disk;
 mod host;

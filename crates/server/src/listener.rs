@@ -50,8 +50,8 @@ pub(crate) struct Accepted {
 
 /// Counts a connection toward its limit until it is dropped.
 pub(crate) struct ConnectionPermit {
-    /// The listener's open connections; `None` for a connection that another node proxies.
-    open: Option<Gauge>,
+    /// The listener's open connections.
+    open: Gauge,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -88,7 +88,7 @@ impl Listener {
             match stream {
                 Ok(stream) => {
                     self.meters.open.inc();
-                    let permit = ConnectionPermit { open: Some(self.meters.open.clone()), _permit: permit };
+                    let permit = ConnectionPermit { open: self.meters.open.clone(), _permit: permit };
                     return Accepted { stream, remote, local_ip, permit };
                 }
                 Err(error) => tracing::warn!(%error, "cannot start a TLS session"),
@@ -124,17 +124,9 @@ impl ListenerKind {
     }
 }
 
-impl From<OwnedSemaphorePermit> for ConnectionPermit {
-    fn from(permit: OwnedSemaphorePermit) -> Self {
-        Self { open: None, _permit: permit }
-    }
-}
-
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        if let Some(open) = &self.open {
-            open.dec();
-        }
+        self.open.dec();
     }
 }
 

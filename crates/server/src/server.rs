@@ -26,7 +26,6 @@ use crate::admin::health::HealthSampler;
 use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::{Peers, nodes_file};
-use crate::cluster::relay::Handlers;
 use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
@@ -70,8 +69,6 @@ pub struct Running {
     access: Access,
     data_dir: PathBuf,
     permits: Permits,
-    /// For the connections that other nodes proxy, should this one gain peers.
-    handlers: Handlers,
 }
 
 /// The resources to shut down, in field order.
@@ -147,7 +144,6 @@ impl Server {
                 runtime.block_on(peer.probe());
             }
             peer.open(&runtime, shared.events());
-            shared.relay.get_or_init(|| Arc::new(peer.relay(&status)));
         }
         let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers: peers.sender(), ready };
         let shard_loop = ShardLoop::new(node, channels, status);
@@ -161,7 +157,7 @@ impl Server {
         let listeners =
             Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits };
         let counted = counted.map_err(|_| not_ready(&config, &process.space));
-        let (messages, (mut addresses, handlers)) =
+        let (messages, mut addresses) =
             match counted.and_then(|count| Ok((count, listeners.open(alive, peer.as_ref())?))) {
                 Ok(listening) => listening,
                 Err(error) => return Err(process.end_with(error)),
@@ -169,7 +165,7 @@ impl Server {
         addresses.peer = peer.map(|peer| peer.address);
         let recovery = RecoverySummary { is_new, messages, seconds: begun.elapsed().as_secs_f64(), torn };
         let (access, data_dir) = (process.shared.queue.access().clone(), config.data_dir);
-        Ok(Running { addresses, recovery, process: Some(process), certificates, access, data_dir, permits, handlers })
+        Ok(Running { addresses, recovery, process: Some(process), certificates, access, data_dir, permits })
     }
 }
 

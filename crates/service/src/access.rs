@@ -138,22 +138,6 @@ impl Access {
         rights.holder.as_ref().map_or(!self.is_open(), |holder| !self.holders.borrow().contains(holder))
     }
 
-    /// Runs `work`, but cancels it and returns `None` as soon as [`Self::is_revoked`] holds.
-    pub async fn until_revoked<T>(&self, rights: &Rights, work: impl Future<Output = T>) -> Option<T> {
-        let mut work = std::pin::pin!(work);
-        loop {
-            let replaced = self.replaced();
-            if self.is_revoked(rights) {
-                return None;
-            }
-            tokio::select! {
-                biased;
-                () = replaced => {}
-                output = &mut work => return Some(output),
-            }
-        }
-    }
-
     /// Whether no credentials are required.
     #[must_use]
     pub fn is_open(&self) -> bool {
@@ -385,11 +369,9 @@ mod tests {
         let [shop, ops, all] =
             ["one", "two", "three"].map(|secret| access.rights_of(secret.as_bytes()).expect("known"));
         let kept = vec![token("ops", "two", &[(Action::Admin, &[])]), token("all", "three", &[(Action::Admin, &[])])];
-        let work = async {
-            access.replace(kept, Vec::new());
-            std::future::pending::<()>().await;
-        };
-        assert_eq!(access.until_revoked(&shop, work).await, None);
+        let replaced = access.replaced();
+        access.replace(kept, Vec::new());
+        replaced.await;
         assert_eq!([&shop, &ops, &all].map(|rights| access.is_revoked(rights)), [true, false, true]);
         assert!(access.current(&shop).is_none() && access.current(&all).is_some_and(|rights| rights.is_admin()));
     }

@@ -208,13 +208,6 @@ impl Stream {
         Ok(())
     }
 
-    /// Queues the close notification of a TLS or MAC stream, to be flushed like data. A plain stream ends with its socket.
-    pub fn announce_end(&mut self) {
-        if let Some(layer) = &mut self.layer {
-            layer.announce_end();
-        }
-    }
-
     /// Queues the close notification, if any, flushes as much as the socket accepts, and returns the socket.
     #[must_use]
     pub fn finish(mut self) -> TcpStream {

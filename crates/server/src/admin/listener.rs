@@ -11,13 +11,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use crate::client::connection::closing::linger_for;
 use mortarmq_transport::{Stream, TlsFault};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::admin::read_limit::{Progress, ReadLimit};
-use crate::client::connection::closing::linger_for;
 use crate::listener::{Accepted, ConnectionPermit, Listener, text_response};
 
 /// Accepts HTTP connections.
@@ -124,11 +123,6 @@ impl AdminStream {
             read_limit: ReadLimit::default(),
             _permit: permit,
         }
-    }
-
-    /// Wraps a stream that another node proxies to this one.
-    pub(crate) fn proxied(stream: Stream, permit: OwnedSemaphorePermit) -> Self {
-        Self::new(stream, IdleTimeouts::DEFAULT, permit.into())
     }
 
     /// Returns the flag with which a handler exempts its request from the timeout.
@@ -271,13 +265,13 @@ impl AsyncWrite for AdminStream {
 #[cfg(test)]
 mod tests {
     use super::{AdminStream, IdleTimeouts};
+    use crate::listener::{Listener, ListenerKind};
+    use crate::metrics::ListenerMeters;
     use mortarmq_transport::{Acceptor, Connector, Roots, Stream};
     use std::io::ErrorKind;
-    use std::sync::Arc;
     use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
-    use tokio::sync::Semaphore;
 
     const SHORT: Duration = Duration::from_millis(40);
     const LONG: Duration = Duration::from_secs(60);
@@ -285,10 +279,9 @@ mod tests {
     async fn pair(timeouts: IdleTimeouts) -> (AdminStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
+        let listener = Listener::new(listener, ListenerKind::Admin, None, 1, ListenerMeters::default());
         let (peer, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a place");
-        let accepted = Stream::plain(accepted.expect("accepted").0);
-        (AdminStream::new(accepted, timeouts, permit.into()), peer.expect("connected"))
+        (AdminStream::new(accepted.stream, timeouts, accepted.permit), peer.expect("connected"))
     }
 
     const LONG_TIMEOUTS: IdleTimeouts = IdleTimeouts { first: LONG, request: LONG, stall: LONG, idle: LONG };

@@ -1,12 +1,10 @@
-//! Serves the HTTP API on a listener's connections, and on those that another node proxies to this one.
+//! Serves the HTTP API on a listener's connections.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
-use axum::body::Body;
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Method, Request};
 use axum::serve::Listener as _;
@@ -20,7 +18,6 @@ use tokio::sync::watch;
 
 use crate::admin::hosts::HostCheck;
 use crate::admin::listener::{AdminListener, AdminStream};
-use crate::cluster::relay::Relay;
 use crate::runtime::threads::AbortOnPanic;
 
 /// The handler of one listener's connections.
@@ -30,8 +27,6 @@ pub(crate) struct HttpServer {
     pub(crate) hosts: HostCheck,
     /// Whether a request is exempt from the request timeout.
     pub(crate) is_long_running: fn(&Request<Incoming>) -> bool,
-    /// The proxy to a leader of an older version; `None` on a single node, and for connections that are already proxied.
-    pub(crate) relay: Option<Arc<Relay>>,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -49,11 +44,10 @@ impl HttpServer {
     }
 
     /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
-    pub(crate) async fn serve(self, mut stream: AdminStream, peer: SocketAddr) {
+    async fn serve(self, mut stream: AdminStream, peer: SocketAddr) {
         let (router, exemption, progress) =
-            (TowerToHyperService::new(self.router), stream.exemption(), stream.progress());
-        let (hosts, relay, stopping, is_long_running) =
-            (&self.hosts, &self.relay, &self.stopping, self.is_long_running);
+            (TowerToHyperService::new(self.router.clone()), stream.exemption(), stream.progress());
+        let Self { hosts, stopping, is_long_running, .. } = &self;
         let (router, exemption, progress) = (&router, &exemption, &progress);
         let has_unread_body = &AtomicBool::new(false);
         let respond = |mut request: Request<Incoming>| {
@@ -63,16 +57,12 @@ impl HttpServer {
                 request.extensions_mut().insert(ClientAddress(peer.ip().to_canonical()));
                 request.extensions_mut().insert(ClientPort(peer.port()));
                 exemption.set(is_long_running(&request));
-                let target = relay
-                    .as_ref()
-                    .and_then(|relay| Some((relay, relay.admin_target(request.method(), request.uri().path())?)));
                 let host = hosts.check(&request);
                 // The body of a rejected request stays unread, so its connection cannot be reused.
                 let is_rejected = host.is_err();
-                let mut response = match (host, target) {
-                    (Err(failure), _) => mortarmq_http::refused(failure),
-                    (Ok(()), Some((relay, leader))) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
-                    (Ok(()), None) => router.call(request).await?,
+                let mut response = match host {
+                    Err(failure) => mortarmq_http::refused(failure),
+                    Ok(()) => router.call(request).await?,
                 };
                 exemption.set(false);
                 has_unread_body.store(is_rejected || response.headers().contains_key(CONNECTION), Ordering::Relaxed);

@@ -2,19 +2,14 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
-use mortarmq_node::Failure;
 use mortarmq_transport::Stream;
-use mortarmq_wire::ops::ErrorAnswer;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
-use crate::client::connection::closing::linger;
 use crate::client::connection::frame_stream::FrameStream;
-use crate::client::connection::intake::NO_OP;
 use crate::client::connection::serve;
 use crate::client::connection::session::Identity;
 use crate::client::web_socket::Origins;
-use crate::listener::{Accepted, ConnectionPermit, Listener};
+use crate::listener::{Accepted, Listener};
 use crate::runtime::shared::Shared;
 use crate::runtime::threads::AbortOnPanic;
 
@@ -40,28 +35,17 @@ impl ClientHandler {
     }
 
     /// Serves a connection that holds a permit, until it ends.
-    async fn serve(self, line: FrameStream, identity: Identity, permit: ConnectionPermit) {
+    async fn serve(self, line: FrameStream, identity: Identity) {
         // The upgrade fails once the listener has shut down; drop the late connection.
         let Some(alive) = self.alive.upgrade() else { return };
         let id = self.shared.next_connection();
         serve(line, id, identity, self.shared, self.stopping).await;
-        drop((permit, alive));
-    }
-
-    /// Rejects a client proxied by another node, which passes the error on.
-    pub(crate) async fn refuse_relayed(&self, mut stream: Stream, failure: &Failure) {
-        self.shared.metrics.count_connection_refused();
-        let mut out = BytesMut::new();
-        ErrorAnswer::new(failure.code, NO_OP, failure.message.as_bytes()).encode(&mut out);
-        // Best effort: the frame fits in the buffer of a new socket.
-        let _ = stream.try_write(&out);
-        linger(stream.finish()).await;
+        drop(alive);
     }
 
     /// Serves a client proxied by another node.
-    pub(crate) async fn serve_relayed(&self, stream: Stream, permit: OwnedSemaphorePermit) {
-        let identity = Identity { is_proxied: true, ..self.identity.clone() };
-        self.clone().serve(FrameStream::plain(stream), identity, permit.into()).await;
+    pub(crate) async fn serve_relayed(&self, stream: Stream) {
+        self.clone().serve(FrameStream::plain(stream), self.identity.clone()).await;
     }
 }
 
@@ -99,10 +83,11 @@ impl ClientListener {
                 None => FrameStream::plain(stream),
                 Some(origins) => FrameStream::web(stream, Arc::clone(origins)),
             };
-            let serving = self.handler.clone().serve(line, identity, permit);
+            let serving = self.handler.clone().serve(line, identity);
             tokio::spawn(async move {
                 let _guard = AbortOnPanic;
                 serving.await;
+                drop(permit);
             });
         }
     }

@@ -1,5 +1,4 @@
-//! Links to the other nodes, proxying to the leader, and certificates.
+//! Links to the other nodes, and certificates.
 
 pub(crate) mod certificates;
 pub(crate) mod peers;
-pub(crate) mod relay;

@@ -69,7 +69,7 @@ impl Cluster {
 
 impl Config {
     /// The number of pools of up to `max_connections` descriptors: one per client listener and, in a cluster, one for the
-    /// connections that are proxied between nodes.
+    /// connections that followers of release 0.2.0 proxy.
     #[must_use]
     pub fn connection_pools(&self) -> u32 {
         self.client_listeners() + u32::from(self.cluster.is_some())

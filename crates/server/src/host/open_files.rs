@@ -14,8 +14,6 @@ pub(crate) struct Permits {
     pub(crate) admins: u32,
     /// The limit on connections to the peer listener that have not authenticated yet.
     pub(crate) handshakes: u32,
-    /// The limit on connections that are proxied between nodes.
-    pub(crate) proxied: u32,
 }
 
 impl Permits {
@@ -23,7 +21,7 @@ impl Permits {
     fn with_handshakes(self, limit: u64, pools: u32) -> Self {
         let rest = unreserved(limit) - self.clients * pools;
         let handshakes = HANDSHAKES_MAX.min(rest / 2);
-        Self { admins: self.admins.min(rest - handshakes), handshakes, proxied: self.clients, ..self }
+        Self { admins: self.admins.min(rest - handshakes), handshakes, ..self }
     }
 
     /// Sets aside at least a quarter of the descriptors that clients leave, so that a single node can gain peers while it runs.
@@ -31,7 +29,7 @@ impl Permits {
         let rest = unreserved(limit) - self.clients * pools;
         let admins = self.admins.min(rest - rest / 4);
         let handshakes = HANDSHAKES_MAX.min((rest - admins) / 2);
-        Self { admins, handshakes, proxied: self.clients.min(rest - admins - handshakes), ..self }
+        Self { admins, handshakes, ..self }
     }
 }
 
@@ -98,7 +96,7 @@ fn divide(limit: u64, max_connections: u32, pools: u32) -> Option<Permits> {
     }
     let free = unreserved(limit);
     let clients = max_connections.min((free - free / ADMIN_PART) / pools);
-    Some(Permits { clients, admins: max_connections.min(free - clients * pools), handshakes: 0, proxied: 0 })
+    Some(Permits { clients, admins: max_connections.min(free - clients * pools), handshakes: 0 })
 }
 
 fn unreserved(limit: u64) -> u32 {
@@ -141,9 +139,9 @@ mod tests {
             }
         }
         assert_eq!(divide(LIMIT_MIN - 1, 1, 1), None);
-        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096, handshakes: 0, proxied: 0 }));
-        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968, handshakes: 0, proxied: 0 }));
-        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096, handshakes: 0, proxied: 0 }));
+        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
+        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968, handshakes: 0 }));
+        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
     }
 
     #[test]
@@ -151,12 +149,9 @@ mod tests {
         for limit in [LIMIT_MIN, 1024, 16_384] {
             for pools in 1..=4 {
                 let single = divide(limit, 4096, pools).expect("enough");
-                let Permits { clients, admins, handshakes, proxied } = single.with_reserve_for_peers(limit, pools);
-                assert!(admins > 0 && handshakes > 0 && proxied > 0, "{limit} {pools}");
-                assert!(
-                    u64::from(clients * pools + admins + handshakes + proxied) + RESERVED <= limit,
-                    "{limit} {pools}"
-                );
+                let Permits { clients, admins, handshakes } = single.with_reserve_for_peers(limit, pools);
+                assert!(admins > 0 && handshakes > 0, "{limit} {pools}");
+                assert!(u64::from(clients * pools + admins + handshakes) + RESERVED <= limit, "{limit} {pools}");
             }
         }
     }

@@ -87,7 +87,7 @@ impl Meters {
             ("mortarmq_connections_opened", "Wire protocol connections accepted", &self.connections_opened),
             (
                 "mortarmq_connections_refused",
-                "Connections rejected at the limit of any listener, or of the proxy to the leader",
+                "Connections rejected at the limit of any listener",
                 &self.connections_refused,
             ),
             (

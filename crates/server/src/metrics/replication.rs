@@ -36,8 +36,7 @@ pub(super) fn sent(peers: &[(NodeId, u64)]) -> Series {
     sent
 }
 
-const SENT: &str =
-    "Replication and election traffic sent to a peer, including framing and MACs; excludes proxied connections";
+const SENT: &str = "Bytes sent on the links to a peer, including framing and MACs";
 const LAG_BYTES: &str =
     "Log bytes that a follower lacks; absent when it is further behind than the leader's in-memory log";
 const CATCHING_UP: &str =

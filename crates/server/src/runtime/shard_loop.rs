@@ -359,10 +359,7 @@ impl ShardLoop {
             }
         }
 
-        self.status.set_leadership(
-            LeadershipStatus { leader, is_catching_up, divergence, fence, peers },
-            self.node.is_leader(),
-        );
+        self.status.set_leadership(LeadershipStatus { leader, is_catching_up, divergence, fence, peers });
     }
 
     /// Logs a new conflict with the leader's log.

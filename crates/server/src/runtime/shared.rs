@@ -13,7 +13,6 @@ use mortarmq_types::{ConnectionId, NodeId};
 use tokio::sync::{Semaphore, watch};
 
 use crate::client::connection::deadlines::Timeouts;
-use crate::cluster::relay::Relay;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::runtime::backend::LoopBackend;
@@ -38,8 +37,6 @@ pub(crate) struct Shared {
     pub(crate) backlog_budget: Arc<BacklogBudget>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<Status>,
-    /// The proxy to the leader, once the node listens for peers.
-    pub(crate) relay: OnceLock<Arc<Relay>>,
 }
 
 /// The status that the shard loop publishes, readable without a query.
@@ -55,8 +52,6 @@ pub(crate) struct Status {
     pub(crate) is_stopping: AtomicBool,
     /// 0 healthy, 1 degraded, 2 read-only.
     pub(crate) quorum_state: AtomicU8,
-    /// The leader's id plus one if another node is the leader; otherwise 0.
-    remote_leader: AtomicU32,
     leadership: Mutex<LeadershipStatus>,
     /// The state of the storage, which the disk watch samples.
     pub(crate) health: Mutex<Option<NodeHealth>>,
@@ -89,7 +84,7 @@ impl Status {
     pub(crate) fn new() -> Self {
         let no = || AtomicBool::new(false);
         let (is_ready, is_rejoining, is_stopping) = (no(), no(), no());
-        let (quorum_state, remote_leader) = (AtomicU8::new(READ_ONLY), AtomicU32::new(0));
+        let quorum_state = AtomicU8::new(READ_ONLY);
         let (leadership, health, first_leader_at, is_upgraded, catalog) = Default::default();
         Self {
             started: Instant::now(),
@@ -98,7 +93,6 @@ impl Status {
             is_draining: no(),
             is_stopping,
             quorum_state,
-            remote_leader,
             leadership,
             health,
             first_leader_at,
@@ -123,19 +117,11 @@ impl Status {
     }
 
     /// Publishes the leadership status.
-    pub(crate) fn set_leadership(&self, leadership: LeadershipStatus, is_leader: bool) {
+    pub(crate) fn set_leadership(&self, leadership: LeadershipStatus) {
         if leadership.leader.is_some() {
             self.first_leader_at.get_or_init(Instant::now);
         }
-        let elsewhere = leadership.leader.filter(|_| !is_leader);
-        self.remote_leader.store(elsewhere.map_or(0, |leader| u32::from(leader.get()) + 1), Ordering::Relaxed);
         *self.leadership.lock().unwrap_or_else(PoisonError::into_inner) = leadership;
-    }
-
-    /// The leader, if it is another node.
-    pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
-        let number = self.remote_leader.load(Ordering::Relaxed).checked_sub(1)?;
-        u16::try_from(number).ok().map(NodeId::new)
     }
 }
 
@@ -161,7 +147,6 @@ impl Shared {
             backlog_budget,
             metrics,
             status,
-            relay: OnceLock::new(),
         }
     }
 

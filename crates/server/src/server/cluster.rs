@@ -105,12 +105,6 @@ impl Running {
             peers.configure(cluster, &config.data_dir, self.certificates.peers());
             return Ok(None);
         }
-        if self.permits.proxied < self.permits.clients {
-            tracing::warn!(
-                "until this node restarts, its open file limit allows {} proxied connections",
-                self.permits.proxied
-            );
-        }
 
         let Process { runtime, shared, .. } = process;
         self.certificates.read_peers(config)?;
@@ -121,8 +115,6 @@ impl Running {
         let identity = runtime.block_on(endpoint.identity(&RealDisk, &config.data_dir, &WaitReason::default()));
         identity.map_err(StartError::Bootstrap)?;
         endpoint.open(runtime, shared.events());
-        shared.relay.get_or_init(|| Arc::new(endpoint.relay(&shared.status)));
-        endpoint.serve_proxied(self.handlers.clone());
         self.addresses.peer = Some(endpoint.address);
         Ok(Some(endpoint.address))
     }

@@ -17,7 +17,7 @@ use crate::client::connection::session::Identity;
 use crate::client::listener::{ClientHandler, ClientListener};
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::PeerEndpoint;
-use crate::cluster::relay::Handlers;
+use crate::compat::ProxiedClients;
 use crate::config::Config;
 use crate::host::open_files::Permits;
 use crate::listener::{self, ListenerKind};
@@ -35,12 +35,8 @@ type Bound = (TcpListener, SocketAddr);
 
 impl Listeners<'_> {
     /// Binds every listener before it serves any, so that all accept connections once `/readyz` succeeds. Each client
-    /// connection holds a clone of `alive`. Also returns the handlers of proxied connections.
-    pub(super) fn open(
-        &self,
-        alive: mpsc::Sender<()>,
-        entry: Option<&PeerEndpoint>,
-    ) -> Result<(Addresses, Handlers), StartError> {
+    /// connection holds a clone of `alive`.
+    pub(super) fn open(&self, alive: mpsc::Sender<()>, entry: Option<&PeerEndpoint>) -> Result<Addresses, StartError> {
         let Self { process: Process { runtime, shared, peers, .. }, config, .. } = self;
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
@@ -55,7 +51,6 @@ impl Listeners<'_> {
             client_address: client,
             peers: peers.directory.clone(),
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
-            is_proxied: false,
             cluster_id: self.cluster_id,
         };
         let handler = ClientHandler::new(identity, Arc::clone(shared), shared.stop.subscribe(), &alive);
@@ -69,18 +64,16 @@ impl Listeners<'_> {
         if let Some(listener) = sqs_listener {
             self.serve_sqs(listener);
         }
-        let handlers = self.serve_http(admin_listener, http_listener, handler, entry);
-        Ok((Addresses { client, ws, admin, http, sqs, peer: None }, handlers))
+        if let Some(entry) = entry {
+            entry.serve_proxied(ProxiedClients::new(handler, Arc::clone(&shared.metrics), self.permits.clients));
+        }
+        self.serve_http(admin_listener, http_listener);
+
+        Ok(Addresses { client, ws, admin, http, sqs, peer: None })
     }
 
     /// Serves the HTTP API on the admin listener and on `listen_http`, and the console on the former.
-    fn serve_http(
-        &self,
-        admin_listener: TcpListener,
-        http_listener: Option<TcpListener>,
-        clients: ClientHandler,
-        entry: Option<&PeerEndpoint>,
-    ) -> Handlers {
+    fn serve_http(&self, admin_listener: TcpListener, http_listener: Option<TcpListener>) {
         let Self { process: Process { shared, space, peers, .. }, config, cluster_id, .. } = self;
         let handle = AdminHandle {
             scrapes: Semaphore::new(handle::SCRAPES_MAX),
@@ -100,21 +93,15 @@ impl Listeners<'_> {
             router: mortarmq_http::router(Arc::clone(&api), listener),
             hosts: self.hosts(),
             is_long_running: serve::is_long_running,
-            relay: shared.relay.get().cloned(),
             stopping: shared.stop.subscribe(),
         };
         let mut admin = server(Listener::Admin);
         // The console's files hold no data and include the sign-in page, so they bypass the API's authentication.
         admin.router = admin.router.merge(mortarmq_console::router());
-        let handlers = Handlers { clients, operators: HttpServer { relay: None, ..admin.clone() } };
-        if let Some(entry) = entry {
-            entry.serve_proxied(handlers.clone());
-        }
         self.serve(admin, admin_listener, ListenerKind::Admin);
         if let Some(listener) = http_listener {
             self.serve(server(Listener::Http), listener, ListenerKind::Http);
         }
-        handlers
     }
 
     fn serve_sqs(&self, listener: TcpListener) {
@@ -127,7 +114,6 @@ impl Listeners<'_> {
             hosts: self.hosts().or_any(true),
             // Only the body tells whether a request is a long poll.
             is_long_running: |_| true,
-            relay: None,
             stopping: shared.stop.subscribe(),
         };
         self.serve(server, listener, ListenerKind::Sqs);

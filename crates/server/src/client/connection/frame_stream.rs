@@ -96,11 +96,6 @@ impl FrameStream {
         self.web.as_ref().is_some_and(|web| web.wants_write()) || self.stream.wants_write()
     }
 
-    /// Queues an end-of-stream notice, if the transport has one. It is flushed like any other output.
-    pub(crate) fn announce_end(&mut self) {
-        self.stream.announce_end();
-    }
-
     /// Signals the end of the stream and returns the socket.
     pub(crate) fn finish(mut self) -> TcpStream {
         if let Some(web) = &mut self.web {

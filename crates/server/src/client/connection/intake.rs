@@ -4,7 +4,6 @@ use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use mortarmq_node::{Failure, Request};
-use mortarmq_types::NodeId;
 use mortarmq_wire::ops::{ControlAck, Identify, Transaction};
 use mortarmq_wire::{DecodeError, ErrorCode, Op, Split, split_frame};
 
@@ -20,8 +19,6 @@ pub(crate) struct Decoded {
     pub(crate) pending_bytes: usize,
     /// Whether input was left undecoded because too many requests are outstanding, or a publish is being validated.
     pub(crate) is_held: bool,
-    /// The node to which the next frame and all later ones must be proxied.
-    pub(crate) proxy_to: Option<NodeId>,
 }
 
 /// Consumes complete frames from `input` until too many requests are outstanding. Appends unordered responses to `out`.
@@ -37,10 +34,6 @@ pub(crate) fn decode_frames(session: &mut Session, input: &mut BytesMut, out: &m
         }
         match split_frame(&input[at..]) {
             Ok(Split::Frame { op, payload, consumed }) => {
-                decoded.proxy_to = session.moving.as_ref().and_then(|moving| moving.target(op));
-                if decoded.proxy_to.is_some() {
-                    break;
-                }
                 handle_frame(session, op, payload, consumed, out);
                 if !session.validation.is_running() {
                     at += consumed;
@@ -88,7 +81,7 @@ fn not_authenticated() -> Failure {
 /// The op reported in an error when no op was read.
 pub(crate) const NO_OP: u8 = 0;
 /// The offset of the op in a frame.
-pub(crate) const OP_AT: usize = 4;
+const OP_AT: usize = 4;
 /// The largest CONNECT takes 65,806 bytes; a newer client may add something to it.
 const EARLY_FRAME_BYTES: usize = 66 << 10;
 
@@ -159,7 +152,6 @@ mod tests {
             client_address,
             peers: Default::default(),
             poll_max_wait_ms: 0,
-            is_proxied: false,
             cluster_id: [0; 16],
         };
         let mut session = Session::for_tests(identity);

@@ -34,13 +34,12 @@ use std::time::Instant;
 use bytes::BytesMut;
 use mortarmq_node::Failure;
 use mortarmq_service::access::WRONG_TOKEN_DELAY;
-use mortarmq_types::{ConnectionId, NodeId};
+use mortarmq_types::ConnectionId;
 use mortarmq_wire::ops::ErrorAnswer;
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::sync::watch;
 
 use crate::client::web_socket::WebFault;
-use crate::cluster::relay::Moving;
 use crate::runtime::event::Event;
 use crate::runtime::sender::{ConnectionReceiver, connection_channel};
 use crate::runtime::shared::Shared;
@@ -67,7 +66,7 @@ pub(crate) async fn serve(
     shared.send(Event::Connected { connection: id, sender });
     shared.metrics.count_connection_opened();
     let mut connection = Connection::new(stream, id, identity, Arc::clone(&shared), inbox);
-    let end = connection.run(stopping.clone()).await;
+    let end = connection.run(stopping).await;
     match &end {
         Ok(reason) => tracing::debug!(connection = id.get(), reason, "connection ended"),
         Err(error) => tracing::debug!(connection = id.get(), %error, "connection failed"),
@@ -76,15 +75,7 @@ pub(crate) async fn serve(
     connection.withdraw_deliveries();
     shared.send(Event::Disconnected { connection: id });
     shared.metrics.count_connection_closed();
-    let rights = connection.session.permissions.take();
-    let (mut stream, proxy_state) = connection.into_stream();
-    if let (Ok(_), Some(ProxyState { moving, to, input }), Some(rights)) = (&end, proxy_state, rights) {
-        // Boxed, so that connections that are never proxied do not pay for this large future.
-        let proxy = Box::pin(moving.proxy(&mut stream, input, to, &shared, stopping));
-        if let Some(Err(error)) = shared.queue.access().until_revoked(&rights, proxy).await {
-            tracing::debug!(connection = id.get(), leader = %to, %error, "proxied connection failed");
-        }
-    }
+    let stream = connection.into_stream();
     match end {
         Ok(_) => linger(stream.finish()).await,
         Err(error) => end_tls(stream, &error).await,
@@ -100,8 +91,6 @@ struct Connection {
     input: BytesMut,
     /// Whether `input` holds frames that wait because too many requests are outstanding.
     is_held: bool,
-    /// The node that the frames in `input` are for. Proxying starts once all earlier requests are answered.
-    proxy_to: Option<NodeId>,
     grant: Grant,
     outbox: Outbox,
     backlog: Backlog,
@@ -112,13 +101,6 @@ struct Connection {
     is_blocked: bool,
     /// When to send the delayed rejection of an invalid token.
     reject_at: Option<tokio::time::Instant>,
-}
-
-/// The state with which a connection is proxied to the leader.
-struct ProxyState {
-    moving: Box<Moving>,
-    to: NodeId,
-    input: BytesMut,
 }
 
 /// A rare event on a connection.
@@ -144,11 +126,7 @@ impl Connection {
     ) -> Self {
         let grant = Grant::new(Arc::clone(&shared.receive_budget));
         let deadlines = Deadlines::new(shared.timeouts, Instant::now());
-        // One hop at most: a proxied connection is never proxied again.
-        let relay = shared.relay.get().filter(|_| !identity.is_proxied);
-        let moving = relay.map(|relay| Box::new(Moving::new(Arc::clone(relay))));
-        let mut session = Session::new(identity, Arc::clone(&shared.queue), Arc::clone(&shared.metrics));
-        session.moving = moving;
+        let session = Session::new(identity, Arc::clone(&shared.queue), Arc::clone(&shared.metrics));
         Self {
             stream,
             id,
@@ -157,7 +135,6 @@ impl Connection {
             inbox,
             input: BytesMut::new(),
             is_held: false,
-            proxy_to: None,
             grant,
             outbox: Outbox::default(),
             backlog: Backlog::default(),
@@ -168,10 +145,9 @@ impl Connection {
         }
     }
 
-    /// Drops everything but the stream and, if the connection is to be proxied, the state for that.
-    fn into_stream(self) -> (FrameStream, Option<ProxyState>) {
-        let Self { stream, input, session, proxy_to, .. } = self;
-        (stream, session.moving.zip(proxy_to).map(|(moving, to)| ProxyState { moving, to, input }))
+    /// Drops everything but the stream.
+    fn into_stream(self) -> FrameStream {
+        self.stream
     }
 
     /// Runs until the connection is done, and returns the reason for the log.
@@ -185,14 +161,6 @@ impl Connection {
             self.flush()?;
             if self.is_done() {
                 return Ok("all requests are complete");
-            }
-            if self.proxy_to.is_some() && self.is_drained() {
-                // The leader may have changed in the meantime.
-                self.decode_input();
-                if self.proxy_to.is_some() {
-                    return Ok("proxying to the leader");
-                }
-                continue;
             }
             if self.is_held && self.has_capacity() {
                 self.decode_input();
@@ -281,7 +249,7 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        self.has_capacity() && !self.is_held && self.proxy_to.is_none() && !self.grant.is_waiting()
+        self.has_capacity() && !self.is_held && !self.grant.is_waiting()
     }
 
     /// Whether only the keepalive can time out: no frame is partly read or written. A pull may be outstanding.
@@ -291,11 +259,6 @@ impl Connection {
 
     fn is_written(&self) -> bool {
         self.outbox.is_empty() && self.backlog.is_empty() && !self.stream.wants_write()
-    }
-
-    /// Whether no request is outstanding and all output has been written.
-    fn is_drained(&self) -> bool {
-        self.is_written() && self.session.outstanding.is_empty() && self.session.stage == Stage::Open
     }
 
     fn may_decode(&self) -> bool {
@@ -351,7 +314,7 @@ impl Connection {
         if self.session.stage == Stage::Rejected {
             self.reject_at = Some(tokio::time::Instant::now() + WRONG_TOKEN_DELAY);
         }
-        (self.is_held, self.proxy_to) = (decoded.is_held, decoded.proxy_to);
+        self.is_held = decoded.is_held;
         self.deadlines.handle_read(now, decoded.frames > 0, decoded.pending_bytes > 0);
         self.send_requests();
         // Unauthenticated clients use no receive budget; their frames are small.
@@ -495,7 +458,6 @@ mod tests {
             client_address,
             peers: Default::default(),
             poll_max_wait_ms: 1000,
-            is_proxied: false,
             cluster_id: [0; 16],
         };
         let line = FrameStream::plain(Stream::plain(socket));

@@ -15,7 +15,6 @@ use super::ack_latency::AckLatency;
 use super::outstanding::Outstanding;
 use super::validation::Validation;
 use crate::cluster::peers::Directory;
-use crate::cluster::relay::Moving;
 use crate::metrics::Metrics;
 
 /// The state of one connection, without its socket.
@@ -37,8 +36,6 @@ pub(crate) struct Session {
     pub(crate) subscriptions: BTreeMap<u16, Subscription>,
     pub(crate) outstanding: Outstanding,
     pub(crate) ack_latency: AckLatency,
-    /// The state needed to proxy this connection to the leader; `None` if it cannot be proxied.
-    pub(crate) moving: Option<Box<Moving>>,
     /// Requests for the node, in order. Publishes accumulate in `run` until another kind of request arrives.
     requests: Vec<Request>,
     run: PublishRunBuilder,
@@ -54,8 +51,6 @@ pub(crate) struct Identity {
     pub(crate) peers: Directory,
     /// The longest that a PULL waits.
     pub(crate) poll_max_wait_ms: u16,
-    /// Whether another node proxies this connection.
-    pub(crate) is_proxied: bool,
     pub(crate) cluster_id: [u8; 16],
 }
 
@@ -117,7 +112,6 @@ impl Session {
             subscriptions: BTreeMap::new(),
             outstanding: Outstanding::new(Instant::now()),
             ack_latency: AckLatency::default(),
-            moving: None,
             requests: Vec::new(),
             run: PublishRunBuilder::default(),
         }
@@ -127,9 +121,6 @@ impl Session {
     /// if all handles are in use.
     pub(crate) fn handle_of(&mut self, topic: TopicIncarnation, name: &str) -> Option<u16> {
         let handle = self.handles.handle_of(topic)?;
-        if let Some(moving) = &mut self.moving {
-            moving.name(handle, topic, name);
-        }
         let may = |action| self.permissions.as_ref().is_some_and(|permissions| permissions.may(action, name));
         let (produce, consume) = (may(Action::Produce), may(Action::Consume));
         self.topic_permissions.insert(topic, TopicPermissions { name: name.into(), produce, consume });

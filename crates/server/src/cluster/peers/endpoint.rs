@@ -22,11 +22,10 @@ use super::outgoing::{PeerSender, Queues, probe};
 use super::startup_admin::WaitReason;
 use super::status::PeerStatuses;
 use super::tls::TlsGuard;
-use crate::cluster::relay::{Handlers, ProxySlots, Relay};
+use crate::compat::ProxiedClients;
 use crate::config::Cluster;
 use crate::host::open_files::Permits;
 use crate::runtime::inbox::EventSender;
-use crate::runtime::shared::Status;
 use crate::runtime::threads::AbortOnPanic;
 use crate::server::StartError;
 
@@ -60,7 +59,6 @@ pub(crate) struct PeerEndpoint {
     own: LocalNode,
     peers: Peers,
     inbound: Arc<InboundState>,
-    slots: ProxySlots,
     /// The peer listener's address.
     pub(crate) address: SocketAddr,
 }
@@ -84,11 +82,8 @@ impl PeerEndpoint {
         // Report no state until the data directory is inspected: a bootstrapping peer must not mistake it for empty.
         let inbound = Arc::new(InboundState::new(own.clone(), statuses));
         let tls_guard = Arc::new(TlsGuard::new(tls.cloned()));
-        let slots = ProxySlots::new(node, permits.proxied);
-        runtime.spawn(
-            PeerListener { listener, inbound: Arc::clone(&inbound), tls_guard }.run(permits.handshakes, slots.clone()),
-        );
-        Ok(Self { own, peers: peers.clone(), inbound, slots, address })
+        runtime.spawn(PeerListener { listener, inbound: Arc::clone(&inbound), tls_guard }.run(permits.handshakes));
+        Ok(Self { own, peers: peers.clone(), inbound, address })
     }
 
     /// Returns the data directory's identity. If it has none, waits for the other nodes to establish one.
@@ -128,13 +123,8 @@ impl PeerEndpoint {
     }
 
     /// Starts serving connections proxied by other nodes. Called once this node serves.
-    pub(crate) fn serve_proxied(&self, handlers: Handlers) {
-        self.inbound.serve_proxied(handlers);
-    }
-
-    /// Creates the relay that proxies this node's connections to the leader.
-    pub(crate) fn relay(&self, status: &Arc<Status>) -> Relay {
-        Relay::new(self.own.clone(), Arc::clone(status), self.slots.clone())
+    pub(crate) fn serve_proxied(&self, proxied: ProxiedClients) {
+        self.inbound.serve_proxied(proxied);
     }
 
     /// Returns the pending bootstrap, if any, to complete once the first batch is durable.

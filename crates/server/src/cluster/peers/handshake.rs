@@ -60,14 +60,12 @@ pub(crate) enum Lane {
     Control,
     /// Log entries.
     Log,
-    /// A client connection proxied to the leader.
+    /// A client connection that a follower of release 0.2.0 proxies to the leader.
     Clients,
-    /// An admin connection proxied to the leader.
-    Admin,
 }
 
 impl Lane {
-    const ALL: [Self; 5] = [Self::Query, Self::Control, Self::Log, Self::Clients, Self::Admin];
+    const ALL: [Self; 4] = [Self::Query, Self::Control, Self::Log, Self::Clients];
 
     fn number(self) -> u8 {
         self as u8
@@ -75,11 +73,6 @@ impl Lane {
 
     fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
-    }
-
-    /// Whether each peer has only one link on this lane, so that a new link replaces the previous one.
-    pub(crate) fn is_single(self) -> bool {
-        !matches!(self, Self::Clients | Self::Admin)
     }
 }
 
@@ -91,7 +84,6 @@ impl std::fmt::Debug for Lane {
             Self::Control => "Words",
             Self::Log => "Log",
             Self::Clients => "Clients",
-            Self::Admin => "Operators",
         })
     }
 }

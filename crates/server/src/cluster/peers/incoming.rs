@@ -13,7 +13,7 @@ use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::NodeId;
 use tokio::io::{AsyncWriteExt, split};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -24,8 +24,8 @@ use super::metadata::wall_ms;
 use super::outgoing::query::sender_apply_version;
 use super::report::{REPORT_BYTES_MAX, put_report, read_table};
 use super::status::PeerStatuses;
-use super::tls::{TlsGuard, channel_binding, proxied_stream, verify_host};
-use crate::cluster::relay::{Handlers, ProxySlots};
+use super::tls::{TlsGuard, channel_binding, verify_host};
+use crate::compat::ProxiedClients;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
 use crate::runtime::threads::AbortOnPanic;
@@ -41,13 +41,13 @@ struct Published {
     data_state: Option<DataState>,
     /// The destination of peer messages, once the shard loop is running.
     events: Option<EventSender>,
-    /// The handlers for proxied connections, once this node serves.
-    handlers: Option<Arc<Handlers>>,
+    /// The handler of proxied connections, once this node serves.
+    proxied: Option<Arc<ProxiedClients>>,
 }
 
 impl InboundState {
     pub(crate) fn new(own: LocalNode, statuses: Arc<PeerStatuses>) -> Self {
-        Self(Mutex::new(Published { own, statuses, data_state: None, events: None, handlers: None }))
+        Self(Mutex::new(Published { own, statuses, data_state: None, events: None, proxied: None }))
     }
 
     /// Publishes the data directory's new state, which must already be durable.
@@ -62,8 +62,8 @@ impl InboundState {
     }
 
     /// Starts serving connections proxied by other nodes. Called once this node serves.
-    pub(crate) fn serve_proxied(&self, handlers: Handlers) {
-        self.published().handlers = Some(Arc::new(handlers));
+    pub(crate) fn serve_proxied(&self, proxied: ProxiedClients) {
+        self.published().proxied = Some(Arc::new(proxied));
     }
 
     fn published(&self) -> MutexGuard<'_, Published> {
@@ -80,7 +80,7 @@ pub(crate) struct PeerListener {
 
 impl PeerListener {
     /// Accepts peer connections until the process exits. At most `handshakes` of them are unauthenticated at a time.
-    pub(crate) async fn run(self, handshakes: u32, slots: ProxySlots) {
+    pub(crate) async fn run(self, handshakes: u32) {
         let _guard = AbortOnPanic;
         let handshakes = Arc::new(Semaphore::new(handshakes as usize));
         let links: Arc<Mutex<BTreeMap<(NodeId, u8), AbortHandle>>> = Arc::default();
@@ -88,7 +88,7 @@ impl PeerListener {
             // Further connections wait in the listen queue, where they take no file descriptor.
             let permit = Arc::clone(&handshakes).acquire_owned().await.expect("the semaphore is never closed");
             let (stream, _) = crate::listener::accept(&self.listener).await;
-            let (slots, handshakes) = (slots.clone(), Arc::clone(&handshakes));
+            let handshakes = Arc::clone(&handshakes);
             let (inbound, links, tls_guard) =
                 (Arc::clone(&self.inbound), Arc::clone(&links), Arc::clone(&self.tls_guard));
             tokio::spawn(async move {
@@ -98,10 +98,10 @@ impl PeerListener {
                     accept_handshake(stream, &inbound, &tls_guard).await
                 };
                 match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                    Ok(Ok(Some(connection))) if !connection.lane.is_single() => {
-                        let handlers = inbound.published().handlers.clone();
-                        if let Some(handlers) = handlers {
-                            connection.serve(&handlers, &slots, permit).await;
+                    Ok(Ok(Some(connection))) if connection.lane == Lane::Clients => {
+                        let proxied = inbound.published().proxied.clone();
+                        if let Some(proxied) = proxied {
+                            proxied.serve(connection.stream, &connection.keys, permit).await;
                         }
                     }
                     Ok(Ok(Some(connection))) => {
@@ -265,13 +265,6 @@ impl InboundConnection {
         let frame = read_payload(&mut self.stream, &mut MacReader::new(&self.keys.dialer), length).await?;
         own.directory.adopt(Arc::new(read_table(&frame).unwrap_or_default()));
         Ok(())
-    }
-
-    /// Serves a connection that the peer proxies.
-    async fn serve(self, handlers: &Handlers, slots: &ProxySlots, handshake: OwnedSemaphorePermit) {
-        let Self { stream, keys, lane, .. } = self;
-        let stream = proxied_stream(stream, MacReader::new(&keys.dialer), MacWriter::new(&keys.listener));
-        handlers.serve(lane, stream, slots, handshake).await;
     }
 
     /// Answers one query about the state of this node's data directory.

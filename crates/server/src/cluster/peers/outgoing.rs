@@ -337,7 +337,6 @@ const PAUSE_JITTER_MS: u32 = 100;
 mod tests {
     use super::super::rig::{dial_to, listening, local_node};
     use super::{Arc, Duration, Lane, OutboundConnection, Queue, connect, timeout};
-    use crate::cluster::relay::ProxySlots;
     use crate::config::PeerAddress;
     use crate::runtime::inbox::inbox;
 
@@ -352,7 +351,7 @@ mod tests {
             None,
         );
         here.inbound.open(local_node(0), inbox().0);
-        tokio::spawn(here.run(1, ProxySlots::new(local_node(0).node, 1)));
+        tokio::spawn(here.run(1));
         let line = OutboundConnection { own, node: dial.node, lane, statuses, queue: Arc::new(Queue::new(lane)) };
         tokio::spawn(line.maintain(|| Duration::from_secs(3600)));
         drop(there.listener.accept().await.expect("it is dialled"));
@@ -364,7 +363,7 @@ mod tests {
     async fn p12_connections_beyond_the_handshake_limit_wait_for_their_turn() {
         let (listener, _) = listening(0, None).await;
         let (own, dial) = (local_node(1), dial_to(0, &listener.listener));
-        tokio::spawn(listener.run(1, ProxySlots::new(own.node, 1)));
+        tokio::spawn(listener.run(1));
         let ask = || connect(&own, &dial, Lane::Query);
         let connected = tokio::join!(ask(), ask(), ask());
         for result in <[_; 3]>::from(connected) {

@@ -13,7 +13,6 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use mortarmq_transport::mac::{MacReader, MacWriter};
 use mortarmq_transport::{Mutual, Stream, TlsFault};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -91,11 +90,6 @@ pub(super) fn failed(error: io::Error) -> DialError {
 pub(super) fn channel_binding(mut hello: Vec<u8>, stream: &Stream) -> io::Result<Vec<u8>> {
     hello.extend(stream.binding()?.iter().flatten());
     Ok(hello)
-}
-
-/// Returns the stream for a proxied connection: the TLS stream if there is one, otherwise MAC-protected frames.
-pub(crate) fn proxied_stream(stream: Stream, opener: MacReader, sealer: MacWriter) -> Stream {
-    if stream.is_tls() { stream } else { Stream::sealed(stream.finish(), opener, sealer) }
 }
 
 /// Applies the TLS checks to inbound connections before any peer message is handled.

@@ -138,7 +138,6 @@ mod tests {
             client_address,
             peers: Default::default(),
             poll_max_wait_ms: 0,
-            is_proxied: false,
             cluster_id: [0; 16],
         };
         let mut session = Session::for_tests(identity);

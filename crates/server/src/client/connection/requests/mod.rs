@@ -28,9 +28,6 @@ pub(crate) fn connect(session: &mut Session, frame_bytes: usize, connect: &Conne
     };
     tracing::debug!(%client_name, token = rights.name().unwrap_or_default(), "client connected");
     session.permissions = Some(rights);
-    if let Some(moving) = &mut session.moving {
-        moving.greet(connect);
-    }
     session.stage = Stage::Open;
     session.enqueue(op, frame_bytes, Request::Ping);
 }

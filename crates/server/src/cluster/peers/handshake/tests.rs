@@ -63,7 +63,7 @@ fn rule_4_old_incarnation_is_rejected_both_ways() {
         node
     };
     let later = LocalNode { incarnation: 9, ..node(2) };
-    for lane in [Lane::Control, Lane::Log, Lane::Clients, Lane::Admin] {
+    for lane in [Lane::Control, Lane::Log, Lane::Clients] {
         assert_eq!(handshake(&node(2), 1, &knows(node(1), 9), lane, true), Err(Refusal::Replaced));
         assert_eq!(handshake(&knows(node(1), 9), 2, &node(2), lane, true), Err(Refusal::ListenerReplaced));
         assert_eq!(handshake(&later, 1, &knows(node(1), 9), lane, true), Ok(()));

@@ -115,9 +115,8 @@ const REFRESH_TIME: Duration = Duration::from_millis(100);
 mod tests {
     use super::super::{Dial, connect};
     use super::{Address, Duration, SocketAddr, io};
-    use crate::cluster::peers::Lane;
+    use crate::cluster::peers::handshake::Lane;
     use crate::cluster::peers::rig::{dial_to, listening, local_node};
-    use crate::cluster::relay::ProxySlots;
     use mortarmq_util::error_chain;
 
     type Found = io::Result<Vec<SocketAddr>>;
@@ -148,7 +147,7 @@ mod tests {
         let (listener, _) = listening(1, None).await;
         let dial = dial_to(1, &listener.listener);
         let address = Address::new(&dial.address.text().replace("127.0.0.1", "peer.invalid"));
-        let task = tokio::spawn(listener.run(4, ProxySlots::new(dial.node, 1)));
+        let task = tokio::spawn(listener.run(4));
         (Dial { address, ..dial }, task)
     }
 

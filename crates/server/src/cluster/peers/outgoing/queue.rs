@@ -43,7 +43,7 @@ impl Queue {
         let bytes = message.held_bytes();
         match self.lane {
             // Keep these while the link is down, since a vote is requested only once. When full, drop the oldest.
-            Lane::Control | Lane::Query | Lane::Clients | Lane::Admin => {
+            Lane::Control | Lane::Query | Lane::Clients => {
                 if waiting.messages.len() >= CONTROL_MESSAGES_MAX {
                     waiting.bytes -= waiting.messages.pop_front().map_or(0, |message| message.held_bytes());
                 }
