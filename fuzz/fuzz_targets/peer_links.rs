@@ -77,6 +77,7 @@ fn side(node: u16) -> LocalNode {
         incarnation: 1,
         cluster: Some([7; 16]),
         nodes: [0, 1, 2].map(NodeId::new).into(),
+        versions: handshake::VERSIONS,
         secret: Secret::new("sixteen bytes or more").expect("long enough"),
         incarnations: incarnations::Incarnations::default(),
         directory: directory::Directory,

@@ -44,8 +44,17 @@ impl BrokerStatus {
         }
 
         for peer in &self.peers {
-            if self.awaits_upgrade() && peer.link.as_ref().is_some_and(|link| !link.up) {
-                let node = peer.id;
+            let node = peer.id;
+            let Some(link) = &peer.link else { continue };
+            if link.up || !self.awaits_upgrade() {
+                continue;
+            }
+
+            if link.version.as_deref() == Some("0.1.0")
+                && let Some(error) = &link.error
+            {
+                blockers.push(format!("cannot connect to node {node}: {error}"));
+            } else {
                 blockers.push(format!(
                     "the upgrade waits for node {node}, which is unreachable; if it is lost for good, start {newest} \
                      with its node_id and an empty data directory, and run mortarmq members readmit {node}"

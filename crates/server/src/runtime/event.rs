@@ -8,7 +8,7 @@ use mortarmq_node::{
 };
 use mortarmq_service::Responder;
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{ConnectionId, Position};
+use mortarmq_types::{ConnectionId, NodeId, Position};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::runtime::sender::ConnectionSender;
@@ -39,6 +39,8 @@ pub(crate) enum Event {
     Gauges { responder: oneshot::Sender<Gauges> },
     /// A message from a peer. The permit is released once the message is handled.
     Peer { frame: Box<PeerFrame>, permit: OwnedSemaphorePermit },
+    /// A peer has opened a link with this version of the handshake.
+    PeerVersion { node: NodeId, version: u16 },
     /// A node that has lost its data requests readmission.
     AdmissionRequest { peer: Peer, apply_version_max: u32 },
     /// A batch is durable. `took` is the duration of the write.
@@ -108,6 +110,7 @@ impl Event {
             | Self::DetachedCall { .. }
             | Self::Gauges { .. }
             | Self::Peer { .. }
+            | Self::PeerVersion { .. }
             | Self::BeginShutdown
             | Self::JournalWritten { .. }
             | Self::CheckpointWritten { .. }

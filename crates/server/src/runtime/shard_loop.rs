@@ -172,6 +172,7 @@ impl ShardLoop {
                 self.node.handle_peer_frame(now, *frame);
                 drop(permit);
             }
+            Event::PeerVersion { node, version } => self.node.handle_peer_version(node, version),
             Event::AdmissionRequest { peer, apply_version_max } => {
                 self.node.handle_admission_request(now, peer, apply_version_max);
             }

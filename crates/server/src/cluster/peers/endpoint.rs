@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::bootstrap::{BootstrapError, bootstrap};
 use super::directory::Directory;
-use super::handshake::LocalNode;
+use super::handshake::{LocalNode, VERSIONS};
 use super::incarnations::Incarnations;
 use super::incoming::{InboundState, PeerListener};
 use super::metadata::NodeMetadata;
@@ -78,7 +78,16 @@ impl PeerEndpoint {
         let address = listener.local_addr().map_err(failed)?;
         let Peers { directory, statuses, incarnations, .. } = peers.clone();
         let (nodes, secret) = (cluster.founders(&directory.table()), cluster.secret.clone());
-        let own = LocalNode { node, incarnation: 0, cluster: None, nodes, secret, incarnations, directory };
+        let own = LocalNode {
+            node,
+            incarnation: 0,
+            cluster: None,
+            nodes,
+            versions: VERSIONS,
+            secret,
+            incarnations,
+            directory,
+        };
         // Report no state until the data directory is inspected: a bootstrapping peer must not mistake it for empty.
         let inbound = Arc::new(InboundState::new(own.clone(), statuses));
         let tls_guard = Arc::new(TlsGuard::new(tls.cloned()));

@@ -12,6 +12,9 @@
 //! | cluster 16 bytes, zeros on the `Query` lane | cluster 16 bytes, or zeros |
 //! | nonce 32 bytes | nonce 32 bytes |
 //! | count u8, the founders' ids u16 each, ascending | proof 32 bytes |
+//!
+//! Version 2 adds streams. Releases 0.1.0 and 0.2.0 both speak version 1, but only 0.1.0 rejects a hello without founders. Links
+//! need no founders, because they compare the cluster id, so no link to a 0.1.0 node comes up.
 
 use bytes::{Buf, BufMut};
 use hmac::{Hmac, KeyInit, Mac};
@@ -98,6 +101,8 @@ pub(crate) struct LocalNode {
     pub(crate) cluster: Option<[u8; 16]>,
     /// The nodes that founded the cluster or are about to, in ascending order; empty if this node joins it later.
     pub(crate) nodes: Vec<NodeId>,
+    /// The lowest and highest version that it accepts.
+    pub(crate) versions: (u16, u16),
     pub(crate) secret: Secret,
     /// The current incarnation of each node.
     pub(crate) incarnations: Incarnations,
@@ -178,6 +183,11 @@ pub(crate) enum Refusal {
     /// The listening node has not learned of the connecting node yet.
     #[error("the other node does not know yet that this node was added")]
     Unknown,
+    /// The listening node runs release 0.1.0. The dialer infers this; it is never sent.
+    #[error(
+        "the other node runs release 0.1.0; upgrade every node to 0.2.0 first, or stop all nodes and upgrade them at once"
+    )]
+    TooOld,
 }
 
 impl Refusal {
@@ -209,14 +219,14 @@ impl Hello {
     pub(crate) fn new(own: &LocalNode, to: NodeId, lane: Lane, nonce: Nonce) -> Self {
         let cluster = if lane == Lane::Query { None } else { own.cluster };
         Self {
-            versions: (VERSION, VERSION),
+            versions: own.versions,
             lane,
             from: own.node,
             to,
             incarnation: own.incarnation,
             cluster: cluster.unwrap_or_default(),
             nonce,
-            nodes: own.nodes.clone(),
+            nodes: if lane == Lane::Query { own.nodes.clone() } else { Vec::new() },
         }
     }
 
@@ -255,9 +265,14 @@ impl Hello {
         Ok(Self { versions, lane, from, to, incarnation, cluster, nonce, nodes })
     }
 
+    /// The version of the link, if the listener `own` accepts it.
+    pub(crate) fn version(&self, own: &LocalNode) -> u16 {
+        self.versions.1.min(own.versions.1)
+    }
+
     /// Checks whether this node accepts the hello. `is_open` is whether its shard loop is running.
     fn validate(&self, own: &LocalNode, is_open: bool) -> Result<(), Refusal> {
-        if !(self.versions.0..=self.versions.1).contains(&VERSION) {
+        if self.version(own) < self.versions.0.max(own.versions.0) {
             return Err(Refusal::Version);
         }
         if self.to != own.node || self.from == own.node {
@@ -293,7 +308,7 @@ impl Welcome {
     pub(crate) fn new(own: &LocalNode, hello: &Hello, hello_bytes: &[u8], is_open: bool, nonce: Nonce) -> Self {
         let verdict = hello.validate(own, is_open);
         let mut bytes = Vec::with_capacity(WELCOME_BYTES);
-        bytes.put_u16(VERSION);
+        bytes.put_u16(hello.version(own));
         bytes.put_u8(verdict.err().map_or(0, Refusal::number));
         bytes.put_u16(own.node.get());
         bytes.put_u32(own.incarnation);
@@ -318,13 +333,16 @@ pub(crate) fn verify_welcome(
         return Err(Refusal::Garbage);
     };
     own.secret.mac(LISTENER_PROOF_LABEL, &[hello_bytes, fields]).verify_slice(proof).map_err(|_| Refusal::Secret)?;
-    if let Some(refusal) = Refusal::from_number(fields[2]) {
-        return Err(refusal);
+    match Refusal::from_number(fields[2]) {
+        Some(Refusal::OtherPeers) if hello.nodes.is_empty() => return Err(Refusal::TooOld),
+        Some(refusal) => return Err(refusal),
+        None => {}
     }
+
     let mut fields = fields;
     let (version, _, node) = (fields.get_u16(), fields.get_u8(), fields.get_u16());
     let incarnation = fields.get_u32();
-    if version != VERSION {
+    if !(hello.versions.0..=hello.versions.1).contains(&version) {
         return Err(Refusal::Version);
     }
     if NodeId::new(node) != hello.to {
@@ -361,8 +379,8 @@ pub(crate) const MESSAGE_MAX: usize = HELLO_BYTES + 2 * u8::MAX as usize;
 const SECRET_BYTES_MIN: usize = 16;
 const SECRET_BYTES_MAX: usize = 1024;
 const MAGIC: u32 = u32::from_be_bytes(*b"MMQL");
-/// The only version of the peer protocol so far.
-const VERSION: u16 = 1;
+/// The lowest and highest version of the peer protocol that this build speaks.
+pub(crate) const VERSIONS: (u16, u16) = (1, 2);
 const HELLO_BYTES: usize = 4 + 2 + 2 + 1 + 2 + 2 + 4 + 16 + 32 + 1;
 const PROOF_BYTES: usize = 32;
 const WELCOME_BYTES: usize = 2 + 1 + 2 + 4 + 16 + 32 + PROOF_BYTES;

@@ -2,7 +2,7 @@
 //! It has a timer of its own, because the link between two followers is idle and carries no heartbeats.
 //!
 //! Payload of the MAC-protected frame: kind (u8, 1), disk is low (u8), free and total bytes (u64 each), corrupt ranges (u32).
-//! It is shorter than any heartbeat with metadata, so release 0.1.0 takes it for an empty heartbeat.
+//! It is shorter than any heartbeat with metadata.
 
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Welcome, nonce, verify_proof};
+use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Refusal, Welcome, nonce, verify_proof};
 use super::health_report;
 use super::messages::{read_message, write_message};
 use super::metadata::wall_ms;
@@ -148,6 +148,7 @@ pub(super) struct InboundConnection {
     /// The peer's incarnation, or the one that it wants to be readmitted as.
     incarnation: u32,
     lane: Lane,
+    version: u16,
     /// Whether the directory lists the peer, so that its certificate was checked against its address.
     is_known: bool,
 }
@@ -164,7 +165,12 @@ pub(super) async fn accept_handshake(
     let Ok(hello) = Hello::decode(&bytes) else { return Ok(None) };
     let (own, is_open) = {
         let published = inbound.published();
-        (published.own.clone(), published.events.is_some())
+        let mut own = published.own.clone();
+        // Only this node's own dials can tell 0.1.0 from 0.2.0.
+        if hello.lane != Lane::Query && published.statuses.is_too_old(hello.from) {
+            own.versions.0 = 2;
+        }
+        (own, published.events.is_some())
     };
     let dials = own.directory.dials(hello.from);
     let Some(mut stream) = verify_host(stream, &dials).await? else { return Ok(None) };
@@ -178,7 +184,15 @@ pub(super) async fn accept_handshake(
     match verify_proof(&own, &bytes, &welcome.bytes, &proof) {
         Ok(keys) => {
             let Hello { from, incarnation, lane, .. } = hello;
-            Ok(Some(InboundConnection { stream, keys, from, incarnation, lane, is_known: !dials.is_empty() }))
+            Ok(Some(InboundConnection {
+                stream,
+                keys,
+                from,
+                incarnation,
+                lane,
+                version: hello.version(&own),
+                is_known: !dials.is_empty(),
+            }))
         }
         Err(refusal) => {
             tracing::warn!(claims = %hello.from, "peer link rejected: {refusal}");
@@ -192,6 +206,10 @@ impl InboundConnection {
         if self.lane == Lane::Query {
             return timeout(HANDSHAKE_TIMEOUT, self.serve_query(inbound)).await?;
         }
+        self.serve_link(inbound).await
+    }
+
+    async fn serve_link(self, inbound: &InboundState) -> io::Result<()> {
         let (statuses, events, own) = {
             let published = inbound.published();
             (Arc::clone(&published.statuses), published.events.clone(), published.own.clone())
@@ -200,8 +218,15 @@ impl InboundConnection {
             return timeout(HANDSHAKE_TIMEOUT, self.read_introduction(&own)).await?;
         }
         let Some(events) = events else { return Ok(()) };
-        let Self { stream, keys, from, incarnation, lane, .. } = self;
-        let check_incarnation = || own.check_incarnation(from, incarnation).map_err(io::Error::other);
+        let Self { stream, keys, from, incarnation, lane, version, .. } = self;
+        let check_peer = || {
+            if version == 1 && statuses.is_too_old(from) {
+                return Err(io::Error::other(Refusal::TooOld));
+            }
+            own.check_incarnation(from, incarnation).map_err(io::Error::other)
+        };
+
+        events.send(Event::PeerVersion { node: from, version });
         statuses.arrived(from);
         let (mut reader, mut writer) = split(stream);
         let (mut opener, mut sealer) = (MacReader::new(&keys.dialer), MacWriter::new(&keys.listener));
@@ -226,7 +251,7 @@ impl InboundConnection {
                         () = sleep_until(report_at), if lane != Lane::Log => {
                             report_at = Instant::now() + health_report::INTERVAL;
                             // A removed node may be silent, and learns of its removal when it reconnects.
-                            check_incarnation()?;
+                            check_peer()?;
                             // An idle link, as between two followers, has no heartbeats that would carry the metadata.
                             let metadata = statuses.own();
                             if announced.as_ref() != Some(&metadata) {
@@ -246,7 +271,7 @@ impl InboundConnection {
             let weight = u32::try_from(length.clamp(1, bytes_max)).unwrap_or(u32::MAX);
             let permit = Arc::clone(&permits).acquire_many_owned(weight).await.expect("the semaphore is never closed");
             let payload = read_payload(&mut reader, &mut opener, length).await?;
-            check_incarnation()?;
+            check_peer()?;
             heartbeat_at.get_or_insert_with(|| Instant::now() + HEARTBEAT_INTERVAL);
             if let Some(table) = read_table(&payload) {
                 own.directory.adopt(Arc::new(table));

@@ -137,7 +137,7 @@ impl OutboundConnection {
                     self.queue.set_up(true);
                     self.queue.announce(self.own.directory.table());
                     if self.lane == Lane::Control {
-                        self.statuses.reset_reports(self.node, Instant::now().into_std());
+                        self.statuses.reset_reports(self.node);
                     }
                     self.statuses.connected(self.node);
                     let ended = self.run(stream, &keys).await;
@@ -159,6 +159,9 @@ impl OutboundConnection {
                     self.statuses.failed(self.node, &text);
                     if matches!(error, DialError::Refused(Refusal::Replaced | Refusal::Removed)) {
                         self.statuses.replaced(&text);
+                    }
+                    if matches!(error, DialError::Refused(Refusal::TooOld)) {
+                        self.statuses.mark_too_old(self.node);
                     }
                     if logged.as_ref() != Some(&text) {
                         let address = self.statuses.status(self.node).map(|connection| connection.address);

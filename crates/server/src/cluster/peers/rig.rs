@@ -7,7 +7,7 @@ use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
 
 use super::directory::Directory;
-use super::handshake::{LocalNode, Secret};
+use super::handshake::{LocalNode, Secret, VERSIONS};
 use super::incarnations::Incarnations;
 use super::incoming::{InboundState, PeerListener};
 use super::outgoing::Dial;
@@ -27,6 +27,7 @@ pub(super) fn local_node(node: u16) -> LocalNode {
         incarnation: 1,
         cluster: Some([7; 16]),
         nodes: [0, 1].map(NodeId::new).to_vec(),
+        versions: VERSIONS,
         secret,
         incarnations: Incarnations::default(),
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use mortarmq_admin_api::{LinkStatus, NodeHealth, release};
+use mortarmq_admin_api::{LinkStatus, NodeHealth};
 use mortarmq_node::{ForeignPeer, PeerFindings};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
@@ -33,8 +33,8 @@ struct Peer {
     /// Its last health report, and when that arrived.
     health: Option<(NodeHealth, Instant)>,
     clock_ahead_ms: i64,
-    /// When the `Control` link came up, while it is up.
-    reporting_since: Option<Instant>,
+    /// Whether it has turned out to run release 0.1.0 since a link was last up.
+    is_too_old: bool,
     /// Bytes sent to the peer since the process started.
     sent_bytes: u64,
     /// Whether the warning about a shared storage device has been logged.
@@ -44,15 +44,14 @@ struct Peer {
 }
 
 impl Peer {
-    /// Its release. Those before 0.3.0 send no metadata on an idle link, and 0.1.0 sends no health reports either.
+    /// Its release. Release 0.2.0 sends only health reports on an idle link, and its metadata says 0.1.0.
     fn release(&self) -> Option<&str> {
-        let health = self.health.map(|(health, _)| health);
-        if let Some(metadata) = &self.metadata {
-            return Some(release(&metadata.version, health));
+        match &self.metadata {
+            _ if self.is_too_old => Some("0.1.0"),
+            Some(metadata) if metadata.version != "0.1.0" => Some(&metadata.version),
+            Some(_) => Some("0.2.0"),
+            None => self.health.map(|_| "0.2.0"),
         }
-
-        let is_mute = self.reporting_since.is_some_and(|since| since.elapsed() > 2 * health_report::INTERVAL);
-        (health.is_some() || is_mute).then(|| release("0.1.0", health))
     }
 }
 
@@ -89,12 +88,20 @@ impl PeerStatuses {
     }
 
     /// Forgets a peer's reports when its `Control` link comes up, because it may run another release now.
-    pub(super) fn reset_reports(&self, node: NodeId, now: Instant) {
+    pub(super) fn reset_reports(&self, node: NodeId) {
         self.with(node, |peer| {
             peer.metadata = None;
             peer.health = None;
-            peer.reporting_since = Some(now);
+            peer.is_too_old = false;
         });
+    }
+
+    pub(super) fn mark_too_old(&self, node: NodeId) {
+        self.with(node, |peer| peer.is_too_old = true);
+    }
+
+    pub(super) fn is_too_old(&self, node: NodeId) -> bool {
+        self.lock().get(&node).is_some_and(|peer| peer.is_too_old)
     }
 
     /// Records that the peer has opened a link to this node.
@@ -113,7 +120,6 @@ impl PeerStatuses {
     pub(crate) fn disconnected(&self, node: NodeId, error: &str) {
         self.with(node, |peer| {
             peer.connections_up = peer.connections_up.saturating_sub(1);
-            peer.reporting_since = None;
             peer.error = Some(error.to_owned());
         });
     }
@@ -273,16 +279,15 @@ mod tests {
         let old = NodeMetadata { version: "0.1.0".to_owned(), ..node_metadata(1, 2) };
 
         for is_idle in [false, true] {
-            statuses.reset_reports(
-                node,
-                Instant::now().checked_sub(health_report::MAX_AGE).expect("the clock is that old"),
-            );
-            if !is_idle {
-                statuses.handle_heartbeat(node, &encode_heartbeat(&old, 0), 0);
-            }
+            statuses.mark_too_old(node);
             assert_eq!(version().as_deref(), Some("0.1.0"));
 
-            statuses.handle_health_report(node, health, Instant::now());
+            statuses.reset_reports(node);
+            if is_idle {
+                statuses.handle_health_report(node, health, Instant::now());
+            } else {
+                statuses.handle_heartbeat(node, &encode_heartbeat(&old, 0), 0);
+            }
             assert_eq!(version().as_deref(), Some("0.2.0"));
         }
     }

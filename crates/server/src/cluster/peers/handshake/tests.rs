@@ -1,6 +1,6 @@
 //! Tests of the peer handshake.
 
-use super::{Hello, Lane, LocalNode, Refusal, Secret, Welcome, verify_proof, verify_welcome};
+use super::{Hello, Lane, LocalNode, Refusal, Secret, VERSIONS, Welcome, verify_proof, verify_welcome};
 use crate::cluster::peers::Directory;
 use crate::cluster::peers::incarnations::Incarnations;
 use crate::config::PeerAddress;
@@ -21,6 +21,7 @@ fn node(node: u16) -> LocalNode {
         incarnation: 1,
         cluster: Some(CLUSTER),
         nodes,
+        versions: VERSIONS,
         secret,
         incarnations,
         directory,
@@ -54,6 +55,36 @@ fn handshake_accepts_only_same_cluster() {
     let other = LocalNode { cluster: Some([8; 16]), ..node(1) };
     assert_eq!(handshake(&node(0), 1, &other, Lane::Log, true), Err(Refusal::OtherCluster));
     assert_eq!(handshake(&node(0), 1, &LocalNode { cluster: None, ..node(1) }, Lane::Log, true), Err(Refusal::NotOpen));
+}
+
+#[test]
+fn highest_common_version_is_used() {
+    for (dialer, listener, expected) in [
+        (VERSIONS, VERSIONS, Ok(2)),
+        (VERSIONS, (1, 1), Ok(1)),
+        ((1, 1), VERSIONS, Ok(1)),
+        ((2, 3), VERSIONS, Ok(2)),
+        ((1, 1), (2, 2), Err(Refusal::Version)),
+        ((3, 3), VERSIONS, Err(Refusal::Version)),
+    ] {
+        let dialer = LocalNode { versions: dialer, ..node(0) };
+        let listener = LocalNode { versions: listener, ..node(1) };
+        let version = Hello::new(&dialer, listener.node, Lane::Log, [1; 32]).version(&listener);
+
+        assert_eq!(handshake(&dialer, 1, &listener, Lane::Log, true).map(|()| version), expected);
+    }
+}
+
+#[test]
+fn first_release_is_recognized() {
+    let hello = Hello::new(&node(0), NodeId::new(1), Lane::Control, [1; 32]);
+    let bytes = hello.encode();
+
+    // Release 0.1.0 treats missing founders as this build treats different ones.
+    let different = Hello { nodes: vec![NodeId::new(9)], ..hello.clone() };
+    let welcome = Welcome::new(&node(1), &different, &bytes, true, [2; 32]);
+
+    assert_eq!(verify_welcome(&node(0), &hello, &bytes, &welcome.bytes).err(), Some(Refusal::TooOld));
 }
 
 #[test]

@@ -64,7 +64,7 @@ async fn data_state(own: LocalNode, node: NodeId) -> Option<DataState> {
 
     for dial in own.directory.probe_dials(node) {
         let mut connected = connect(&own, &dial, Lane::Query).await;
-        if matches!(connected, Err(DialError::Refused(Refusal::OtherPeers))) {
+        if matches!(connected, Err(DialError::Refused(Refusal::TooOld))) {
             // Release 0.1.0 always compares them.
             own.nodes = own.directory.configured_ids();
             connected = connect(&own, &dial, Lane::Query).await;

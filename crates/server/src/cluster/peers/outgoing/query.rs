@@ -45,7 +45,7 @@ pub(crate) async fn sender_apply_version(own: LocalNode, sender: NodeId, query: 
     // Of the two releases that do not state it, only 0.1.0 rejects a hello without founders.
     let own = LocalNode { incarnation: 0, nodes: Vec::new(), ..own };
     match connect_to(&own, sender, Lane::Query).await {
-        Err(DialError::Refused(Refusal::OtherPeers)) => 1,
+        Err(DialError::Refused(Refusal::TooOld)) => 1,
         Ok(_) | Err(_) => 2,
     }
 }
