@@ -19,13 +19,16 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_admin_api::{BrokerStatus, SqsConfig};
 use mortarmq_calls::{Item, ToLeader};
 use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
-use mortarmq_node::{Call, CallReply, CallResponse, Delivery, ErrorCode, Failure, NodeAddresses, Received, Settlement};
+use mortarmq_node::{
+    Call, CallReply, CallResponse, Delivery, ErrorCode, Failure, NodeAddresses, Received, Settlement, StreamInput,
+};
 use mortarmq_service::access::Access;
+use mortarmq_service::pipeline::channel::ConnectionReceiver;
 use mortarmq_service::{Backend, Limits, Queue, QueueEdit, Responder};
 use mortarmq_shard::command::CreateTopic;
 use mortarmq_shard::record::{Record, open_record};
 use mortarmq_shard::{BatchBuilder, BatchTime, Catalog, Command, Effect, Outcome, PublishRun, Shard};
-use mortarmq_types::{Cause, Epoch, MonotonicTime, NodeId, Position, Seq};
+use mortarmq_types::{Cause, ConnectionId, Epoch, MonotonicTime, NodeId, Position, Seq};
 use serde_json::value::RawValue;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
@@ -175,6 +178,12 @@ impl Backend for Node {
     fn abandon(&self, _id: u64) {}
 
     fn detach(&self, _call: Call) {}
+
+    fn open_stream(&self) -> (ConnectionId, ConnectionReceiver) {
+        unreachable!("the HTTP API makes only calls")
+    }
+
+    fn send(&self, _connection: ConnectionId, _input: StreamInput) {}
 
     fn catalog(&self) -> Arc<Catalog> {
         Arc::new(Catalog::clone(&self.shard.state().catalog))

@@ -7,10 +7,8 @@
 // The module under test gets the in-memory `Stream` below instead of a socket.
 extern crate self as mortarmq_transport;
 
-#[path = "../../crates/server/src/listener/response.rs"]
-mod listener;
 mod parsers;
-#[path = "../../crates/server/src/client/web_socket/mod.rs"]
+#[path = "../../crates/native/src/web_socket/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the server uses more of it")]
 mod web_socket;
 
@@ -96,7 +94,7 @@ fn run(input: &[u8], [read_bytes, write_bytes]: [u8; 2], mut output: &[u8]) -> R
             read => _ = unless_blocked(read),
         }
         if !output.is_empty() && !stream.written.is_empty() {
-            // A proxied connection offers its frames in parts.
+            // A frame may be offered in parts.
             let part = &output[..output.len().min(read_bytes.saturating_mul(4 + output.len() / 64))];
             output.advance(unless_blocked(socket.write(&mut stream, part)));
         }

@@ -50,7 +50,6 @@ pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError, TICK_MS};
 pub use api::copies::{Copied, CopyWork};
 pub use api::error::NodeError;
 pub use api::fold::{SingleSettle, fold};
-pub use api::handles::Handles;
 pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd};
 pub use api::peer_frame::{PeerFrame, PeerFrameError};
 pub use api::refusal::{settle_code, upgrade_required};

@@ -3,32 +3,27 @@
 //! When that release is no longer supported, delete this module with `Lane::Clients`, the pool in
 //! [`Config::connection_pools`](crate::Config::connection_pools), [`Stream::sealed`], and version 1 of the peer handshake.
 
-use std::sync::Arc;
+use std::net::Ipv4Addr;
 
-use bytes::BytesMut;
-use mortarmq_transport::Stream;
+use mortarmq_native::{FrameStream, refusal_frame};
 use mortarmq_transport::mac::{MacReader, MacWriter};
+use mortarmq_transport::{Stream, linger};
 use mortarmq_wire::ErrorCode;
-use mortarmq_wire::ops::ErrorAnswer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::client::connection::closing::linger;
-use crate::client::connection::intake::NO_OP;
-use crate::client::listener::ClientHandler;
 use crate::cluster::peers::Keys;
-use crate::metrics::Metrics;
+use crate::listener::clients::ClientHandler;
 
 /// The connections that followers proxy to this node.
 pub(crate) struct ProxiedClients {
     handler: ClientHandler,
-    metrics: Arc<Metrics>,
     limit: u32,
     permits: Semaphore,
 }
 
 impl ProxiedClients {
-    pub(crate) fn new(handler: ClientHandler, metrics: Arc<Metrics>, limit: u32) -> Self {
-        Self { handler, metrics, limit, permits: Semaphore::new(limit as usize) }
+    pub(crate) fn new(handler: ClientHandler, limit: u32) -> Self {
+        Self { handler, limit, permits: Semaphore::new(limit as usize) }
     }
 
     /// Serves a connection like a direct one. Its descriptor counts as a `handshake` until it has a permit or is closed.
@@ -40,22 +35,20 @@ impl ProxiedClients {
         let Ok(_permit) = self.permits.try_acquire() else { return self.refuse(stream).await };
         drop(handshake);
 
-        self.handler.serve_relayed(stream).await;
+        self.handler.serve(FrameStream::plain(stream), Ipv4Addr::UNSPECIFIED.into(), None).await;
     }
 
     async fn refuse(&self, mut stream: Stream) {
-        self.metrics.count_connection_refused();
+        self.handler.shared.metrics.count_connection_refused();
 
         let text = format!(
             "the leader has reached its limit of {} proxied connections (max_connections); connect to the leader, or \
              raise the limit",
             self.limit
         );
-        let mut frame = BytesMut::new();
-        ErrorAnswer::new(ErrorCode::QuotaExceeded, NO_OP, text.as_bytes()).encode(&mut frame);
 
         // Best effort: the frame fits in the buffer of a new socket.
-        let _ = stream.try_write(&frame);
+        let _ = stream.try_write(&refusal_frame(ErrorCode::QuotaExceeded, &text));
         linger(stream.finish()).await;
     }
 }

@@ -17,15 +17,15 @@ mod value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use mortarmq_native::Origins;
+pub use mortarmq_native::Timeouts;
 use mortarmq_service::access::Token;
 use mortarmq_service::access::User;
 use mortarmq_shard::{DefaultKey, Defaults};
 use mortarmq_types::NodeId;
 
 use self::addresses::BindScope;
-use crate::client::web_socket::Origins;
 
-pub use crate::client::connection::deadlines::Timeouts;
 pub use error::ConfigError;
 pub use keys::{KEYS, Key, Kind, Status};
 pub(crate) use peers::host_of;

@@ -10,14 +10,12 @@
 //! | read pool | `disk/read_pool.rs` | reads payloads for deliveries, peeks and traces |
 //! | disk watch | `disk/space_watch.rs` | checks free disk space once a second |
 //! | certificates | `cluster/certificates/watch.rs` | reloads changed TLS files |
-//! | tokio | `listener.rs`, `client/`, `admin/`, `cluster/` | client sockets, frames and WebSocket; the admin API; peer links |
+//! | tokio | `listener.rs`, `admin/`, `cluster/` | the listeners, which run the protocol adapters; peer links |
 //!
 //! Reading order: [`server`] (start and stop), `disk/recovery.rs` (journal to node), `event.rs`, `inbox.rs` and `shard_loop.rs`
-//! in `runtime/`, then in `client/connection/`: `mod.rs` (one task per connection), `intake.rs` (frames to requests) and
-//! `responses.rs` (responses to frames). The rest: [`config`] (node configuration), `metrics` (Prometheus), `host/` (OS queries).
+//! in `runtime/`. The rest: [`config`] (node configuration), `metrics` (Prometheus), `host/` (OS queries).
 
 mod admin;
-mod client;
 mod cluster;
 mod compat;
 pub mod config;
@@ -40,8 +38,6 @@ pub use mortarmq_service::access::audit::TARGET as AUDIT_TARGET;
 /// Schema comparison, so that `topology` sees a change only where the broker does.
 pub use mortarmq_service::schema;
 
-pub use client::sockets::Sockets;
-pub use client::web_socket::Origins;
 pub use cluster::peers::BootstrapError;
 pub use config::{Config, ConfigError, Origin, Source};
 pub use disk::recovery::RecoverySummary;
@@ -49,6 +45,7 @@ pub use host::file_system::{Backing, FileSystem, file_system, known_file_system}
 pub use host::machine::free_bytes;
 pub use host::open_files::{FILES_WANTED, TooFewFiles, client_permits};
 pub use mortarmq_http::CrossSiteGuard;
+pub use mortarmq_native::Origins;
 pub use mortarmq_node::drive::{
     ForeignData, RecoverError, RestoreError, Restored, describe_damage, restore, restore_damaged, verify,
 };
@@ -58,5 +55,6 @@ pub use mortarmq_shard::settings::{Scope, SettingsPatch, canonical_key};
 pub use mortarmq_shard::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, RETENTION_MARGIN_MS};
 pub use mortarmq_sqs::config as sqs_config;
 pub use mortarmq_sqs::is_key_id as is_sqs_key_id;
+pub use runtime::sockets::Sockets;
 pub use runtime::threads::EXIT_DISK_FAILED;
 pub use server::{Addresses, Running, Server, StartError};

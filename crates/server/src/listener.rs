@@ -2,6 +2,7 @@
 //!
 //! The peer listener uses only [`accept`]. It has no limit to reject at, because that would let strangers keep a node out.
 
+pub(crate) mod clients;
 mod reject;
 mod response;
 

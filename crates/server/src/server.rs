@@ -23,7 +23,6 @@ use tokio::sync::mpsc;
 pub use self::error::StartError;
 use self::listen::Listeners;
 use crate::admin::health::HealthSampler;
-use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::{Peers, nodes_file};
 use crate::config::Config;
@@ -36,6 +35,7 @@ use crate::runtime::event::Event;
 use crate::runtime::inbox::{EventSender, inbox};
 use crate::runtime::shard_loop::{Channels, ShardLoop};
 use crate::runtime::shared::{Shared, Status};
+use crate::runtime::sockets::Sockets;
 use crate::runtime::wake_batcher::wake_batcher;
 use crate::runtime::{shard_threads, threads};
 

@@ -241,6 +241,13 @@ impl Rights {
         Self { holder: None }
     }
 
+    /// Rights that allow nothing, for a client that has not authenticated yet.
+    #[must_use]
+    pub fn none() -> Self {
+        let holder = Holder { name: String::new(), grants: Vec::new(), secret: Secret::TokenDigest([0; 32]) };
+        Self { holder: Some(Arc::new(holder)) }
+    }
+
     /// The rights of a user in the catalog.
     pub(crate) fn of_stored(name: &str, user: &StoredUser) -> Self {
         let (grants, secret) = (stored_grants(&user.grants), Secret::PasswordHash(user.hash.clone()));

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use mortarmq_node::{Call, CallReply, CallResponse};
+use mortarmq_node::{Call, CallReply, CallResponse, StreamInput};
 use mortarmq_shard::Catalog;
-use mortarmq_types::MonotonicTime;
+use mortarmq_types::{ConnectionId, MonotonicTime};
 use tokio::sync::{oneshot, watch};
+
+use crate::pipeline::channel::ConnectionReceiver;
 
 /// The node, as the service sees it. No method waits.
 pub trait Backend: Send + Sync + 'static {
@@ -17,6 +19,12 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Makes a call whose reply nobody waits for.
     fn detach(&self, call: Call);
+
+    /// Opens a stream to the leader, and returns its id and its output.
+    fn open_stream(&self) -> (ConnectionId, ConnectionReceiver);
+
+    /// Passes on an input of a stream. The inputs of one stream keep their order.
+    fn send(&self, connection: ConnectionId, input: StreamInput);
 
     /// The catalog as this node has applied it. It is at least as new as every reply so far, but may lag the leader's.
     fn catalog(&self) -> Arc<Catalog>;

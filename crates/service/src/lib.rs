@@ -2,7 +2,7 @@
 //!
 //! A protocol adapter, such as the HTTP API, only translates requests and responses. This crate authenticates callers, checks
 //! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_node::Call`], which the node routes
-//! to the leader. The wire protocol keeps its own sessions, but uses the same [`access`] rules and schema validation.
+//! to the leader. A protocol with connections uses a [`Pipeline`] instead, under the same rules.
 //!
 //! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links` and `users`.
 //! `access::ownership` decides who may manage a topic.
@@ -13,6 +13,7 @@ mod backend;
 mod limits;
 mod links;
 mod messages;
+pub mod pipeline;
 mod profiles;
 mod queue;
 mod schedules;
@@ -28,6 +29,7 @@ pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Contents, Message, Messages, Publish, Receive, Visibility};
 pub use mortarmq_schema as schema;
+pub use pipeline::Pipeline;
 pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};

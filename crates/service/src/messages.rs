@@ -239,11 +239,10 @@ impl Queue {
                     keeps_order,
                     worker: Some(Box::new(worker.clone())),
                 };
-                let mut is_stopping = self.backend.stopping().clone();
                 let reply = tokio::select! {
                     biased;
                     reply = self.call(Call::Receive(receive), Outcome::Refused) => reply,
-                    _ = is_stopping.wait_for(|is_stopping| *is_stopping) => return Err(stopping(Outcome::Refused)),
+                    () = self.stop_requested() => return Err(stopping(Outcome::Refused)),
                 };
                 // Some leases of an earlier receive with this id have changed, so this is a new one.
                 if attempt_id.is_some() && reply.result.as_ref().is_err_and(|it| it.code == ErrorCode::UnknownMember) {
@@ -361,9 +360,7 @@ pub(crate) fn encode_bodies(caller: &Caller, publish: &Publish) -> Result<Vec<By
         return Err(invalid(format!("a publish has 1 to {ITEMS_MAX} messages")));
     }
     let encode = |message: &Message| {
-        if message.times.delay_ms.max(message.times.ttl_ms) > AGE_MAX_MS {
-            return Err(invalid(format!("a delay or TTL may be at most {AGE_MAX_MS} ms (100 years)")));
-        }
+        check_times(message.times)?;
 
         let given = message.headers.iter().map(|(name, value)| (&**name, &**value));
         let headers = strip_reserved(&caller.rights, given.clone()).unwrap_or_else(|| given.collect());
@@ -397,6 +394,16 @@ fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_ver
     run.reserve(bodies.len() + 1, bodies.iter().map(Bytes::len).sum());
     run.add_asked_batch(listing.id, Partition::ANY, producer_id, records);
     run.take().expect("one command was added")
+}
+
+pub(crate) fn check_times(times: Times) -> Result<(), Failure> {
+    for (field, ms) in [("delay_ms", times.delay_ms), ("ttl_ms", times.ttl_ms)] {
+        if ms > AGE_MAX_MS {
+            let text = format!("a delay or TTL may be at most {AGE_MAX_MS} ms (100 years); {field} is {ms}");
+            return Err(Failure::new(ErrorCode::MalformedPayload, text));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn check_group(group: &str) -> Result<(), Failure> {

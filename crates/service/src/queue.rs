@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, Failure, Outcome};
 use mortarmq_shard::{Catalog, Listing};
-use mortarmq_types::Position;
+use mortarmq_types::{MonotonicTime, Position};
 
 use crate::access::Access;
 use crate::admin::Slots;
@@ -56,6 +56,18 @@ impl Queue {
     #[must_use]
     pub fn catalog(&self) -> Arc<Catalog> {
         self.backend.catalog()
+    }
+
+    /// The node's clock, on which the lease times of deliveries are based.
+    #[must_use]
+    pub fn now(&self) -> MonotonicTime {
+        self.backend.now()
+    }
+
+    /// Completes when the node begins to shut down.
+    pub async fn stop_requested(&self) {
+        // An error means that the sender is gone, which also ends the wait.
+        let _ = self.backend.stopping().clone().wait_for(|is_stopping| *is_stopping).await;
     }
 
     /// Makes a call. If the node stops first, the reply is an error with the given outcome.

@@ -60,7 +60,7 @@ impl Schemas {
 impl Queue {
     /// Validates values without waiting, if they are valid and that is cheap. Returns the schema version for their publish, which
     /// is 0 if the topic has no schema. After `None`, call [`Self::validate`].
-    pub fn validate_quickly<'a>(
+    pub(crate) fn validate_quickly<'a>(
         &self,
         name: &str,
         listing: &Listing,
@@ -84,7 +84,12 @@ impl Queue {
     ///
     /// # Errors
     /// `SCHEMA_REFUSED` only if the leader confirms that the schema is current, `UNKNOWN_TOPIC`, or a full pool.
-    pub async fn validate(&self, name: &str, topic: TopicIncarnation, values: Vec<Bytes>) -> Result<u32, Failure> {
+    pub(crate) async fn validate(
+        &self,
+        name: &str,
+        topic: TopicIncarnation,
+        values: Vec<Bytes>,
+    ) -> Result<u32, Failure> {
         let values = &values;
         self.with_listing(name, |listing| async move {
             if listing.id != topic {

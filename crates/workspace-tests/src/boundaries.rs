@@ -26,6 +26,7 @@ pub const ORDER: &[&str] = &[
     "service",
     "http",
     "sqs",
+    "native",
     "console",
     "server",
     "check",
@@ -58,6 +59,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("service", &["types", "calendar", "admin-api", "wire", "shard", "node", "schema"]),
     ("http", &["text", "types", "admin-api", "delivery", "shard", "node", "service"]),
     ("sqs", &["types", "admin-api", "shard", "node", "service", "http"]),
+    ("native", &["types", "transport", "wire", "shard", "node", "service"]),
     ("console", &[]),
     (
         "server",
@@ -75,6 +77,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "service",
             "http",
             "sqs",
+            "native",
             "console",
             "transport",
         ],

@@ -15,13 +15,14 @@ use mortarmq_admin_api::{
 use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
 use mortarmq_node::views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, TopicsView};
 use mortarmq_node::{
-    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, Query, QueryReply, QueryResponse,
+    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, Query, QueryReply, QueryResponse, StreamInput,
 };
 use mortarmq_service::access::Access;
+use mortarmq_service::pipeline::channel::ConnectionReceiver;
 use mortarmq_service::{Backend, Limits, Queue, Responder};
 use mortarmq_shard::Catalog;
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
-use mortarmq_types::{CommitIndex, Epoch, MonotonicTime, Position, ProducerId, ProducerSeq};
+use mortarmq_types::{CommitIndex, ConnectionId, Epoch, MonotonicTime, Position, ProducerId, ProducerSeq};
 use tokio::sync::watch;
 
 /// A node with canned responses. Topic `orders` exists, `broken` fails as configured, and no others exist.
@@ -120,6 +121,12 @@ impl Backend for FakeNode {
     fn abandon(&self, _id: u64) {}
 
     fn detach(&self, _call: Call) {}
+
+    fn open_stream(&self) -> (ConnectionId, ConnectionReceiver) {
+        unreachable!("the HTTP API makes only calls")
+    }
+
+    fn send(&self, _connection: ConnectionId, _input: StreamInput) {}
 
     fn catalog(&self) -> Arc<Catalog> {
         Arc::default()

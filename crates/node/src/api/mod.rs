@@ -8,7 +8,6 @@ pub(crate) mod copies;
 pub(crate) mod envelope;
 pub(crate) mod error;
 pub(crate) mod fold;
-pub(crate) mod handles;
 pub(crate) mod options;
 pub(crate) mod output;
 pub(crate) mod peer_frame;

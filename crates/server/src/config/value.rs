@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use mortarmq_native::Origins;
 use mortarmq_service::access::Token;
 use mortarmq_service::access::{Action, Grant, ROOT, User, hash_configured_password, read_tokens, read_users};
 use mortarmq_text::address::socket;
@@ -12,7 +13,6 @@ use super::keys::{Key, Kind};
 use super::peers::{self, PeerAddress};
 use super::{ConfigError, Source, sqs};
 use crate::admin::hosts;
-use crate::client::web_socket::Origins;
 use crate::cluster::peers::Secret;
 
 /// The value of a key.

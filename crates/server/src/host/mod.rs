@@ -7,4 +7,3 @@ pub(crate) mod open_files;
 #[cfg_attr(target_os = "macos", path = "platform/macos.rs")]
 pub(crate) mod platform;
 pub(crate) mod ports;
-pub(crate) mod random;

@@ -4,9 +4,10 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use mortarmq_native::refusal_frame;
 use mortarmq_node::{ErrorCode, Failure};
-use mortarmq_wire::ops::ErrorAnswer;
+use mortarmq_transport::linger;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -14,8 +15,6 @@ use tokio::time::timeout;
 
 use super::ListenerKind;
 use super::response::{http_response, text_response};
-use crate::client::connection::closing::linger;
-use crate::client::connection::intake::NO_OP;
 
 /// Rejects the connections of one listener.
 pub(super) struct Rejecter {
@@ -67,11 +66,7 @@ fn response(kind: ListenerKind, limit: u32, request: &[u8]) -> Bytes {
         format!("connection limit of {limit} reached (max_connections); close idle connections or raise the limit");
 
     match kind {
-        ListenerKind::Client => {
-            let mut frame = BytesMut::new();
-            ErrorAnswer::new(ErrorCode::QuotaExceeded, NO_OP, text.as_bytes()).encode(&mut frame);
-            frame.freeze()
-        }
+        ListenerKind::Client => refusal_frame(ErrorCode::QuotaExceeded, &text).freeze(),
         ListenerKind::WebSocket => text_response(STATUS, &text).into(),
         ListenerKind::Admin | ListenerKind::Http => {
             let body = mortarmq_http::error_json(Failure::new(ErrorCode::ReadOnlyDegraded, text));

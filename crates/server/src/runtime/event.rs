@@ -1,32 +1,22 @@
-//! The shard loop's input events, and the messages that it sends to connections.
+//! The shard loop's input events.
 
 use std::time::Duration;
 
 use mortarmq_node::{
-    Call, CatchUpDone, Delivery, DiskState, Failure, Gauges, Peer, PeerFrame, Query, QueryReply, ReadResult, Reply,
-    Request, Unsent,
+    Call, CatchUpDone, DiskState, Gauges, Peer, PeerFrame, Query, QueryReply, ReadResult, Request, StreamInput,
 };
 use mortarmq_service::Responder;
+use mortarmq_service::pipeline::channel::ConnectionSender;
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{ConnectionId, NodeId, Position};
+use mortarmq_types::{ConnectionId, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-
-use crate::runtime::sender::ConnectionSender;
 
 /// An input to the shard loop.
 pub(crate) enum Event {
     /// A connection opened. Its output goes to `sender`.
     Connected { connection: ConnectionId, sender: ConnectionSender },
-    /// A connection closed.
-    Disconnected { connection: ConnectionId },
-    /// Requests from a connection, in order.
-    Requests { connection: ConnectionId, requests: Vec<Request> },
-    /// A connection will send no more requests. It closes once all are answered.
-    NoMoreRequests { connection: ConnectionId },
-    /// A connection is being closed as a slow consumer.
-    Evicted { connection: ConnectionId },
-    /// Unsent deliveries that a connection releases.
-    Unsent { connection: ConnectionId, subscription: u16, unsent: Vec<Unsent> },
+    /// An input of a connection's stream.
+    Stream { connection: ConnectionId, input: StreamInput },
     /// A call of the queue service.
     Call { id: u64, call: Box<Call>, responder: Responder },
     /// Nobody waits for a call any longer.
@@ -89,7 +79,7 @@ impl Event {
     /// Summarizes an event that can wait for a journal write, since handling it sooner changes nothing. `None` if it is urgent.
     pub(crate) fn deferrable(&self) -> Option<Deferrable> {
         match self {
-            Self::Requests { requests, .. } => Some(Deferrable {
+            Self::Stream { input: StreamInput::Requests(requests), .. } => Some(Deferrable {
                 publishers: u64::from(requests.iter().any(is_publish)),
                 bytes: requests.iter().map(Request::held_bytes).sum(),
                 has_others: !requests.iter().all(is_publish),
@@ -100,10 +90,7 @@ impl Event {
             Self::SegmentsWritten { .. } => Some(Deferrable::default()),
             Self::AdmissionRequest { .. }
             | Self::Connected { .. }
-            | Self::NoMoreRequests { .. }
-            | Self::Disconnected { .. }
-            | Self::Evicted { .. }
-            | Self::Unsent { .. }
+            | Self::Stream { .. }
             | Self::Query { .. }
             | Self::Call { .. }
             | Self::CallAbandoned { .. }
@@ -126,17 +113,4 @@ impl Event {
 
 const fn is_publish(request: &Request) -> bool {
     matches!(request, Request::Publish(_) | Request::Transaction { .. })
-}
-
-/// A message from the shard loop to a connection.
-#[derive(Debug)]
-pub(crate) enum ToConnection {
-    /// Responses, in request order.
-    Replies(Vec<Reply>),
-    /// Messages to send.
-    Deliveries { subscription: u16, ownership_epoch: u64, messages: Vec<Delivery> },
-    /// A change of a subscription's partitions.
-    Notice { subscription: u16, notice: mortarmq_shard::Notice },
-    /// The response to a pull.
-    PullEnded { subscription: u16, position: Position, result: Result<u16, Failure> },
 }

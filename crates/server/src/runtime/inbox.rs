@@ -71,6 +71,8 @@ struct EventQueue {
     deferrable: Deferrable,
     /// Whether any queued event is urgent.
     is_urgent: bool,
+    /// Whether requests go to another node, so that consumers gain nothing by waiting for this node's journal.
+    is_following: bool,
     /// The shard thread's sleep mode, if it is asleep and has not been woken.
     shard_sleep: Option<Sleep>,
     /// Whether the shard thread is busy with the journal.
@@ -106,7 +108,7 @@ impl EventQueue {
         let is_worth_it = self.is_urgent || self.deferrable.bytes >= WAKE_BYTES;
         match sleep {
             Sleep::AnyEvent => is_worth_it || !self.events.is_empty(),
-            Sleep::Writing => is_worth_it,
+            Sleep::Writing => is_worth_it || (self.is_following && self.deferrable.has_others),
             Sleep::Lingering { publishers } => {
                 is_worth_it || self.deferrable.has_others || self.deferrable.publishers >= publishers
             }
@@ -190,6 +192,10 @@ impl Inbox {
         if !self.taken.is_empty() {
             self.state.lock().is_urgent = true;
         }
+    }
+
+    pub(crate) fn set_following(&self, is_following: bool) {
+        self.state.lock().is_following = is_following;
     }
 
     /// Returns the handle that coordinates the loop's two threads.
@@ -310,7 +316,7 @@ mod tests {
     use super::{EventSender, Sleep, SleepPlan, WAKE_BYTES, inbox};
     use crate::runtime::event::Event;
     use bytes::Bytes;
-    use mortarmq_node::Request;
+    use mortarmq_node::{Request, StreamInput};
     use mortarmq_shard::PublishRun;
     use mortarmq_types::{ConnectionId, TopicIncarnation};
     use std::time::{Duration, Instant};
@@ -318,12 +324,15 @@ mod tests {
     const LONG: Duration = Duration::from_secs(20);
 
     fn ping(number: u64) -> Event {
-        Event::Requests { connection: ConnectionId::new(number), requests: vec![Request::Ping] }
+        Event::Stream { connection: ConnectionId::new(number), input: StreamInput::Requests(vec![Request::Ping]) }
     }
 
     fn heavy() -> Event {
         let names = vec!["n".repeat(WAKE_BYTES)];
-        Event::Requests { connection: ConnectionId::new(1), requests: vec![Request::Metadata { names }] }
+        Event::Stream {
+            connection: ConnectionId::new(1),
+            input: StreamInput::Requests(vec![Request::Metadata { names }]),
+        }
     }
 
     fn publish(count: u32) -> Request {
@@ -331,7 +340,7 @@ mod tests {
     }
 
     fn publishes(count: u32) -> Event {
-        Event::Requests { connection: ConnectionId::new(1), requests: vec![publish(count)] }
+        Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Requests(vec![publish(count)]) }
     }
 
     /// Whether `event` wakes a loop in the given sleep mode.
@@ -434,9 +443,18 @@ mod tests {
         assert!(!wakes(ping(1)), "it joins the next batch anyway");
         assert!(!wakes(Event::SegmentsWritten { ticket: 1 }));
         assert!(wakes(Event::JournalWritten { ready_number: 1, took: LONG }));
-        assert!(wakes(Event::Disconnected { connection: ConnectionId::new(1) }));
+        assert!(wakes(Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Close }));
         assert!(!wakes(publishes(1000)) && !wakes(ping(2)));
         assert!(wakes(heavy()), "its commands are made while the journal writes");
+    }
+
+    #[test]
+    fn follower_defers_only_publishes() {
+        let (sender, inbox) = inbox();
+        inbox.set_following(true);
+
+        assert!(!wakes(&sender, Sleep::Writing, publishes(1)));
+        assert!(wakes(&sender, Sleep::Writing, ping(1)));
     }
 
     #[test]
@@ -452,9 +470,13 @@ mod tests {
         assert!(wakes(&sender, linger, ping(1)), "what is asked beside may end what the batch waits for");
         while inbox.pop().is_some() {}
         let mixed = vec![publish(1), Request::Ping, publish(1)];
-        assert!(wakes(&sender, linger, Event::Requests { connection: ConnectionId::new(1), requests: mixed }));
+        assert!(wakes(
+            &sender,
+            linger,
+            Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Requests(mixed) }
+        ));
         while inbox.pop().is_some() {}
-        assert!(wakes(&sender, linger, Event::Disconnected { connection: ConnectionId::new(1) }));
+        assert!(wakes(&sender, linger, Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Close }));
     }
 
     #[test]
@@ -471,7 +493,7 @@ mod tests {
         assert!(inbox.wait(long(Sleep::Writing)), "what is there is taken without sleep");
         sender.send(ping(100));
         for number in 0..=100 {
-            let Some(Event::Requests { connection, .. }) = inbox.pop() else { panic!("{number} is there") };
+            let Some(Event::Stream { connection, .. }) = inbox.pop() else { panic!("{number} is there") };
             assert_eq!(connection, ConnectionId::new(number));
         }
         assert!(inbox.pop().is_none());

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use mortarmq_node::drive::{SlowReader, Turns};
-use mortarmq_node::{CallReply, CallResponse, Conflict, Node, Now, Output, PeerFrame, QueryReply};
+use mortarmq_node::{CallReply, CallResponse, Conflict, Node, Now, Output, PeerFrame, QueryReply, StreamInput};
 use mortarmq_service::Responder;
+use mortarmq_service::pipeline::channel::{ConnectionSender, ToConnection};
 use mortarmq_shard::Catalog;
 use mortarmq_shard::state::State;
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
@@ -21,9 +22,8 @@ use crate::disk::read_pool::ReadTask;
 use crate::disk::recovery::messages;
 use crate::disk::segment_writer::{SegmentJob, SegmentSender};
 use crate::runtime::clock::NodeClock;
-use crate::runtime::event::{Event, ToConnection};
+use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, Sleep, SleepPlan, StandbyHandle};
-use crate::runtime::sender::ConnectionSender;
 use crate::runtime::shared::{LeadershipStatus, Status};
 use crate::runtime::wake_batcher::WakeBatcher;
 
@@ -101,9 +101,13 @@ impl ShardLoop {
 
     /// Runs one turn. Returns `false` once a stop was requested and all pending writes are complete.
     pub(crate) fn turn(&mut self) -> bool {
-        let now = self.clock.now();
+        let mut now = self.clock.now();
         for _ in 0..EVENTS_PER_TURN {
             let Some(event) = self.channels.events.pop() else { break };
+            // Failure rule 7: a frame carries its sender's clock. Compared with an earlier reading, it would make leases look longer.
+            if matches!(&event, Event::Peer { frame, .. } if matches!(**frame, PeerFrame::Calls(_))) {
+                now = self.clock.now();
+            }
             self.handle(now, event);
         }
         self.channels.events.end_turn();
@@ -167,7 +171,6 @@ impl ShardLoop {
 
     fn handle(&mut self, now: Now, event: Event) {
         match event {
-            Event::Requests { connection, requests } => self.node.handle_requests(now, connection, requests),
             Event::Peer { frame, permit } => {
                 self.node.handle_peer_frame(now, *frame);
                 drop(permit);
@@ -191,18 +194,15 @@ impl ShardLoop {
             Event::Damaged { range, copy } => self.node.handle_damage(now, range, copy),
             Event::Disk { state } => self.node.handle_disk(now, state),
             Event::ReadDone { ticket, result } => self.node.handle_read(now, ticket, result),
-            Event::NoMoreRequests { connection } => self.node.handle_no_more_requests(now, connection),
-            Event::Evicted { connection } => self.node.handle_evicted(now, connection),
-            Event::Unsent { connection, subscription, unsent } => {
-                self.node.handle_unsent(now, connection, subscription, unsent);
-            }
             Event::Connected { connection, sender } => {
                 self.senders.insert(connection, sender);
-                self.node.handle_connected(connection);
+                self.node.handle_stream(now, connection, StreamInput::Open);
             }
-            Event::Disconnected { connection } => {
-                self.senders.remove(&connection);
-                self.node.handle_disconnected(now, connection);
+            Event::Stream { connection, input } => {
+                if matches!(input, StreamInput::Close) {
+                    self.senders.remove(&connection);
+                }
+                self.node.handle_stream(now, connection, input);
             }
             Event::Query { query, responder: reply_to } => {
                 self.last_query_id += 1;
@@ -274,6 +274,9 @@ impl ShardLoop {
                     }
                     self.note_congestion(now, connection);
                 }
+                Output::StreamBroken { connection, end } => {
+                    self.send_to(connection, ToConnection::Broken(Box::new(end)));
+                }
                 Output::Query { query, reply } => {
                     if let Some(reply_to) = self.queries.remove(&query) {
                         // The requester may be gone.
@@ -289,7 +292,6 @@ impl ShardLoop {
                 Output::SendPeer { to, message } => self.channels.peers.send(to, PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.channels.peers.send(to, PeerFrame::Forward(message)),
-                Output::StreamBroken { .. } => unreachable!("this driver opens no streams"),
                 Output::SendCalls { to, frame } => self.channels.peers.send(to, PeerFrame::Calls(frame)),
                 Output::Call { id, reply } => self.reply_to_call(now, id, reply),
                 Output::Role { is_leader, leader, epoch } => {
@@ -349,6 +351,8 @@ impl ShardLoop {
     }
 
     fn publish_leadership(&self) {
+        self.channels.events.set_following(!self.node.is_leader());
+
         let (leader, is_catching_up, peers) = (self.node.leader(), self.node.is_catching_up(), self.node.peers());
         let divergence = self.node.divergence().map(|failure| format!("{}: {}", failure.code.name(), failure.message));
 
@@ -414,12 +418,12 @@ mod tests {
     use crate::disk::read_pool::ReadTask;
     use crate::disk::segment_writer::{self, SegmentJob};
     use crate::runtime::clock::NodeClock;
-    use crate::runtime::event::{Event, ToConnection};
+    use crate::runtime::event::Event;
     use crate::runtime::inbox::{EventSender, Sleep, inbox};
-    use crate::runtime::sender::{BacklogBudget, ConnectionReceiver, connection_channel};
     use crate::runtime::shared::Status;
     use crate::runtime::wake_batcher::{WakeTask, wake_batcher};
-    use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response};
+    use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response, StreamInput};
+    use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ToConnection, connection_channel};
     use mortarmq_shard::PublishRunBuilder;
     use mortarmq_shard::record::NewRecord;
     use mortarmq_types::{ConnectionId, NodeId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
@@ -487,7 +491,7 @@ mod tests {
         }
 
         fn request(&self, request: Request) {
-            self.events.send(Event::Requests { connection: CONNECTION, requests: vec![request] });
+            self.events.send(Event::Stream { connection: CONNECTION, input: StreamInput::Requests(vec![request]) });
         }
 
         fn replies(&mut self) -> Vec<Reply> {
@@ -560,7 +564,7 @@ mod tests {
         events.send(Event::Connected { connection, sender });
         // The second ping has no urgent event ahead of it.
         for _ in 0..2 {
-            events.send(Event::Requests { connection, requests: vec![Request::Ping] });
+            events.send(Event::Stream { connection, input: StreamInput::Requests(vec![Request::Ping]) });
             wait_for_response(&mut other);
         }
         assert!(receiver.try_recv().is_none(), "P1: it is not on disk");

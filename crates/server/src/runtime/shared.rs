@@ -1,6 +1,6 @@
 //! State shared by all connections of a process.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
@@ -9,32 +9,24 @@ use mortarmq_node::PeerView;
 use mortarmq_service::Queue;
 use mortarmq_service::access::Access;
 use mortarmq_shard::Catalog;
-use mortarmq_types::{ConnectionId, NodeId};
+use mortarmq_types::NodeId;
 use tokio::sync::{Semaphore, watch};
 
-use crate::client::connection::deadlines::Timeouts;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::runtime::backend::LoopBackend;
-use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
-use crate::runtime::sender::BacklogBudget;
 
 /// State shared by all connections of a process.
 pub(crate) struct Shared {
     events: EventSender,
-    last_connection: AtomicU64,
-    pub(crate) clock: NodeClock,
     /// The queue service, which also holds the access rules and the schemas.
     pub(crate) queue: Arc<Queue>,
     /// Set to true when a shutdown begins.
     pub(crate) stop: watch::Sender<bool>,
+    /// The memory for large requests that are being received, on any protocol.
     pub(crate) receive_budget: Arc<Semaphore>,
-    /// The connection timeouts.
-    pub(crate) timeouts: Timeouts,
-    /// The combined backlog of slow consumers.
-    pub(crate) backlog_budget: Arc<BacklogBudget>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<Status>,
 }
@@ -131,28 +123,18 @@ impl Shared {
     pub(crate) fn new(events: EventSender, config: &Config, metrics: Arc<Metrics>, status: Arc<Status>) -> Self {
         let permits = usize::try_from(config.receive_budget_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let receive_budget = Arc::new(Semaphore::new(permits));
-        let backlog_budget =
-            Arc::new(BacklogBudget::new(usize::try_from(config.send_budget_bytes).unwrap_or(usize::MAX)));
         let (stop, stopping) = watch::channel(false);
-        let backend = Arc::new(LoopBackend::new(events.clone(), Arc::clone(&status), stopping));
+        let backend =
+            Arc::new(LoopBackend::new(events.clone(), Arc::clone(&status), stopping, config.send_budget_bytes));
         let access = Access::new(config.tokens.clone(), config.users.clone());
         Self {
             events,
-            last_connection: AtomicU64::new(0),
-            clock: NodeClock,
             queue: Arc::new(Queue::new(backend, access, config.limits)),
             stop,
             receive_budget,
-            timeouts: config.timeouts,
-            backlog_budget,
             metrics,
             status,
         }
-    }
-
-    /// Allocates a connection id that is unique across all listeners.
-    pub(crate) fn next_connection(&self) -> ConnectionId {
-        ConnectionId::new(self.last_connection.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     /// A sender of events to the shard loop.

@@ -13,13 +13,12 @@ use crate::admin::hosts::HostCheck;
 use crate::admin::listener::AdminListener;
 use crate::admin::serve::{self, HttpServer};
 use crate::admin::sqs::SqsHandle;
-use crate::client::connection::session::Identity;
-use crate::client::listener::{ClientHandler, ClientListener};
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::PeerEndpoint;
 use crate::compat::ProxiedClients;
 use crate::config::Config;
 use crate::host::open_files::Permits;
+use crate::listener::clients::{ClientHandler, ClientProcess};
 use crate::listener::{self, ListenerKind};
 
 /// The parts of a starting node that its listeners need.
@@ -37,7 +36,7 @@ impl Listeners<'_> {
     /// Binds every listener before it serves any, so that all accept connections once `/readyz` succeeds. Each client
     /// connection holds a clone of `alive`.
     pub(super) fn open(&self, alive: mpsc::Sender<()>, entry: Option<&PeerEndpoint>) -> Result<Addresses, StartError> {
-        let Self { process: Process { runtime, shared, peers, .. }, config, .. } = self;
+        let Self { process: Process { runtime, .. }, config, .. } = self;
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
         let (ws_listener, ws) = self.bind_optional("listen_ws", config.listen_ws, None)?.unzip();
@@ -46,30 +45,39 @@ impl Listeners<'_> {
         let (http_listener, http) = self.bind_optional("listen_http", config.listen_http, fallback)?.unzip();
         let fallback = (!config.is_listen_sqs_set).then_some("the SQS API is off; choose an address with --listen-sqs");
         let (sqs_listener, sqs) = self.bind_optional("listen_sqs", config.listen_sqs, fallback)?.unzip();
-        let identity = Identity {
-            node_id: config.node_id,
-            client_address: client,
-            peers: peers.directory.clone(),
-            poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
-            cluster_id: self.cluster_id,
-        };
-        let handler = ClientHandler::new(identity, Arc::clone(shared), shared.stop.subscribe(), &alive);
-        let listener = self.listener(listener, ListenerKind::Client);
-        let clients = ClientListener { listener, origins: None, handler: handler.clone(), alive };
+
+        let handler = self.client_handler(client, &alive);
         if let Some(listener) = ws_listener {
             let listener = self.listener(listener, ListenerKind::WebSocket);
-            runtime.spawn(clients.for_web_socket(listener, &config.ws_origins).run());
+            runtime.spawn(handler.clone().listen(listener, Some(Arc::new(config.ws_origins.clone())), alive.clone()));
         }
-        runtime.spawn(clients.run());
+        runtime.spawn(handler.clone().listen(self.listener(listener, ListenerKind::Client), None, alive));
+
         if let Some(listener) = sqs_listener {
             self.serve_sqs(listener);
         }
         if let Some(entry) = entry {
-            entry.serve_proxied(ProxiedClients::new(handler, Arc::clone(&shared.metrics), self.permits.clients));
+            entry.serve_proxied(ProxiedClients::new(handler, self.permits.clients));
         }
         self.serve_http(admin_listener, http_listener);
 
         Ok(Addresses { client, ws, admin, http, sqs, peer: None })
+    }
+
+    fn client_handler(&self, client_address: SocketAddr, alive: &mpsc::Sender<()>) -> ClientHandler {
+        let Self { process: Process { shared, peers, .. }, config, cluster_id, .. } = *self;
+        let process = ClientProcess { directory: peers.directory.clone(), metrics: Arc::clone(&shared.metrics) };
+        let config = mortarmq_native::Config {
+            node_id: config.node_id,
+            cluster_id,
+            client_address,
+            poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
+            receive_budget: Arc::clone(&shared.receive_budget),
+            timeouts: config.timeouts,
+        };
+
+        let api = mortarmq_native::Api::new(Arc::clone(&shared.queue), process, config);
+        ClientHandler { api, shared: Arc::clone(shared), alive: alive.downgrade() }
     }
 
     /// Serves the HTTP API on the admin listener and on `listen_http`, and the console on the former.

@@ -13,13 +13,13 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use mortarmq_transport::linger;
 use mortarmq_transport::{Mutual, Stream, TlsFault};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::messages::write_message;
 use super::outgoing::{Dial, DialError};
-use crate::client::connection::closing::linger;
 use crate::config::host_of;
 
 /// A TLS failure on a peer link, from the connecting node's point of view.
