@@ -7,8 +7,10 @@ use mortarmq_shard::record::open_record;
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
 use crate::api::envelope::unwrapped;
+use crate::api::output::ReadJob;
 use crate::api::request::Unsent;
-use crate::consume::sends::{Batch, Slot, Unread};
+use crate::consume::sends::{Batch, Missing, Slot, Unread};
+use crate::engine::Engine;
 use crate::read::Reads;
 use crate::read::read_ahead::AHEAD_RECORDS;
 use crate::read::recent::Stored;
@@ -64,16 +66,34 @@ pub(super) fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec
         if unread.location().in_dlq {
             continue;
         }
-        if let Some(stored) = reads.take_ahead((batch.path, batch.partition), unread.lease.seq, is_shared) {
+        if let Some(stored) = reads.ahead.take((batch.path, batch.partition), unread.lease.seq, is_shared) {
             *slot = complete(unread, batch.topic, batch.partition, &stored, &mut held);
         }
     }
     held
 }
 
+/// Starts reading records that a batch lacks, and returns the ticket.
+pub(super) fn start_read(engine: &mut Engine, batch: &Batch, Missing { first, mut to }: Missing) -> u64 {
+    let Batch { mut topic, partition, .. } = *batch;
+    let mut max_bytes = READ_BYTES;
+    if first.in_dlq {
+        // If the topic was deleted, there is nothing to read and no recipient.
+        topic = engine.base.state().dead_letters_of(topic).unwrap_or_default();
+    } else if reads_ahead(engine, batch, first.seq) {
+        to = to.plus(AHEAD_RECORDS);
+        max_bytes = engine.base.config.read_ahead_bytes;
+    }
+
+    let job = ReadJob::Records { topic, partition, from: first.seq, to, max_bytes };
+    engine.read(engine.reads.recent().needed_ticket(topic, partition), job)
+}
+
 /// Whether a read from `first` should read ahead: the extra records would reach the path's position, and the missing
-/// ones take at most a quarter of `bytes`.
-pub(super) fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, reads: &Reads) -> bool {
+/// ones take at most a quarter of `read_ahead_bytes`.
+fn reads_ahead(engine: &Engine, batch: &Batch, first: Seq) -> bool {
+    let bytes = engine.base.config.read_ahead_bytes;
+    let path = engine.base.state().paths.get(&batch.path);
     let sizes = batch.messages.iter().map(|slot| match slot {
         Slot::Missing(unread) => u64::from(unread.lease.size_bytes),
         Slot::Ready(_) | Slot::Unreadable(_) => 0,
@@ -82,7 +102,7 @@ pub(super) fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes:
     bytes > 0
         && sizes.sum::<u64>() <= bytes / 4
         && position.is_some_and(|position| position.above(first) <= AHEAD_RECORDS)
-        && reads.can_read_ahead((batch.path, batch.partition))
+        && engine.reads.ahead.has_capacity((batch.path, batch.partition))
 }
 
 /// Drops messages whose leases ended while they were queued; they are redelivered under new leases. The leases of
@@ -133,3 +153,6 @@ pub(super) fn ownership_epoch(batch: &Batch, path: Option<&Path>) -> u64 {
     let owner = path.and_then(|path| path.assignment.as_ref()?.owners[batch.partition.index()]);
     owner.map_or(0, |owner| owner.epoch)
 }
+
+/// The size limit of one read for a subscription, without read-ahead.
+const READ_BYTES: u64 = 1 << 20;

@@ -10,21 +10,17 @@ use mortarmq_storage::DamagedRange;
 use mortarmq_types::{Epoch, Mutant, Partition, PathId, TopicIncarnation};
 
 use crate::api::address::{Address, Destination, StreamOutput};
-use crate::api::output::{ReadJob, ReadResult};
+use crate::api::output::ReadResult;
 use crate::api::request::Unsent;
 use crate::base::Base;
 use crate::consume::Consumers;
-use crate::consume::batches::{complete, drop_ended, fill, is_shared, ownership_epoch, reads_ahead, ready};
-use crate::consume::sends::{Batch, Missing, Pending, Slot, Unread};
+use crate::consume::batches::{complete, drop_ended, fill, is_shared, ownership_epoch, ready, start_read};
+use crate::consume::sends::{Batch, Pending, Slot, Unread};
 use crate::consume::sessions::SessionKey;
 use crate::engine::Engine;
 use crate::read::Held;
 use crate::read::index_ranges::PathPartitionId;
-use crate::read::read_ahead::AHEAD_RECORDS;
 use crate::read::recent::Stored;
-
-/// The size limit of one read for a subscription, without read-ahead.
-const READ_BYTES: u64 = 1 << 20;
 
 impl Consumers {
     /// Queues leased messages for their member. A disconnected member keeps its leases, and gets the messages when it resumes.
@@ -108,7 +104,7 @@ impl Consumers {
                 // Always read a redriven message from its dead letter, so that its content does not depend on the cache.
                 _ if unread.lease.source.is_some() => Slot::Missing(unread),
                 Some(stored) => complete(&unread, topic, partition, stored, &mut held),
-                None => match engine.reads.take_ahead((path, partition), unread.lease.seq, is_shared) {
+                None => match engine.reads.ahead.take((path, partition), unread.lease.seq, is_shared) {
                     Some(stored) => complete(&unread, topic, partition, &stored, &mut held),
                     None => Slot::Missing(unread),
                 },
@@ -128,7 +124,9 @@ impl Consumers {
             return;
         }
         let live = engine.connections.subscriptions(address);
-        live.iter().for_each(|(_, (path, _))| self.wake_path(*path));
+        for (_, (path, _)) in &live {
+            self.wake_path(*path);
+        }
         for destination in self.sends.queued_destinations(address) {
             if !Mutant::LeaveKeepsQueue.is_on() || live.iter().any(|(subscription, _)| *subscription == destination.1) {
                 self.advance(engine, destination);
@@ -170,7 +168,7 @@ impl Consumers {
         ticket: u64,
         result: ReadResult,
     ) -> Vec<(DamagedRange, Held)> {
-        let Some(destination) = self.sends.read_done(ticket) else { return Vec::new() };
+        let Some(destination) = self.sends.reads.remove(&ticket) else { return Vec::new() };
         // Sorted by sequence.
         let (mut found, reason): (VecDeque<Stored>, _) = match result {
             ReadResult::Records(records) => {
@@ -185,8 +183,9 @@ impl Consumers {
                 unreachable!("a record read returns records or an error")
             }
         };
-        let (mut held, mut damaged) = (Vec::new(), Vec::new());
-        let mut of_path = None;
+
+        let mut held = Vec::new();
+        let mut damaged = Vec::new();
         if let Some(Pending::Messages(batch)) = self.sends.queue_mut(destination).and_then(|queue| queue.front_mut())
             && batch.read == Some(ticket)
         {
@@ -195,7 +194,6 @@ impl Consumers {
             // A record that was deleted with its topic is not corrupt.
             let is_there = engine.base.state().topics.contains_key(&batch.topic);
             let is_shared = is_shared(engine.base.state().paths.get(&batch.path));
-            of_path = is_there.then_some(batch.path);
             for slot in &mut batch.messages {
                 let Slot::Missing(unread) = slot else { continue };
                 let (seq, location) = (unread.lease.seq, unread.location());
@@ -215,102 +213,82 @@ impl Consumers {
             if let Some(wanted) = wanted.filter(|wanted| !wanted.first.in_dlq) {
                 let ahead = found.split_off(found.partition_point(|stored| stored.seq < wanted.to));
                 if is_there && !ahead.is_empty() {
-                    engine.reads.keep_ahead((batch.path, batch.partition), ahead);
+                    engine.reads.ahead.keep((batch.path, batch.partition), ahead);
                 }
             }
+            if is_there {
+                engine.hold(batch.path, held);
+            }
         }
-        if let Some(path) = of_path {
-            engine.hold(path, held);
-        }
+
         self.advance(engine, destination);
         damaged
     }
 
     /// Sends what is ready at the front of a subscription's queue, and starts the read that the next item needs.
     pub(crate) fn advance(&mut self, engine: &mut Engine, destination: Destination) {
-        if engine.connections.is_congested(destination.0) || self.sends.is_gated(destination) {
+        let (address, subscription) = destination;
+        if engine.connections.is_congested(address) || self.sends.is_gated(destination) {
             return;
         }
-        let ((address, subscription), mut read) = (destination, None);
-        let (mut held_back, mut held, mut pulled) = (Vec::new(), Vec::new(), Vec::new());
-        while let Some(queue) = self.sends.queue_mut(destination) {
-            match queue.front_mut() {
-                None => break,
-                Some(Pending::Messages(batch)) if batch.read.is_some() => break,
-                Some(Pending::Messages(batch)) => {
+        let Some(queue) = self.sends.queue_mut(destination) else { return };
+
+        let mut held = Vec::new();
+        let mut released = Vec::new();
+        let mut pulled = Vec::new();
+        while let Some(pending) = queue.front_mut() {
+            let output = match pending {
+                Pending::Messages(batch) if batch.read.is_some() => break,
+                Pending::Messages(batch) => {
                     let path = engine.base.state().paths.get(&batch.path);
                     held.push((batch.path, fill(batch, &mut engine.reads, is_shared(path))));
-                    if let Some(Missing { first, to }) = batch.missing() {
-                        let bytes = engine.base.config.read_ahead_bytes;
-                        let reads_ahead = !first.in_dlq && reads_ahead(batch, first.seq, path, bytes, &engine.reads);
-                        let partition = batch.partition;
-                        let topic = match first.in_dlq {
-                            // If the topic was deleted, there is nothing to read and no recipient.
-                            true => engine.base.state().dead_letters_of(batch.topic).unwrap_or_default(),
-                            false => batch.topic,
-                        };
-                        let (to, max_bytes) =
-                            if reads_ahead { (to.plus(AHEAD_RECORDS), bytes) } else { (to, READ_BYTES) };
-                        read = Some(ReadJob::Records { topic, partition, from: first.seq, to, max_bytes });
+                    if let Some(missing) = batch.missing() {
+                        let ticket = start_read(engine, batch, missing);
+                        batch.read = Some(ticket);
+                        self.sends.reads.insert(ticket, destination);
                         break;
                     }
+
                     if batch.has_waited && !Mutant::EndedLeaseSent.is_on() {
                         let applied_at = engine.base.clock.monotonic(engine.base.state().time);
                         drop_ended(batch, path, matches!(address, Address::Call(_)).then_some(applied_at));
                     }
-                    let (ownership_epoch, (messages, unsent)) = (ownership_epoch(batch, path), ready(batch, path));
+                    let (messages, unsent) = ready(batch, path);
                     pulled.extend(batch.pull.map(|id| (id, messages.len())));
-                    held_back.push((batch.path, unsent));
-                    queue.pop_front();
-                    if !messages.is_empty() {
-                        let output = StreamOutput::Deliveries { subscription, ownership_epoch, messages };
-                        engine.base.outputs.send(address, output);
+                    released.push((batch.path, unsent));
+                    if messages.is_empty() {
+                        queue.pop_front();
+                        continue;
                     }
+                    StreamOutput::Deliveries { subscription, ownership_epoch: ownership_epoch(batch, path), messages }
                 }
-                Some(Pending::Notice(_) | Pending::PullEnded(_)) => {
-                    let output = match queue.pop_front() {
-                        Some(Pending::Notice(notice)) => StreamOutput::Notice { subscription, notice },
-                        Some(Pending::PullEnded(result)) => {
-                            StreamOutput::PullEnded { subscription, position: engine.base.position(), result }
-                        }
-                        Some(Pending::Messages(_)) | None => unreachable!("the front was checked above"),
-                    };
-                    engine.base.outputs.send(address, output);
+                Pending::Notice(notice) => StreamOutput::Notice { subscription, notice: *notice },
+                Pending::PullEnded(result) => {
+                    StreamOutput::PullEnded { subscription, position: engine.base.position(), result: result.clone() }
                 }
-            }
+            };
+            queue.pop_front();
+            engine.base.outputs.send(address, output);
         }
         self.sends.remove_if_empty(destination);
+
         for (path, held) in held {
             engine.hold(path, held);
         }
-        for (path, unsent) in held_back {
+        for (path, unsent) in released {
             engine.release_unsent(path, &unsent);
-        }
-        if let Some(job) = read {
-            self.read_front(engine, destination, job);
         }
         for (id, count) in pulled {
             self.pull_sent(engine, id, count);
         }
     }
 
-    /// Starts the read that the front of a subscription's queue waits for.
-    fn read_front(&mut self, engine: &mut Engine, destination: Destination, job: ReadJob) {
-        let ReadJob::Records { topic, partition, .. } = job else { unreachable!("a batch needs only records") };
-        let ticket = engine.read(engine.reads.recent().needed_ticket(topic, partition), job);
-        self.sends.reading(ticket, destination);
-        if let Some(Pending::Messages(batch)) = self.sends.queue_mut(destination).and_then(|queue| queue.front_mut()) {
-            batch.read = Some(ticket);
-        }
-    }
-
     /// Forgets a path that was deleted.
     pub(crate) fn forget_path(&mut self, engine: &mut Engine, path: PathId) {
         self.rotations.remove(&path);
-        if !engine.base.is_leader() {
-            return;
-        }
-        self.dispatch_mut().rate_timers.set(path, None);
+        let Some(dispatch) = &mut self.dispatch else { return };
+
+        dispatch.rate_timers.set(path, None);
         self.end_takes_of(engine, path);
         self.dispatch_mut().woken.remove(&path);
         self.dispatch_mut().widened.remove(&path);

@@ -2,8 +2,8 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::command::EndMember;
-use mortarmq_shard::{Command, Setting};
-use mortarmq_types::{MemberId, Mutant, PathId};
+use mortarmq_shard::{Command, Refusal, Setting};
+use mortarmq_types::Mutant;
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, ReplySlot};
@@ -57,7 +57,7 @@ impl Consumers {
     pub(crate) fn set_credit(
         &mut self,
         base: &Base,
-        key: (PathId, MemberId),
+        key: SessionKey,
         add: bool,
         messages: u16,
         bytes: u32,
@@ -65,16 +65,14 @@ impl Consumers {
         let (path, member) = key;
         let state = base.state();
         let found = state.paths.get(&path).and_then(|path| Some((path, path.members.get(&member)?)));
-        let Some((of_path, held)) = found else { return Err(failure(&mortarmq_shard::Refusal::UnknownMember)) };
+        let Some((of_path, held)) = found else { return Err(failure(&Refusal::UnknownMember)) };
         let group = |setting| of_path.settings.get(setting);
         let of_group = !add && messages == u16::MAX;
         let bytes_of_group = !add && bytes == u32::MAX;
         let messages = if messages == u16::MAX { group(Setting::CreditCount) } else { u64::from(messages) };
         let bytes = if bytes == u32::MAX { group(Setting::CreditBytes) } else { u64::from(bytes) };
         let dispatch = self.dispatch_mut();
-        let Some(session) = dispatch.sessions.get_mut(key) else {
-            return Err(failure(&mortarmq_shard::Refusal::UnknownMember));
-        };
+        let session = dispatch.sessions.get_mut(key).ok_or_else(|| failure(&Refusal::UnknownMember))?;
         let (old_messages, old_bytes) =
             if add { (u64::from(session.window_messages), session.window_bytes) } else { (0, 0) };
         // Cap the window at what the protocol can report: 16 and 32 bits, less the values that mean "the group's setting".

@@ -183,16 +183,6 @@ impl Sends {
         }
     }
 
-    /// Records that a read was started for a subscription.
-    pub(crate) fn reading(&mut self, ticket: u64, destination: Destination) {
-        self.reads.insert(ticket, destination);
-    }
-
-    /// Completes a read, and returns the subscription that it was started for.
-    pub(crate) fn read_done(&mut self, ticket: u64) -> Option<Destination> {
-        self.reads.remove(&ticket)
-    }
-
     /// Blocks a subscription until the response in this slot of its connection is sent.
     pub(crate) fn close_gate(&mut self, destination: Destination, slot: u64) {
         self.gates.insert(destination, slot);

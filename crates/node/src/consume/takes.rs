@@ -324,8 +324,8 @@ impl Consumers {
             let expected = u64::from(wanted).min(messages - planned);
             planned += expected;
 
-            let entries = usize::try_from(reserved + planned + self.lookahead(&engine.base, slot, &lagging))
-                .unwrap_or(usize::MAX);
+            let lookahead = self.lookahead(&engine.base, slot, &lagging);
+            let entries = usize::try_from(reserved + planned + lookahead).unwrap_or(usize::MAX);
             let range = engine.reads.ranges_among(&mut engine.base, round.range_request(entries, 1, &lagging)).pop();
             self.propose_take(engine, slot, expected, range);
             added += 1;
@@ -361,9 +361,15 @@ impl Consumers {
                     // Other receives can have the messages that this one was expected to lease.
                     self.wake_path(granted[0].path);
                 }
-                repeats.into_iter().for_each(|slot| self.propose_take(engine, slot, 0, None));
-                granted.into_iter().for_each(|deliver| self.send_to(engine, (Address::Call(slot), 0), deliver, None));
-                self.end_pull(engine, (Address::Call(slot), 0), Ok(0));
+                for slot in repeats {
+                    self.propose_take(engine, slot, 0, None);
+                }
+
+                let destination = (Address::Call(slot), 0);
+                for deliver in granted {
+                    self.send_to(engine, destination, deliver, None);
+                }
+                self.end_pull(engine, destination, Ok(0));
             }
             _ if wait.receive.max_messages == 0 => self.finish_empty(engine, slot),
             _ => {
@@ -384,7 +390,9 @@ impl Consumers {
     pub(crate) fn take_waits_again(&mut self, base: &Base, slot: u64, count: usize) -> bool {
         let Some(Dispatch { takes, .. }) = &mut self.dispatch else { return false };
         let Some(wait) = takes.sending.remove(&slot) else { return false };
-        let (path, is_late) = (wait.queue.0, wait.deadline.latest() <= base.clock.last_turn());
+
+        let (path, _) = wait.queue;
+        let is_late = wait.deadline.latest() <= base.clock.last_turn();
         // A lease of 0 ms ends before its message can be held, so the receive would get the same message again.
         let wants_more = wait.receive.max_messages > 0 && wait.receive.lease_ms != Some(0);
         if count > 0 || is_late || !wants_more || !base.state().paths.contains_key(&path) {
@@ -392,7 +400,7 @@ impl Consumers {
         }
         takes.deadlines.insert((wait.deadline.at, slot));
         takes.insert(slot, wait);
-        self.takes_mut().requeue(slot);
+        takes.requeue(slot);
         self.wake_path(path);
         true
     }
@@ -435,11 +443,8 @@ impl Consumers {
     /// Ends the queued receives of a group that was deleted.
     pub(super) fn end_takes_of(&mut self, engine: &mut Engine, path: PathId) {
         while let Some((_, slot)) = self.takes().first_from((path, Partition::ZERO)) {
-            self.fail_take(
-                engine,
-                slot,
-                take_failure(&engine.base, self.takes().waits[&slot].receive.group.topic, &Refusal::UnknownGroup),
-            );
+            let topic = self.takes().waits[&slot].receive.group.topic;
+            self.fail_take(engine, slot, take_failure(&engine.base, topic, &Refusal::UnknownGroup));
         }
     }
 
@@ -468,9 +473,7 @@ impl Consumers {
         }
         let mut is_empty: BTreeMap<QueueKey, bool> = BTreeMap::new();
         for slot in takes.overdue.clone() {
-            let Wait { queue, deadline, proposed: None, .. } = self.takes().waits[&slot] else {
-                continue;
-            };
+            let Wait { queue, deadline, proposed: None, .. } = self.takes().waits[&slot] else { continue };
             let is_late = deadline.latest() <= now.monotonic;
             if !is_late && !*is_empty.entry(queue).or_insert_with(|| self.has_nothing_for(engine, queue)) {
                 continue;

@@ -17,7 +17,7 @@ use crate::base::Base;
 use crate::read::index_ranges::{IndexRanges, PathPartitionId};
 use crate::read::read_ahead::{AHEAD_RECORDS, ReadAhead};
 use crate::read::read_index::ReadIndexQueue;
-use crate::read::recent::{Recent, Stored};
+use crate::read::recent::Recent;
 use crate::read::unreadable::index_of;
 
 /// The caches in front of the segments, and the reads that wait for the segment writer.
@@ -25,7 +25,7 @@ use crate::read::unreadable::index_of;
 pub(crate) struct Reads {
     recent: Recent,
     ranges: IndexRanges,
-    ahead: ReadAhead,
+    pub(crate) ahead: ReadAhead,
     queries: ReadIndexQueue,
     last_ticket: u64,
     /// Reads that cannot start yet: the segment ticket that each needs, its own ticket, and the job.
@@ -66,21 +66,6 @@ impl Reads {
     /// Mutable access to the newest records, for the effects of a batch.
     pub(crate) const fn recent_mut(&mut self) -> &mut Recent {
         &mut self.recent
-    }
-
-    /// Takes a record that was read ahead; see [`ReadAhead::take`].
-    pub(crate) fn take_ahead(&mut self, key: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
-        self.ahead.take(key, seq, is_shared)
-    }
-
-    /// Keeps records that were read beyond the requested ones.
-    pub(crate) fn keep_ahead(&mut self, key: PathPartitionId, records: VecDeque<Stored>) {
-        self.ahead.keep(key, records);
-    }
-
-    /// Whether records that are read ahead for a path can be kept.
-    pub(crate) fn can_read_ahead(&self, key: PathPartitionId) -> bool {
-        self.ahead.has_capacity(key)
     }
 
     /// Drops records that were read ahead and not used lately.
