@@ -118,6 +118,8 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "dedup hit after a failover",
     "ack retried after a failover",
     "resumed after a failover",
+    "resumed automatically",
+    "stale resume refused",
     "leadership transferred",
     "client timed out and reconnected",
     "snapshot installed under load",

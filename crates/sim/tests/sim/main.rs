@@ -3,6 +3,7 @@
 mod cluster;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod pipelines;
 mod planted;
 mod regressions;
 mod schedules;

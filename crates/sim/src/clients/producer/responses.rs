@@ -43,10 +43,8 @@ impl World {
         if is_across {
             self.reach_across("dedup hit after a restart", "dedup hit after a failover");
         }
-        // A forwarding node retries a request after losing the leader, but never retries to the same leader.
-        let was_repeated = is_across && self.has_peers();
         let producer = &mut self.producers[number];
-        if published.deduplicated && !sent.may_be_stored && !was_repeated {
+        if published.deduplicated && !sent.may_be_stored {
             return self.fail(format!("P3: message {message} was sent once but reported as a duplicate"));
         }
         let plan = self.topics.get(producer.topic);
