@@ -5,7 +5,7 @@ use mortarmq_calls::{Failure, PeekView, PeekedMessage, QueryResponse};
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
 use mortarmq_shard::{State, Topic};
-use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation, mutant};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::Admin;
@@ -90,6 +90,7 @@ impl Admin {
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
                 self.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
                 group.waiting_by = diagnosis.counts(*path);
+                mutant!(StatsMiscounted, group.scheduled += group.in_flight);
                 consumers.fill_consumers(&engine.base, *path, group);
             }
             row
@@ -166,6 +167,7 @@ fn messages_response(state: &State, reading: &PendingRead, messages: Vec<PeekedM
 /// The retained sequences of an existing partition, starting at `from`.
 fn retained(topic: &Topic, partition: Partition, from: Seq) -> std::ops::Range<Seq> {
     let found = &topic.partitions[partition.index()];
+    mutant!(PeekSkipsFirst, return from.max(found.kept.first_seq).next()..found.last_seq.next());
     from.max(found.kept.first_seq)..found.last_seq.next()
 }
 

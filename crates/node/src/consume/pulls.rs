@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::{DeliverEffect, Outcome};
-use mortarmq_types::{MemberId, MonotonicTime, PathId};
+use mortarmq_types::{MemberId, MonotonicTime, PathId, mutant};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, Destination};
@@ -287,7 +287,8 @@ impl Consumers {
 
     pub(crate) fn finish_pull(&mut self, engine: &mut Engine, pull_id: u64) {
         let Some(pull) = self.dispatch_mut().pulls.remove(pull_id) else { return };
-        let count = u16::try_from(pull.sent_messages).expect("max_messages has 16 bits");
+        let mut count = u16::try_from(pull.sent_messages).expect("max_messages has 16 bits");
+        mutant!(PullMiscounted, count += 1);
         self.end_pull(engine, pull.destination, Ok(count));
     }
 

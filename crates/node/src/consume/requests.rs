@@ -3,7 +3,7 @@
 use mortarmq_calls::Failure;
 use mortarmq_shard::command::EndMember;
 use mortarmq_shard::{Command, Refusal, Setting};
-use mortarmq_types::Mutant;
+use mortarmq_types::{Mutant, mutant};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, ReplySlot};
@@ -73,8 +73,10 @@ impl Consumers {
         let bytes = if bytes == u32::MAX { group(Setting::CreditBytes) } else { u64::from(bytes) };
         let dispatch = self.dispatch_mut();
         let session = dispatch.sessions.get_mut(key).ok_or_else(|| failure(&Refusal::UnknownMember))?;
-        let (old_messages, old_bytes) =
+        let (mut old_messages, old_bytes) =
             if add { (u64::from(session.window_messages), session.window_bytes) } else { (0, 0) };
+        mutant!(CreditNotAdded, old_messages = 0);
+
         // Cap the window at what the protocol can report: 16 and 32 bits, less the values that mean "the group's setting".
         let messages = u32::try_from((old_messages + messages).min(WINDOW_MAX_MESSAGES)).expect("bounded");
         session.set_messages(messages, of_group);
@@ -103,6 +105,9 @@ impl Consumers {
             return self.end_pull(engine, destination, Err(failure));
         }
         self.dispatch_mut().sessions.renew((path, member), now.monotonic);
+
+        let mut wait_ms = u64::from(limits.wait_ms);
+        mutant!(PullWaitsTooLong, wait_ms += 5000);
         let pull = Pull {
             destination,
             path,
@@ -110,7 +115,7 @@ impl Consumers {
             max_messages: u32::from(limits.max_messages),
             max_bytes: u64::from(limits.max_bytes),
             min_bytes: u64::from(limits.min_bytes),
-            deadline: Deadline::new(now.monotonic.after_ms(u64::from(limits.wait_ms))),
+            deadline: Deadline::new(now.monotonic.after_ms(wait_ms)),
             sent_messages: 0,
             leased_bytes: 0,
             proposed: None,

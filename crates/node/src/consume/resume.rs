@@ -136,6 +136,11 @@ impl Consumers {
         let applied_at = engine.base.clock.monotonic(state.time);
         let Some(path) = state.paths.get(&id) else { return };
 
+        let is_held = |id| {
+            mutant!(HeldResent, return false);
+            is_held(id)
+        };
+
         let mut leases = Vec::new();
         for (number, partition) in path.partitions.made() {
             for (seq, entry) in partition.held_by(member) {
@@ -145,12 +150,13 @@ impl Consumers {
                     // The lease has expired; the next batch ends it.
                     continue;
                 }
-                let unread = Unread {
+                let mut unread = Unread {
                     lease: Leased::new(seq, entry, lease, partition.source_of(seq)),
                     lease_until: applied_at.after_ms(left_ms),
                     send_before: applied_at.after_ms(left_ms / 2),
                     position: partition.granted(lease).granted_at,
                 };
+                mutant!(ResendChanged, unread.position = state.position());
                 leases.push((Partition::from_index(number), unread));
             }
         }

@@ -6,7 +6,7 @@ use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRun};
 use mortarmq_calls::{DeadLetterOperation, Failure};
 use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
 use mortarmq_shard::{Command, DeadLetterCode, State};
-use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation, mutant};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::envelope::ParsedDeadLetter;
@@ -112,6 +112,7 @@ impl Run {
             DeadLetterAction::Redrive => self.found.push_back(Found { partition, seq, dead_letter }),
         }
         self.view.matched += 1;
+        mutant!(RedriveMiscounted, self.view.matched += 1);
     }
 
     /// The next command, if one may be proposed now. It covers dead letters of one partition.

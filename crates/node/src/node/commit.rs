@@ -3,7 +3,7 @@
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, Effect, Gone, Outcome, State};
-use mortarmq_types::{CommitIndex, Epoch, PathId, Position, WallTime};
+use mortarmq_types::{CommitIndex, Epoch, PathId, Position, WallTime, mutant};
 
 use crate::admin::operations::operation_applied;
 use crate::api::address::Address;
@@ -175,6 +175,7 @@ struct Positions {
 impl Positions {
     fn next(&mut self) -> Position {
         let position = Position { epoch: self.epoch, commit_index: self.first_index };
+        mutant!(PositionShared, return position);
         self.first_index = self.first_index.next();
         position
     }

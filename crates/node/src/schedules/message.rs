@@ -6,7 +6,7 @@ use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::recurring::Recurring;
 use mortarmq_shard::{PublishExtras, PublishRunBuilder, Refusal, State, Times};
 use mortarmq_types::priority::partition_for;
-use mortarmq_types::{Partition, ProducerId, ProducerSeq};
+use mortarmq_types::{Partition, ProducerId, ProducerSeq, mutant};
 use mortarmq_wire::write_body;
 
 /// Encodes the publish command for occurrences that have passed.
@@ -24,7 +24,10 @@ pub(super) fn encode(state: &State, stored: &Recurring, passed: Occurrences) -> 
         ..PublishExtras::default()
     };
 
-    let values = [stored.name.clone(), passed.last_ms.to_string(), (passed.count - 1).to_string()];
+    let mut missed = passed.count - 1;
+    mutant!(GapUnreported, missed = 0);
+
+    let values = [stored.name.clone(), passed.last_ms.to_string(), missed.to_string()];
     let mut headers: Vec<_> = message.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
     for (name, value) in HEADERS.iter().zip(&values) {
         if message.headers.keys().any(|own| own.eq_ignore_ascii_case(name)) {

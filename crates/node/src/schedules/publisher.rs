@@ -9,7 +9,7 @@ use mortarmq_calendar::Occurrences;
 use mortarmq_shard::command::{Occurrence, RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Recurring, Turn};
 use mortarmq_shard::{Command, State};
-use mortarmq_types::{MonotonicTime, WallTime};
+use mortarmq_types::{MonotonicTime, WallTime, mutant};
 
 use super::{calendar, message};
 use crate::engine::Engine;
@@ -58,6 +58,7 @@ impl Publisher {
 
             if attempt.not_before <= now.monotonic && budget.steps > 0 && budget.bytes > 0 {
                 attempt.not_before = now.monotonic.after_ms(RETRY_MS);
+                mutant!(OccurrenceRepeated, attempt.not_before = now.monotonic);
                 match attempt.advance(state, stored, now, &mut budget) {
                     Ok(command) => commands.extend(command),
                     Err(error) => attempt.error = Some(error),

@@ -3,11 +3,12 @@
 use mortarmq_admin_api::{TraceEvent, TraceStanding, link_name};
 use mortarmq_delivery::{PathPartition, State as Standing};
 use mortarmq_shard::{Link, State};
-use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, mutant};
 
 /// The state only knows that a message is settled; this looks up how in its history.
 pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is_kept: bool) {
     if row.standing != "acked" {
+        mutant!(PendingTracedAsAcked, row.standing = row.standing.replace("leased", "acked"));
         return;
     }
     let settles = |event: &&TraceEvent| event.path == row.path && matches!(&*event.stage, "acked" | "dead" | "dropped");
