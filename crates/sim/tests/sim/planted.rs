@@ -3,11 +3,14 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use bytes::BytesMut;
 use mortarmq_node::{Call, CatchUpBody, CatchUpMessage, ErrorCode, Failure, Output, Response, SegmentWork};
 use mortarmq_replica::Snapshot;
+use mortarmq_shard::record::{NewRecord, Record, open_record, write_record};
 use mortarmq_sim::plan::Shape;
 use mortarmq_sim::script::{Load, Script};
 use mortarmq_types::{Attempt, Epoch, MemberId, Seq, TopicIncarnation};
+use mortarmq_wire::write_body;
 
 use crate::support::{checkpoint_all, followers, idle, restart_all, set_disk_low, subscribe_unordered};
 
@@ -213,4 +216,21 @@ fn state_rolled_back() {
         other.pause(node, 1000);
         other.with_node(node, |empty, _| sim.with_node(node, |node, _| std::mem::swap(node, empty)));
     });
+}
+
+#[test]
+fn wrong_content() {
+    fn replace(output: &mut Output, key: &[u8], value: &[u8]) {
+        let Output::Deliveries { messages, .. } = output else { return };
+        let Record { producer_id, producer_seq, .. } = messages[0].record;
+        let mut body = BytesMut::new();
+        let mut record = BytesMut::new();
+
+        write_body(&mut body, key, None, value).unwrap();
+        write_record(&mut record, &NewRecord { producer_id, producer_seq, key, has_headers: false, body: &body });
+        messages[0].record = open_record(&record.freeze()).unwrap();
+    }
+
+    plant_in_outputs("with another key", |_, output| replace(output, b"other", b"1"));
+    plant_in_outputs("phantom", |_, output| replace(output, b"", b"99999"));
 }
