@@ -54,7 +54,6 @@ pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd};
 pub use api::peer_frame::{PeerFrame, PeerFrameError};
 pub use api::refusal::{settle_code, upgrade_required};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
-pub use api::request::{Request, Source, StreamInput, Subscribe, Unsent};
 pub use api::views;
 pub use base::disk::DiskState;
 pub use base::fence::{ForeignPeer, PeerFindings};
@@ -65,6 +64,7 @@ pub use mortarmq_calls::{
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NodeChange, NodeEdit, PinnedBackup,
     Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
 };
+pub use mortarmq_calls::{Request, Source, StreamInput, Subscribe, Unsent};
 pub use mortarmq_calls::{Resume, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};

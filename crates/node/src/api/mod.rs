@@ -13,5 +13,4 @@ pub(crate) mod output;
 pub(crate) mod peer_frame;
 pub(crate) mod refusal;
 pub(crate) mod reply;
-pub(crate) mod request;
 pub mod views;

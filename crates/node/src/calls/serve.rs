@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use mortarmq_calls::{
-    AdminOperation, Call, CallReply, CallResponse, Failure, GroupName, Query, Receipt, Receive, Received, Settlement,
+    AdminOperation, Call, CallReply, CallResponse, Failure, GroupName, Query, Receipt, Receive, Received, Request,
+    Settlement, Source,
 };
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
@@ -22,7 +23,6 @@ use crate::api::fold::{SingleSettle, fold};
 use crate::api::output::Output;
 use crate::api::refusal::{failure, not_leader};
 use crate::api::reply::{QueryReply, Reply, Response, common_response};
-use crate::api::request::{Request, Source};
 use crate::connections::Connections;
 use crate::consume::Consumers;
 use crate::engine::Engine;

@@ -19,6 +19,7 @@ pub(crate) mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_calls::Unsent;
 use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_shard::State;
 use mortarmq_storage::{DamagedRange, RepairOutcome};
@@ -27,7 +28,6 @@ use mortarmq_types::{MonotonicTime, Mutant};
 use crate::api::catch_up::CatchUpWork;
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::api::request::Unsent;
 use crate::base::Base;
 use crate::cluster::Cluster;
 use crate::cluster::transfer::ineligibility;

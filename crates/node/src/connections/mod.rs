@@ -10,7 +10,7 @@ mod returning_producers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mortarmq_calls::{CallReply, Failure};
+use mortarmq_calls::{CallReply, Failure, Unsent};
 use mortarmq_shard::{Outcome, Refusal, SettleCode, State};
 use mortarmq_types::{MemberId, PathId, Position};
 use mortarmq_wire::ErrorCode;
@@ -18,7 +18,6 @@ use mortarmq_wire::ErrorCode;
 use crate::api::address::{Address, Destination, ReplySlot};
 use crate::api::refusal::back_pressure;
 use crate::api::reply::{Reply, Response, common_response};
-use crate::api::request::Unsent;
 use crate::connections::returning_producers::ReturningProducers;
 
 /// All connections of the node.

@@ -1,6 +1,6 @@
 //! Prepares a queued batch of leased messages for sending: adds their records, and removes those that must not be sent.
 
-use mortarmq_calls::Delivery;
+use mortarmq_calls::{Delivery, Unsent};
 use mortarmq_delivery::PathPartition;
 use mortarmq_shard::Path;
 use mortarmq_shard::record::open_record;
@@ -8,7 +8,6 @@ use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
 use crate::api::envelope::unwrapped;
 use crate::api::output::ReadJob;
-use crate::api::request::Unsent;
 use crate::consume::sends::{Batch, Missing, Slot, Unread};
 use crate::engine::Engine;
 use crate::read::Reads;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use mortarmq_calls::Failure;
+use mortarmq_calls::{Failure, Unsent};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{DeliverEffect, Grant, SettleKind};
@@ -11,7 +11,6 @@ use mortarmq_types::{Epoch, Mutant, Partition, PathId, TopicIncarnation};
 
 use crate::api::address::{Address, Destination, StreamOutput};
 use crate::api::output::ReadResult;
-use crate::api::request::Unsent;
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::consume::batches::{complete, drop_ended, fill, is_shared, ownership_epoch, ready, start_read};

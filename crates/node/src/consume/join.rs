@@ -1,6 +1,6 @@
 //! Joining a group: a subscribe request becomes a command, and its outcome opens a session.
 
-use mortarmq_calls::Failure;
+use mortarmq_calls::{Failure, Subscribe};
 use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Setting, SettingsPatch, StartPolicy};
 use mortarmq_types::{MemberId, Mutant, PathId};
 use mortarmq_wire::ErrorCode;
@@ -11,7 +11,6 @@ use crate::api::options;
 use crate::api::options::GroupOptions;
 use crate::api::refusal::failure;
 use crate::api::reply::Response;
-use crate::api::request::Subscribe;
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::consume::resume::{resumable, secret_hash};

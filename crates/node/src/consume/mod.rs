@@ -17,13 +17,12 @@ mod workers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mortarmq_calls::Failure;
+use mortarmq_calls::{Failure, Unsent};
 use mortarmq_shard::state::timers::Timers;
 use mortarmq_types::{PathId, TopicIncarnation, mutant};
 
 use crate::api::address::Address;
 use crate::api::config::Now;
-use crate::api::request::Unsent;
 use crate::base::Base;
 use crate::consume::pulls::Pulls;
 use crate::consume::scheduler::Rotation;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mortarmq_calls::{Failure, Resume};
+use mortarmq_calls::{Failure, Resume, Subscribe};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::{ResumeMember, STEPS_MAX};
 use mortarmq_shard::{Command, NoticeKind, Outcome, Path, Refusal};
@@ -18,7 +18,6 @@ use crate::api::config::Now;
 use crate::api::options;
 use crate::api::refusal::failure;
 use crate::api::reply::Response;
-use crate::api::request::Subscribe;
 use crate::consume::Consumers;
 use crate::consume::sends::{Pending, Unread};
 use crate::consume::sessions::SessionKey;

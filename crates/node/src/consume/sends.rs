@@ -3,13 +3,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_calls::{Delivery, Failure};
+use mortarmq_calls::{Delivery, Failure, Unsent};
 use mortarmq_shard::State;
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
 
 use crate::api::address::{Address, Destination};
-use crate::api::request::Unsent;
 use crate::read::Held;
 use crate::read::unreadable::HeldBack;
 

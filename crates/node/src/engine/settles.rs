@@ -1,12 +1,12 @@
 //! Proposes the settles of clients, and those that the broker issues for messages that it could not send.
 
+use mortarmq_calls::Unsent;
 use mortarmq_shard::command::{ITEMS_MAX, Settle};
 use mortarmq_shard::{Command, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{Mutant, PathId, Seq};
 
 use crate::api::address::{Address, Destination, ReplySlot};
 use crate::api::reply::Response;
-use crate::api::request::Unsent;
 use crate::engine::Engine;
 use crate::read::unreadable::HeldBack;
 use crate::write::waiter::WaiterKind;

@@ -1,6 +1,6 @@
 //! Admission: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
 
-use mortarmq_calls::Failure;
+use mortarmq_calls::{Failure, Request};
 use mortarmq_shard::Command;
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand};
 use mortarmq_types::Mutant;
@@ -10,7 +10,6 @@ use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
 use crate::api::options;
 use crate::api::reply::Response;
-use crate::api::request::Request;
 use crate::consume::notices::confirm_notice;
 use crate::consume::requests::PullLimits;
 use crate::consume::resume::add_auto_resume;

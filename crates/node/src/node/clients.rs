@@ -1,11 +1,10 @@
 //! The driver's inputs about client connections.
 
-use mortarmq_calls::Delivery;
+use mortarmq_calls::{Delivery, Request, StreamInput, Unsent};
 use mortarmq_types::ConnectionId;
 
 use crate::api::address::Address;
 use crate::api::config::Now;
-use crate::api::request::{Request, StreamInput, Unsent};
 use crate::node::Node;
 
 impl Node {
@@ -34,12 +33,6 @@ impl Node {
         self.handle_stream(now, connection, StreamInput::Close);
     }
 
-    /// A connection sends no more requests and closes after its responses. Its pulls stop waiting, because nobody may be left to
-    /// receive later messages.
-    pub fn handle_no_more_requests(&mut self, now: Now, connection: ConnectionId) {
-        self.handle_stream(now, connection, StreamInput::NoMoreRequests);
-    }
-
     /// Reports that a connection has become congested, or has recovered. While it is congested its members get no
     /// leases and no reads, so a slow consumer costs little memory and does not affect others (failure rule 9).
     pub fn handle_congestion(&mut self, now: Now, connection: ConnectionId, is_congested: bool) {
@@ -51,14 +44,8 @@ impl Node {
         }
     }
 
-    /// Reports that a connection is being evicted for reading too slowly. It gets no more leases, and its unsent
-    /// messages are released to other members immediately, because a resumed session would be just as slow.
-    pub fn handle_evicted(&mut self, now: Now, connection: ConnectionId) {
-        self.handle_stream(now, connection, StreamInput::Evicted);
-    }
-
     /// Reports messages that a closing connection did not accept. The driver then reports why it closes, through
-    /// [`Node::handle_evicted`] or [`Node::handle_disconnected`].
+    /// [`StreamInput::Evicted`] or [`StreamInput::Close`].
     pub fn handle_refused(&mut self, now: Now, connection: ConnectionId, subscription: u16, messages: &[Delivery]) {
         let lease = |&Delivery { partition, seq, delivery_id, .. }| Unsent { partition, seq, delivery_id };
         let unsent = messages.iter().map(lease).collect();

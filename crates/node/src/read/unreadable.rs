@@ -1,12 +1,12 @@
 //! Unreadable records: their messages are held, neither delivered nor dropped, and the next leader retries them
 //! (failure rule 3). A damaged index entry does not hold its message, because the entry is rebuilt from the record.
 
+use mortarmq_calls::Unsent;
 use mortarmq_storage::{DamagedRange, IndexEntry, StoredRecord};
 use mortarmq_types::Seq;
 
 use crate::api::envelope::key_and_size;
 use crate::api::output::ReadJob;
-use crate::api::request::Unsent;
 use crate::base::Base;
 use crate::read::index_ranges::{FailedRead, PathPartitionId};
 use crate::read::{ReadEffect, Reads};

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
+use mortarmq_calls::Request;
 use mortarmq_shard::State;
 use mortarmq_types::{ClusterTime, Epoch, MonotonicTime};
 
 use crate::api::address::ReplySlot;
 use crate::api::config::Now;
-use crate::api::request::Request;
 use crate::base::Base;
 use crate::write::open_batch::{BATCH_MAX_BYTES, OpenBatch, orphan};
 use crate::write::waiter::Waiter;

@@ -324,7 +324,7 @@ fn unsent_leases_are_released_only_on_eviction() {
         let (mut rig, topic, first) = rig();
         rig.node.handle_refused(rig.now, CONNECTION, 1, &first[2..3]);
         if is_evicted {
-            rig.node.handle_evicted(rig.now, CONNECTION);
+            rig.node.handle_stream(rig.now, CONNECTION, mortarmq_node::StreamInput::Evicted);
         }
         rig.node.handle_refused(rig.now, CONNECTION, 1, &first[3..]);
         reconnect(&mut rig);

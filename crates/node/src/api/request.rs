@@ -1,3 +1,0 @@
-//! The requests of client connections.
-
-pub use mortarmq_calls::{Request, Source, StreamInput, Subscribe, Unsent};
