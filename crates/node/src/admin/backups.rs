@@ -132,9 +132,10 @@ impl Backups {
         let durable =
             checkpoints.offerable().zip(checkpoints.commit_index()).filter(|_| checkpoints.writing().is_none());
         let Some((snapshot, commit_index)) = durable else { return };
-        let ready = self.waiting.extract_if(.., |_, needed| *needed <= snapshot.log_index);
-        for (query, _) in ready.collect::<Vec<_>>() {
-            (self.last_serial, self.not_before) = (self.last_serial + 1, now.monotonic);
+
+        for (query, _) in self.waiting.extract_if(.., |_, needed| *needed <= snapshot.log_index) {
+            self.last_serial += 1;
+            self.not_before = now.monotonic;
             let serial = self.last_serial;
             self.pins.insert(serial, (snapshot.log_index, now.monotonic));
             let pinned = PinnedBackup {

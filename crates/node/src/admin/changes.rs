@@ -36,14 +36,11 @@ impl Admin {
 
 /// Proposes `operation` if it is one of these changes, and returns whether it is.
 pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminOperation) -> bool {
+    let state = engine.base.state();
     let prepared = match operation {
-        AdminOperation::ChangeTopic { topic, settings } => topic_change(engine.base.state(), topic, settings),
-        AdminOperation::ChangeGroup { topic, group, settings } => {
-            group_change(engine.base.state(), topic, group, settings)
-        }
-        AdminOperation::SetPaused { topic, group, is_paused } => {
-            pause_change(engine.base.state(), topic, group, *is_paused)
-        }
+        AdminOperation::ChangeTopic { topic, settings } => topic_change(state, topic, settings),
+        AdminOperation::ChangeGroup { topic, group, settings } => group_change(state, topic, group, settings),
+        AdminOperation::SetPaused { topic, group, is_paused } => pause_change(state, topic, group, *is_paused),
         AdminOperation::DeleteTopic { name } => {
             let command = Command::DeleteTopic { name: name.clone() };
             Ok((command, Change::Delete { name: name.clone() }))

@@ -39,19 +39,6 @@ impl Admin {
             _ => Err(unknown(ErrorCode::UnknownGroup, "the group was created, and another request deleted it at once")),
         }
     }
-
-    /// The response to a pause or resume that apply has accepted.
-    pub(crate) fn pause_applied(
-        &self,
-        engine: &Engine,
-        consumers: &Consumers,
-        outcome: &Outcome,
-    ) -> Result<QueryResponse, Failure> {
-        let Outcome::GroupDeclared { path, .. } = *outcome else {
-            unreachable!("SetPaused ends in GroupDeclared or Refused, not {outcome:?}")
-        };
-        self.describe_group(engine, consumers, path)
-    }
 }
 
 pub(super) fn group_creation(

@@ -25,12 +25,18 @@ use crate::waiting::{Diagnosis, lease_scan_limit};
 pub(super) const PEEK_MAX: u32 = 1000;
 const PEEK_BYTES: u64 = 4 << 20;
 
-/// A query that waits for a disk read.
-#[derive(Debug)]
-pub(crate) struct PendingRead {
+/// A query or operation to respond to, and the state that the response is based on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requester {
     pub(crate) query_id: u64,
     pub(crate) position: Position,
     pub(crate) freshness: Freshness,
+}
+
+/// A query that waits for a disk read.
+#[derive(Debug)]
+pub(crate) struct PendingRead {
+    pub(crate) requester: Requester,
     pub(crate) topic: TopicIncarnation,
     pub(crate) name: String,
     pub(crate) partition: Partition,
@@ -67,7 +73,8 @@ impl Admin {
                 Err(Failure::new(ErrorCode::Internal, "unexpected kind of read result"))
             }
         };
-        engine.base.reply_with(reading.query_id, reading.position, reading.freshness, response);
+        let Requester { query_id, position, freshness } = reading.requester;
+        engine.base.reply_with(query_id, position, freshness, response);
     }
 
     pub(crate) fn stats(
@@ -115,17 +122,15 @@ impl Admin {
         mut reading: PendingRead,
         from: Seq,
         max: u32,
-    ) -> Option<Result<QueryResponse, Failure>> {
+    ) -> Result<Option<QueryResponse>, Failure> {
         let state = engine.base.state();
-        if let Err(failure) = check_partition(&state.topics[&reading.topic], reading.partition) {
-            return Some(Err(failure));
-        }
+        check_partition(&state.topics[&reading.topic], reading.partition)?;
 
         if matches!(reading.kind, ResponseKind::DeadLetters) {
             reading.name = dead_letter_name(&reading.name);
             match state.dead_letters_of(reading.topic) {
                 Some(dead) => reading.topic = dead,
-                None => return Some(Ok(messages_response(state, &reading, Vec::new()))),
+                None => return Ok(Some(messages_response(state, &reading, Vec::new()))),
             }
         }
 
@@ -144,13 +149,13 @@ impl Admin {
                 messages.extend(peeked(partition, stored));
                 seq = seq.next();
             }
-            return Some(Ok(messages_response(state, &reading, messages)));
+            return Ok(Some(messages_response(state, &reading, messages)));
         }
         let (from, to) = (range.start, end.min(in_memory));
         let needed = engine.reads.recent().needed_ticket(topic, partition);
         let ticket = engine.read(needed, ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES });
         self.reading.insert(ticket, reading);
-        None
+        Ok(None)
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use mortarmq_calls::Unsent;
 use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_shard::State;
@@ -145,8 +146,7 @@ impl Repairs {
         self.open.values().filter(is_in_flight).count()
     }
 
-    /// Reports local damage in a segment, index or ledger, to be repaired from peers. If the damage blocks the segment writer
-    /// from writing a copy, `copy` is the location of that copy.
+    /// Opens a repair. `copy` is the location of the copy that the damage blocks, if any.
     pub(crate) fn handle_damage(&mut self, base: &mut Base, range: DamagedRange, copy: Option<DamagedRange>) {
         if copy.is_some() && base.has_peers() {
             // Exempt from `OPEN_MAX`: otherwise the copy would lose a message that peers still have.
@@ -307,12 +307,64 @@ impl Repairs {
     pub(super) fn report_if_stuck(&self, base: &mut Base) {
         let is_stuck = self.is_blocked_on_lost_copy() && !base.is_leader() && !Mutant::StuckUntold.is_on();
         if let Some(leader) = base.replica.leader().filter(|_| is_stuck) {
-            base.send_catch_up(
-                leader,
-                Snapshot::default(),
-                CatchUpBody::Stuck { log_index: base.replica.last_log_index() },
-            );
+            let body = CatchUpBody::Stuck { log_index: base.replica.last_log_index() };
+            base.send_catch_up(leader, Snapshot::default(), body);
         }
+    }
+
+    /// Passes the data that a peer has supplied to the segment writer.
+    pub(crate) fn handle_data(&mut self, base: &mut Base, from: u64, file: &str, at: u64, data: Bytes) {
+        let Some((range, repair)) = self.pending_repair(from, file, at) else { return };
+        repair.step = Step::Writing { peer: from };
+
+        let work = match repair.target {
+            RepairTarget::Source => CatchUpWork::Repair { range, data },
+            RepairTarget::Copy { .. } => CatchUpWork::AppendCopy { source: range, data },
+        };
+        base.outputs.push(Output::CatchUp { work });
+    }
+
+    /// Records that a peer cannot supply the data. Returns whether a repair can advance.
+    pub(crate) fn handle_no_data(&mut self, from: u64, file: &str, at: u64, is_damaged: bool) -> bool {
+        let Some((_, repair)) = self.pending_repair(from, file, at) else { return false };
+
+        repair.tried.insert(from, if is_damaged { PeerFailure::Damaged } else { PeerFailure::NotFound });
+        repair.step = Step::Idle;
+        true
+    }
+
+    /// Handles the segment writer's result for repair data from a peer. Returns whether the repair can advance.
+    pub(crate) fn repair_done(&mut self, range: DamagedRange, outcome: &RepairOutcome) -> bool {
+        self.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
+        let Some(repair) = self.open.get_mut(&range) else { return false };
+        let Step::Writing { peer } = repair.step else { return false };
+
+        match outcome {
+            RepairOutcome::Refused { .. } => {
+                repair.tried.insert(peer, PeerFailure::Damaged);
+                repair.step = Step::Idle;
+            }
+            RepairOutcome::Repaired { .. } | RepairOutcome::Intact => repair.step = Step::Repaired,
+        }
+        true
+    }
+
+    /// As [`Self::repair_done`], for a copy from a peer. If the source is still damaged, the scrub will find it.
+    pub(crate) fn copy_appended(&mut self, source: DamagedRange, outcome: &RepairOutcome) -> bool {
+        let Some(repair) = self.open.get_mut(&source) else { return false };
+        let Step::Writing { peer } = repair.step else { return false };
+
+        repair.step = Step::Idle;
+        match outcome {
+            RepairOutcome::Refused { .. } => _ = repair.tried.insert(peer, PeerFailure::Damaged),
+            RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
+                repair.copy = None;
+                repair.target = RepairTarget::Source;
+                repair.tried.clear();
+                self.open.retain(|of, repair| *of != source || !repair.held.is_empty());
+            }
+        }
+        true
     }
 }
 
@@ -352,96 +404,6 @@ impl Cluster {
             self.transfers.not_before = now.monotonic;
             self.transfers.start_transfer(base, now, Some(transferee));
         }
-    }
-
-    /// Handles a repair message. Returns any other catch-up message to the caller.
-    pub(crate) fn handle_repair_message(
-        &mut self,
-        engine: &mut Engine,
-        consumers: &mut Consumers,
-        now: Now,
-        from: u64,
-        body: CatchUpBody,
-    ) -> Option<CatchUpBody> {
-        let failure = match body {
-            CatchUpBody::Ask { file, at } => {
-                DamagedRange::of_name(&file, at)
-                    .into_iter()
-                    .for_each(|range| self.repairs.read_for_peer(engine, from, range));
-                return None;
-            }
-            CatchUpBody::Intact { file, at, data } => {
-                if let Some((range, repair)) = self.repairs.pending_repair(from, &file, at) {
-                    repair.step = Step::Writing { peer: from };
-                    let work = match repair.target {
-                        RepairTarget::Source => CatchUpWork::Repair { range, data },
-                        RepairTarget::Copy { .. } => CatchUpWork::AppendCopy { source: range, data },
-                    };
-                    engine.base.outputs.push(Output::CatchUp { work });
-                }
-                return None;
-            }
-            CatchUpBody::None { ref file, at, is_damaged } => {
-                (file.clone(), at, if is_damaged { PeerFailure::Damaged } else { PeerFailure::NotFound })
-            }
-            other => return Some(other),
-        };
-        let (file, at, failure) = failure;
-        if let Some((_, repair)) = self.repairs.pending_repair(from, &file, at) {
-            repair.tried.insert(from, failure);
-            repair.step = Step::Idle;
-            self.advance_repairs(engine, consumers, now);
-        }
-        None
-    }
-
-    /// Handles the segment writer's result for repair data from a peer.
-    pub(crate) fn repair_done(
-        &mut self,
-        engine: &mut Engine,
-        consumers: &mut Consumers,
-        now: Now,
-        range: DamagedRange,
-        outcome: &RepairOutcome,
-    ) {
-        self.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
-        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
-        let Step::Writing { peer } = repair.step else { return };
-        match outcome {
-            RepairOutcome::Refused { .. } => {
-                repair.tried.insert(peer, PeerFailure::Damaged);
-                repair.step = Step::Idle;
-            }
-            RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
-                repair.step = Step::Repaired;
-                // Wake the groups that were blocked on the unreadable entry.
-                consumers.wake_topic(&engine.base, range.topic());
-            }
-        }
-        self.advance_repairs(engine, consumers, now);
-    }
-
-    /// Handles the segment writer's result for a copy from a peer. If the source is still damaged, the scrub will find it.
-    pub(crate) fn copy_appended(
-        &mut self,
-        engine: &mut Engine,
-        consumers: &mut Consumers,
-        now: Now,
-        source: DamagedRange,
-        outcome: &RepairOutcome,
-    ) {
-        let Some(repair) = self.repairs.open.get_mut(&source) else { return };
-        let Step::Writing { peer } = repair.step else { return };
-        repair.step = Step::Idle;
-        match outcome {
-            RepairOutcome::Refused { .. } => _ = repair.tried.insert(peer, PeerFailure::Damaged),
-            RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
-                (repair.copy, repair.target) = (None, RepairTarget::Source);
-                repair.tried.clear();
-                self.repairs.open.retain(|of, repair| *of != source || !repair.held.is_empty());
-            }
-        }
-        self.advance_repairs(engine, consumers, now);
     }
 }
 

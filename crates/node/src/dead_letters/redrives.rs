@@ -177,11 +177,8 @@ impl Redrives {
                     run.count_missing(next..stored.seq);
                     next = stored.seq.next();
                     if is_named || group.owes(stored.seq, None) {
-                        run.enqueue_if_matching(
-                            partition,
-                            stored.seq,
-                            parse_dead_letter(stored.seq, &stored.record).ok(),
-                        );
+                        let parsed = parse_dead_letter(stored.seq, &stored.record).ok();
+                        run.enqueue_if_matching(partition, stored.seq, parsed);
                     }
                 }
                 if is_empty {

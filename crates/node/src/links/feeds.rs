@@ -5,11 +5,12 @@
 //! backlog would reject a publish. The node is polled on every tick, so no link needs a timer of its own.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use mortarmq_shard::apply::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_shard::{Command, Feed, IndexRange, Outcome};
-use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, Seq};
 
 use crate::api::config::Now;
 use crate::base::Base;
@@ -122,7 +123,7 @@ impl Feeds {
         let published = engine.writes.batch().published().get(&link.parent).copied().filter(|_| link.delay_ms == 0);
         let (child, messages) = (link.child, of_round.unwrap_or(0) + published.unwrap_or(0));
         for _ in 0..messages.div_ceil(u64::from(STEPS_MAX)).min(FEEDS_MAX) {
-            self.add_feed(engine, id, None, of_round.is_some(), budget);
+            self.add_feed(engine, Feed { link: id, max_messages: STEPS_MAX, range: None }, of_round.is_some(), budget);
         }
         // The child's consumers can then be served in this batch too.
         published.into_iter().for_each(|count| engine.writes.expect_copies(child, count));
@@ -149,16 +150,11 @@ impl Feeds {
                 && let Some(from) = engine.reads.next_index_read(topic, key, due.start, due.end)
                 && self.rounds(id).may_read(key.1, from, now)
             {
-                engine.reads.read_index(
-                    &mut engine.base,
-                    topic,
-                    key,
-                    from,
-                    due.end.above(from).min(u64::from(READ_ENTRIES)) as u32,
-                );
+                let count = due.end.above(from).min(u64::from(READ_ENTRIES)) as u32;
+                engine.reads.read_index(&mut engine.base, topic, key, from, count);
                 budget.read_entries = budget.read_entries.saturating_sub(u64::from(READ_ENTRIES));
             }
-            self.add_ranged_feeds(engine, topic, key, due, budget);
+            self.add_ranged_feeds(engine, key, due, budget);
         }
         cached
     }
@@ -167,11 +163,13 @@ impl Feeds {
     fn add_ranged_feeds(
         &mut self,
         engine: &mut Engine,
-        topic: TopicIncarnation,
-        key @ (id, partition): PathPartitionId,
-        mut due: std::ops::Range<Seq>,
+        key: PathPartitionId,
+        mut due: Range<Seq>,
         budget: &mut Budget,
     ) {
+        let (id, partition) = key;
+        let topic = engine.base.state().links[id].parent;
+
         for _ in 0..FEEDS_MAX {
             let most = due.end.above(due.start).min(u64::from(STEPS_MAX)) as usize;
             let entries = engine.reads.index_entries(topic, key, due.start).take(most).take_while(|entry| {
@@ -184,27 +182,20 @@ impl Feeds {
                 return;
             }
             due.start = due.start.plus(range.facts.len() as u64);
-            self.add_feed(engine, id, Some(range), true, budget);
+            self.add_feed(engine, Feed { link: id, max_messages: STEPS_MAX, range: Some(range) }, true, budget);
         }
     }
 
-    fn add_feed(
-        &mut self,
-        engine: &mut Engine,
-        link: PathId,
-        range: Option<IndexRange>,
-        is_of_round: bool,
-        budget: &mut Budget,
-    ) {
+    fn add_feed(&mut self, engine: &mut Engine, feed: Feed, is_of_round: bool, budget: &mut Budget) {
         let mut waiter = WaiterKind::Nobody;
         if is_of_round {
             let is_first = !std::mem::replace(&mut budget.has_round, true);
             self.batches += usize::from(is_first);
-            self.rounds(link).in_flight += 1;
-            waiter = WaiterKind::Feed(RoundFeed { link, is_first });
+            self.rounds(feed.link).in_flight += 1;
+            waiter = WaiterKind::Feed(RoundFeed { link: feed.link, is_first });
         }
         let before = engine.writes.batch().len();
-        engine.writes.add_command(&Command::Feed(Feed { link, max_messages: STEPS_MAX, range }), waiter);
+        engine.writes.add_command(&Command::Feed(feed), waiter);
         budget.command_bytes = budget.command_bytes.saturating_sub(engine.writes.batch().len() - before);
     }
 

@@ -7,9 +7,11 @@ use mortarmq_types::Position;
 
 use crate::admin::changes::describe_topic;
 use crate::admin::operations::propose_commands;
+use crate::admin::queries::Requester;
 use crate::api::config::Now;
 use crate::api::refusal::{failure, unknown, unknown_topic};
 use crate::api::views::defaults;
+use crate::base::Freshness;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
 use crate::write::waiter::Change;
@@ -66,7 +68,8 @@ impl Node {
         let response = match (outcome, change) {
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
             (outcome, Change::Job(change)) => {
-                return self.admin.job_changed(&mut self.engine, &self.consumers, query, change, &outcome, position);
+                let requester = Requester { query_id: query, position, freshness: Freshness::Confirmed };
+                return self.admin.job_changed(&mut self.engine, &self.consumers, requester, change, &outcome);
             }
             (Outcome::TopicDeleted { topic: None }, Change::Delete { name }) => Err(unknown_topic(&name)),
             (Outcome::TopicDeclared { topic, .. }, Change::Create) => describe_topic(&self.engine.base, topic)
@@ -74,7 +77,6 @@ impl Node {
             (outcome, Change::CreateGroup { settings }) => {
                 self.admin.group_created(&self.engine, &self.consumers, &outcome, settings)
             }
-            (outcome, Change::Pause) => self.admin.pause_applied(&self.engine, &self.consumers, &outcome),
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),
@@ -83,7 +85,10 @@ impl Node {
                 self.publisher.schedule_set(&self.engine.base, &topic, &name, &outcome)
             }
             (_, Change::Topic { topic }) => describe_topic(&self.engine.base, topic),
-            (_, Change::Group { path }) => self.admin.describe_group(&self.engine, &self.consumers, path),
+            (Outcome::GroupDeclared { path, .. }, Change::Pause) | (_, Change::Group { path }) => {
+                self.admin.describe_group(&self.engine, &self.consumers, path)
+            }
+            (outcome, Change::Pause) => unreachable!("SetPaused ends in GroupDeclared or Refused, not {outcome:?}"),
         };
         self.engine.base.reply_at(query, position, response);
     }

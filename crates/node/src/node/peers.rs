@@ -3,7 +3,7 @@
 use mortarmq_admin_api::ClusterView;
 use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerMessage, TransferError};
 use mortarmq_shard::NodeStatus;
-use mortarmq_storage::DamagedRange;
+use mortarmq_storage::{DamagedRange, RepairOutcome};
 use mortarmq_types::{ClusterTime, Mutant, NodeId};
 
 use crate::admin::ages::Ages;
@@ -11,8 +11,9 @@ use crate::api::catch_up::CatchUpDone;
 use crate::api::config::{Now, Peer, peer_of};
 use crate::api::output::SegmentWork;
 use crate::api::peer_frame::PeerFrame;
+use crate::cluster::Cluster;
+use crate::cluster::catch_up::Piece;
 use crate::cluster::catch_up::fetch::CompleteSnapshot;
-use crate::cluster::catch_up::serve::PieceRequest;
 use crate::cluster::membership::report_membership;
 use crate::cluster::membership::steps::pending_nodes;
 use crate::cluster::peers::{PeerView, quorum_state};
@@ -82,8 +83,8 @@ impl Node {
     /// The log index of the last entry, if all entries are applied.
     #[must_use]
     pub fn applied_log_end(&self) -> Option<u64> {
-        Some(self.engine.base.replica.applied_log_index())
-            .filter(|applied| *applied == self.engine.base.replica.last_log_index())
+        let replica = &self.engine.base.replica;
+        Some(replica.applied_log_index()).filter(|applied| *applied == replica.last_log_index())
     }
 
     /// Whether this node is rebuilding from peers after losing data. It neither votes nor acknowledges.
@@ -129,67 +130,48 @@ impl Node {
     /// Handles a catch-up or repair message. Drops it if it is for another node or epoch, or is snapshot data from a non-leader.
     pub fn handle_catch_up(&mut self, now: Now, message: CatchUpMessage) {
         self.turn(now);
-        let is_of_member = self.engine.base.replica.members().may_speak(message.from);
-        let is_for_me = is_of_member && message.to == self.engine.base.replica.id();
-        if !is_for_me || self.cluster.catch_up.fetching.is_installing() || self.engine.base.has_diverged() {
+        let CatchUpMessage { from, to, epoch, snapshot, word: body } = message;
+        let Cluster { transfers, serving, catch_up, repairs, .. } = &mut self.cluster;
+        let base = &mut self.engine.base;
+
+        let is_for_me = base.replica.members().may_speak(from) && to == base.replica.id();
+        if !is_for_me || catch_up.fetching.is_installing() || base.has_diverged() {
             return;
         }
-        if message.word == CatchUpBody::Lost && message.epoch > self.engine.base.replica.epoch() {
-            return self.engine.base.replica.handle_epoch(message.epoch);
+        if body == CatchUpBody::Lost && epoch > base.replica.epoch() {
+            return base.replica.handle_epoch(epoch);
         }
-        if message.epoch != self.engine.base.replica.epoch() {
+        if epoch != base.replica.epoch() {
             return;
         }
-        let (from, snapshot) = (message.from, message.snapshot);
-        let Some(body) =
-            self.cluster.handle_repair_message(&mut self.engine, &mut self.consumers, now, from, message.word)
-        else {
-            return;
-        };
+
         match body {
+            CatchUpBody::Ask { file, at } => repairs.read_for_peer(&mut self.engine, from, &file, at),
+            CatchUpBody::Intact { file, at, data } => repairs.handle_data(base, from, &file, at, data),
+            CatchUpBody::None { file, at, is_damaged } => {
+                if repairs.handle_no_data(from, &file, at, is_damaged) {
+                    self.cluster.advance_repairs(&mut self.engine, &mut self.consumers, now);
+                }
+            }
             CatchUpBody::Fetch { file, offset, bytes } => {
-                return self.cluster.serving.serve(
-                    &mut self.engine,
-                    now,
-                    PieceRequest { to: from, snapshot, file, offset },
-                    bytes,
-                );
+                serving.serve(&mut self.engine, now, from, Piece { snapshot, file, offset }, bytes);
             }
-            CatchUpBody::Lost => return self.cluster.serving.handle_lost(&mut self.engine.base, now, from),
-            CatchUpBody::Stuck { log_index } => return self.cluster.serving.note_stuck(from, log_index),
-            CatchUpBody::Supports { apply_version } => {
-                return self.tasks.apply_versions.handle_apply_version(now, from, apply_version);
-            }
-            CatchUpBody::Drained => return self.cluster.transfers.handle_drained(from),
-            CatchUpBody::Gone if self.engine.base.is_leader() => {
-                return self.cluster.serving.renew_offer(&mut self.engine.base, &mut self.tasks.checkpoints, snapshot);
-            }
-            _ => {}
-        }
-        if self.engine.base.is_leader() || self.engine.base.replica.leader() != Some(from) {
-            return;
-        }
-        match body {
-            CatchUpBody::Offer if self.cluster.catch_up.accepts_snapshot(snapshot) => {
-                self.cluster.catch_up.handle_offer(&mut self.engine.base, now, snapshot)
-            }
-            CatchUpBody::Reaches { log_index } => {
-                self.cluster.catch_up.handle_lost_reply(&self.engine.base, from, log_index)
-            }
+            CatchUpBody::Lost => serving.handle_lost(base, now, from),
+            CatchUpBody::Stuck { log_index } => serving.note_stuck(from, log_index),
+            CatchUpBody::Supports { apply_version } => self.tasks.apply_versions.record(now, from, apply_version),
+            CatchUpBody::Drained => transfers.handle_drained(from),
+            CatchUpBody::Gone if base.is_leader() => serving.renew_offer(base, &mut self.tasks.checkpoints, snapshot),
+
+            // The rest count only if they come from this node's leader.
+            _ if base.is_leader() || base.replica.leader() != Some(from) => {}
+            CatchUpBody::Offer if !catch_up.accepts_snapshot(snapshot) => {}
+            CatchUpBody::Offer => catch_up.handle_offer(base, now, snapshot),
+            CatchUpBody::Reaches { log_index } => catch_up.handle_lost_reply(base, from, log_index),
             CatchUpBody::Piece { file, offset, data } => {
-                self.cluster.catch_up.fetching.handle_piece(&mut self.engine.base, now, snapshot, &file, offset, data)
+                catch_up.fetching.handle_piece(base, now, &Piece { snapshot, file, offset }, data);
             }
-            CatchUpBody::Gone => self.cluster.catch_up.fetching.forget_snapshot(snapshot),
+            CatchUpBody::Gone => catch_up.fetching.forget_snapshot(snapshot),
             CatchUpBody::Drain => self.cluster.handle_drain(now, from),
-            CatchUpBody::Offer
-            | CatchUpBody::Drained
-            | CatchUpBody::Fetch { .. }
-            | CatchUpBody::Lost
-            | CatchUpBody::Stuck { .. }
-            | CatchUpBody::Supports { .. }
-            | CatchUpBody::Ask { .. }
-            | CatchUpBody::Intact { .. }
-            | CatchUpBody::None { .. } => {}
         }
     }
 
@@ -201,10 +183,18 @@ impl Node {
         self.turn(now);
         match done {
             CatchUpDone::Repaired { range, outcome } => {
-                self.cluster.repair_done(&mut self.engine, &mut self.consumers, now, range, &outcome)
+                if self.cluster.repairs.repair_done(range, &outcome) {
+                    if !matches!(outcome, RepairOutcome::Refused { .. }) {
+                        // Wake the groups that were blocked on the unreadable entry.
+                        self.consumers.wake_topic(&self.engine.base, range.topic());
+                    }
+                    self.cluster.advance_repairs(&mut self.engine, &mut self.consumers, now);
+                }
             }
             CatchUpDone::CopyAppended { source, outcome } => {
-                self.cluster.copy_appended(&mut self.engine, &mut self.consumers, now, source, &outcome)
+                if self.cluster.repairs.copy_appended(source, &outcome) {
+                    self.cluster.advance_repairs(&mut self.engine, &mut self.consumers, now);
+                }
             }
             CatchUpDone::Found { range, peer, data } => supply(&mut self.engine.base, peer, range, data),
             CatchUpDone::GivenUp => {}

@@ -4,18 +4,17 @@ use mortarmq_calls::{Failure, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
 use crate::admin::jobs::job_summaries;
-use crate::admin::queries::{PendingRead, ResponseKind};
+use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::{group_view, summary};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::refusal::unknown_topic;
 use crate::api::reply::Response;
-use crate::api::views::{balance, defaults, links, metadata, topics};
+use crate::api::views::{balance, defaults, links, metadata, queue, topics};
 use crate::base::Freshness;
 use crate::cluster::peers::leader_view;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
-use crate::views;
 use crate::waiting::Diagnosis;
 
 impl Node {
@@ -23,10 +22,7 @@ impl Node {
     pub fn handle_query(&mut self, now: Now, query_id: u64, query: Query) {
         self.turn(now);
         if Mutant::StaleRead.is_on() || (Mutant::ReadWithoutIndex.is_on() && self.engine.base.is_leader()) {
-            if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
-                self.engine.base.reply(query_id, result);
-            }
-            return;
+            return self.respond_to_query(query_id, &query, Freshness::Confirmed);
         }
         if query == Query::Leader && !self.engine.base.is_leader() && self.engine.base.leader().is_some() {
             // The leader is known from its heartbeats, so this needs no read index.
@@ -46,9 +42,7 @@ impl Node {
         if has_other_leader || (!self.engine.base.has_peers() && self.engine.base.fence().is_none()) {
             return self.engine.base.reply(query_id, Err(failure));
         }
-        if let Some(result) = self.look_up(query_id, query, Freshness::Stale) {
-            self.engine.base.reply_with(query_id, self.engine.base.position(), Freshness::Stale, result);
-        }
+        self.respond_to_query(query_id, query, Freshness::Stale);
     }
 
     /// The requester of a query or operation has gone. A redrive that is not finished stops where it is.
@@ -66,18 +60,12 @@ impl Node {
         for asked in self.engine.reads.take_confirmed(token) {
             match asked {
                 PendingQuery::Metadata { to, names } => {
-                    let view = metadata::view(
-                        self.engine.base.state(),
-                        self.engine.base.config.node_id,
-                        self.engine.base.replica.epoch(),
-                        &names,
-                    );
+                    let base = &self.engine.base;
+                    let view = metadata::view(base.state(), base.config.node_id, base.replica.epoch(), &names);
                     self.engine.respond(to, Ok(Response::Metadata(view)));
                 }
                 PendingQuery::Query { query_id, query } => {
-                    if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
-                        self.engine.base.reply(query_id, result);
-                    }
+                    self.respond_to_query(query_id, &query, Freshness::Confirmed);
                 }
                 PendingQuery::Operation { query_id, operation } => self.propose_operation(query_id, &operation),
                 PendingQuery::EmptyPull { pull_id } => self.consumers.empty_pull_confirmed(&mut self.engine, pull_id),
@@ -114,74 +102,64 @@ impl Node {
         }
     }
 
-    /// Responds from the state, or starts a read and returns `None` to respond later.
-    fn look_up(
-        &mut self,
-        query_id: u64,
-        query: &Query,
-        freshness: Freshness,
-    ) -> Option<Result<QueryResponse, Failure>> {
-        let leader = self.engine.base.leader().map(NodeId::get);
-        let state = self.engine.base.state();
-        let topic = match query.topic().map(|name| state.topic_by_name(name).ok_or(name)).transpose() {
-            Ok(topic) => topic,
-            Err(name) => return Some(Err(unknown_topic(name))),
-        };
+    fn respond_to_query(&mut self, query_id: u64, query: &Query, freshness: Freshness) {
+        let position = self.position();
+        if let Some(result) = self.look_up(Requester { query_id, position, freshness }, query).transpose() {
+            self.engine.base.reply_with(query_id, position, freshness, result);
+        }
+    }
+
+    /// Builds the response from the state, or starts a read and returns `None` to respond later.
+    fn look_up(&mut self, requester: Requester, query: &Query) -> Result<Option<QueryResponse>, Failure> {
+        let Self { engine, consumers, admin, publisher, redrives, cluster, .. } = self;
+        let base = &engine.base;
+        let state = base.state();
+        let leader = base.leader().map(NodeId::get);
+
+        let topic =
+            query.topic().map(|name| state.topic_by_name(name).ok_or_else(|| unknown_topic(name))).transpose()?;
         let named = || topic.expect("an unknown topic was rejected above");
         let reading = |partition, kind| {
             let (topic, found) = named();
-            let name = found.name.clone();
-            PendingRead { query_id, position: state.position(), freshness, topic, name, partition, kind }
+            PendingRead { requester, topic, name: found.name.clone(), partition, kind }
         };
 
         let response = match query {
             Query::Stats { .. } => {
-                QueryResponse::Stats(self.admin.stats(&self.engine, &self.consumers, &self.publisher, topic, freshness))
+                QueryResponse::Stats(admin.stats(engine, consumers, publisher, topic, requester.freshness))
             }
-            Query::Balance { topic } => {
-                QueryResponse::Balance(balance::view(state, topic.as_deref(), self.engine.base.time()))
-            }
-            Query::Summary(selection) => {
-                QueryResponse::Summary(summary::view(&self.engine, &self.consumers, selection))
-            }
+            Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), base.time())),
+            Query::Summary(selection) => QueryResponse::Summary(summary::view(engine, consumers, selection)),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
-            Query::Schedules(selection) => {
-                QueryResponse::Schedules(self.publisher.list_schedules(&self.engine.base, selection))
-            }
+            Query::Schedules(selection) => QueryResponse::Schedules(publisher.list_schedules(base, selection)),
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
             Query::Groups { .. } => {
-                let diagnosis = Diagnosis::for_topic(&self.engine, &self.consumers, named().1);
-                QueryResponse::Groups(group_view::view(named().1, &self.admin.ages, &diagnosis))
+                let diagnosis = Diagnosis::for_topic(engine, consumers, named().1);
+                QueryResponse::Groups(group_view::view(named().1, &admin.ages, &diagnosis))
             }
             Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
-            Query::Queue { .. } => QueryResponse::Queue(views::queue::view(state, named().0, named().1)),
-            Query::DeadLetterProgress { .. } => {
-                QueryResponse::DeadLetterProgress(self.redrives.progress(self.engine.base.state(), named().0))
-            }
+            Query::Queue { .. } => QueryResponse::Queue(queue::view(state, named().0, named().1)),
+            Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(redrives.progress(state, named().0)),
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
-            Query::Leader => QueryResponse::Leader(leader_view(&self.engine)),
-            Query::Nodes => QueryResponse::Nodes(self.cluster.cluster_view(&self.engine.base)),
+            Query::Leader => QueryResponse::Leader(leader_view(engine)),
+            Query::Nodes => QueryResponse::Nodes(cluster.cluster_view(base)),
             Query::Peek { partition, from, max, .. } => {
                 let reading = reading(*partition, ResponseKind::Messages);
-                return self.admin.peek(&mut self.engine, reading, *from, *max);
+                return admin.peek(engine, reading, *from, *max);
             }
             Query::DeadLetters { partition, from, max, .. } => {
                 let reading = reading(*partition, ResponseKind::DeadLetters);
-                return self.admin.peek(&mut self.engine, reading, *from, *max);
+                return admin.peek(engine, reading, *from, *max);
             }
             Query::Job(job) => {
-                return self
-                    .admin
-                    .query_job(&mut self.engine, &self.consumers, query_id, job, freshness)
-                    .err()
-                    .map(Err);
+                return admin.query_job(engine, consumers, requester, job).map(|()| None);
             }
-            Query::Jobs { first, count } => return Some(job_summaries(&self.engine.base, first, *count)),
+            Query::Jobs { first, count } => job_summaries(base, first, *count)?,
             Query::Trace { partition, seq, .. } => {
                 let reading = reading(*partition, ResponseKind::Trace(*seq));
-                return self.admin.begin_trace(&mut self.engine, reading, *seq).err().map(Err);
+                return admin.begin_trace(engine, reading, *seq).map(|()| None);
             }
         };
-        Some(Ok(response))
+        Ok(Some(response))
     }
 }

@@ -39,7 +39,7 @@ impl ApplyVersions {
     }
 
     /// Records the highest version that another node supports.
-    pub(crate) fn handle_apply_version(&mut self, now: Now, from: u64, version: u32) {
+    pub(crate) fn record(&mut self, now: Now, from: u64, version: u32) {
         self.reported.insert(node_of(from), (version, now.monotonic));
     }
 
@@ -48,11 +48,8 @@ impl ApplyVersions {
         if let Some(leader) = base.replica.leader().filter(|_| !base.is_leader() && self.wants_later_version(base, now))
         {
             self.not_before = now.monotonic.after_ms(RETRY_MS);
-            base.send_catch_up(
-                leader,
-                Snapshot::default(),
-                CatchUpBody::Supports { apply_version: base.config.apply_version_max },
-            );
+            let body = CatchUpBody::Supports { apply_version: base.config.apply_version_max };
+            base.send_catch_up(leader, Snapshot::default(), body);
         }
     }
 

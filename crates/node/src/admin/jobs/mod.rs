@@ -12,17 +12,17 @@ use mortarmq_calls::{
 use mortarmq_delivery::{DropReason, JobState, JobStatus};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, SettleKind, State};
-use mortarmq_types::{ClusterTime, KeyHash, PathId, Position, Seq};
+use mortarmq_types::{ClusterTime, KeyHash, PathId, Seq};
 use mortarmq_wire::ErrorCode;
 
 pub(crate) use self::view::due_at_ms;
 use crate::admin::Admin;
 use crate::admin::operations::unknown_group;
-use crate::admin::queries::{PEEK_MAX, check_message};
+use crate::admin::queries::{PEEK_MAX, Requester, check_message};
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{failure, unknown_topic};
-use crate::base::{Base, Freshness};
+use crate::base::Base;
 use crate::consume::Consumers;
 use crate::engine::Engine;
 use crate::write::waiter::{Change, Job, ProposedChange};
@@ -30,9 +30,7 @@ use crate::write::waiter::{Change, Job, ProposedChange};
 /// A response that may lack the job's history.
 #[derive(Debug)]
 pub(crate) struct PendingJob {
-    query_id: u64,
-    position: Position,
-    freshness: Freshness,
+    requester: Requester,
     job: Job,
     response: JobResponse,
 }
@@ -115,9 +113,8 @@ impl Admin {
         &mut self,
         engine: &mut Engine,
         consumers: &Consumers,
-        query_id: u64,
+        requester: Requester,
         address: &JobAddress,
-        freshness: Freshness,
     ) -> Result<(), Failure> {
         let state = engine.base.state();
         let job = Job::resolve(state, address)?;
@@ -127,11 +124,7 @@ impl Admin {
         response.warnings.extend(view::group_warning(state, &job));
 
         let needs_read = has_history(status) || view::needs_key(state, &job, status);
-        self.finish_job(
-            engine,
-            PendingJob { query_id, position: engine.base.position(), freshness, job, response },
-            needs_read,
-        );
+        self.finish_job(engine, PendingJob { requester, job, response }, needs_read);
         Ok(())
     }
 
@@ -140,10 +133,9 @@ impl Admin {
         &mut self,
         engine: &mut Engine,
         consumers: &Consumers,
-        query_id: u64,
+        requester: Requester,
         change: ProposedChange,
         outcome: &Outcome,
-        position: Position,
     ) {
         let Outcome::Job { code, status } = *outcome else {
             unreachable!("ChangeJob ends in Job or Refused, not {outcome:?}")
@@ -159,11 +151,7 @@ impl Admin {
             history::set_dropped(&mut response.view, DropReason::Canceled);
             needs_read = attempts > 0;
         }
-        self.finish_job(
-            engine,
-            PendingJob { query_id, position, freshness: Freshness::Confirmed, job, response },
-            needs_read,
-        );
+        self.finish_job(engine, PendingJob { requester, job, response }, needs_read);
     }
 
     fn finish_job(&mut self, engine: &mut Engine, pending: PendingJob, needs_read: bool) {
@@ -173,7 +161,8 @@ impl Admin {
             self.jobs.insert(ticket, pending);
         } else {
             let response = QueryResponse::Job(Box::new(pending.response));
-            engine.base.reply_with(pending.query_id, pending.position, pending.freshness, Ok(response));
+            let Requester { query_id, position, freshness } = pending.requester;
+            engine.base.reply_with(query_id, position, freshness, Ok(response));
         }
     }
 
@@ -185,23 +174,18 @@ impl Admin {
         mut pending: PendingJob,
         result: ReadResult,
     ) {
-        let PendingJob { job, response, position, .. } = &mut pending;
+        let PendingJob { job, response, requester } = &mut pending;
         let state = engine.base.state();
 
         let mut is_complete = false;
         if let ReadResult::Trace { record, ledger } = result {
-            is_complete = history::add(&mut response.view, ledger, job.path(state), position.commit_index).is_ok();
+            is_complete =
+                history::add(&mut response.view, ledger, job.path(state), requester.position.commit_index).is_ok();
 
             let stored = record.ok().flatten().and_then(|stored| key_and_size(&stored.record));
             if let Ok(status) = job.status(state, engine.base.time()) {
-                view::explain(
-                    engine,
-                    consumers,
-                    job,
-                    status,
-                    stored.map_or(KeyHash::NONE, |(key, _)| key),
-                    &mut response.view,
-                );
+                let key = stored.map_or(KeyHash::NONE, |(key, _)| key);
+                view::explain(engine, consumers, job, status, key, &mut response.view);
             }
         }
 

@@ -57,12 +57,10 @@ pub(super) fn explain(
 
     let state = engine.base.state();
     view.waiting = match job.path(state) {
-        Some(id) => Diagnosis::for_topic(engine, consumers, &state.topics[&job.topic]).message_view(
-            id,
-            job.partition,
-            job.seq,
-            key,
-        ),
+        Some(id) => {
+            let diagnosis = Diagnosis::for_topic(engine, consumers, &state.topics[&job.topic]);
+            diagnosis.message_view(id, job.partition, job.seq, key)
+        }
         None => Some(wait_without_group(view)),
     };
 

@@ -16,7 +16,7 @@ use crate::api::catch_up::{CatchUpDone, CatchUpWork};
 use crate::api::config::{Now, TICK_MS};
 use crate::api::output::Output;
 use crate::base::Base;
-use crate::cluster::catch_up::CatchUp;
+use crate::cluster::catch_up::{CatchUp, Piece};
 use crate::tasks::apply_version::assert_supported;
 
 /// A follower's progress in fetching a snapshot.
@@ -124,16 +124,9 @@ impl Fetching {
     }
 
     /// Handles a received piece of a file.
-    pub(crate) fn handle_piece(
-        &mut self,
-        base: &mut Base,
-        now: Now,
-        snapshot: Snapshot,
-        file: &str,
-        offset: u64,
-        data: Bytes,
-    ) {
-        let Some(wanted) = self.wanted.as_ref().filter(|wanted| wanted.file == file) else { return };
+    pub(crate) fn handle_piece(&mut self, base: &mut Base, now: Now, piece: &Piece, data: Bytes) {
+        let Piece { snapshot, offset, .. } = *piece;
+        let Some(wanted) = self.wanted.as_ref().filter(|wanted| wanted.file == piece.file) else { return };
         if self.target != Some(snapshot) || data.len() as u64 != piece_bytes(offset, wanted.to) {
             return;
         }
@@ -173,7 +166,7 @@ impl Fetching {
         let is_learner = base.replica.members().role(base.replica.id()) == Some(NodeRole::Learner);
         let bytes_per_s = if is_learner { base.config.catch_up_bytes_per_s } else { 0 };
         let end = to.min(from.saturating_add(WINDOW_BYTES));
-        let mut wanted = Vec::new();
+
         // Do not request the piece that is being written again.
         let mut offset = if self.is_busy { from + piece_bytes(from, to) } else { from };
         while offset < end {
@@ -182,7 +175,7 @@ impl Fetching {
                     break;
                 }
                 self.requested.insert(offset, now.monotonic);
-                wanted.push(offset);
+                request_piece(base, leader, target, (&file, offset, to));
             }
             offset += piece_bytes(offset, to);
         }
@@ -191,9 +184,6 @@ impl Fetching {
             pieces.max().is_none_or(|last| *last < from + WINDOW_BYTES),
             "invariant 2: a piece lies outside the window"
         );
-        for offset in wanted {
-            request_piece(base, leader, target, (&file, offset, to));
-        }
     }
 
     /// Requests again the pieces that did not arrive in time.
@@ -209,16 +199,12 @@ impl Fetching {
         if base.is_leader() {
             return self.end();
         }
-        let (file, to) = (wanted.file.clone(), wanted.to);
-        let mut late = Vec::new();
+
         for (offset, asked_at) in &mut self.requested {
             if now.monotonic.since_ms(*asked_at) >= RETRY_MS {
                 *asked_at = now.monotonic;
-                late.push(*offset);
+                request_piece(base, leader, target, (&wanted.file, *offset, wanted.to));
             }
-        }
-        for offset in late {
-            request_piece(base, leader, target, (&file, offset, to));
         }
         self.advance_fetch(base, now);
     }
@@ -251,8 +237,7 @@ impl CatchUp {
         fetching.end();
         (fetching.target, fetching.offered) = (Some(snapshot), now.monotonic);
         fetching.staged = Some(snapshot.log_index);
-        self.fetching
-            .submit_to_writer(base, CatchUpWork::Begin { log_index: snapshot.log_index, bytes: snapshot.bytes });
+        fetching.submit_to_writer(base, CatchUpWork::Begin { log_index: snapshot.log_index, bytes: snapshot.bytes });
     }
 
     /// Handles the segment writer's result for a snapshot job. Returns the snapshot once its files are installed.
@@ -297,8 +282,8 @@ impl CatchUp {
                 }
                 fetching.wanted = Some(WantedFile { file, from, to });
             }
-            StagingStep::Checking => self.fetching.submit_to_writer(base, CatchUpWork::Check),
-            StagingStep::Whole { meta, snapshot } => self.fetching.validate_snapshot(base, meta, snapshot),
+            StagingStep::Checking => fetching.submit_to_writer(base, CatchUpWork::Check),
+            StagingStep::Whole { meta, snapshot } => fetching.validate_snapshot(base, meta, snapshot),
             StagingStep::Diverged => self.reject_snapshot(base),
             StagingStep::NoRoom => {
                 fetching.end();

@@ -3,11 +3,10 @@
 //! The install starts once nothing is in flight. Until it ends the node ignores its peers, whose messages would refer to a log
 //! that no longer exists. To them the node appears briefly stalled.
 
-use super::fetch::Phase;
+use super::fetch::{Fetching, Phase};
 use crate::api::catch_up::CatchUpWork;
 use crate::base::Base;
 use crate::cluster::Cluster;
-use crate::cluster::catch_up::fetch::Fetching;
 use crate::cluster::conflict::can_lead_to;
 use crate::engine::Engine;
 use crate::tasks::checkpoint::Checkpoints;

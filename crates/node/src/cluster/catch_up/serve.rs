@@ -13,6 +13,7 @@ use mortarmq_types::{MonotonicTime, Mutant};
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::base::{Base, NO_MAJORITY_TICKS};
+use crate::cluster::catch_up::Piece;
 use crate::engine::Engine;
 use crate::tasks::checkpoint::Checkpoints;
 
@@ -29,7 +30,7 @@ pub(crate) struct Serving {
     /// Followers that accept no more entries, each with its last log index.
     stuck: BTreeMap<u64, u64>,
     /// Reads in flight, by read ticket, with the requester.
-    reads: BTreeMap<u64, PieceRequest>,
+    reads: BTreeMap<u64, (u64, Piece)>,
     /// The bytes sent to each node that still needs a snapshot.
     sent: BTreeMap<u64, u64>,
 }
@@ -37,15 +38,6 @@ pub(crate) struct Serving {
 /// A follower needs a snapshot, and no checkpoint is recent enough.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NeedsCheckpoint;
-
-/// A follower's request for a piece of a file.
-#[derive(Debug)]
-pub(crate) struct PieceRequest {
-    pub(crate) to: u64,
-    pub(crate) snapshot: Snapshot,
-    pub(crate) file: String,
-    pub(crate) offset: u64,
-}
 
 impl Serving {
     /// Records that a follower accepts nothing after `log_index`. It needs a snapshot although the entries are in memory.
@@ -145,8 +137,8 @@ impl Serving {
     }
 
     /// Handles a follower's request for a piece of a file.
-    pub(crate) fn serve(&mut self, engine: &mut Engine, now: Now, request: PieceRequest, bytes: u32) {
-        let PieceRequest { to, snapshot, ref file, offset } = request;
+    pub(crate) fn serve(&mut self, engine: &mut Engine, now: Now, to: u64, piece: Piece, bytes: u32) {
+        let Piece { snapshot, ref file, offset } = piece;
         if !engine.base.is_leader() {
             return;
         }
@@ -156,7 +148,7 @@ impl Serving {
         self.used = now.monotonic;
         if self.reads.len() < READS_MAX {
             let ticket = engine.read(0, ReadJob::File { file: file.clone(), offset, bytes });
-            self.reads.insert(ticket, request);
+            self.reads.insert(ticket, (to, piece));
             assert!(self.reads.len() <= READS_MAX, "invariant 2: too many reads are in flight");
         }
     }
@@ -169,7 +161,7 @@ impl Serving {
         ticket: u64,
         result: ReadResult,
     ) -> Option<ReadResult> {
-        let Some(PieceRequest { to, snapshot, file, offset }) = self.reads.remove(&ticket) else {
+        let Some((to, Piece { snapshot, file, offset })) = self.reads.remove(&ticket) else {
             return Some(result);
         };
         let data: Option<Bytes> = if let ReadResult::File(data) = result { Some(data) } else { None };

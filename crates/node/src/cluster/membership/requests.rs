@@ -121,11 +121,8 @@ impl Cluster {
             }
             Ok((_, false)) => self.reply_with_cluster(&mut engine.base, query),
             Ok((draft, true)) => {
-                self.membership.propose_table(
-                    engine,
-                    draft.table,
-                    WaiterKind::Change { query, change: Box::new(Change::Nodes) },
-                );
+                let waiter = WaiterKind::Change { query, change: Box::new(Change::Nodes) };
+                self.membership.propose_table(engine, draft.table, waiter);
             }
         }
     }

@@ -11,8 +11,10 @@ use crate::cluster::repair::Repairs;
 use crate::engine::Engine;
 
 impl Repairs {
-    pub(super) fn read_for_peer(&mut self, engine: &mut Engine, peer: u64, range: DamagedRange) {
-        if self.reads.len() < READS_MAX {
+    pub(crate) fn read_for_peer(&mut self, engine: &mut Engine, peer: u64, file: &str, at: u64) {
+        if let Some(range) = DamagedRange::of_name(file, at)
+            && self.reads.len() < READS_MAX
+        {
             let ticket = engine.read(0, ReadJob::Range { range });
             self.reads.insert(ticket, (peer, range));
         }
