@@ -4,22 +4,26 @@
 //! a `handle_*` method, and calls [`Node::poll_output`] until it returns `None`. Start reading at `node/mod.rs` (the order of
 //! processing), then follow a publish through `node/admission.rs`, `node/batch.rs` and `node/commit.rs`.
 //!
+//! Each module imports only those listed before it:
+//!
 //! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
+//! - `pipeline`: a client's [`Pipeline`], which resumes its subscriptions when the leader changes.
 //! - `base`: the configuration, the state machine, the Raft replica, the clock, the node's role and the output queue.
 //! - `connections`: the order of responses, and subscriptions.
 //! - `read`: caches of records and index entries, read-ahead, and Raft read indexes.
 //! - `write`: group commit (one batch collects commands while the journal writes the previous one).
 //! - `engine`: those four together, which the subsystems that follow borrow.
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
+//! - `links`: copying a parent's messages into its children.
+//! - `dead_letters`: redrives, purges and move tasks.
+//! - `schedules`: publishing a message at each occurrence of a schedule.
 //! - `waiting`: the reasons why a group delivers nothing.
+//! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
+//! - `cluster`: peer messages, transfers of leadership, catch-up, repair, rebuilding from peers, membership.
+//! - `admin`: queries and operations of the admin API, and backups.
 //! - `calls`: routing to the leader, for single [`Call`]s and for the streams of connections.
 //! - `compat`: sharing a cluster with nodes of release 0.2.0.
-//! - `pipeline`: a client's [`Pipeline`], which resumes its subscriptions when the leader changes.
-//! - `dead_letters`: building and reading dead letters, redrives, and move tasks.
-//! - `links`: copying a parent's messages into its children.
-//! - `admin`: queries and operations of the admin API, and backups.
-//! - `cluster`: leadership, peer messages, catch-up, repair, rebuilding from peers, membership.
-//! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
+//! - `node`: [`Node`], which owns all subsystems and passes results between them.
 //! - [`drive`]: the steps that a driver uses to execute the disk outputs.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]

@@ -5,6 +5,7 @@
 //! nothing, and on bad samples, where it must find a violation.
 //!
 //! - [`boundaries`]: a crate depends only on crates below it, and the core on no library for I/O, time or randomness.
+//! - [`layers`]: a module of `node` imports only the modules below it.
 //! - [`limits`]: files stay within the length limit; `lib.rs` holds no logic.
 //! - [`deployment`]: deployment files use existing settings and the current ports and versions.
 //! - [`docs`]: links resolve, and no file mentions a path specific to the author's machine.
@@ -17,6 +18,7 @@ mod workspace;
 pub mod boundaries;
 pub mod deployment;
 pub mod docs;
+pub mod layers;
 pub mod limits;
 
 pub use finding::{Finding, report};

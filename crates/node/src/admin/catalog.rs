@@ -1,10 +1,11 @@
 //! Admin operations on the catalog: builds the commands that create and change queues, links, move tasks and users.
 
-use mortarmq_calls::{CatalogChange, Failure};
+use mortarmq_calls::{CatalogChange, Failure, Settings};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
+use mortarmq_wire::ErrorCode;
 
 use crate::admin::groups::group_creation;
 use crate::api::options;
@@ -12,7 +13,6 @@ use crate::api::refusal::failure;
 use crate::base::Base;
 use crate::schedules::admin::schedule_change;
 use crate::write::waiter::Change;
-use crate::{ErrorCode, Settings};
 
 pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Command, Change), Failure> {
     if let Some(failure) = base.refusal_for_version() {

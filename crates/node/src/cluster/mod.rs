@@ -1,4 +1,4 @@
-//! Replication: leadership, peers, catch-up, repair and membership changes.
+//! Replication: peers, transfers of leadership, catch-up, repair and membership changes.
 
 pub(crate) mod catch_up;
 mod conflict;
@@ -19,7 +19,7 @@ use crate::cluster::membership::{MembershipChange, Readmissions};
 use crate::cluster::repair::Repairs;
 use crate::cluster::transfer::Transfers;
 
-/// This node's part in the cluster. A method that needs only one field is on that field's type.
+/// This node's part in the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
     ticks: Ticks,

@@ -1,4 +1,4 @@
-//! Dead letters: building and reading their records, and redrives.
+//! Dead letters: redrives, purges and move tasks.
 
 mod capacity;
 pub(crate) mod moves;

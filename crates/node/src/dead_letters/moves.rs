@@ -18,11 +18,12 @@ use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::{RecordBody, write_body};
 
+use crate::api::config::Now;
 use crate::api::envelope::encode_record;
+use crate::api::output::{ReadJob, ReadResult};
 use crate::engine::Engine;
 use crate::links::feeds::may_copy;
 use crate::write::waiter::WaiterKind;
-use crate::{Now, ReadJob, ReadResult};
 
 /// The leader's progress with each running task, by source.
 #[derive(Debug, Default)]

@@ -63,7 +63,7 @@ pub(super) fn start(
     segments.wait_for_repairs(true);
     segments.begin_rejoin(Arc::clone(disk), data_dir);
     let mut node = recovery.finish(watch.now()).map_err(RecoverError::Node)?;
-    node.cluster.catch_up.begin_rejoin();
+    node.begin_rejoin();
     Ok(RecoveredNode { node, journal, segments, unwritten: None, is_new: false, checkpoint: None, found })
 }
 

@@ -10,11 +10,12 @@ use crate::api::address::Address;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::reply::{Reply, Response};
+use crate::calls;
+use crate::connections;
 use crate::node::Node;
 use crate::tasks::apply_version::assert_supported;
 use crate::write::segment_work::BatchWork;
 use crate::write::waiter::{Waiter, WaiterKind};
-use crate::{calls, connections};
 
 impl Node {
     /// Applies one committed entry.

@@ -47,12 +47,12 @@ use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
 /// [`crate::TICK_MS`], and no later than [`Node::next_wake`].
 #[derive(Debug)]
 pub struct Node {
-    pub(crate) engine: Engine,
-    pub(crate) consumers: Consumers,
-    pub(crate) calls: Calls,
+    engine: Engine,
+    consumers: Consumers,
+    calls: Calls,
     compat: Compat,
     admin: Admin,
-    pub(crate) cluster: Cluster,
+    cluster: Cluster,
     tasks: Tasks,
     // These are empty unless this node leads.
     feeds: Feeds,

@@ -87,6 +87,10 @@ impl Node {
         Some(replica.applied_log_index()).filter(|applied| *applied == replica.last_log_index())
     }
 
+    pub(crate) fn begin_rejoin(&mut self) {
+        self.cluster.catch_up.begin_rejoin();
+    }
+
     /// Whether this node is rebuilding from peers after losing data. It neither votes nor acknowledges.
     #[must_use]
     pub fn is_rejoining(&self) -> bool {

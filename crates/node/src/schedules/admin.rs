@@ -9,10 +9,10 @@ use mortarmq_shard::command::{RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Definition, Recurring, TOPIC_BYTES_MAX};
 use mortarmq_shard::{Command, Outcome, Refusal, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
+use mortarmq_wire::ErrorCode;
 
 use super::publisher::obstacle;
 use super::{calendar, message};
-use crate::ErrorCode;
 use crate::api::refusal::{failure, unknown};
 use crate::base::Base;
 use crate::schedules::publisher::Publisher;

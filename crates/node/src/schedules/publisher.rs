@@ -12,10 +12,10 @@ use mortarmq_shard::{Command, State};
 use mortarmq_types::{MonotonicTime, WallTime, mutant};
 
 use super::{calendar, message};
+use crate::api::config::{Now, TICK_MS};
 use crate::engine::Engine;
 use crate::write::open_batch::BATCH_MAX_BYTES;
 use crate::write::waiter::WaiterKind;
-use crate::{Now, TICK_MS};
 
 /// The leader's progress with the schedules that are due.
 #[derive(Debug, Default)]

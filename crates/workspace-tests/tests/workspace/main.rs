@@ -3,4 +3,5 @@
 mod boundaries;
 mod deployment;
 mod docs;
+mod layers;
 mod limits;
