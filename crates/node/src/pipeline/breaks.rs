@@ -21,8 +21,13 @@ impl Pipeline {
         self.floor = self.reported;
         self.inputs.push_back(StreamInput::Open);
 
+        let loses_request = end.refusal.is_some() && self.queued.iter().any(is_never_retried);
         self.reply_to_queued(end.refusal.as_ref());
-        if self.subscriptions.values().any(|found| end.is_isolated || self.is_evicted || !found.is_resumable()) {
+        if self
+            .subscriptions
+            .values()
+            .any(|found| end.is_isolated || loses_request || self.is_evicted || !found.is_resumable())
+        {
             return self.isolate(end.refusal);
         }
 
@@ -75,6 +80,9 @@ impl Pipeline {
             }
             for _ in 0..pending.slots {
                 self.queued.push_front(Pending::new(Request::Refused(lost_reply())));
+            }
+            if is_never_retried(&pending) {
+                self.queued.push_front(Pending::internal(pending.request));
             }
         }
     }
@@ -162,6 +170,12 @@ fn is_write(request: &Request) -> bool {
         | Request::Credit { .. }
         | Request::Pull { .. } => false,
     }
+}
+
+/// Whether released clients repeat a failed request only on a new connection. The one write among these requests names its
+/// ownership epoch, so the pipeline can repeat it.
+fn is_never_retried(pending: &Pending) -> bool {
+    !pending.is_internal && matches!(pending.request, Request::Credit { .. } | Request::ConfirmNotice { .. })
 }
 
 /// The error for a write whose reply was lost with its stream (failure rule 6).

@@ -5,8 +5,8 @@ use mortarmq_node::{
     CreditGranted, Delivery, ErrorCode, Failure, Outcome, Pipeline, PipelineEvent, Reply, Request, Response, StreamEnd,
     StreamInput, Subscribe, Unsent,
 };
-use mortarmq_shard::StartPolicy;
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
+use mortarmq_shard::{NoticeKind, StartPolicy};
 use mortarmq_types::{
     Attempt, Cause, CommitIndex, DeliveryId, MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, WallTime,
@@ -130,6 +130,16 @@ fn resume_has_confirmed_credit() {
 
     reply(&mut pipeline, Ok(Response::Heartbeat));
     assert!(matches!(sent(&mut pipeline)[..], [Request::Credit { add: true, .. }]));
+}
+
+#[test]
+fn lost_revocation_ack_is_repeated() {
+    let mut pipeline = subscribed(Some(Vec::new()));
+    pipeline.submit(vec![Request::ConfirmNotice { subscription: 1, kind: NoticeKind::Revoke, ownership_epoch: 1 }]);
+
+    break_after(&mut pipeline, 1);
+    reply(&mut pipeline, Ok(Response::Heartbeat));
+    assert!(matches!(sent(&mut pipeline)[..], [Request::Resume(_), Request::ConfirmNotice { .. }]));
 }
 
 #[test]
