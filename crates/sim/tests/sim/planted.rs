@@ -143,6 +143,11 @@ fn keys_ignored() {
 
 #[test]
 fn second_reply() {
+    plant_in_outputs("replies once per slot", |_, output| {
+        if let Output::Replies { replies, .. } = output {
+            replies.push(replies[0].clone());
+        }
+    });
     expect_failure("a second reply", &|sim, _| {
         let [first, _] = [0, 0].map(|node| sim.call(node, Call::Sync));
         sim.intercept(move |_, output| {
@@ -233,4 +238,8 @@ fn wrong_content() {
 
     plant_in_outputs("with another key", |_, output| replace(output, b"other", b"1"));
     plant_in_outputs("phantom", |_, output| replace(output, b"", b"99999"));
+    plant_in_outputs("of another topic", |_, output| {
+        let Output::Deliveries { messages, .. } = output else { return };
+        messages[0].topic = TopicIncarnation::new(99);
+    });
 }

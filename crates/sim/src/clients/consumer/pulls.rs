@@ -47,7 +47,7 @@ impl World {
         );
     }
 
-    /// Counts a delivery on a member's connection, and checks that the member does not hold it already.
+    /// Counts a delivery on a member's connection, and checks that it is of the member's topic and not held already.
     pub(super) fn count_delivery(&mut self, number: usize, delivery: &Delivery) {
         let consumer = &mut self.consumers[number];
         if let Some(pull) = &mut consumer.pull {
@@ -55,7 +55,9 @@ impl World {
             pull.bytes += delivery.record.body().len() - LENGTH_BYTES;
         }
 
-        if consumer.held.contains_key(&delivery.delivery_id.get()) {
+        if consumer.is_joined && consumer.member.is_some_and(|member| member.topic != delivery.topic) {
+            self.fail(format!("P4: consumer {number} received a message of another topic"));
+        } else if consumer.held.contains_key(&delivery.delivery_id.get()) {
             self.fail(format!("P7: delivery {} was resent to the member that holds it", delivery.delivery_id));
         }
     }
