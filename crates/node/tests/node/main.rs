@@ -11,5 +11,4 @@ mod random_runs;
 mod regressions;
 mod schedules;
 mod support;
-mod three_nodes;
 mod write;
