@@ -124,7 +124,7 @@ fn wrong_attempt() {
             message.attempt = Attempt::new(message.attempt.get() + 1);
         }
     });
-    plant_in_outputs("changed when it was resent", |_, output| {
+    plant_in_outputs("a delivery changed", |_, output| {
         let Output::Deliveries { messages, .. } = output else { return };
         let mut again = messages[0].clone();
         again.attempt = Attempt::new(9);
@@ -225,19 +225,20 @@ fn state_rolled_back() {
 
 #[test]
 fn wrong_content() {
-    fn replace(output: &mut Output, key: &[u8], value: &[u8]) {
+    fn replace(output: &mut Output, key: &[u8], offset: u64) {
         let Output::Deliveries { messages, .. } = output else { return };
         let Record { producer_id, producer_seq, .. } = messages[0].record;
         let mut body = BytesMut::new();
         let mut record = BytesMut::new();
 
-        write_body(&mut body, key, None, value).unwrap();
+        let value = (messages[0].seq.get() + offset).to_string();
+        write_body(&mut body, key, None, value.as_bytes()).unwrap();
         write_record(&mut record, &NewRecord { producer_id, producer_seq, key, has_headers: false, body: &body });
         messages[0].record = open_record(&record.freeze()).unwrap();
     }
 
-    plant_in_outputs("with another key", |_, output| replace(output, b"other", b"1"));
-    plant_in_outputs("phantom", |_, output| replace(output, b"", b"99999"));
+    plant_in_outputs("with another key", |_, output| replace(output, b"other", 0));
+    plant_in_outputs("phantom", |_, output| replace(output, b"", 99_999));
     plant_in_outputs("of another topic", |_, output| {
         let Output::Deliveries { messages, .. } = output else { return };
         messages[0].topic = TopicIncarnation::new(99);
