@@ -68,7 +68,7 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::LeaderRemovesItself, 4, "goes on leading after its removal"),
     (Mutant::PinnedFileDeleted, 1, "a file that a backup has pinned"),
     (Mutant::AckWithoutPublish, 4, "sequence, torn-transaction"),
-    (Mutant::AssignedBeforeRevoked, 3, "P5: the owners of"),
+    (Mutant::AssignedBeforeRevoked, 4, "P5: two members hold leases"),
 ];
 
 #[test]
