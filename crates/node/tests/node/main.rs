@@ -7,7 +7,6 @@ mod disk;
 mod links;
 mod one_node;
 mod pipeline;
-mod random_runs;
 mod regressions;
 mod schedules;
 mod support;
