@@ -76,5 +76,5 @@ pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::Node;
 pub use node::inspect::Gauges;
 pub use node::recovery::NodeRecovery;
-pub use pipeline::{Pipeline, PipelineEvent};
+pub use pipeline::{Pipeline, PipelineEvent, ResendBudget};
 pub use waiting::{Diagnosis, Wait, WaitReason};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, Failure, Outcome};
+use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, Failure, Outcome, ResendBudget};
 use mortarmq_shard::{Catalog, Listing};
 use mortarmq_types::{MonotonicTime, Position};
 
@@ -21,6 +21,7 @@ pub struct Queue {
     pub(crate) produces: InFlight,
     pub(crate) consumes: InFlight,
     pub(crate) slots: Slots,
+    pub(crate) resend_budget: ResendBudget,
     /// Held during a change of a profile, so that this node's changes do not conflict with each other.
     pub(crate) editing: tokio::sync::Mutex<()>,
     /// When the last successful sync began. The catalog has everything that was committed before then.
@@ -40,6 +41,7 @@ impl Queue {
             produces: InFlight::new("produce", limits.produces_per_identity),
             consumes: InFlight::new("consume", limits.consumes_per_identity),
             slots: Slots::new(),
+            resend_budget: ResendBudget::default(),
             editing: tokio::sync::Mutex::default(),
             synced_at: Mutex::default(),
             syncing: tokio::sync::Mutex::default(),

@@ -107,6 +107,10 @@ pub(crate) fn back_pressure(message: &str) -> Failure {
     Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::Backpressure, message) }
 }
 
+pub(crate) fn overloaded() -> Failure {
+    back_pressure("too many writes are waiting for the leader; nothing was stored: retry")
+}
+
 pub(crate) fn unknown_topic(name: &str) -> Failure {
     Failure::new(
         ErrorCode::UnknownTopic,

@@ -12,14 +12,14 @@ pub(crate) mod router;
 pub(crate) mod serve;
 mod streams;
 
-use mortarmq_calls::{Call, Failure, StreamInput};
+use mortarmq_calls::{Call, StreamInput};
 use mortarmq_types::MonotonicTime;
 
 use crate::api::address::Address;
 use crate::api::call_frame::ChannelId;
 use crate::api::config::{NodeConfig, TICK_MS};
 use crate::api::output::Output;
-use crate::api::refusal::back_pressure;
+use crate::api::refusal::overloaded;
 use crate::calls::followers::Followers;
 use crate::calls::router::Router;
 use crate::calls::serve::{Caller, ServedCalls};
@@ -90,8 +90,4 @@ impl Calls {
     pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
         self.followers.effects.pop_front().or_else(|| self.router.effects.pop_front())
     }
-}
-
-fn overloaded() -> Failure {
-    back_pressure("too many writes are waiting for the leader; nothing was stored: retry")
 }

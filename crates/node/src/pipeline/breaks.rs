@@ -70,21 +70,21 @@ impl Pipeline {
         unanswered.extend(self.interrupt_pulls(admitted));
         unanswered.sort_by_key(|pending| pending.number);
 
-        for pending in unanswered.into_iter().rev() {
+        let later = take(&mut self.queued);
+        for pending in unanswered {
             if matches!(pending.request, Request::Resume(_)) {
                 continue;
             }
             if pending.number >= admitted || pending.is_internal || !is_write(&pending.request) {
-                self.queued.push_front(pending);
+                self.queued.extend(pending.into_sendable());
                 continue;
             }
-            for _ in 0..pending.slots {
-                self.queued.push_front(Pending::new(Request::Refused(lost_reply())));
-            }
             if is_never_retried(&pending) {
-                self.queued.push_front(Pending::internal(pending.request));
+                self.queued.push_back(Pending::internal(pending.request.clone()));
             }
+            self.queued.extend(pending.errors(&lost_reply()));
         }
+        self.queued.extend(later);
     }
 
     /// Keeps each subscription's oldest pull for its resume, if it may have been granted leases. Returns the other pulls.

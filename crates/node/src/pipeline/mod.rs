@@ -6,16 +6,21 @@
 //! 3. While a resume is in flight, nothing else is sent: the leader does not know the subscription yet.
 
 mod breaks;
+mod budget;
 mod subscription;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use mortarmq_calls::{Delivery, Failure, Reply, Request, Response, StreamInput, Unsent};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{Notice, SettleItem, SettleKind};
 use mortarmq_types::{MemberId, Position};
 use mortarmq_wire::{ErrorCode, Outcome};
 
+use crate::api::refusal::overloaded;
+pub use budget::ResendBudget;
+use budget::Reservation;
 use subscription::Subscription;
 
 /// The path from one connection or channel to whichever node leads.
@@ -24,6 +29,7 @@ use subscription::Subscription;
 /// outputs to the `handle_*` methods. After each call, it drains [`Self::poll_input`] and [`Self::poll_event`].
 #[derive(Debug, Default)]
 pub struct Pipeline {
+    budget: ResendBudget,
     /// The number of requests sent on the current stream.
     sent: u64,
     /// The requests that await replies, oldest first.
@@ -92,6 +98,8 @@ struct Pending {
     slots: u64,
     /// Whether the pipeline made it, so that the client expects no reply.
     is_internal: bool,
+    /// A publish or transaction without one has lost its payload.
+    reservation: Option<Reservation>,
 }
 
 #[derive(Debug)]
@@ -104,15 +112,24 @@ struct Pull {
 }
 
 impl Pipeline {
+    /// Creates a pipeline that shares its node's budget.
+    #[must_use]
+    pub fn new(budget: ResendBudget) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
     /// Sends requests of the client, in order.
     pub fn submit(&mut self, requests: Vec<Request>) {
         if self.resumes > 0 || requests.is_empty() {
-            return self.queued.extend(requests.into_iter().map(Pending::new));
+            for request in requests {
+                self.queued.extend(Pending::within(&self.budget, request).into_sendable());
+            }
+            return;
         }
 
         // A clone shares its payloads.
         for request in &requests {
-            self.note_sent(Pending::new(request.clone()));
+            self.note_sent(Pending::within(&self.budget, request.clone()));
         }
         self.inputs.push_back(StreamInput::Requests(requests));
     }
@@ -329,7 +346,31 @@ impl Pipeline {
 
 impl Pending {
     fn new(request: Request) -> Self {
-        Self { slots: request.reply_slots(), request, number: 0, is_internal: false }
+        Self { slots: request.reply_slots(), request, number: 0, is_internal: false, reservation: None }
+    }
+
+    /// Keeps a request, but its payload only if the budget has room.
+    fn within(budget: &ResendBudget, request: Request) -> Self {
+        let mut pending = Self::new(request);
+        if let Request::Publish(run) | Request::Transaction { run, .. } = &mut pending.request {
+            pending.reservation = budget.reserve(run.commands.len());
+            if pending.reservation.is_none() {
+                run.commands = Bytes::new();
+            }
+        }
+        pending
+    }
+
+    /// Returns an unsent request, or its refusals if it has lost its payload.
+    fn into_sendable(self) -> Vec<Self> {
+        if self.reservation.is_some() || !matches!(self.request, Request::Publish(_) | Request::Transaction { .. }) {
+            return vec![self];
+        }
+        self.errors(&overloaded())
+    }
+
+    fn errors(&self, failure: &Failure) -> Vec<Self> {
+        (0..self.slots).map(|_| Self::new(Request::Refused(failure.clone()))).collect()
     }
 
     fn internal(request: Request) -> Self {

@@ -1,12 +1,12 @@
 //! Goal: a pipeline follows the rules of docs/internals/pipelines.md that seeds rarely reach. Method: play the node's part by hand.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use mortarmq_node::{
-    CreditGranted, Delivery, ErrorCode, Failure, Outcome, Pipeline, PipelineEvent, Reply, Request, Response, StreamEnd,
-    StreamInput, Subscribe, Unsent,
+    CreditGranted, Delivery, ErrorCode, Failure, Outcome, Pipeline, PipelineEvent, Reply, Request, ResendBudget,
+    Response, StreamEnd, StreamInput, Subscribe, Unsent,
 };
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
-use mortarmq_shard::{NoticeKind, StartPolicy};
+use mortarmq_shard::{NoticeKind, PublishRun, StartPolicy};
 use mortarmq_types::{
     Attempt, Cause, CommitIndex, DeliveryId, MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, WallTime,
@@ -188,4 +188,26 @@ fn isolation_answers_everything_first() {
         ));
         assert!(pipeline.is_idle());
     }
+}
+
+#[test]
+fn rule_9_kept_payloads_share_budget() {
+    let budget = ResendBudget::default();
+    let publish = || {
+        let commands = Bytes::from(vec![0; 40 << 20]);
+        let run = PublishRun { topic: TopicIncarnation::new(1), count: 2, commands: commands.clone() };
+        let mut pipeline = Pipeline::new(budget.clone());
+        pipeline.submit(vec![Request::Publish(run)]);
+        assert!(sent(&mut pipeline)[0].held_bytes() > commands.len());
+        (pipeline, !commands.is_unique())
+    };
+    let (first, true) = publish() else { panic!("the budget has room") };
+    let (mut second, false) = publish() else { panic!("the budget is exceeded") };
+
+    second.handle_break(StreamEnd { admitted: 0, refusal: None, is_isolated: false });
+    let Some(PipelineEvent::Replies(replies)) = second.poll_event() else { panic!("no refusal") };
+    assert!(replies.into_iter().map(|reply| reply.result.unwrap_err().code).eq([ErrorCode::Backpressure; 2]));
+
+    drop(first);
+    assert!(publish().1);
 }

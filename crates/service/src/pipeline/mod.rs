@@ -67,7 +67,7 @@ impl Queue {
             queue: Arc::clone(self),
             caller,
             id,
-            core: mortarmq_node::Pipeline::default(),
+            core: mortarmq_node::Pipeline::new(self.resend_budget.clone()),
             receiver,
             topics: BTreeMap::new(),
             last_subscription: 0,

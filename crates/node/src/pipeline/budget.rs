@@ -1,0 +1,32 @@
+//! Limits the payloads that pipelines keep for a break. Those of refused publishes count toward no other limit.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The payload bytes that all pipelines of a node keep. Clones share the count.
+#[derive(Clone, Debug, Default)]
+pub struct ResendBudget(Arc<AtomicUsize>);
+
+/// Returns its bytes to the budget when it is dropped.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    budget: ResendBudget,
+    bytes: usize,
+}
+
+impl ResendBudget {
+    pub(super) fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let before = self.0.fetch_add(bytes, Ordering::Relaxed);
+        let reservation = Reservation { budget: self.clone(), bytes };
+        (before + bytes <= RESEND_BYTES_MAX).then_some(reservation)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.0.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// This limit is in docs/operating/sizing.md.
+const RESEND_BYTES_MAX: usize = 64 << 20;
