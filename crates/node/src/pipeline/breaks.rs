@@ -60,13 +60,6 @@ impl Pipeline {
     /// `admitted` requests is replaced by its error.
     fn requeue(&mut self, admitted: u64) {
         let mut unanswered = Vec::from(take(&mut self.in_flight));
-        for pending in &unanswered {
-            if let Request::Heartbeat { subscription, leave: true } = pending.request
-                && pending.number < admitted
-            {
-                self.end_subscription(subscription);
-            }
-        }
         unanswered.extend(self.interrupt_pulls(admitted));
         unanswered.sort_by_key(|pending| pending.number);
 

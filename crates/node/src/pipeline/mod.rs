@@ -16,7 +16,7 @@ use mortarmq_calls::{Delivery, Failure, Reply, Request, Response, StreamInput, U
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{Notice, SettleItem, SettleKind};
 use mortarmq_types::{MemberId, Position};
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_wire::ErrorCode;
 
 use crate::api::refusal::overloaded;
 pub use budget::ResendBudget;
@@ -319,7 +319,8 @@ impl Pipeline {
                 }
             }
             (Request::Heartbeat { subscription, leave }, result) => {
-                let has_left = leave && !result.as_ref().is_err_and(|failure| failure.outcome == Outcome::Refused);
+                // After a leave with an unknown outcome, the next resume shows whether the session lives.
+                let has_left = leave && result.is_ok();
                 // A heartbeat that was sent before its SUB was answered can get this error although the session lives.
                 let is_gone = has_code(result, ErrorCode::UnknownMember)
                     && self.subscriptions.get(&subscription).is_some_and(|found| found.was_open_for(answered.number));

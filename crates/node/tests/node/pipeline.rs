@@ -211,3 +211,17 @@ fn rule_9_kept_payloads_share_budget() {
     drop(first);
     assert!(publish().1);
 }
+
+#[test]
+fn unconfirmed_leave_is_resumed() {
+    for is_answered in [false, true] {
+        let mut pipeline = subscribed(Some(Vec::new()));
+        pipeline.submit(vec![Request::Heartbeat { subscription: 1, leave: true }]);
+        if is_answered {
+            reply(&mut pipeline, Err(Failure { outcome: Outcome::Unknown, ..Failure::new(ErrorCode::QuorumLost, "") }));
+        }
+
+        break_after(&mut pipeline, 1);
+        assert!(matches!(sent(&mut pipeline)[..], [Request::Resume(_)]));
+    }
+}
