@@ -23,6 +23,8 @@ pub(super) struct Channel {
     chunks: VecDeque<Bytes>,
     chunk_bytes: usize,
     acked: u64,
+    /// The size of all acknowledged chunks.
+    pub(super) acked_bytes: u64,
     /// The number of the next chunk to send. A retransmission resets it to `acked`.
     next: u64,
     /// Ticks since the other end last acknowledged a chunk.
@@ -86,6 +88,7 @@ impl Channel {
         {
             self.chunk_bytes -= chunk.len();
             self.acked += 1;
+            self.acked_bytes += chunk.len() as u64;
             self.stalled_ticks = 0;
         }
         self.next = self.next.max(self.acked);

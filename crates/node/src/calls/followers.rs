@@ -43,6 +43,10 @@ struct Link {
     channel: Channel,
     /// Items that wait for space in the channel. Until they are encoded, deliveries of one message share its memory.
     queue: VecDeque<ToFollower>,
+    /// The end offset and size of each unacknowledged item from the queue.
+    unacked: VecDeque<(u64, usize)>,
+    /// Their total size. Replies to calls do not count: they never wait, so they could keep the link full.
+    unacked_bytes: usize,
     streams: BTreeMap<ConnectionId, u64>,
     clock: FollowerClock,
     /// The number of its calls that await their reply.
@@ -111,6 +115,11 @@ impl Followers {
             ToLeader::Stream(connection, StreamInput::Open) => self.open_stream(process, connection),
             // The follower may not know yet that the leader has closed a stream.
             ToLeader::Stream(connection, input) => {
+                if matches!(input, StreamInput::Close) {
+                    // No connection's limit covers its output any more.
+                    link.queue.retain(|item| !matches!(item, ToFollower::Stream(to, _) if *to == connection));
+                }
+
                 let Some(&number) = link.streams.get(&connection) else { return };
                 match input {
                     StreamInput::Close => self.close_stream(number),
@@ -185,15 +194,26 @@ impl Followers {
     /// Encodes a link's queue as far as there is space. A full link congests its streams until half of it is free.
     fn fill_channel(&mut self, process: Process) {
         let link = self.link(process);
-        while link.channel.backlog() < LINK_BYTES_MAX
+        while let Some(&(end, bytes)) = link.unacked.front()
+            && end <= link.channel.acked_bytes
+        {
+            link.unacked.pop_front();
+            link.unacked_bytes -= bytes;
+        }
+
+        while link.unacked_bytes < LINK_BYTES_MAX
             && let Some(item) = link.queue.pop_front()
         {
+            let start = link.channel.backlog();
             link.channel.send(&item);
+            let end = link.channel.backlog();
+            link.unacked.push_back((link.channel.acked_bytes + end as u64, end - start));
+            link.unacked_bytes += end - start;
         }
         link.has_unread_close &= link.channel.backlog() > 0;
 
         let limit = if link.is_congested { LINK_BYTES_MAX / 2 } else { LINK_BYTES_MAX };
-        let is_congested = link.channel.backlog() >= limit;
+        let is_congested = link.unacked_bytes >= limit;
         if std::mem::replace(&mut link.is_congested, is_congested) != is_congested {
             for number in link.streams.clone().into_values() {
                 self.update_congestion(number);
@@ -309,6 +329,8 @@ impl Link {
             id,
             channel: Channel::default(),
             queue: VecDeque::new(),
+            unacked: VecDeque::new(),
+            unacked_bytes: 0,
             streams: BTreeMap::new(),
             clock: FollowerClock::default(),
             open_calls: 0,
@@ -334,5 +356,33 @@ fn is_well_formed(item: &ToLeader) -> bool {
 const SILENT_TICKS_MAX: u32 = 20;
 /// The deliveries that may be on their way to one client.
 const STREAM_BYTES_MAX: u64 = 4 << 20;
-/// The unacknowledged bytes at which a link is full.
+/// The unacknowledged output of streams at which a link is full.
 const LINK_BYTES_MAX: usize = 16 << 20;
+
+#[cfg(test)]
+mod tests {
+    use mortarmq_calls::{Failure, Reply};
+    use mortarmq_types::{Epoch, Position};
+
+    use super::*;
+
+    #[test]
+    fn rule_9_only_open_streams_fill_link() {
+        let now = MonotonicTime::ZERO;
+        let position = Position::default();
+        let id = ChannelId { epoch: Epoch::new(1), incarnation: 1, serial: 1 };
+        let large = || Failure::new(overloaded().code, "x".repeat(LINK_BYTES_MAX));
+        let mut followers = Followers::default();
+        followers.links.insert((1, 1), Link { open_calls: 1, ..Link::new(id) });
+        followers.open_stream((1, 1), ConnectionId::new(1));
+
+        followers.reply((1, id), 1, CallReply { position, is_stale: false, result: Err(large()) });
+        for queued in [0, 1] {
+            followers.send(now, 1, StreamOutput::Replies(vec![Reply { position, result: Err(large()) }]));
+            assert_eq!(followers.link((1, 1)).queue.len(), queued);
+        }
+
+        followers.handle_item(now, (1, 1), ToLeader::Stream(ConnectionId::new(1), StreamInput::Close), false);
+        assert!(followers.link((1, 1)).queue.is_empty());
+    }
+}
