@@ -343,7 +343,11 @@ impl Link {
 
 /// Checks the publishes of a stream, because their bytes enter the log unchanged (P11).
 fn is_well_formed(item: &ToLeader) -> bool {
-    let ToLeader::Stream(_, input) = item else { return true };
+    let input = match item {
+        ToLeader::Stream(_, input) => input,
+        ToLeader::Shed { slots, .. } => return *slots <= SHED_SLOTS_MAX,
+        _ => return true,
+    };
 
     input.requests().iter().all(|request| match request {
         Request::Publish(run) => run.count > 0 && run.check().is_ok(),
@@ -352,6 +356,8 @@ fn is_well_formed(item: &ToLeader) -> bool {
     })
 }
 
+/// More publishes than a connection can have in flight.
+const SHED_SLOTS_MAX: u32 = 4096;
 /// One second. A follower with open calls or streams sends a frame on every tick.
 const SILENT_TICKS_MAX: u32 = 20;
 /// The deliveries that may be on their way to one client.
@@ -384,5 +390,11 @@ mod tests {
 
         followers.handle_item(now, (1, 1), ToLeader::Stream(ConnectionId::new(1), StreamInput::Close), false);
         assert!(followers.link((1, 1)).queue.is_empty());
+    }
+
+    #[test]
+    fn p11_shed_count_is_bounded() {
+        let is_accepted = |slots| is_well_formed(&ToLeader::Shed { connection: ConnectionId::new(1), slots });
+        assert_eq!([1024, u32::MAX].map(is_accepted), [true, false]);
     }
 }

@@ -334,8 +334,6 @@ fn slot_of(id: u64) -> Option<u64> {
 
 /// Rejects a call whose command could not be decoded from the log (P11). This node's own publishes are known to be valid.
 fn malformed(call: &Call, is_remote: bool) -> Option<Failure> {
-    let is_too_long = |lease_ms: u32| u64::from(lease_ms) > LEASE_MAX_MS;
-    let is_invalid = |kind: &SettleKind| matches!(kind, SettleKind::ExtendFor { lease_ms } | SettleKind::Hide { for_ms: lease_ms } if is_too_long(*lease_ms));
     let text = match call {
         Call::Publish(run) if run.count != 1 || (is_remote && run.check().is_err()) => "the publish is malformed",
         Call::Transaction { acks, run, .. }
@@ -347,13 +345,21 @@ fn malformed(call: &Call, is_remote: bool) -> Option<Failure> {
             "the transaction is malformed"
         }
         Call::Settle { items, .. } if items.len() > ITEMS_MAX => "a settle may name at most 1024 receipts",
-        Call::Settle { items, .. } if items.iter().any(|(_, kind)| is_invalid(kind)) => LEASE_TOO_LONG,
+        Call::Settle { items, .. } if items.iter().any(|(_, kind)| extends_too_long(kind)) => LEASE_TOO_LONG,
         Call::Receive(receive) if receive.lease_ms.is_some_and(is_too_long) => LEASE_TOO_LONG,
         _ => return None,
     };
     Some(Failure::new(ErrorCode::MalformedPayload, text))
 }
 
+pub(crate) fn extends_too_long(kind: &SettleKind) -> bool {
+    matches!(kind, SettleKind::ExtendFor { lease_ms } | SettleKind::Hide { for_ms: lease_ms } if is_too_long(*lease_ms))
+}
+
+fn is_too_long(lease_ms: u32) -> bool {
+    u64::from(lease_ms) > LEASE_MAX_MS
+}
+
 /// Drivers use lower ids for their queries.
 const FIRST_ID: u64 = 1 << 62;
-const LEASE_TOO_LONG: &str = "a lease may last at most 12 hours";
+pub(crate) const LEASE_TOO_LONG: &str = "a lease may last at most 12 hours";

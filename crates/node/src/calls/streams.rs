@@ -243,7 +243,9 @@ impl Router {
     pub(super) fn handle_output(&mut self, view: &View, connection: ConnectionId, mut output: StreamOutput) {
         let Some(stream) = self.streams.all.get_mut(&connection) else { return };
         if let StreamOutput::Replies(replies) = &output {
-            stream.awaited = stream.awaited.saturating_sub(replies.len() as u64);
+            // P11: a pipeline relies on one reply per slot.
+            let Some(awaited) = stream.awaited.checked_sub(replies.len() as u64) else { return self.close_link(view) };
+            stream.awaited = awaited;
         }
 
         stream.unreported_bytes += output.delivery_bytes();
@@ -375,3 +377,32 @@ const TRANSFER_MS: u64 = 700;
 const SILENT_TICKS_MAX: u32 = 40;
 /// A small part of a stream's window, so that a client that keeps up never fills it.
 const REPORT_BYTES: u64 = 256 << 10;
+
+#[cfg(test)]
+mod tests {
+    use mortarmq_types::{Epoch, NodeId, Position};
+
+    use super::*;
+    use crate::api::config::NodeConfig;
+
+    #[test]
+    fn p11_surplus_reply_breaks_stream() {
+        let view = View {
+            now: MonotonicTime::ZERO,
+            position: Position::default(),
+            apply_version: 3,
+            leader: Leader::Remote { raft_id: 9, epoch: Epoch::new(1), has_streams: true },
+            holds_writes: false,
+            awaits_transferee: false,
+            fence: None,
+        };
+        let connection = ConnectionId::new(1);
+        let mut router = Router::new(&NodeConfig::new(NodeId::ZERO, [0; 16], 1));
+        router.send(&view, &ToLeader::Clock(view.now));
+        router.streams.all.insert(connection, Stream { route: Route::Remote, ..Stream::default() });
+
+        let pong = Reply { position: view.position, result: Ok(Response::Pong) };
+        router.handle_output(&view, connection, StreamOutput::Replies(vec![pong]));
+        assert!(matches!(router.effects.make_contiguous(), [Effect::Output(Output::StreamBroken { .. })]));
+    }
+}

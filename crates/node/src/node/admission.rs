@@ -1,8 +1,8 @@
 //! Admission: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
 
 use mortarmq_calls::{Failure, Request};
-use mortarmq_shard::Command;
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand};
+use mortarmq_shard::{Command, SettleKind};
 use mortarmq_types::Mutant;
 use mortarmq_wire::ErrorCode;
 
@@ -10,6 +10,7 @@ use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
 use crate::api::options;
 use crate::api::reply::Response;
+use crate::calls::serve::{LEASE_TOO_LONG, extends_too_long};
 use crate::consume::notices::confirm_notice;
 use crate::consume::requests::PullLimits;
 use crate::consume::resume::add_auto_resume;
@@ -73,6 +74,8 @@ impl Node {
     }
 
     fn dispatch_request(&mut self, now: Now, to: ReplySlot, request: Request) -> Result<(), Failure> {
+        check_settles(&request)?;
+
         let Self { engine, consumers, .. } = self;
         let member = |subscription| engine.connections.find_member(to.address, subscription);
 
@@ -99,11 +102,6 @@ impl Node {
             Request::Metadata { names } => engine.reads.await_read_index(PendingQuery::Metadata { to, names }),
             Request::Subscribe(subscribe) => consumers.add_subscribe(engine, now, to, subscribe),
             Request::Resume(resume) => add_auto_resume(engine, to, resume),
-            Request::Settle { items, .. } if delivery_count(&items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX => {
-                // Such a command could not be decoded from the log.
-                let text = format!("a settle request may contain at most {ITEMS_MAX} deliveries");
-                return Err(Failure::new(ErrorCode::MalformedPayload, text));
-            }
             Request::Settle { subscription, items } => engine.add_settle(to, member(subscription)?.0, items),
             Request::SettleGroup { path, items } => engine.add_settle(to, path, items),
             Request::ConfirmNotice { subscription, kind, ownership_epoch } => {
@@ -123,4 +121,26 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// Rejects settles whose command could not be decoded from the log (P11).
+fn check_settles(request: &Request) -> Result<(), Failure> {
+    let malformed = |text: &str| Err(Failure::new(ErrorCode::MalformedPayload, text));
+    let items = match request {
+        Request::Transaction { acks, .. } if acks.is_empty() || acks.iter().any(|ack| ack.kind != SettleKind::Ack) => {
+            return malformed("a transaction has at least one ack, and no other settle");
+        }
+        Request::Settle { items, .. }
+        | Request::SettleGroup { items, .. }
+        | Request::Transaction { acks: items, .. } => items,
+        _ => return Ok(()),
+    };
+
+    if delivery_count(items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX {
+        return malformed(&format!("a settle request may contain at most {ITEMS_MAX} deliveries"));
+    }
+    if items.iter().any(|item| extends_too_long(&item.kind)) {
+        return malformed(LEASE_TOO_LONG);
+    }
+    Ok(())
 }

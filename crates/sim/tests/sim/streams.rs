@@ -6,11 +6,12 @@ use std::rc::Rc;
 use bytes::{BufMut as _, BytesMut};
 use mortarmq_node::{
     AdminOperation, Call, CatalogChange, ErrorCode, Node, Outcome, Output, PeerFrame, Request, Response,
-    ScheduleChange, Subscribe,
+    ScheduleChange, Source, Subscribe,
 };
+use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::{Load, Script};
-use mortarmq_types::{ConnectionId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, DeliveryId, Partition, PathId, Seq, TopicIncarnation};
 use mortarmq_util::testing::Sample;
 
 use crate::support::{followers, idle, message, message_with, node_id, set_disk_low, subscribe};
@@ -348,5 +349,21 @@ fn old_follower_gets_its_response_again() {
         sim.run_for(20);
         assert_eq!(responses.get(), count);
         assert_eq!(sim.node(leader).position().commit_index.get(), before.commit_index.get() + 1);
+    }
+}
+
+#[test]
+fn p11_undecodable_settles_are_refused() {
+    let mut cluster = Cluster::new(Script::settings(55));
+    cluster.connection = cluster.sim.connect(cluster.leader);
+    let path = PathId::new(1);
+    let first_delivery = DeliveryId::new(1);
+
+    for (count, kind) in [(1025, SettleKind::Ack), (1, SettleKind::Hide { for_ms: u32::MAX })] {
+        let items = vec![SettleItem { partition: Partition::ZERO, first_seq: Seq::FIRST, first_delivery, count, kind }];
+        let run = message(cluster.topic, 7, 1);
+        cluster.send(Request::Transaction { source: Source::Group(path), acks: items.clone(), run });
+        cluster.send(Request::SettleGroup { path, items });
+        assert_eq!(cluster.errors(2), [Some((ErrorCode::MalformedPayload, Outcome::Refused)); 2]);
     }
 }
