@@ -19,7 +19,7 @@ use crate::{Api, Config, Process, Timeouts, responses};
 
 pub(crate) struct FakeNode {
     pub(crate) inputs: Mutex<Vec<StreamInput>>,
-    sender: ConnectionSender,
+    pub(crate) sender: ConnectionSender,
     receiver: Mutex<Option<ConnectionReceiver>>,
     stopping: watch::Receiver<bool>,
 }

@@ -367,7 +367,10 @@ async fn wait_for_pipeline(session: &mut Session, mut backlog: Option<&mut Backl
             return Poll::Ready(true);
         }
 
-        let Some(backlog) = &mut backlog else { return Poll::Pending };
+        let Some(backlog) = &mut backlog else {
+            session.pipeline.follow_leader(context);
+            return Poll::Pending;
+        };
         let Some(event) = ready!(session.pipeline.poll_event(context)) else { return Poll::Ready(false) };
         backlog.push(event);
         Poll::Ready(true)
@@ -387,7 +390,8 @@ async fn sleep_until(moment: Option<tokio::time::Instant>) {
 mod tests {
     use std::time::Duration;
 
-    use mortarmq_node::{Request, StreamInput, Unsent};
+    use mortarmq_node::{Request, StreamEnd, StreamInput, Unsent};
+    use mortarmq_service::pipeline::channel::ToConnection;
     use mortarmq_transport::Stream;
     use mortarmq_types::{DeliveryId, MonotonicTime, Partition, Seq};
     use tokio::net::{TcpListener, TcpStream};
@@ -435,5 +439,24 @@ mod tests {
         let [StreamInput::Requests(requests), rest @ ..] = &inputs[..] else { panic!("the refusal comes first") };
         assert!(matches!(&requests[..], [Request::Refused(failure)] if failure.code == ErrorCode::AuthFailed));
         assert!(!rest.is_empty() && rest.iter().all(|input| matches!(input, StreamInput::NoMoreRequests)));
+    }
+
+    #[tokio::test]
+    async fn blocked_connection_follows_leader() {
+        let (mut session, node) = session();
+        session.pipeline.heartbeat(1);
+        session.pipeline.flush();
+        let end = StreamEnd { admitted: 0, refusal: None, is_isolated: false };
+        node.sender
+            .send(ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: Vec::new() })
+            .unwrap();
+        node.sender.send(ToConnection::Broken(Box::new(end))).unwrap();
+
+        tokio::time::timeout(Duration::ZERO, wait_for_pipeline(&mut session, None)).await.unwrap_err();
+        assert!(matches!(node.inputs.lock().unwrap()[..], [_, StreamInput::Open, StreamInput::Requests(_)]));
+        assert!(node.sender.queued_bytes() > 0, "the deliveries still count");
+
+        assert_eq!(std::iter::from_fn(|| session.pipeline.try_event()).count(), 1);
+        assert_eq!(node.sender.queued_bytes(), 0);
     }
 }

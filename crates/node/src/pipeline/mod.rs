@@ -166,6 +166,12 @@ impl Pipeline {
         self.pulls.is_empty() && self.in_flight.iter().chain(&self.queued).all(|pending| pending.is_internal)
     }
 
+    /// Whether new requests wait for the reply to a resume.
+    #[must_use]
+    pub const fn is_resuming(&self) -> bool {
+        self.resumes > 0
+    }
+
     /// Frees the capacity that a burst has left.
     pub fn shrink(&mut self) {
         self.in_flight.shrink_to_fit();

@@ -3,6 +3,7 @@
 //! are told to reconnect and keep up (failure rule 9). So are those that have stopped reading, however little they hold.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -76,6 +77,8 @@ struct Queued {
 struct Channel {
     /// The queued messages, each with its size in memory.
     messages: VecDeque<(ToConnection, usize)>,
+    /// The size of the messages that were received early. They count as queued until the next ordinary receive.
+    early_bytes: usize,
     /// The waker of a waiting receiver.
     waker: Option<Waker>,
     /// Whether the receiver is still open.
@@ -130,7 +133,8 @@ impl Queued {
 /// Creates a channel that counts toward `budget`, and returns both ends.
 #[must_use]
 pub fn connection_channel(budget: &Arc<BacklogBudget>) -> (ConnectionSender, ConnectionReceiver) {
-    let channel = Channel { messages: VecDeque::new(), waker: None, has_receiver: true, has_sender: true };
+    let channel =
+        Channel { messages: VecDeque::new(), early_bytes: 0, waker: None, has_receiver: true, has_sender: true };
     let (channel, bytes, held_bytes) = (Mutex::new(channel), AtomicUsize::new(0), AtomicUsize::new(0));
     let queued = Arc::new(Queued { channel, bytes, held_bytes, budget: Arc::clone(budget), overflow: Notify::new() });
     (ConnectionSender(Arc::clone(&queued)), ConnectionReceiver(queued))
@@ -173,6 +177,7 @@ impl ConnectionReceiver {
     /// Polls for the next message; `None` once the shard loop has dropped the sender.
     pub(crate) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<ToConnection>> {
         let mut channel = self.0.channel();
+        self.0.remove(take(&mut channel.early_bytes));
         if let Some((message, bytes)) = channel.pop() {
             self.0.remove(bytes);
             return Poll::Ready(Some(message));
@@ -187,9 +192,28 @@ impl ConnectionReceiver {
         Poll::Pending
     }
 
+    /// Polls for a message that the client is not ready for, if it is urgent or the stream has broken.
+    pub(crate) fn poll_early(&mut self, context: &Context<'_>, is_urgent: bool) -> Poll<ToConnection> {
+        let mut channel = self.0.channel();
+        // Nothing follows a break until it is handled.
+        let is_broken = matches!(channel.messages.back(), Some((ToConnection::Broken(_), _)));
+        if (is_urgent || is_broken)
+            && let Some((message, bytes)) = channel.pop()
+        {
+            channel.early_bytes += bytes;
+            return Poll::Ready(message);
+        }
+
+        channel.waker = Some(context.waker().clone());
+        Poll::Pending
+    }
+
     /// Returns the next message without waiting.
     pub fn try_recv(&mut self) -> Option<ToConnection> {
-        let (message, bytes) = self.0.channel().pop()?;
+        let mut channel = self.0.channel();
+        self.0.remove(take(&mut channel.early_bytes));
+
+        let (message, bytes) = channel.pop()?;
         self.0.remove(bytes);
         Some(message)
     }

@@ -175,6 +175,14 @@ impl Pipeline {
         }
     }
 
+    /// Replaces a broken stream, so that heartbeats and acks still reach the leader. An adapter that cannot take events calls
+    /// this instead of [`Self::poll_event`].
+    pub fn follow_leader(&mut self, context: &Context<'_>) {
+        while let Poll::Ready(output) = self.receiver.poll_early(context, self.core.is_resuming()) {
+            self.handle_output(output);
+        }
+    }
+
     /// Returns the next event without waiting.
     pub fn try_event(&mut self) -> Option<PipelineEvent> {
         loop {
