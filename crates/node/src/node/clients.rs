@@ -52,11 +52,6 @@ impl Node {
         self.handle_stream(now, connection, StreamInput::Refused { subscription, unsent });
     }
 
-    /// Releases leases that a connection could not send. They do not count as attempts (failure rule 7).
-    pub fn handle_unsent(&mut self, now: Now, connection: ConnectionId, subscription: u16, unsent: Vec<Unsent>) {
-        self.handle_stream(now, connection, StreamInput::Unsent { subscription, unsent });
-    }
-
     /// Serves an input of a stream that has reached this node.
     pub(super) fn serve_stream(&mut self, now: Now, address: Address, input: StreamInput) {
         let Self { engine, consumers, .. } = self;
