@@ -83,7 +83,8 @@ pub(crate) fn block_on_question<T>(command: impl Future<Output = Result<T, Failu
         limited.unwrap_or_else(|_| {
             let seconds = QUESTION_LIMIT.as_secs();
             let what = format!("no response from the broker for {seconds} s (outcome unknown)");
-            Err(Failure::unreachable(what, "retry when the broker is available; the command is idempotent"))
+            let remedy = "it may be down or without a quorum (see why: mortarmq broker ready); a retry is safe";
+            Err(Failure::unreachable(what, remedy))
         })
     })
 }
