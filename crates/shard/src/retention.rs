@@ -24,7 +24,7 @@ use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, State, Topic};
 use delays::DueTimes;
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
-use unfinished::TtlRun;
+use unfinished::{TtlRun, first_unsettled};
 
 /// A topic's retention settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,7 +308,9 @@ impl State {
         let state = &topic.partitions[number];
         let paths = topic.paths.values().map(|id| &self.paths[id].partitions[number]);
         let settled = if self.defaults().apply_version >= 3 {
-            paths.map(|path| self.first_unsettled(state, path, now).map_or(state.last_seq.next(), Stop::seq)).min()?
+            // Until its TTL has ended, a message that would expire during its delay can still be run now.
+            let unsettled = |path| first_unsettled(state, path, |it| self.has_expired_in_delay(it, now));
+            paths.map(|path| unsettled(path).map_or(state.last_seq.next(), Stop::seq)).min()?
         } else {
             paths.map(|path| state.settled_below(path)).min()?
         };

@@ -54,12 +54,24 @@ impl PathPartition {
         budget: &mut u32,
         moved: &mut Vec<Moved>,
     ) {
+        self.trim_as(DropReason::Retention, below, last_seq, facts, budget, moved);
+    }
+
+    /// As [`Self::trim`], with another reason for the drops.
+    pub fn trim_as(
+        &mut self,
+        reason: DropReason,
+        below: Seq,
+        last_seq: Seq,
+        facts: &dyn MessageIndex,
+        budget: &mut u32,
+        moved: &mut Vec<Moved>,
+    ) {
         let below = below.min(end_of(last_seq));
         if self.moving.is_some() || below <= self.kept_from {
             return;
         }
         let below = self.affordable(below, facts, *budget);
-        let reason = DropReason::Retention;
         let mut ended = Vec::new();
         let mut steps = Steps { facts, left: budget, moved, ended: &mut ended };
         let is_done =

@@ -1,6 +1,6 @@
 //! `Trim`: removes a partition's oldest messages, as far as the topic's settings allow when the command is applied (P4).
 //!
-//! Each path first drops those that it has not settled, with reason `retention`; then the partition discards everything below the
+//! Each path first drops those that it has not settled, as `retention` or `ttl`; then the partition discards everything below the
 //! lowest bound of all paths. Each path, offered message and delayed message costs one step. Work beyond the step budget is left
 //! for the next command; no progress state is kept between commands.
 //!
@@ -14,7 +14,7 @@ use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::retention::TrimPace;
 use crate::state::{State, topic_of};
-use mortarmq_delivery::{DuePosition, Ended};
+use mortarmq_delivery::{DropReason, DuePosition, Ended};
 use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) -> Outcome {
@@ -33,11 +33,19 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
         below = topic.partitions[number].last_seq.next();
     }
 
+    let found = &topic.partitions[number];
+    let scheduled = found.schedule.messages_from(found.kept.first_seq).take_while(|it| it.at.seq < below);
+    let expired: Vec<Seq> = scheduled
+        .take(STEPS_MAX as usize)
+        .filter(|it| state.defaults().apply_version >= 3 && state.has_expired_in_delay(it, state.time))
+        .map(|it| it.at.seq)
+        .collect();
+
     let mut steps = Steps { left: STEPS_MAX, ..Steps::default() };
     let paths: Vec<PathId> = state.topics[&trim.topic].paths.values().copied().collect();
     let mut lowest = below;
     for id in paths {
-        pass(state, id, trim.partition, below, &mut steps, effects);
+        pass(state, id, trim.partition, below, &expired, &mut steps, effects);
         lowest = lowest.min(state.paths[&id].partitions[number].kept_from());
     }
     deliver::forget_facts(state, trim.topic, number);
@@ -69,8 +77,16 @@ pub(super) fn let_go(state: &State, topic: TopicIncarnation, partition: Partitio
     effects.push(Effect::Trim { topic, partition, below });
 }
 
-/// Drops a group's unsettled messages below a sequence, as far as the steps allow.
-fn pass(state: &mut State, id: PathId, partition: Partition, below: Seq, steps: &mut Steps, effects: &mut Vec<Effect>) {
+/// Drops a group's unsettled messages below a sequence, as far as the steps allow. The `expired` ones count as `ttl`.
+fn pass(
+    state: &mut State,
+    id: PathId,
+    partition: Partition,
+    below: Seq,
+    expired: &[Seq],
+    steps: &mut Steps,
+    effects: &mut Vec<Effect>,
+) {
     let path = state.paths.get_mut(&id).expect("invariant 1: a topic's groups exist");
     let found = &state.topics[&path.topic].partitions[partition.index()];
     let here = &path.partitions[partition.index()];
@@ -79,7 +95,16 @@ fn pass(state: &mut State, id: PathId, partition: Partition, below: Seq, steps: 
     }
     steps.left -= 1;
     let passed = path.partitions.make(partition.index());
-    passed.trim(below, found.last_seq, &found.facts(), &mut steps.left, &mut steps.moved);
+    let first = expired.partition_point(|seq| *seq < passed.kept_from());
+    let runs = expired[first..].iter().flat_map(|seq| [(DropReason::Retention, *seq), (DropReason::Ttl, seq.next())]);
+    for (reason, end) in runs.chain([(DropReason::Retention, below)]) {
+        passed.trim_as(reason, end, found.last_seq, &found.facts(), &mut steps.left, &mut steps.moved);
+        steps.left = steps.left.saturating_sub(u32::from(reason == DropReason::Ttl));
+        if passed.kept_from() < end || steps.left == 0 {
+            break;
+        }
+    }
+
     state.retime(id, partition);
     if !steps.moved.is_empty() {
         steps.book(state, id, partition, effects);

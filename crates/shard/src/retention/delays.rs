@@ -86,6 +86,11 @@ impl State {
         Stop::find(own.deferrals(own.kept_from()..Seq::MAX).map(|(seq, phase)| (seq, holds(seq, phase))))
     }
 
+    /// Whether a message's TTL has ended, while its delay has not.
+    pub(crate) fn has_expired_in_delay(&self, message: &Delayed, now: ClusterTime) -> bool {
+        self.due_time(message) > now && (1..=now.get()).contains(&message.fact.expires_at_ms)
+    }
+
     /// Whether a message's TTL ends before it can be delivered.
     pub(super) fn expires_first(&self, message: &Delayed, now: ClusterTime) -> bool {
         (1..=self.due_time(message).max(now).get()).contains(&message.fact.expires_at_ms)

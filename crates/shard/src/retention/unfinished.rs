@@ -3,7 +3,7 @@
 //! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In a
 //! partition that has received a dead letter, every group counts. An `expire_idle_ms` from the cluster defaults spares the same groups.
 
-use mortarmq_delivery::PathPartition;
+use mortarmq_delivery::{Delayed, PathPartition};
 use mortarmq_types::{ClusterTime, PathId, Seq, mutant};
 
 use super::{Kept, Stop};
@@ -72,34 +72,32 @@ impl State {
         for id in topic.paths.values() {
             let path = &self.paths[id];
             if is_protected(path, partition)
-                && let Some(stop) = self.first_unsettled(partition, &path.partitions[number], now)
+                && let Some(stop) =
+                    first_unsettled(partition, &path.partitions[number], |it| self.expires_first(it, now))
             {
                 stops.push((Some(*id), if expired.contains(&stop.seq()) { Stop::Found(expired.end) } else { stop }));
             }
         }
         stops
     }
+}
 
-    /// A group's lowest unsettled message, except redriven ones and delayed ones whose TTL ends first.
-    pub(super) fn first_unsettled(
-        &self,
-        partition: &PartitionState,
-        path: &PathPartition,
-        now: ClusterTime,
-    ) -> Option<Stop> {
-        let schedule = &partition.schedule;
-        let skipped = schedule.messages_from(path.due_start()).take_while(|it| it.at.seq < path.position());
-        let skipped =
-            skipped.map(|it| (it.at.seq, path.is_delayed(it.at.due, it.at.seq) && !self.expires_first(&it, now)));
-        let delayed = if path.delayed() == 0 { None } else { Stop::find(skipped) };
+/// A group's lowest unsettled message, except redriven ones and expendable delayed ones.
+pub(super) fn first_unsettled(
+    partition: &PartitionState,
+    path: &PathPartition,
+    is_expendable: impl Fn(&Delayed) -> bool,
+) -> Option<Stop> {
+    let schedule = &partition.schedule;
+    let skipped = schedule.messages_from(path.due_start()).take_while(|it| it.at.seq < path.position());
+    let skipped = skipped.map(|it| (it.at.seq, path.is_delayed(it.at.due, it.at.seq) && !is_expendable(&it)));
+    let delayed = if path.delayed() == 0 { None } else { Stop::find(skipped) };
 
-        let expires =
-            |seq: Seq| schedule.get(seq).is_some_and(|it| self.expires_first(&it, now) && !path.has_withdrawn(it.at));
-        let ahead = (path.position().get()..=partition.last_seq.get()).map(Seq::new);
-        let new = Stop::find(ahead.map(|seq| (seq, path.owes(seq, None) && !expires(seq))));
+    let expires = |seq: Seq| schedule.get(seq).is_some_and(|it| is_expendable(&it) && !path.has_withdrawn(it.at));
+    let ahead = (path.position().get()..=partition.last_seq.get()).map(Seq::new);
+    let new = Stop::find(ahead.map(|seq| (seq, path.owes(seq, None) && !expires(seq))));
 
-        [path.lowest_offered().map(Stop::Found), delayed, new].into_iter().flatten().min_by_key(|stop| stop.seq())
-    }
+    [path.lowest_offered().map(Stop::Found), delayed, new].into_iter().flatten().min_by_key(|stop| stop.seq())
 }
 
 const fn is_protected(path: &Path, partition: &PartitionState) -> bool {

@@ -83,11 +83,13 @@ fn finished_delays_hold_nothing() {
 fn expired_delay_frees_settled_messages() {
     let mut bench = Bench::without_groups(&[version(3)], &[(Setting::KeepSettled, 0)]);
     bench.run(&[join("billing", MEMBER)]);
-    bench.store(1, b"a", Times { delay_ms: YEAR_MS, ttl_ms: 1 });
+    bench.store(1, b"a", Times { delay_ms: YEAR_MS, ttl_ms: 90_000 });
     bench.store(5, b"b", Times::default());
     settle_next(&mut bench, 9, &SettleKind::Ack);
 
-    assert_eq!(bench.trim_at(60_000), 7);
+    assert_eq!(bench.trim_at(89_999), 1);
+    assert_eq!(bench.trim_at(90_000), 7);
+    assert_eq!(bench.shard.state().paths[&PATH].partitions[0].dropped_by(mortarmq_delivery::DropReason::Ttl), 1);
 }
 
 #[test]

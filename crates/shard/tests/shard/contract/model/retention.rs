@@ -93,9 +93,7 @@ impl Model {
             own.next().map_or(end, |(seq, _)| seq)
         };
         if let Some(settled) = paths.clone().map(open).min().filter(|_| !keep_settled) {
-            let expires = |seq: u64| {
-                self.defaults().apply_version >= 3 && messages.get(seq).due > 0 && self.expires_first(messages.get(seq))
-            };
+            let expires = |seq: u64| self.has_expired_in_delay(messages.get(seq));
             let open = paths.flat_map(|path| path.partitions[number].unsettled());
             let needed = open.filter(|(seq, open)| {
                 open.source.is_none() && (open.offered || open.job.ages_from.is_some() || !expires(*seq))
@@ -186,6 +184,10 @@ impl Model {
             && unsettled.any(|(_, messages)| !path.is_unread || messages.has_dead_letters)
     }
 
+    fn has_expired_in_delay(&self, message: Message) -> bool {
+        self.defaults().apply_version >= 3 && message.due > self.time && message.has_expired(self.time)
+    }
+
     fn expires_first(&self, message: Message) -> bool {
         message.has_expired(message.due.max(self.time))
     }
@@ -260,8 +262,10 @@ impl Model {
             if !open.offered && seq < self.paths[&id].partitions[number].position {
                 self.reach("trim of what is delayed");
             }
-            self.end_life(id, number, seq, Fate::Dropped(DropReason::Retention));
-            self.told.push(LedgerRow::new(id, number, LedgerKind::Dropped(DropReason::Retention), seq, 0));
+            let message = self.topic_of(id).partitions[number].get(seq);
+            let reason = if self.has_expired_in_delay(message) { DropReason::Ttl } else { DropReason::Retention };
+            self.end_life(id, number, seq, Fate::Dropped(reason));
+            self.told.push(LedgerRow::new(id, number, LedgerKind::Dropped(reason), seq, 0));
         }
         let obligation = &mut self.paths.get_mut(&id).expect("the caller knows it").partitions[number];
         obligation.advance(below.max(obligation.position));
