@@ -3,6 +3,10 @@
 #![no_main]
 #![allow(dead_code, reason = "the server and the node use more of the included modules")]
 
+#[path = "../../crates/node/src/api"]
+mod api {
+    pub(crate) mod call_frame;
+}
 #[path = "../../crates/node/src/calls/channel.rs"]
 mod channel;
 #[path = "../../crates/server/src/cluster/peers/handshake.rs"]
@@ -22,8 +26,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::LazyLock;
 
+use api::call_frame::Segment;
 use bytes::{Bytes, BytesMut};
-use channel::{Channel, Segment};
+use channel::Channel;
 use handshake::{Hello, Lane, LocalNode, Secret, Welcome, verify_proof, verify_welcome};
 use mortarmq_calls::{Item, ToFollower, ToLeader};
 use mortarmq_replica::{Change, Membership};
