@@ -172,7 +172,8 @@ pub trait DiskFile: Send + Sync {
     /// Any file system error. Any part of the bytes may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Like [`DiskFile::write_all_at`], but a large write may bypass the page cache.
+    /// Like [`DiskFile::write_all_at`], but the bytes go to the device early, so that a later sync has less to do. They may
+    /// bypass the page cache.
     ///
     /// # Durability
     /// None until [`DiskFile::sync_data`]: the device has a cache too.
@@ -192,16 +193,10 @@ pub trait DiskFile: Send + Sync {
         static ZEROS: [u8; ZERO_PIECE_BYTES] = [0; ZERO_PIECE_BYTES];
         for offset in range.clone().step_by(ZERO_PIECE_BYTES) {
             let bytes = (range.end - offset).min(ZERO_PIECE_BYTES as u64);
-            self.write_all_at(&ZEROS[..bytes as usize], offset)?;
+            self.write_bulk_at(&ZEROS[..bytes as usize], offset, Reread::Unlikely)?;
         }
         Ok(())
     }
-
-    /// Hints that a written range should go to the device now, so that a later sync has less to do.
-    ///
-    /// # Durability
-    /// None. If the write fails, the next [`DiskFile::sync_data`] reports it.
-    fn start_writeback(&self, _range: Range<u64>) {}
 
     /// Makes all bytes written so far, and the length, durable.
     ///

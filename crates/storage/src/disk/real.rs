@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::statvfs;
 
@@ -52,15 +51,15 @@ impl Disk for RealDisk {
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).open(path)?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RealFile(OpenOptions::new().read(true).write(true).open(path)?)))
+        Ok(Arc::new(RealFile::new(OpenOptions::new().read(true).write(true).open(path)?)))
     }
 
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RealFile(File::open(path)?)))
+        Ok(Arc::new(RealFile::new(File::open(path)?)))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -119,74 +118,94 @@ fn named(dir: &Path) -> &Path {
 /// open(2), "O_DIRECT".
 const DIRECT_ALIGN_BYTES: usize = 4096;
 
-/// The minimum size of a direct write. A smaller one goes through the page cache, which is faster for it and can serve later reads.
+/// The minimum size of a direct write of bytes that may be read soon. A smaller one goes through the page cache.
 ///
 /// # Source
 /// docs/internals/storage.md.
-pub(super) const DIRECT_MIN_BYTES: usize = 512 << 10;
-/// The same for bytes that gain nothing from being cached.
-const DIRECT_UNREAD_MIN_BYTES: usize = 64 << 10;
+pub(super) const DIRECT_MIN_BYTES: usize = 128 << 10;
+
+/// Cached bytes go to the device in steps of this size. Left to one large sync, they would stall the journal.
+const WRITEBACK_STEP_BYTES: u64 = 64 << 10;
 
 /// The unit of `st_blocks` in stat(2).
 const STAT_BLOCK_BYTES: u64 = 512;
 
-struct RealFile(File);
+struct RealFile {
+    file: File,
+    /// The descriptor for direct writes, if they are possible. Partition files do not keep one, because there are so many.
+    direct: OnceLock<Option<File>>,
+}
 
 impl DiskFile for RealFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        FileExt::read_exact_at(&self.0, buffer, offset)
+        FileExt::read_exact_at(&self.file, buffer, offset)
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        FileExt::write_all_at(&self.0, bytes, offset)
+        FileExt::write_all_at(&self.file, bytes, offset)
     }
 
     fn write_bulk_at(&self, bytes: &[u8], offset: u64, reread: Reread) -> io::Result<()> {
-        let direct_min_bytes = match reread {
-            Reread::Likely => DIRECT_MIN_BYTES,
-            Reread::Unlikely => DIRECT_UNREAD_MIN_BYTES,
-        };
-        if bytes.len() < direct_min_bytes {
-            return self.write_all_at(bytes, offset);
+        match reread {
+            Reread::Likely if bytes.len() < DIRECT_MIN_BYTES => self.write_behind_at(bytes, offset),
+            Reread::Likely => self.write_direct_at(platform::open_direct(&self.file).as_ref(), bytes, offset),
+            Reread::Unlikely => {
+                let direct = self.direct.get_or_init(|| platform::open_direct(&self.file));
+                self.write_direct_at(direct.as_ref(), bytes, offset)
+            }
         }
-        let aligned = offset.next_multiple_of(DIRECT_ALIGN_BYTES as u64);
-        let (head, rest) = bytes.split_at((aligned - offset) as usize);
-        let (blocks, tail) = rest.split_at(rest.len() - rest.len() % DIRECT_ALIGN_BYTES);
-        self.write_all_at(head, offset)?;
-        self.write_direct_at(blocks, aligned)?;
-        self.write_all_at(tail, aligned + blocks.len() as u64)
-    }
-
-    fn start_writeback(&self, range: Range<u64>) {
-        platform::start_writeback(&self.0, range);
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        platform::sync_data(&self.0)
+        platform::sync_data(&self.file)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
+        self.file.set_len(bytes)
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         // XFS wants free space for the whole range, even for the part that is allocated already.
-        let metadata = self.0.metadata()?;
+        let metadata = self.file.metadata()?;
         let has_holes = metadata.blocks() * STAT_BLOCK_BYTES < metadata.len();
         let start = if has_holes { 0 } else { metadata.len() };
 
-        if start >= bytes || platform::allocate(&self.0, start..bytes)? { Ok(()) } else { self.fill(bytes) }
+        if start >= bytes || platform::allocate(&self.file, start..bytes)? { Ok(()) } else { self.fill(bytes) }
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 }
 
 impl RealFile {
-    /// Writes past the page cache where that is possible, and through it otherwise.
-    fn write_direct_at(&self, blocks: &[u8], offset: u64) -> io::Result<()> {
-        if platform::write_direct_at(&self.0, blocks, offset)? { Ok(()) } else { self.write_all_at(blocks, offset) }
+    const fn new(file: File) -> Self {
+        Self { file, direct: OnceLock::new() }
+    }
+
+    /// Writes to the page cache, and starts the writeback.
+    fn write_behind_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_at(bytes, offset)?;
+
+        // Only whole steps: the next append would dirty the last page again.
+        let step_start = |offset: u64| offset - offset % WRITEBACK_STEP_BYTES;
+        platform::start_writeback(&self.file, step_start(offset)..step_start(offset + bytes.len() as u64));
+        Ok(())
+    }
+
+    /// Writes whole blocks past the page cache where that is possible, and everything else through it.
+    fn write_direct_at(&self, direct: Option<&File>, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let aligned = offset.next_multiple_of(DIRECT_ALIGN_BYTES as u64);
+        let Some((direct, (head, rest))) = direct.zip(bytes.split_at_checked((aligned - offset) as usize)) else {
+            return self.write_behind_at(bytes, offset);
+        };
+        let (blocks, tail) = rest.split_at(rest.len() - rest.len() % DIRECT_ALIGN_BYTES);
+
+        self.write_all_at(head, offset)?;
+        if !platform::write_direct_at(direct, blocks, aligned)? {
+            self.write_behind_at(blocks, aligned)?;
+        }
+        self.write_all_at(tail, aligned + blocks.len() as u64)
     }
 
     /// Extends the file by writing zeros, for file systems without `fallocate`.
@@ -199,7 +218,7 @@ impl RealFile {
 mod tests {
     use std::io::Write;
 
-    use super::{DIRECT_MIN_BYTES, DIRECT_UNREAD_MIN_BYTES, DiskFile, RealFile, Reread};
+    use super::{DIRECT_MIN_BYTES, DiskFile, RealFile, Reread};
 
     /// Bytes that this thread has read from a device so far; 0 if the system does not count them.
     fn fetched_bytes() -> usize {
@@ -217,22 +236,22 @@ mod tests {
     #[test]
     fn a_large_buffer_goes_past_the_page_cache_and_a_small_one_into_it() {
         let written = |bytes, reread| {
-            let file = RealFile(tempfile::tempfile().expect("a temporary file"));
+            let file = RealFile::new(tempfile::tempfile().expect("a temporary file"));
             file.write_bulk_at(&vec![7; bytes], 100, reread).expect("written");
             file
         };
         let dropped = written(DIRECT_MIN_BYTES / 2, Reread::Likely);
         dropped.sync_data().expect("synced");
         #[cfg(target_os = "linux")]
-        rustix::fs::fadvise(&dropped.0, 0, None, rustix::fs::Advice::DontNeed).expect("advised");
+        rustix::fs::fadvise(&dropped.file, 0, None, rustix::fs::Advice::DontNeed).expect("advised");
         if uncached_bytes(&dropped) < DIRECT_MIN_BYTES / 2 {
             return writeln!(std::io::stderr(), "SKIPPED: reads from a device are not counted here").expect("open");
         }
         // Reading may also fetch a block of file system metadata.
-        for (reread, least) in [(Reread::Likely, DIRECT_MIN_BYTES), (Reread::Unlikely, DIRECT_UNREAD_MIN_BYTES)] {
-            assert!(uncached_bytes(&written(least - 1, reread)) < least / 2, "{reread:?}");
-            assert!(uncached_bytes(&written(least, reread)) > least / 2, "{reread:?}");
-        }
+        let least = DIRECT_MIN_BYTES;
+        assert!(uncached_bytes(&written(least - 1, Reread::Likely)) < least / 2);
+        assert!(uncached_bytes(&written(least, Reread::Likely)) > least / 2);
+        assert!(uncached_bytes(&written(least / 4, Reread::Unlikely)) > least / 8);
     }
 
     #[test]
@@ -252,16 +271,20 @@ mod tests {
 
     #[test]
     fn what_a_device_does_not_take_directly_goes_through_the_page_cache() {
-        let file = RealFile(tempfile::tempfile().expect("a temporary file"));
-        file.write_direct_at(b"no whole block", 3).expect("written");
+        let file = RealFile::new(tempfile::tempfile().expect("a temporary file"));
+        file.write_bulk_at(b"no whole block", 3, Reread::Unlikely).expect("written");
         let mut found = [1; 17];
         file.read_exact_at(&mut found, 0).expect("read");
         assert_eq!(&found, b"\0\0\0no whole block");
+
+        if let Some(direct) = super::platform::open_direct(&file.file) {
+            super::platform::write_direct_at(&direct, b"misaligned", 3).expect("a refusal is not a failed write");
+        }
     }
 
     #[test]
     fn where_room_cannot_be_taken_zeros_are_written() {
-        let file = RealFile(tempfile::tempfile().expect("a temporary file"));
+        let file = RealFile::new(tempfile::tempfile().expect("a temporary file"));
         file.write_all_at(&[7; 10], 0).expect("written");
         file.fill((2 << 20) + 5).expect("filled");
         assert_eq!(file.len().expect("length"), (2 << 20) + 5);

@@ -19,8 +19,6 @@ pub(crate) struct Tail {
     written_bytes: u64,
     /// The bytes that follow the written ones.
     buffer: Vec<u8>,
-    /// The size of the last write, as an estimate of the next. Growing the buffer by doubling would copy all of it again.
-    last_write_bytes: usize,
 }
 
 impl Tail {
@@ -33,7 +31,7 @@ impl Tail {
 
     /// Returns the tail of a file that a checkpoint lists. Appends continue after the listed bytes.
     pub(crate) fn restored(identity: FileIdentity, written_bytes: u64) -> Self {
-        Self { identity, fresh: None, written_bytes, buffer: Vec::new(), last_write_bytes: 0 }
+        Self { identity, fresh: None, written_bytes, buffer: Vec::new() }
     }
 
     /// The file's length once everything is written.
@@ -55,11 +53,12 @@ impl Tail {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Reserves twice the size of the last write in one step, once the buffer outgrows its retained capacity.
+    /// Grows a busy file's buffer in one step. Doubling would copy it several times, and the allocator would keep memory for each
+    /// of the sizes in between.
     #[cold]
     fn make_room(&mut self, bytes: usize) {
-        if self.buffer.len() + bytes > KEPT_BUFFER_BYTES {
-            self.buffer.reserve((2 * self.last_write_bytes).min(EXPECTED_MAX_BYTES));
+        if self.buffer.len() + bytes > SMALL_BUFFER_BYTES {
+            self.buffer.reserve(LARGE_BUFFER_BYTES.saturating_sub(self.buffer.len()));
         }
     }
 
@@ -75,12 +74,8 @@ impl Tail {
                 file.write_bulk_at(&self.buffer, self.written_bytes, Reread::Likely)
             };
             written.map_err(failed_write("write", shared, self.identity))?;
-            // Only whole steps: the next append would dirty the last page again.
-            let step_start = |offset: u64| offset - offset % WRITEBACK_STEP_BYTES;
-            file.start_writeback(step_start(self.written_bytes)..step_start(self.bytes()));
             self.fresh = None;
             sink.written.wrote(self.identity, &file, &self.buffer);
-            self.last_write_bytes = self.buffer.len();
             self.written_bytes = self.bytes();
             self.buffer.clear();
             self.buffer.shrink_to(if sink.keeps_buffers { KEPT_BUFFER_BYTES } else { 0 });
@@ -114,9 +109,8 @@ fn failed_write(doing: &'static str, shared: &Shared, identity: FileIdentity) ->
     }
 }
 
-/// Written bytes go to the device in steps of this size. Left to one large sync, they would stall the journal.
-const WRITEBACK_STEP_BYTES: u64 = 64 << 10;
 /// The buffer capacity retained between flushes.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
-/// The most buffer capacity that is reserved in advance.
-const EXPECTED_MAX_BYTES: usize = 1 << 20;
+/// A buffer that outgrows this size gets [`LARGE_BUFFER_BYTES`].
+const SMALL_BUFFER_BYTES: usize = 32 << 10;
+const LARGE_BUFFER_BYTES: usize = 1 << 20;

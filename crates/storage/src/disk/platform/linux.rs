@@ -49,20 +49,19 @@ pub(super) fn allocate(file: &File, range: Range<u64>) -> io::Result<bool> {
     }
 }
 
-/// Writes with `O_DIRECT`. Returns `false` where that is not possible, and the caller must then write all of the bytes.
-///
-/// The flag applies to a descriptor, and readers share this one. So a second descriptor is opened for this write only. That
-/// keeps the number of open files constant, and works even if the file was renamed or unlinked.
+/// Opens a file again with `O_DIRECT`, if its file system allows that. The flag applies to a descriptor, and readers share the
+/// first one. This works even if the file was renamed or unlinked.
+pub(super) fn open_direct(file: &File) -> Option<File> {
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok().map(File::from)
+}
+
+/// Writes to a descriptor from [`open_direct`]. Returns `false` if it refuses, and the caller must then write all of the bytes.
 ///
 /// # Source
-/// open(2): `EINVAL` from a file system without `O_DIRECT`. write(2): `EINVAL` for insufficient alignment, before anything is
-/// written. Any other error is a failed write, which a retry must not mask (failure rule 2).
-pub(super) fn write_direct_at(file: &File, blocks: &[u8], offset: u64) -> io::Result<bool> {
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let Ok(direct) = open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()) else {
-        return Ok(false);
-    };
-    let direct = File::from(direct);
+/// write(2): `EINVAL` for insufficient alignment, before anything is written. Any other error is a failed write, which a retry
+/// must not mask (failure rule 2).
+pub(super) fn write_direct_at(direct: &File, blocks: &[u8], offset: u64) -> io::Result<bool> {
     let written = with_huge_page(|page| {
         blocks.chunks(page.len()).zip((offset..).step_by(page.len())).try_for_each(|(piece, offset)| {
             let staged = &mut page[..piece.len()];

@@ -19,7 +19,12 @@ pub(super) fn allocate(_: &File, _: Range<u64>) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Always returns `false`. `F_NOCACHE` would also apply to the readers of the file.
+/// Always returns `None`. `F_NOCACHE` would also apply to the readers of the file.
+pub(super) fn open_direct(_: &File) -> Option<File> {
+    None
+}
+
+/// Always returns `false`.
 pub(super) fn write_direct_at(_: &File, _: &[u8], _: u64) -> io::Result<bool> {
     Ok(false)
 }
