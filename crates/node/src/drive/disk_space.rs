@@ -174,6 +174,11 @@ impl DiskSpace {
         self.reported.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|reported| reported.is_low)
     }
 
+    /// Whether so much space is free that some may be used before it is needed.
+    pub(super) fn is_ample(&self) -> bool {
+        !self.is_low() && self.disk.free_bytes(&self.data_dir).is_ok_and(|bytes| bytes >= AMPLE_BYTES)
+    }
+
     /// Whether a writer is waiting for space with the reserve exhausted.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -198,3 +203,4 @@ impl Drop for WaitGuard {
 
 /// Upper bound on the low-space threshold, however large the reserve is.
 const LOW_BYTES_MAX: u64 = 64 << 20;
+const AMPLE_BYTES: u64 = 1 << 30;

@@ -77,6 +77,28 @@ impl JournalBatchWriter {
         Ok(())
     }
 
+    /// Whether the current file has space that [`Self::prepare`] could zero-fill.
+    #[must_use]
+    pub fn may_prepare(&self) -> bool {
+        self.journal.may_prepare()
+    }
+
+    /// Zero-fills a piece of the current file, if the disk has space to spare. Returns whether to call this again.
+    ///
+    /// # Errors
+    /// A disk error. The process reports it and exits (failure rule 2).
+    pub fn prepare(&mut self) -> Result<bool, JournalError> {
+        if !self.disk_space.is_ample() {
+            return Ok(false);
+        }
+
+        match self.journal.prepare() {
+            Ok(()) => Ok(self.may_prepare()),
+            Err(JournalError::DiskFull { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Releases the files that a checkpoint covers. With `frees_spares`, also deletes all spare files but one.
     ///
     /// # Errors
@@ -120,5 +142,23 @@ mod tests {
         disk.set_capacity(None);
         assert!(journal.append(&JournalBatch::default()).expect("written").is_none());
         assert_eq!((state(), journal.end().1), (IdentityState::Made, 8192));
+    }
+
+    #[test]
+    fn rule_8_small_disk_prepares_no_journal_space() {
+        let disk = MemoryDisk::new();
+        let data = Path::new("data");
+        let options = JournalOptions::new(ShardId::ZERO);
+        let (journal, _) =
+            Journal::recover(Arc::new(disk.clone()), data, options, Bytes::new(), None, &mut |_| Ok(())).unwrap();
+        let disk_space = DiskSpace::open(Arc::new(disk.clone()), data, 0, 0, |_| {}).unwrap();
+        let mut journal = JournalBatchWriter::new(journal, Arc::new(disk_space));
+
+        for (capacity, prepares) in [(1 << 30, false), (2 << 30, true)] {
+            disk.set_capacity(Some(capacity));
+            let free_before = disk.free_bytes(data).unwrap();
+            assert_eq!(journal.prepare().unwrap(), prepares);
+            assert_eq!(disk.free_bytes(data).unwrap() < free_before, prepares);
+        }
     }
 }

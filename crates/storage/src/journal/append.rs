@@ -20,17 +20,36 @@ impl Journal {
     /// # Source
     /// P1; failure rules 1, 2 and 8.
     pub fn append(&mut self, batch: &JournalBatch) -> Result<(), JournalError> {
+        self.poison_on_failure(|journal| journal.write_and_sync(batch))
+    }
+
+    /// Whether the current file has space that [`Self::prepare`] would zero-fill.
+    #[must_use]
+    pub fn may_prepare(&self) -> bool {
+        !self.file.next_unprepared().is_empty()
+    }
+
+    /// Zero-fills a piece of the current file, so that no later batch has to. Meant for an idle journal.
+    ///
+    /// # Errors
+    /// As [`Self::append`].
+    pub fn prepare(&mut self) -> Result<(), JournalError> {
+        self.poison_on_failure(|journal| journal.file.prepare())
+    }
+
+    fn poison_on_failure(
+        &mut self,
+        write: impl FnOnce(&mut Self) -> Result<(), JournalError>,
+    ) -> Result<(), JournalError> {
         if self.poisoned {
             return Err(JournalError::Poisoned);
         }
+
         // Poisoned until proven durable, so that no early return can forget it.
         self.poisoned = true;
-        let appended = self.write_and_sync(batch);
-        self.poisoned = match &appended {
-            Ok(()) | Err(JournalError::DiskFull { .. }) => false,
-            Err(_) => true,
-        };
-        appended
+        let written = write(self);
+        self.poisoned = !matches!(written, Ok(()) | Err(JournalError::DiskFull { .. }));
+        written
     }
 
     fn write_and_sync(&mut self, batch: &JournalBatch) -> Result<(), JournalError> {

@@ -1,5 +1,6 @@
 //! Rolling over to a new journal file, and zero-filling it ahead of the write position.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub(super) struct JournalFile {
     pub(super) zero_step_bytes: u64,
     /// Up to this offset the file holds synced zeros or an older generation. Batches never extend past it.
     pub(super) filled_bytes: u64,
-    /// The end of the zeros that [`Self::prefill`] has written.
+    /// The end of the zeros that [`Self::prefill`] and [`Self::prepare`] have written.
     prefilled_bytes: u64,
     /// The end of the space that was allocated for large batches, without writing zeros.
     allocated_bytes: u64,
@@ -161,10 +162,31 @@ impl JournalFile {
         let piece_start = last_byte - last_byte % self.zero_step_bytes % PREFILL_PIECE_BYTES;
         let to = (piece_start + self.zero_step_bytes).min(self.file_bytes);
         match self.extend(self.filled_bytes.max(self.prefilled_bytes), to, bytes) {
-            Ok(()) => self.prefilled_bytes = to,
+            Ok(()) => self.prefilled_bytes = self.prefilled_bytes.max(to),
             Err(JournalError::DiskFull { .. }) => {}
             Err(error) => return Err(error),
         }
+        Ok(())
+    }
+
+    /// The piece that [`Self::prepare`] zero-fills next; empty if enough of the file is ready.
+    pub(super) fn next_unprepared(&self) -> Range<u64> {
+        let start = self.filled_bytes.max(self.prefilled_bytes);
+        let bytes = if start < self.position + PREPARED_BYTES_MAX { PREPARE_PIECE_BYTES } else { 0 };
+        start..(start + bytes).min(self.file_bytes)
+    }
+
+    /// Extends the file by one piece of zeros.
+    ///
+    /// # Durability
+    /// The zeros and the file length are synced.
+    pub(super) fn prepare(&mut self) -> Result<(), JournalError> {
+        let Range { start, end } = self.next_unprepared();
+        self.zero(start, end)?;
+        self.file.sync_data().map_err(JournalError::io("sync", &self.path))?;
+
+        self.prefilled_bytes = end;
+        self.filled_bytes = if end == self.file_bytes { end } else { end - end % self.zero_step_bytes };
         Ok(())
     }
 
@@ -268,3 +290,7 @@ pub(super) fn filled_bytes(header: &FileHeader, length: u64) -> u64 {
 const PREFILL_PIECE_BYTES: u64 = 128 << 10;
 /// From this size on, at least every other batch extends the file, so it has metadata to sync anyway.
 const LARGE_BATCH_BYTES: u64 = PREFILL_PIECE_BYTES / 2;
+/// A batch that ends an idle period may wait for one piece of this size.
+const PREPARE_PIECE_BYTES: u64 = 1 << 20;
+/// How far ahead of its batches a large file is prepared.
+const PREPARED_BYTES_MAX: u64 = 64 << 20;

@@ -102,3 +102,80 @@ fn p1_a_crash_while_the_next_step_is_partly_filled_loses_no_acknowledged_batch()
         }
     }
 }
+
+/// A journal whose steps take more than one piece to prepare, and whose files end in the middle of a step.
+fn start_unprepared() -> (MemoryDisk, Journal, JournalOptions) {
+    let options = JournalOptions { file_bytes: 4 << 20, zero_step_bytes: 3 << 19, ..options() };
+    let disk = MemoryDisk::new();
+    let (journal, ..) = recover_with(&disk, options).expect("a new journal");
+    (disk, journal, options)
+}
+
+#[test]
+fn batches_in_a_prepared_file_take_one_write_and_one_sync() {
+    let (disk, mut journal, _) = start_unprepared();
+    for _ in 0..3 {
+        assert!(journal.may_prepare());
+        journal.prepare().expect("prepared");
+    }
+    assert!(!journal.may_prepare());
+    assert_eq!(read(&disk, 1).len(), 4 << 20);
+
+    let before = disk.operations();
+    (1..=75).for_each(|number| journal.append(&batch(number, &[50_000])).expect("appended"));
+    assert_eq!(disk.operations() - before, 2 * 75);
+}
+
+#[test]
+fn p1_a_crash_while_space_is_prepared_loses_no_acknowledged_batch() {
+    let batches: Vec<_> =
+        (1..).zip([100, 1_600_000, 100, 1_600_000]).map(|(number, bytes)| batch(number, &[bytes])).collect();
+    let write = |journal: &mut Journal, batch| journal.prepare().and_then(|()| journal.append(batch));
+
+    for operation in 1.. {
+        let (disk, mut journal, options) = start_unprepared();
+        disk.crash_at(disk.operations() + operation);
+        let acknowledged = batches.iter().take_while(|batch| write(&mut journal, batch).is_ok()).count();
+        if acknowledged == batches.len() {
+            break;
+        }
+        assert!(matches!(journal.prepare(), Err(JournalError::Poisoned)));
+
+        for disk in (0..3).map(|seed| disk.after_power_loss(seed)).chain([disk.after_process_kill()]) {
+            let (mut journal, _, found) = recover_with(&disk, options).expect("recovered");
+            assert!(found.len() >= acknowledged && batches.starts_with(&found), "operation {operation}");
+
+            batches[found.len()..].iter().for_each(|batch| write(&mut journal, batch).expect("appended"));
+            let (.., found) = recover_with(&disk.after_power_loss(1), options).expect("recovered again");
+            assert!(found == batches, "operation {operation}");
+        }
+    }
+}
+
+#[test]
+fn rule_8_running_out_of_space_while_preparing_is_no_failure() {
+    let (disk, mut journal, _) = start_unprepared();
+    disk.set_capacity(Some(2 << 20));
+
+    assert!(matches!(journal.prepare(), Err(JournalError::DiskFull { .. })));
+    journal.append(&batch(1, &[100])).expect("it fits into the first step");
+}
+
+#[test]
+fn rule_2_space_whose_preparation_failed_holds_batches_after_a_restart() {
+    let batches = [batch(1, &[100]), batch(2, &[3_500_000])];
+    for operation in 1.. {
+        let (disk, mut journal, options) = start_unprepared();
+        journal.append(&batches[0]).expect("appended");
+        disk.fail_at(disk.operations() + operation);
+        if (0..3).all(|_| journal.prepare().is_ok()) {
+            break;
+        }
+        assert!(matches!(journal.append(&batches[1]), Err(JournalError::Poisoned)));
+
+        let (mut journal, ..) = recover_with(&disk, options).expect("recovered");
+        journal.append(&batches[1]).expect("appended");
+        let (.., found) = recover_with(&disk.after_power_loss(operation), options).expect("recovered again");
+        assert!(found == batches, "operation {operation}");
+    }
+}
