@@ -84,7 +84,7 @@ impl Node {
     pub fn handle_tick(&mut self, now: Now) {
         self.turn(now);
         self.cluster.tick_replica(&mut self.engine.base, now.monotonic);
-        self.engine.reads.sweep(now.monotonic);
+        self.engine.reads.sweep(&self.engine.base, now.monotonic);
         self.run_timed_tasks(now);
     }
 

@@ -68,8 +68,9 @@ impl Reads {
         &mut self.recent
     }
 
-    /// Drops records that were read ahead and not used lately.
-    pub(crate) fn sweep(&mut self, now: MonotonicTime) {
+    /// Drops cached records that were not used lately.
+    pub(crate) fn sweep(&mut self, base: &Base, now: MonotonicTime) {
+        self.recent.sweep(now, base.segments.written_ticket());
         self.ahead.sweep(now);
     }
 

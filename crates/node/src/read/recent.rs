@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::{AppendEffect, MessageLocation};
 use mortarmq_storage::StoredRecord;
-use mortarmq_types::{Epoch, Partition, Position, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{Epoch, MonotonicTime, Partition, Position, Seq, TopicIncarnation, WallTime};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A stored message.
@@ -60,7 +60,14 @@ pub(crate) struct Recent {
     /// The total size of the cached records, including their overhead.
     bytes: u64,
     limit_bytes: u64,
+    /// The time of the first sweep after the last record was added.
+    idle_since: Option<MonotonicTime>,
 }
+
+/// After this long without a new record, every consumer that keeps up has its messages.
+const IDLE_MS: u64 = 500;
+/// The size to which an idle cache shrinks.
+const IDLE_BYTES: u64 = 1 << 20;
 
 /// The overhead per cached record: its two queue entries, spare queue capacity, and the framing around it in the
 /// command that carried it.
@@ -69,7 +76,7 @@ const COST_BYTES: u64 = 2 * (size_of::<Cached>() + size_of::<(MessageLocation, u
 impl Recent {
     pub(crate) fn new(limit_bytes: u64) -> Self {
         let (partitions, order, copies) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
-        Self { partitions, order, copies, bytes: 0, limit_bytes }
+        Self { partitions, order, copies, bytes: 0, limit_bytes, idle_since: None }
     }
 
     pub(crate) fn push(
@@ -81,6 +88,7 @@ impl Recent {
         ticket: u64,
     ) {
         self.bytes += stored.record.len() as u64 + COST_BYTES;
+        self.idle_since = None;
         let last_ticket = self.order.back().map_or(0, |(.., ticket)| *ticket);
         assert!(
             ticket >= last_ticket,
@@ -117,7 +125,24 @@ impl Recent {
     /// Evicts the oldest written records until the cache is within its limit.
     pub(crate) fn trim(&mut self, written_ticket: u64) {
         self.copies.retain(|_, ticket| *ticket > written_ticket);
-        while self.bytes > self.limit_bytes {
+        self.evict(written_ticket, self.limit_bytes);
+    }
+
+    /// Frees the memory of a burst of publishes, once it is over and written.
+    pub(crate) fn sweep(&mut self, now: MonotonicTime, written_ticket: u64) {
+        let is_idle = now.since_ms(*self.idle_since.get_or_insert(now)) >= IDLE_MS;
+        let is_written = self.order.back().is_some_and(|(_, ticket)| *ticket <= written_ticket);
+
+        // The margin keeps occasional publishes from resizing the queues each time.
+        if is_idle && is_written && self.bytes > 2 * IDLE_BYTES {
+            self.evict(written_ticket, IDLE_BYTES);
+            self.order.shrink_to_fit();
+            self.partitions.values_mut().for_each(VecDeque::shrink_to_fit);
+        }
+    }
+
+    fn evict(&mut self, written_ticket: u64, limit_bytes: u64) {
+        while self.bytes > limit_bytes {
             let Some((oldest, _)) = self.order.pop_front_if(|(_, ticket)| *ticket <= written_ticket) else { return };
             let records = self.partitions.get_mut(&(oldest.topic, oldest.partition));
             let gone = records.and_then(|records| records.pop_front_if(|cached| cached.stored.seq == oldest.seq));
@@ -174,7 +199,7 @@ fn index_of(records: &VecDeque<Cached>, seq: Seq) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{COST_BYTES, Recent, Stored};
+    use super::{COST_BYTES, IDLE_BYTES, IDLE_MS, MonotonicTime, Recent, Stored};
     use bytes::Bytes;
     use mortarmq_delivery::MessageMeta;
     use mortarmq_types::{KeyHash, Partition, Position, Seq, TopicIncarnation, WallTime};
@@ -197,6 +222,22 @@ mod tests {
         (4..=5).for_each(|seq| push(&mut recent, seq));
         recent.trim(3);
         assert_eq!((recent.first(TOPIC, Partition::ZERO), recent.bytes()), (Some(Seq::new(4)), 2 * (5 + COST_BYTES)));
+    }
+
+    #[test]
+    fn burst_is_evicted_once_it_is_over_and_written() {
+        let mut recent = Recent::new(u64::MAX);
+        let after = |periods| MonotonicTime::new(periods * IDLE_MS);
+        recent.sweep(after(0), 0);
+        (1..=20_000).for_each(|seq| push(&mut recent, seq));
+
+        recent.sweep(after(1), 20_000);
+        recent.sweep(after(2), 19_999);
+        assert_eq!(recent.first(TOPIC, Partition::ZERO), Some(Seq::FIRST));
+
+        recent.sweep(after(2), 20_000);
+        assert!((IDLE_BYTES / 2..=IDLE_BYTES).contains(&recent.bytes()));
+        assert!(recent.order.capacity() < 10_000);
     }
 
     #[test]
