@@ -50,7 +50,7 @@ mod write;
 
 pub use api::call_frame::{CallFrame, CallFrameError};
 pub use api::catch_up::{CatchUpDone, CatchUpWork};
-pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError, TICK_MS};
+pub use api::config::{NodeConfig, Now, OVERLAP_BYTES, PEERS_MAX, Peer, PeersError, TICK_MS};
 pub use api::copies::{Copied, CopyWork};
 pub use api::error::NodeError;
 pub use api::fold::{SingleSettle, fold};

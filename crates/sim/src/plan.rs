@@ -122,6 +122,8 @@ settings! {
     timeout_ms = 5_000;
     /// Size of the recent record cache in every second run of a node; 0 to use the same size as in the others.
     recent_bytes_later = 0;
+    /// Size from which a single node writes a batch before it applies the previous one.
+    overlap_bytes = 32_768;
     /// Retention limit per partition; 0 keeps everything.
     retention_bytes = 0;
     /// Whether the balance is scraped as soon as a node starts.

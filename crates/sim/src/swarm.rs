@@ -105,6 +105,7 @@ fn draw_more(settings: &mut Settings, steps: &mut Vec<Step>) {
     let mut rng = Rng::stream(settings.seed, 40);
     settings.timeout_ms = *rng.pick(&[5_000, 5_000, 1_000, 200]);
     settings.recent_bytes_later = *rng.pick(&[0, 0, 500, 1 << 20]);
+    settings.overlap_bytes = *Rng::stream(settings.seed, 159).pick(&[100, 1_000, 32_768]);
     let retention_bytes = *rng.pick(&[0, 0, 0, 3_000, 20_000]);
     // A group never counts messages removed before its creation, and a re-created topic has such late groups.
     if !steps.iter().any(|step| matches!(step.what, Deed::Delete { .. })) {

@@ -32,6 +32,8 @@ pub struct NodeConfig {
     pub boot_id: [u8; 16],
     /// Maximum bytes of requests waiting for their batch.
     pub max_pending_bytes: u64,
+    /// A single node starts writing a batch of this many bytes before it applies the previous one.
+    pub overlap_bytes: usize,
     /// Bytes of recent records cached in memory, so that a consumer that keeps up causes no disk reads.
     pub recent_bytes: u64,
     /// Maximum bytes of a read for a lagging consumer, including read-ahead; 0 disables read-ahead.
@@ -71,6 +73,7 @@ impl NodeConfig {
             node_incarnation,
             boot_id,
             max_pending_bytes: 64 << 20,
+            overlap_bytes: OVERLAP_BYTES,
             recent_bytes: 8 << 20,
             read_ahead_bytes: 256 << 10,
             unwritten_bytes_max: 64 << 20,
@@ -215,6 +218,10 @@ pub const PEERS_MAX: usize = 9;
 
 /// The interval between the driver's ticks, in milliseconds.
 pub const TICK_MS: u64 = 50;
+
+/// From this many bytes of requests on, it pays to handle them on another thread during a journal write. That is about a hundred
+/// small messages, which cost many times as much as the wake-up.
+pub const OVERLAP_BYTES: usize = 32 << 10;
 
 const FIRST_DATA_INCARNATION: u32 = 1;
 

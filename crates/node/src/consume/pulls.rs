@@ -204,6 +204,10 @@ impl Pulls {
         }
     }
 
+    pub(crate) fn has_unchecked(&self) -> bool {
+        !self.index.unchecked.is_empty()
+    }
+
     /// Sets [`Pull::is_checked`], and returns the pull.
     pub(crate) fn set_checked(&mut self, id: u64, is_checked: bool) -> Option<Pull> {
         self.update(id, |pull| pull.is_checked = is_checked)

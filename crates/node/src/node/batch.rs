@@ -44,6 +44,27 @@ impl Node {
         }
     }
 
+    /// Proposes a large batch before the one that was just written is applied, so that a driver can write the former while it
+    /// applies the latter. A cluster needs no such step, because its leader proposes while it waits for the followers.
+    pub(super) fn close_batch_early(&mut self, now: Now) {
+        // A membership change needs an idle journal, which a steady load would never leave.
+        if self.has_peers() || self.cluster.membership.has_pending_change() || !self.is_leader() || !self.is_ready() {
+            return;
+        }
+
+        let is_large = self.engine.writes.batch().len() >= self.engine.base.config.overlap_bytes;
+        if is_large && !self.consumers.depend_on_last_batch() {
+            self.handle_linger(false);
+            self.close_batch(now);
+        }
+    }
+
+    /// Whether polling the outputs would apply committed entries.
+    pub fn has_unapplied_entries(&self) -> bool {
+        let replica = &self.engine.base.replica;
+        replica.committed_log_index() > replica.applied_log_index()
+    }
+
     /// Proposes the open batch if the journal is idle and there is a reason to. Returns whether it did.
     pub(super) fn close_batch(&mut self, now: Now) -> bool {
         if !self.engine.writes.can_propose(&self.engine.base)

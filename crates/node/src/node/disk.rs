@@ -12,6 +12,7 @@ impl Node {
         self.engine.writes.journal_written(&mut self.engine.base, now, ready_number);
         self.cluster.catch_up.fetching.end_install(&mut self.engine.base, &self.tasks.checkpoints);
         self.engine.writes.write_journal(&mut self.engine.base, now);
+        self.close_batch_early(now);
     }
 
     /// The segment writer has written all work up to a ticket, so it can be read.

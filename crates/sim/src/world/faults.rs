@@ -311,6 +311,7 @@ impl World {
         config.listed_nodes = machine.listed_nodes;
         let is_later = machine.life % 2 == 1 && settings.recent_bytes_later > 0;
         config.recent_bytes = if is_later { settings.recent_bytes_later } else { settings.recent_bytes };
+        config.overlap_bytes = usize::try_from(settings.overlap_bytes).unwrap_or(usize::MAX);
         config.publish_timeout_ms = settings.timeout_ms;
         let apply_version = u32::try_from(settings.apply_version).unwrap_or(u32::MAX).min(config.apply_version_max);
         config.apply_version_max = machine.overrides.apply_version.unwrap_or(apply_version);

@@ -120,6 +120,11 @@ impl MembershipChange {
         true
     }
 
+    /// Whether a change is queued, or proposed and not applied yet.
+    pub(crate) const fn has_pending_change(&self) -> bool {
+        self.queued.is_some() || self.proposed.is_some()
+    }
+
     /// Fails waiting operators when leadership ends. The next leader continues from the log.
     pub(crate) fn end_leadership(&mut self, base: &mut Base) {
         let MembershipChange { queued, proposed, .. } = std::mem::take(self);

@@ -81,6 +81,11 @@ impl Consumers {
         }
     }
 
+    /// Whether the next round gains from seeing the last batch applied: that batch leases, or may have messages for a new pull.
+    pub(crate) fn depend_on_last_batch(&self) -> bool {
+        !self.dispatch().in_flight.is_empty() || self.dispatch().pulls.has_unchecked()
+    }
+
     /// Whether another check of a path is already on its way, so that its last one is not final.
     pub(crate) fn will_check_again(&self, engine: &Engine, path: PathId) -> bool {
         self.dispatch().woken.contains(&path)

@@ -2,3 +2,4 @@
 
 mod idempotency;
 mod linger;
+mod overlap;
