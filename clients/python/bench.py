@@ -2,7 +2,7 @@
 
 It prints the median rates, and the median ratio of neighboring runs.
 
-Usage: MORTARMQ_BINARY=target/dist/mortarmq python clients/python/bench.py
+Usage: MORTARMQ_BINARY=target/release/mortarmq python clients/python/bench.py
 """
 
 import asyncio

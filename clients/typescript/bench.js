@@ -1,7 +1,7 @@
 // Compares the client with a bare fetch loop, in alternating runs against one broker.
 // It prints the median rates, and the median ratio of neighboring runs.
 //
-// Usage, after `npm run build`: MORTARMQ_BINARY=target/dist/mortarmq node clients/typescript/bench.js
+// Usage, after `npm run build`: MORTARMQ_BINARY=target/release/mortarmq node clients/typescript/bench.js
 
 import assert from "node:assert/strict";
 

@@ -16,6 +16,7 @@ mod target;
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::time::Duration;
 
@@ -76,6 +77,9 @@ pub(crate) struct Args {
     /// Maximum messages in flight per producer stream
     #[arg(long, value_name = "N", default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=1024))]
     outstanding: u16,
+    /// Offer this many messages per second in the publish phase, instead of as many as possible
+    #[arg(long, value_name = "N")]
+    rate: Option<NonZeroU32>,
     /// Size of each message value in bytes; the first 8 hold a timestamp
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = within::<u32>(units::bytes, 8..=1_048_576))]
     size: u32,
@@ -134,6 +138,12 @@ impl Bench {
     fn new(args: &Args) -> Result<Self, Failure> {
         if args.other_sqs.is_some() && args.profile != Profile::Sqs {
             return Err(Failure::arguments("only the sqs profile uses --other-sqs", "add --profile sqs"));
+        }
+        if args.rate.is_some() && (args.profile != Profile::Quick || args.phase != ["publish"]) {
+            return Err(Failure::arguments(
+                "only the publish phase of the quick profile uses --rate",
+                "add --phase publish",
+            ));
         }
         let (phases, seconds, runs) = match args.profile {
             Profile::Quick => (phase::quick(args.load()), 2, 1),
@@ -250,6 +260,7 @@ impl Args {
             keys: self.keys,
             waiting: 0,
             children: 0,
+            rate: self.rate,
         }
     }
 

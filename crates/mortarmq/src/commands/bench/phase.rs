@@ -1,6 +1,7 @@
 //! Benchmark phases, and the profiles that select them.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 
 use clap::ValueEnum;
 
@@ -145,6 +146,8 @@ pub(super) struct Load {
     pub(super) waiting: u16,
     /// Children of the topic.
     pub(super) children: u16,
+    /// Messages per second that all producers offer together; `None` for as many as possible.
+    pub(super) rate: Option<NonZeroU32>,
 }
 
 impl Load {

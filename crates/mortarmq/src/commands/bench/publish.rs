@@ -1,8 +1,8 @@
-//! Producer load: pipelined single publishes, or batches.
+//! Producer load: pipelined or paced single publishes, or batches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mortarmq_client::{Client, Producer, ProducerOptions};
 use tokio::task::JoinSet;
@@ -23,6 +23,8 @@ pub(super) async fn run(clients: Vec<Client>, plan: &Plan) -> Result<Recorder, F
                 let producer = producer(&client, &plan).await?;
                 if plan.load.batch > 1 {
                     batches(producer, &plan).await
+                } else if let Some(rate) = plan.load.rate {
+                    paced(&producer, &plan, number, rate.get()).await
                 } else {
                     singles(&producer, &plan, number).await
                 }
@@ -75,6 +77,43 @@ async fn singles(producer: &Producer, plan: &Plan, number: usize) -> Result<Reco
         receipt.await.map_err(|error| session::failure(&error.error))?;
         recorder.record(begun, 1);
     }
+}
+
+/// Publishes this stream's share of `rate` on a fixed schedule. Latency counts from when a message was due, so a stall also
+/// counts for the messages that it kept from being sent. Only the lateness of the timer is left out.
+async fn paced(producer: &Producer, plan: &Plan, number: usize, rate: u32) -> Result<Recorder, Failure> {
+    let streams = usize::from(plan.load.producers) * usize::from(plan.load.lines);
+    let start = Instant::now();
+    let schedule = (number as u64..).step_by(streams).map(|count| start + Duration::from_secs(count) / rate);
+    let (sent, mut receipts) = tokio::sync::mpsc::channel(usize::from(plan.load.outstanding));
+
+    let send = async move {
+        let mut payload = Payload::new(plan, number);
+        let mut woken = start;
+        for due in schedule.take_while(|due| *due < plan.span.end && !plan.span.is_over()) {
+            if due > Instant::now() {
+                tokio::time::sleep_until(due.into()).await;
+                woken = Instant::now();
+            }
+
+            payload.next();
+            let receipt = producer.send(payload.message()).await.map_err(|error| session::failure(&error))?;
+            // The receiver is dropped only together with this future.
+            let _ = sent.send((due.max(woken), receipt)).await;
+        }
+        Ok::<_, Failure>(())
+    };
+
+    let record = async {
+        let mut recorder = Recorder::new(plan.span);
+        while let Some((begun, receipt)) = receipts.recv().await {
+            receipt.await.map_err(|error| session::failure(&error.error))?;
+            recorder.record(begun, 1);
+        }
+        Ok(recorder)
+    };
+
+    tokio::try_join!(send, record).map(|((), recorder)| recorder)
 }
 
 /// Runs one task per batch in flight. Each task publishes a batch and waits for the response.

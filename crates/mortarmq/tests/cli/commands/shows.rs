@@ -140,6 +140,16 @@ fn bench_of_three_nodes_stands_next_to_one_and_tells_what_the_nodes_send() {
 }
 
 #[test]
+fn bench_shares_the_offered_rate_among_its_producers() {
+    let (rows, _) = bench(&["--phase", "publish", "--rate", "100", "--producers", "2", "--lines", "2", "--no-floors"]);
+    // Publishes of the warm-up may be confirmed late.
+    assert!((1..=125).contains(&rows[0]["messages"].as_u64().unwrap()), "{rows:?}");
+
+    let refused = run(&["bench", "--rate", "100"]);
+    assert!(refused.code == Some(2) && refused.stderr.contains("--phase publish"), "{}", refused.stderr);
+}
+
+#[test]
 fn bench_compares_each_http_phase_with_another_phase_of_the_same_run() {
     let (rows, _) = bench(&["--profile", "http", "--runs", "1", "--size", "8", "--no-floors"]);
     let row = |phase: &str| rows.iter().find(|row| row["phase"] == phase).expect(phase);

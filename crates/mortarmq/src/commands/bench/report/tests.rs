@@ -45,6 +45,7 @@ fn at_once() -> (Phase, Results) {
         keys: 0,
         waiting: 0,
         children: 0,
+        rate: None,
     };
     let mut results = Results::of(Some(1));
     for (broker, echo, commit) in
