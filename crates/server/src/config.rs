@@ -95,6 +95,8 @@ pub struct Config {
     pub catch_up_bytes_per_s: u64,
     /// The scrub's read rate in bytes per second; 0 disables it.
     pub scrub_bytes_per_s: u64,
+    /// The number of socket threads; 0 chooses it from the number of cores.
+    pub socket_threads: usize,
     /// The upper limit on the wait of a PULL.
     ///
     /// # Units
@@ -342,6 +344,7 @@ impl Settings {
             initial: self.initial(),
             initial_set: self.initial_set(),
             catch_up_bytes_per_s: value("catch_up_bytes_per_s").number(),
+            socket_threads: value("socket_threads").number() as usize,
             scrub_bytes_per_s: value("scrub_bytes_per_s").number(),
             poll_max_wait_ms: value("poll_max_wait_ms").number(),
             publish_timeout_ms: value("publish_timeout_ms").number(),

@@ -29,6 +29,7 @@ use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
 use crate::disk::{read_pool, scrub, segment_writer, space_watch};
+use crate::host::allocator::release_unused_memory;
 use crate::host::open_files::{Permits, permits};
 use crate::metrics::Metrics;
 use crate::runtime::event::Event;
@@ -103,7 +104,7 @@ impl Server {
         let (events, inbox) = inbox();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let (wake_batcher, round) = wake_batcher();
-        let runtime = Sockets::start().map_err(StartError::Thread)?;
+        let runtime = Sockets::start(config.socket_threads).map_err(StartError::Thread)?;
         runtime.spawn(round.run());
         // Check ownership first, so that another node's data is never modified. This writes only to a new directory.
         let peers = Peers::default();
@@ -148,7 +149,8 @@ impl Server {
         let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers: peers.sender(), ready };
         let shard_loop = ShardLoop::new(node, channels, status);
         // Join these first: the other threads end when the loop drops its ends of their channels.
-        let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.execute(job, later));
+        let of_shard =
+            shard_threads::start(shard_loop, runtime.loan(), jobs, move |job, later| writer.execute(job, later));
         threads.splice(..0, of_shard.map_err(StartError::Thread)?);
         let (alive, all_closed) = mpsc::channel(1);
         let process = Process { runtime, all_closed, shared, peers, space, watch_disk, scrub, threads, _lock: lock };
@@ -293,7 +295,12 @@ fn watch_disk(
     };
     health.sample();
     let (watch, ended) = std_mpsc::channel();
-    let thread = threads::spawn("disk", move || space_watch::watch(&health.disk_space, &ended, || health.sample()));
+    let thread = threads::spawn("disk", move || {
+        space_watch::watch(&health.disk_space, &ended, || {
+            health.sample();
+            release_unused_memory();
+        });
+    });
     Ok((watch, thread.map_err(StartError::Thread)?))
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Args {
 
 /// Serves until stdin closes, so that the server exits whenever its parent `bench` process does.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let runtime = mortarmq_server::Sockets::start().map_err(|error| failed(&error))?;
+    let runtime = mortarmq_server::Sockets::start(0).map_err(|error| failed(&error))?;
     let floor = runtime.block_on(Baseline::start(args.kind, &args.folder, &args.follower));
     let floor = floor.map_err(|error| failed(&error))?;
     note(format_args!("benchmark baseline server ({:?}): no delivery guarantees", args.kind));

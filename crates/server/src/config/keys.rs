@@ -204,6 +204,13 @@ pub const KEYS: &[Key] = &[
         "8MiB",
         "Read rate of the background scan for corruption, which covers all but the journal; 0 disables it",
     ),
+    ready(
+        "socket_threads",
+        Kind::Number(0, 1024),
+        "0",
+        "Threads that serve connections; 0 for one less than the number of cores. With 1, a single node confirms small \
+         publishes sooner",
+    ),
     ready("poll_max_wait_ms", Kind::Number(0, 65_535), "5000", "Longest time that a pull waits for messages"),
     ready(
         "publish_timeout_ms",

@@ -25,9 +25,14 @@ impl FlushPace {
         (PAUSE_PER_PARTITION * self.partitions.load(Ordering::Relaxed)).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 
-    /// The backlog that ends the pause early.
-    pub(crate) fn threshold_bytes(&self) -> u64 {
-        (BYTES_PER_PARTITION * u64::from(self.partitions.load(Ordering::Relaxed))).clamp(BYTES_MIN, FLUSH_BYTES)
+    /// The backlog that ends the pause early. A heavy load collects enough to write past the page cache. A light one does not,
+    /// because its latency would suffer from the longer syncs.
+    pub(crate) fn threshold_bytes(&self, is_load_heavy: bool) -> u64 {
+        let partitions = u64::from(self.partitions.load(Ordering::Relaxed));
+        let cached = (BYTES_PER_PARTITION * partitions).clamp(BYTES_MIN, FLUSH_BYTES);
+        let direct = (DIRECT_BYTES_PER_PARTITION * partitions).min(DIRECT_BYTES_MAX);
+
+        if is_load_heavy { cached.max(direct) } else { cached }
     }
 }
 
@@ -37,6 +42,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// From these sizes on the bytes dominate the cost of a flush, and a larger one would delay the journal for longer.
 const BYTES_PER_PARTITION: u64 = 16 << 10;
 const BYTES_MIN: u64 = 128 << 10;
+/// Twice the smallest direct write, because partitions fill unevenly.
+const DIRECT_BYTES_PER_PARTITION: u64 = 256 << 10;
+const DIRECT_BYTES_MAX: u64 = 2 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -47,7 +55,16 @@ mod tests {
         let pace = FlushPace::default();
         for (partitions, pause_ms, kib) in [(4, 50, 128), (256, 128, 4096), (usize::MAX, 1000, 8192), (1, 50, 128)] {
             pace.note_flush(partitions);
-            assert_eq!((pace.pause().as_millis(), pace.threshold_bytes()), (pause_ms, kib << 10), "{partitions}");
+            assert_eq!((pace.pause().as_millis(), pace.threshold_bytes(false)), (pause_ms, kib << 10), "{partitions}");
+        }
+    }
+
+    #[test]
+    fn heavy_load_collects_enough_for_direct_writes_to_a_few_partitions() {
+        let pace = FlushPace::default();
+        for (partitions, kib) in [(0, 128), (1, 256), (4, 1024), (64, 2048), (256, 4096)] {
+            pace.note_flush(partitions);
+            assert_eq!(pace.threshold_bytes(true), kib << 10, "{partitions}");
         }
     }
 }

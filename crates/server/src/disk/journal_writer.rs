@@ -26,6 +26,8 @@ pub(crate) enum JournalJob {
         ready_number: u64,
         batch: JournalBatch,
     },
+    /// Zero-fill a piece of the current file, because no batch is waiting.
+    Prepare,
     /// Release the files that a checkpoint covers. With `frees_spares`, also release all spare files but one.
     Release {
         log_index: u64,
@@ -62,8 +64,14 @@ impl JournalWriter {
     pub(crate) fn execute(&mut self, job: JournalJob, later: &Receiver<JournalJob>) -> Option<Event> {
         match job {
             JournalJob::Append { ready_number, batch } => match self.append(&batch, later) {
-                Some(took) => return Some(Event::JournalWritten { ready_number, took }),
+                Some(took) => {
+                    return Some(Event::JournalWritten { ready_number, took, may_prepare: self.journal.may_prepare() });
+                }
                 None => tracing::warn!("stopped with no disk space for the last batch; the batch was not acknowledged"),
+            },
+            JournalJob::Prepare => match self.journal.prepare() {
+                Ok(continues) => return continues.then_some(Event::JournalPrepared),
+                Err(error) => end_after_disk_failure("the journal", &error),
             },
             JournalJob::Release { log_index, keep_bytes, frees_spares } => {
                 self.release(log_index, keep_bytes, frees_spares);
@@ -106,7 +114,7 @@ impl JournalWriter {
                 }
                 Ok(JournalJob::Membership { membership }) => self.journal.set_membership(membership),
                 Ok(JournalJob::Append { .. }) => unreachable!("the node has only one journal write in flight"),
-                Err(RecvTimeoutError::Timeout) => {}
+                Ok(JournalJob::Prepare) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
         }

@@ -57,8 +57,8 @@ impl SegmentSender {
     }
 
     /// The backlog for which the writer should be woken.
-    pub(crate) fn threshold_bytes(&self) -> u64 {
-        self.pace.threshold_bytes()
+    pub(crate) fn threshold_bytes(&self, is_load_heavy: bool) -> u64 {
+        self.pace.threshold_bytes(is_load_heavy)
     }
 
     /// Cuts short the writer's current or next pause.

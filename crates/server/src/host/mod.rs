@@ -1,5 +1,6 @@
 //! Operating system queries: resource usage, file systems, file limits, ports and random numbers.
 
+pub(crate) mod allocator;
 pub(crate) mod file_system;
 pub(crate) mod machine;
 pub(crate) mod open_files;

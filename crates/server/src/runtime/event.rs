@@ -33,8 +33,10 @@ pub(crate) enum Event {
     PeerVersion { node: NodeId, version: u16 },
     /// A node that has lost its data requests readmission.
     AdmissionRequest { peer: Peer, apply_version_max: u32 },
-    /// A batch is durable. `took` is the duration of the write.
-    JournalWritten { ready_number: u64, took: Duration },
+    /// A batch is durable. `took` is the duration of the write, and `may_prepare` whether its file has space left to prepare.
+    JournalWritten { ready_number: u64, took: Duration, may_prepare: bool },
+    /// The journal has prepared some space for later batches, and has more to prepare.
+    JournalPrepared,
     /// Segment work is done.
     SegmentsWritten { ticket: u64 },
     /// A checkpoint is durable.
@@ -100,6 +102,7 @@ impl Event {
             | Self::PeerVersion { .. }
             | Self::BeginShutdown
             | Self::JournalWritten { .. }
+            | Self::JournalPrepared
             | Self::CheckpointWritten { .. }
             | Self::CheckpointDeferred { .. }
             | Self::CatchUpDone { .. }

@@ -13,7 +13,10 @@
 use std::collections::VecDeque;
 use std::mem::{swap, take};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+
+use mortarmq_node::OVERLAP_BYTES;
 
 use crate::runtime::event::{Deferrable, Event};
 
@@ -36,9 +39,9 @@ pub(crate) struct StandbyHandle(Arc<InboxState>);
 pub(crate) enum Sleep {
     /// Every event.
     AnyEvent,
-    /// A journal write is in flight. Deferrable events wait until they total [`WAKE_BYTES`].
+    /// A journal write is in flight. Deferrable events wait until they total [`OVERLAP_BYTES`].
     Writing,
-    /// The next batch lingers for `publishers` connections. Publishes wait until all have arrived or they total [`WAKE_BYTES`].
+    /// The next batch lingers for `publishers` connections. Publishes wait until all have arrived or they total [`OVERLAP_BYTES`].
     /// Any other request may end the linger.
     Lingering { publishers: u64 },
 }
@@ -75,6 +78,8 @@ struct EventQueue {
     is_following: bool,
     /// The shard thread's sleep mode, if it is asleep and has not been woken.
     shard_sleep: Option<Sleep>,
+    /// Wakes the shard thread while it serves the sockets instead of sleeping.
+    shard_waker: Option<Waker>,
     /// Whether the shard thread is busy with the journal.
     is_in_journal: bool,
     /// How many times it has left the loop for the journal.
@@ -105,7 +110,7 @@ impl EventQueue {
 
     /// Whether the queued events should wake a thread in this sleep mode.
     fn should_wake(&self, sleep: Sleep) -> bool {
-        let is_worth_it = self.is_urgent || self.deferrable.bytes >= WAKE_BYTES;
+        let is_worth_it = self.is_urgent || self.deferrable.bytes >= OVERLAP_BYTES;
         match sleep {
             Sleep::AnyEvent => is_worth_it || !self.events.is_empty(),
             Sleep::Writing => is_worth_it || (self.is_following && self.deferrable.has_others),
@@ -131,8 +136,13 @@ impl InboxState {
     fn wake(&self, mut queue: MutexGuard<'_, EventQueue>) {
         *queue.sleeper() = None;
         let sleeper = if queue.is_in_journal { &self.standby_wakeup } else { &self.shard_wakeup };
+        let waker = queue.shard_waker.take();
         drop(queue);
-        sleeper.notify_one();
+
+        match waker {
+            Some(waker) => waker.wake(),
+            None => sleeper.notify_one(),
+        }
     }
 }
 
@@ -177,7 +187,7 @@ impl Inbox {
             return true;
         }
         let mut queue = self.state.lock();
-        if queue.events.is_empty() && queue.senders > 0 {
+        if !queue.should_wake(Sleep::AnyEvent) && queue.senders > 0 {
             queue.shard_sleep = Some(plan.sleep);
             (queue, _) =
                 self.state.shard_wakeup.wait_timeout(queue, plan.timeout).unwrap_or_else(PoisonError::into_inner);
@@ -187,10 +197,25 @@ impl Inbox {
         !self.taken.is_empty() || queue.senders > 0
     }
 
+    /// Like [`Self::wait`], for a shard thread that serves the sockets meanwhile. It is ready at the latest when `timeout` is.
+    pub(crate) fn poll_wait(&self, context: &Context<'_>, sleep: Sleep, timeout: Poll<()>) -> Poll<()> {
+        let mut queue = self.state.lock();
+        let waits = timeout.is_pending() && !queue.should_wake(sleep);
+        queue.shard_sleep = waits.then_some(sleep);
+        queue.shard_waker = waits.then(|| context.waker().clone());
+
+        if waits { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Requests another turn at once, from whichever thread is free.
+    pub(crate) fn request_turn(&self) {
+        self.state.lock().is_urgent = true;
+    }
+
     /// Ends a turn. Events that were taken but not handled count as urgent, because their summary is lost.
     pub(crate) fn end_turn(&self) {
         if !self.taken.is_empty() {
-            self.state.lock().is_urgent = true;
+            self.request_turn();
         }
     }
 
@@ -305,222 +330,8 @@ impl Inbox {
 /// The longest that a request or a due timer waits during a journal write; a healthy disk finishes sooner. The standby thread
 /// polls at this interval while batches are being written, and each poll costs as much as a message.
 const DEFER_MAX: Duration = Duration::from_millis(5);
-/// At this many bytes of requests, it pays to build their commands during the journal write rather than after it. That is about
-/// a hundred small messages, which cost many times as much as the wake-up.
-const WAKE_BYTES: usize = 32 << 10;
 /// The largest event buffer that is kept for reuse.
 const KEPT_EVENTS: usize = 4096;
 
 #[cfg(test)]
-mod tests {
-    use super::{EventSender, Sleep, SleepPlan, WAKE_BYTES, inbox};
-    use crate::runtime::event::Event;
-    use bytes::Bytes;
-    use mortarmq_node::{Request, StreamInput};
-    use mortarmq_shard::PublishRun;
-    use mortarmq_types::{ConnectionId, TopicIncarnation};
-    use std::time::{Duration, Instant};
-
-    const LONG: Duration = Duration::from_secs(20);
-
-    fn ping(number: u64) -> Event {
-        Event::Stream { connection: ConnectionId::new(number), input: StreamInput::Requests(vec![Request::Ping]) }
-    }
-
-    fn heavy() -> Event {
-        let names = vec!["n".repeat(WAKE_BYTES)];
-        Event::Stream {
-            connection: ConnectionId::new(1),
-            input: StreamInput::Requests(vec![Request::Metadata { names }]),
-        }
-    }
-
-    fn publish(count: u32) -> Request {
-        Request::Publish(PublishRun { topic: TopicIncarnation::new(1), count, commands: Bytes::new() })
-    }
-
-    fn publishes(count: u32) -> Event {
-        Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Requests(vec![publish(count)]) }
-    }
-
-    /// Whether `event` wakes a loop in the given sleep mode.
-    fn wakes(sender: &EventSender, sleep: Sleep, event: Event) -> bool {
-        *sender.0.lock().sleeper() = Some(sleep);
-        sender.send(event);
-        sender.0.lock().sleeper().take().is_none()
-    }
-
-    const fn long(sleep: Sleep) -> SleepPlan {
-        SleepPlan { timeout: LONG, sleep }
-    }
-
-    fn until(holds: impl Fn() -> bool) {
-        let begun = Instant::now();
-        while !holds() {
-            assert!(begun.elapsed() < LONG, "it does not come to that");
-            std::thread::yield_now();
-        }
-    }
-
-    /// Puts a standby thread to sleep with `plan`, runs `action`, and returns how long the thread took to get a turn.
-    fn standby_delay(
-        plan: SleepPlan,
-        is_in_journal: bool,
-        action: impl FnOnce(&EventSender, &super::StandbyHandle),
-    ) -> Duration {
-        let (sender, inbox) = inbox();
-        let (presence, begun) = (inbox.standby_handle(), Instant::now());
-        if is_in_journal {
-            presence.begin_journal_job();
-        }
-        std::thread::scope(|scope| {
-            // Dropping the inbox ends the standby thread, even if an assertion fails.
-            let _inbox = inbox;
-            let standby = scope.spawn(|| presence.wait_as_standby(plan));
-            until(|| standby.is_finished() || sender.0.lock().standby_sleep.is_some());
-            action(&sender, &presence);
-            until(|| standby.is_finished());
-            assert!(standby.join().expect("it does not panic"), "it has a turn");
-        });
-        begun.elapsed()
-    }
-
-    #[test]
-    fn any_event_wakes_idle_loop() {
-        for event in [ping(1), Event::Stop] {
-            let ((sender, mut inbox), begun) = (inbox(), Instant::now());
-            std::thread::scope(|scope| {
-                scope.spawn(move || assert!(inbox.wait(long(Sleep::AnyEvent))));
-                until(|| sender.0.lock().shard_sleep.is_some());
-                sender.send(event);
-            });
-            assert!(begun.elapsed() < LONG);
-        }
-    }
-
-    #[test]
-    fn urgent_event_wakes_standby() {
-        assert!(standby_delay(long(Sleep::Writing), true, |sender, _| sender.send(Event::Stop)) < LONG);
-        let before = |sender: &EventSender, presence: &super::StandbyHandle| {
-            sender.send(Event::Stop);
-            assert!(sender.0.lock().standby_sleep.is_some(), "the shard's thread is there");
-            presence.begin_journal_job();
-        };
-        assert!(standby_delay(long(Sleep::Writing), false, before) < LONG);
-    }
-
-    #[test]
-    fn rule_2_hung_write_wakes_standby() {
-        let after_a_quiet_time = |sender: &EventSender, presence: &super::StandbyHandle| {
-            until(|| sender.0.lock().standby_sleep == Some(Sleep::AnyEvent));
-            presence.begin_journal_job();
-        };
-        assert!(standby_delay(SleepPlan::WRITING, false, after_a_quiet_time) < LONG);
-        // The standby thread began a long sleep during a write that has since finished.
-        let next_write = |_: &EventSender, presence: &super::StandbyHandle| {
-            presence.end_journal_job(None);
-            presence.begin_journal_job();
-        };
-        assert!(standby_delay(long(Sleep::AnyEvent), true, next_write) < LONG);
-    }
-
-    #[test]
-    fn leftover_events_do_not_wait_for_journal() {
-        let (sender, mut inbox) = inbox();
-        (1..=2).for_each(|number| sender.send(ping(number)));
-        assert!(inbox.pop().is_some());
-        inbox.end_turn();
-        assert!(sender.0.lock().should_wake(Sleep::Writing) && sender.0.lock().should_wake(Sleep::AnyEvent));
-    }
-
-    #[test]
-    fn only_urgent_or_bulk_events_wake_during_write() {
-        let wakes = |event| {
-            let (sender, inbox) = inbox();
-            inbox.standby_handle().begin_journal_job();
-            wakes(&sender, Sleep::Writing, event)
-        };
-        assert!(!wakes(ping(1)), "it joins the next batch anyway");
-        assert!(!wakes(Event::SegmentsWritten { ticket: 1 }));
-        assert!(wakes(Event::JournalWritten { ready_number: 1, took: LONG }));
-        assert!(wakes(Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Close }));
-        assert!(!wakes(publishes(1000)) && !wakes(ping(2)));
-        assert!(wakes(heavy()), "its commands are made while the journal writes");
-    }
-
-    #[test]
-    fn follower_defers_only_publishes() {
-        let (sender, inbox) = inbox();
-        inbox.set_following(true);
-
-        assert!(!wakes(&sender, Sleep::Writing, publishes(1)));
-        assert!(wakes(&sender, Sleep::Writing, ping(1)));
-    }
-
-    #[test]
-    fn linger_defers_only_publishes() {
-        let linger = Sleep::Lingering { publishers: 3 };
-        let (sender, mut inbox) = inbox();
-        assert!(!wakes(&sender, linger, publishes(2)));
-        assert!(!wakes(&sender, linger, publishes(2)));
-        assert!(!wakes(&sender, linger, Event::SegmentsWritten { ticket: 1 }));
-        assert!(wakes(&sender, linger, publishes(1)), "three were waited for");
-        while inbox.pop().is_some() {}
-        assert!(!wakes(&sender, linger, publishes(4)), "that is one");
-        assert!(wakes(&sender, linger, ping(1)), "what is asked beside may end what the batch waits for");
-        while inbox.pop().is_some() {}
-        let mixed = vec![publish(1), Request::Ping, publish(1)];
-        assert!(wakes(
-            &sender,
-            linger,
-            Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Requests(mixed) }
-        ));
-        while inbox.pop().is_some() {}
-        assert!(wakes(&sender, linger, Event::Stream { connection: ConnectionId::new(1), input: StreamInput::Close }));
-    }
-
-    #[test]
-    fn deferral_is_bounded() {
-        assert!(standby_delay(SleepPlan::WRITING, true, |sender, _| sender.send(ping(1))) < LONG);
-    }
-
-    #[test]
-    fn events_come_in_their_order_and_all_at_once() {
-        let (sender, mut inbox) = inbox();
-        for number in 0..100 {
-            sender.send(ping(number));
-        }
-        assert!(inbox.wait(long(Sleep::Writing)), "what is there is taken without sleep");
-        sender.send(ping(100));
-        for number in 0..=100 {
-            let Some(Event::Stream { connection, .. }) = inbox.pop() else { panic!("{number} is there") };
-            assert_eq!(connection, ConnectionId::new(number));
-        }
-        assert!(inbox.pop().is_none());
-    }
-
-    #[test]
-    fn both_ends_detect_close() {
-        let (sender, mut inbox) = inbox();
-        let other = sender.clone();
-        drop(sender);
-        assert!(inbox.wait(SleepPlan { timeout: Duration::ZERO, sleep: Sleep::AnyEvent }), "one is left");
-        other.send(ping(1));
-        drop(other);
-        assert!(inbox.wait(long(Sleep::AnyEvent)) && inbox.pop().is_some(), "what was sent is taken");
-        assert!(!inbox.wait(long(Sleep::AnyEvent)));
-
-        let (sender, mut inbox) = super::inbox();
-        let (responder, mut asked) = tokio::sync::oneshot::channel();
-        sender.send(Event::Gauges { responder });
-        assert!(inbox.wait(long(Sleep::AnyEvent)));
-        let (later, mut never) = tokio::sync::oneshot::channel();
-        sender.send(Event::Gauges { responder: later });
-        drop(inbox);
-        let (last, mut neither) = tokio::sync::oneshot::channel();
-        sender.send(Event::Gauges { responder: last });
-        for responder in [&mut asked, &mut never, &mut neither] {
-            assert!(matches!(responder.try_recv(), Err(tokio::sync::oneshot::error::TryRecvError::Closed)));
-        }
-    }
-}
+mod tests;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Sender, SyncSender};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
@@ -13,6 +14,7 @@ use mortarmq_service::Responder;
 use mortarmq_service::pipeline::channel::{ConnectionSender, ToConnection};
 use mortarmq_shard::Catalog;
 use mortarmq_shard::state::State;
+use mortarmq_storage::JournalBatch;
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
 use tokio::sync::oneshot;
 
@@ -24,6 +26,7 @@ use crate::disk::segment_writer::{SegmentJob, SegmentSender};
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, Sleep, SleepPlan, StandbyHandle};
+use crate::runtime::journal_load::JournalLoad;
 use crate::runtime::shared::{LeadershipStatus, Status};
 use crate::runtime::wake_batcher::WakeBatcher;
 
@@ -56,8 +59,11 @@ pub(crate) struct ShardLoop {
     catalog: Arc<Catalog>,
     /// The version of the node table that was last passed to the peer links.
     table_version: u64,
-    /// When the last journal write started.
-    journal_since: Instant,
+    load: JournalLoad,
+    /// Whether the last turn left outputs in the node, so that a journal write could start sooner.
+    has_outputs: bool,
+    /// Whether the last turn woke a socket task.
+    has_woken_tasks: bool,
     /// Whether the segment writer was woken and has not written yet. A second wake-up would cancel the pause after that write.
     is_flush_requested: bool,
     is_ready_reported: bool,
@@ -81,7 +87,9 @@ impl ShardLoop {
             calls: HashMap::new(),
             catalog: Arc::default(),
             table_version: 0,
-            journal_since: Instant::now(),
+            load: JournalLoad::new(Instant::now()),
+            has_outputs: false,
+            has_woken_tasks: false,
             is_flush_requested: false,
             is_ready_reported: false,
             conflict: None,
@@ -99,8 +107,45 @@ impl ShardLoop {
         self.channels.events.wait(plan) && self.turn()
     }
 
+    /// See [`Inbox::poll_wait`].
+    pub(crate) fn poll_wait(&self, context: &Context<'_>, sleep: Sleep, timeout: Poll<()>) -> Poll<()> {
+        self.channels.events.poll_wait(context, sleep, timeout)
+    }
+
+    /// Whether the shard thread should serve the sockets too. A cluster never does: it replicates while it writes.
+    pub(crate) fn wants_sockets(&self) -> bool {
+        !self.node.has_peers() && self.load.is_light(Instant::now())
+    }
+
+    pub(crate) const fn has_woken_tasks(&self) -> bool {
+        self.has_woken_tasks
+    }
+
     /// Runs one turn. Returns `false` once a stop was requested and all pending writes are complete.
     pub(crate) fn turn(&mut self) -> bool {
+        // The node gets no input before its outputs are drained.
+        let now = if self.has_outputs { self.clock.now() } else { self.handle_events() };
+        self.channels.events.end_turn();
+        self.dispatch_outputs(now);
+
+        if !self.has_outputs && self.turns.is_tick_due(&self.node, now) {
+            self.note_abandoned_queries(now);
+            self.node.handle_peer_findings(self.channels.peers.findings());
+            self.turns.tick(&mut self.node, now);
+            self.dispatch_outputs(now);
+            self.publish_leadership();
+        }
+
+        self.has_woken_tasks = !self.channels.wake_batcher.is_empty();
+        self.channels.wake_batcher.flush();
+        self.start_background_writes();
+        self.log_conflict();
+        self.publish_status();
+        !self.turns.is_stopped(&self.node, now)
+    }
+
+    /// Passes the queued events to the node, and returns the time that it last saw.
+    fn handle_events(&mut self) -> Now {
         let mut now = self.clock.now();
         for _ in 0..EVENTS_PER_TURN {
             let Some(event) = self.channels.events.pop() else { break };
@@ -110,27 +155,29 @@ impl ShardLoop {
             }
             self.handle(now, event);
         }
-        self.channels.events.end_turn();
+
         let senders = &self.senders;
         self.turns
             .relieve(&mut self.node, now, |connection| senders.get(&connection).map(ConnectionSender::queued_bytes));
         self.turns.before_outputs(&mut self.node, self.begun.elapsed());
-        self.dispatch_outputs(now);
-        if self.turns.is_tick_due(&self.node, now) {
-            self.note_abandoned_queries(now);
-            self.node.handle_peer_findings(self.channels.peers.findings());
-            self.turns.tick(&mut self.node, now);
-            self.dispatch_outputs(now);
-            self.publish_leadership();
-        }
-        self.channels.wake_batcher.flush();
-        if !self.is_flush_requested && self.node.waits_for_segments(self.channels.segments.threshold_bytes()) {
+        now
+    }
+
+    fn start_background_writes(&mut self) {
+        let threshold_bytes = self.channels.segments.threshold_bytes(self.load.is_heavy());
+        if !self.is_flush_requested && self.node.waits_for_segments(threshold_bytes) {
             self.is_flush_requested = true;
             self.channels.segments.wake();
         }
-        self.log_conflict();
-        self.publish_status();
-        !self.turns.is_stopped(&self.node, now)
+
+        if self.load.until_preparation(Instant::now()) == Some(Duration::ZERO) {
+            self.load.set_may_prepare(false);
+            self.send_to_journal(JournalJob::Prepare);
+        }
+    }
+
+    fn send_to_journal(&self, job: JournalJob) {
+        self.channels.journal.send(job).expect("the journal queue outlives the shard loop");
     }
 
     fn log_role(&self, is_leader: bool, leader: Option<NodeId>, epoch: Epoch) {
@@ -158,11 +205,14 @@ impl ShardLoop {
         let timeout = || Duration::from_millis(self.turns.sleep_timeout_ms(&self.node, self.clock.monotonic()));
         // Requests that arrive during a write join the next batch. A slow write, as on a full disk, may take hours, and polling
         // for events is then no cheaper than being woken.
-        if self.turns.is_journal_busy() && self.journal_since.elapsed() < WRITE_POLL_MAX {
+        if self.turns.is_journal_busy() && self.load.write_age(Instant::now()) < WRITE_POLL_MAX {
             return SleepPlan { timeout: timeout().min(SleepPlan::WRITING.timeout), ..SleepPlan::WRITING };
         }
         match self.turns.awaited_producers(&self.node) {
-            0 => SleepPlan { timeout: timeout(), sleep: Sleep::AnyEvent },
+            0 => {
+                let preparation = self.load.until_preparation(Instant::now()).unwrap_or(Duration::MAX);
+                SleepPlan { timeout: timeout().min(preparation), sleep: Sleep::AnyEvent }
+            }
             publishers => {
                 SleepPlan { timeout: self.turns.linger(self.begun.elapsed()), sleep: Sleep::Lingering { publishers } }
             }
@@ -179,7 +229,10 @@ impl ShardLoop {
             Event::AdmissionRequest { peer, apply_version_max } => {
                 self.node.handle_admission_request(now, peer, apply_version_max);
             }
-            Event::JournalWritten { ready_number, took } => {
+            Event::JournalPrepared => self.load.set_may_prepare(true),
+            Event::JournalWritten { ready_number, took, may_prepare } => {
+                self.load.end_write(Instant::now(), took);
+                self.load.set_may_prepare(may_prepare);
                 self.turns.journal_written(&mut self.node, now, self.begun.elapsed(), took, ready_number);
             }
             Event::SegmentsWritten { ticket } => {
@@ -229,14 +282,12 @@ impl ShardLoop {
     }
 
     fn dispatch_outputs(&mut self, now: Now) {
-        while let Some(output) = self.node.poll_output(now) {
+        self.has_outputs = false;
+        while !self.has_outputs
+            && let Some(output) = self.node.poll_output(now)
+        {
             match output {
-                Output::Journal { ready_number, batch } => {
-                    self.turns.journal_begun();
-                    self.journal_since = Instant::now();
-                    let job = JournalJob::Append { ready_number, batch };
-                    self.channels.journal.send(job).expect("the journal queue outlives the shard loop");
-                }
+                Output::Journal { ready_number, batch } => self.begin_write(ready_number, batch),
                 Output::Segments { ticket, work } => self.channels.segments.send(SegmentJob::Work { ticket, work }),
                 Output::CatchUp { work } => self.channels.segments.send(SegmentJob::CatchUp { work }),
                 Output::Checkpoint { meta, snapshot, holds } => {
@@ -245,12 +296,10 @@ impl ShardLoop {
                 }
                 Output::Membership { membership, nodes } => {
                     self.channels.peers.set_incarnations(&nodes);
-                    let job = JournalJob::Membership { membership };
-                    self.channels.journal.send(job).expect("the journal queue outlives the shard loop");
+                    self.send_to_journal(JournalJob::Membership { membership });
                 }
                 Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
-                    let job = JournalJob::Release { log_index, keep_bytes, frees_spares };
-                    self.channels.journal.send(job).expect("the journal queue outlives the shard loop");
+                    self.send_to_journal(JournalJob::Release { log_index, keep_bytes, frees_spares });
                 }
                 Output::Read { ticket, job } => {
                     let task = ReadTask { ticket, job };
@@ -299,6 +348,18 @@ impl ShardLoop {
                     self.log_role(is_leader, leader, epoch);
                 }
             }
+        }
+    }
+
+    /// Queues a journal write. A large one ends the turn, so that the standby thread applies the previous batch meanwhile.
+    fn begin_write(&mut self, ready_number: u64, batch: JournalBatch) {
+        self.turns.journal_begun();
+        self.load.begin_write(Instant::now(), batch.entries.iter().map(|entry| entry.data.len()).sum());
+        self.send_to_journal(JournalJob::Append { ready_number, batch });
+
+        if self.load.is_heavy() && !self.node.has_peers() && self.node.has_unapplied_entries() {
+            self.has_outputs = true;
+            self.channels.events.request_turn();
         }
     }
 
@@ -411,189 +472,4 @@ const SLOW_READER: SlowReader = SlowReader { congested_bytes: 4 << 20, relieved_
 const WRITE_POLL_MAX: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
-mod tests {
-    use super::{Channels, ShardLoop, WRITE_POLL_MAX};
-    use crate::cluster::peers::PeerSender;
-    use crate::disk::journal_writer::JournalJob;
-    use crate::disk::read_pool::ReadTask;
-    use crate::disk::segment_writer::{self, SegmentJob};
-    use crate::runtime::clock::NodeClock;
-    use crate::runtime::event::Event;
-    use crate::runtime::inbox::{EventSender, Sleep, inbox};
-    use crate::runtime::shared::Status;
-    use crate::runtime::wake_batcher::{WakeTask, wake_batcher};
-    use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response, StreamInput};
-    use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ToConnection, connection_channel};
-    use mortarmq_shard::PublishRunBuilder;
-    use mortarmq_shard::record::NewRecord;
-    use mortarmq_types::{ConnectionId, NodeId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
-    use std::sync::Arc;
-    use std::sync::mpsc::{Receiver, channel, sync_channel};
-    use std::time::{Duration, Instant};
-
-    const CONNECTION: ConnectionId = ConnectionId::new(1);
-
-    /// A manually stepped shard loop and its channels.
-    struct Fixture {
-        shard_loop: ShardLoop,
-        events: EventSender,
-        journal: Receiver<JournalJob>,
-        segments: Receiver<SegmentJob>,
-        receiver: ConnectionReceiver,
-        _others: (Receiver<ReadTask>, Receiver<u64>, WakeTask),
-    }
-
-    impl Fixture {
-        /// A leader with one connection.
-        fn new() -> Self {
-            let recovery = NodeRecovery::new(NodeConfig::new(NodeId::ZERO, [1; 16], 1)).expect("a valid configuration");
-            let node = recovery.finish(NodeClock.now()).expect("nothing to recover");
-            let ((events, inbox), (journal, written)) = (inbox(), channel());
-            let ((segments, worked, _), (reads, read)) = (segment_writer::channel(), channel());
-            let ((wake_batcher, round), (ready, is_ready)) = (wake_batcher(), sync_channel(1));
-            let peers = PeerSender::default();
-            let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers, ready };
-            let (sender, receiver) = connection_channel(&Arc::new(BacklogBudget::new(usize::MAX)));
-            events.send(Event::Connected { connection: CONNECTION, sender });
-            let shard_loop = ShardLoop::new(node, channels, Arc::new(Status::new()));
-            let _others = (read, is_ready, round);
-            let mut fixture = Self { shard_loop, events, journal: written, segments: worked, receiver, _others };
-            while !fixture.shard_loop.node.is_ready() {
-                fixture.turn();
-            }
-            fixture
-        }
-
-        /// Runs one turn of the loop, then its writers. Returns whether the loop continues.
-        fn turn(&mut self) -> bool {
-            let continues = self.shard_loop.wait_and_turn();
-            self.write();
-            for job in self.segments.try_iter() {
-                self.events.send(match job {
-                    SegmentJob::Work { ticket, .. } => Event::SegmentsWritten { ticket },
-                    SegmentJob::CatchUp { .. } => unreachable!("a node that is alone catches up with nobody"),
-                    SegmentJob::Checkpoint { meta, .. } => {
-                        Event::CheckpointWritten { log_index: meta.log_index, written: Default::default() }
-                    }
-                });
-            }
-            continues
-        }
-
-        /// Writes the pending journal batches and returns their count.
-        fn write(&self) -> usize {
-            let appended = self.journal.try_iter().filter_map(|job| match job {
-                JournalJob::Append { ready_number, .. } => Some(ready_number),
-                JournalJob::Release { .. } | JournalJob::Membership { .. } => None,
-            });
-            let took = Duration::from_secs(1);
-            appended.map(|ready_number| self.events.send(Event::JournalWritten { ready_number, took })).count()
-        }
-
-        fn request(&self, request: Request) {
-            self.events.send(Event::Stream { connection: CONNECTION, input: StreamInput::Requests(vec![request]) });
-        }
-
-        fn replies(&mut self) -> Vec<Reply> {
-            let sent = std::iter::from_fn(|| self.receiver.try_recv());
-            sent.flat_map(|sent| if let ToConnection::Replies(replies) = sent { replies } else { Vec::new() }).collect()
-        }
-
-        fn declare(&mut self) -> TopicIncarnation {
-            self.request(Request::Declare { name: "orders".to_owned(), partitions: 1, options: String::new() });
-            loop {
-                self.turn();
-                if let Some(reply) = self.replies().pop() {
-                    let Ok(Response::Declared { topic, .. }) = reply.result else { panic!("{reply:?}") };
-                    return topic;
-                }
-            }
-        }
-    }
-
-    fn publishes(topic: TopicIncarnation, count: u64) -> Request {
-        let mut run = PublishRunBuilder::default();
-        let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
-        let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: &[0; 6] };
-        (0..count).for_each(|_| run.add(topic, Partition::ANY, 0, 0, &record));
-        Request::Publish(run.take().expect("at least one"))
-    }
-
-    #[test]
-    fn slow_journal_write_stops_polling() {
-        let mut fixture = Fixture::new();
-        let topic = fixture.declare();
-        fixture.request(publishes(topic, 1));
-        while !fixture.shard_loop.turns.is_journal_busy() {
-            fixture.shard_loop.wait_and_turn();
-        }
-        fixture.shard_loop.journal_since = Instant::now() + Duration::from_secs(3600);
-        assert_eq!(fixture.shard_loop.sleep_plan().sleep, Sleep::Writing, "it has only just begun");
-        fixture.shard_loop.journal_since = Instant::now();
-        while fixture.shard_loop.journal_since.elapsed() < WRITE_POLL_MAX {
-            std::thread::yield_now();
-        }
-        assert_eq!(fixture.shard_loop.sleep_plan().sleep, Sleep::AnyEvent);
-    }
-
-    #[test]
-    fn rule_2_loop_runs_without_confirming_during_hung_write() {
-        // Use the shard's real threads, with a journal that writes only when the test allows it.
-        const LONG: Duration = Duration::from_secs(20);
-        let mut fixture = Fixture::new();
-        let topic = fixture.declare();
-        fixture.request(publishes(topic, 1));
-        let Fixture { shard_loop, events, journal, segments, mut receiver, _others } = fixture;
-        let ((begins, begun), (go_on, may_continue)) = (channel(), channel::<()>());
-        let write = move |job, _: &_| {
-            let JournalJob::Append { ready_number, .. } = job else { return None };
-            let _ = (begins.send(()), may_continue.recv());
-            Some(Event::JournalWritten { ready_number, took: Duration::ZERO })
-        };
-        let threads = crate::runtime::shard_threads::start(shard_loop, journal, write).expect("two threads");
-        begun.recv_timeout(LONG).expect("the publish is being written");
-        let ((sender, mut other), connection) =
-            (connection_channel(&Arc::new(BacklogBudget::new(usize::MAX))), ConnectionId::new(2));
-        let wait_for_response = |receiver: &mut ConnectionReceiver| {
-            let since = Instant::now();
-            while receiver.try_recv().is_none() {
-                assert!(since.elapsed() < LONG, "no answer comes");
-                std::thread::yield_now();
-            }
-        };
-        events.send(Event::Connected { connection, sender });
-        // The second ping has no urgent event ahead of it.
-        for _ in 0..2 {
-            events.send(Event::Stream { connection, input: StreamInput::Requests(vec![Request::Ping]) });
-            wait_for_response(&mut other);
-        }
-        assert!(receiver.try_recv().is_none(), "P1: it is not on disk");
-        drop(go_on);
-        wait_for_response(&mut receiver);
-        events.send(Event::Stop);
-        for job in segments {
-            if let SegmentJob::Checkpoint { meta, .. } = job {
-                events.send(Event::CheckpointWritten { log_index: meta.log_index, written: Default::default() });
-            }
-        }
-        threads.into_iter().for_each(|thread| thread.join().expect("both end with the loop"));
-    }
-
-    #[test]
-    fn stop_flushes_batch_and_responds() {
-        let mut fixture = Fixture::new();
-        let topic = fixture.declare();
-        fixture.request(publishes(topic, 10));
-        while !fixture.shard_loop.turns.is_journal_busy() {
-            fixture.shard_loop.wait_and_turn();
-        }
-        // In the same turn, the journal becomes idle and the next batch has fewer publishes than this one.
-        assert_eq!(fixture.write(), 1);
-        fixture.request(publishes(topic, 3));
-        fixture.events.send(Event::Stop);
-        assert!(fixture.shard_loop.wait_and_turn(), "three publishes are not answered yet");
-        assert_eq!((fixture.shard_loop.node.is_collecting(), fixture.write()), (false, 1), "they wait for no others");
-        while fixture.turn() {}
-        assert_eq!(fixture.replies().iter().filter(|reply| reply.result.is_ok()).count(), 13);
-    }
-}
+mod tests;

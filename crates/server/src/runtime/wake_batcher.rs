@@ -52,6 +52,10 @@ impl WakeBatcher {
         self.wakers.push(WakeUp::Reply(responder, Box::new(reply)));
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.wakers.is_empty()
+    }
+
     /// Wakes all tasks in the batch.
     pub(crate) fn flush(&mut self) {
         if self.wakers.len() < BATCH_MIN {

@@ -175,7 +175,7 @@ impl Drop for ConnectionSender {
 
 impl ConnectionReceiver {
     /// Polls for the next message; `None` once the shard loop has dropped the sender.
-    pub(crate) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<ToConnection>> {
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<ToConnection>> {
         let mut channel = self.0.channel();
         self.0.remove(take(&mut channel.early_bytes));
         if let Some((message, bytes)) = channel.pop() {

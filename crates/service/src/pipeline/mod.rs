@@ -9,7 +9,7 @@ mod publish;
 mod topics;
 mod validation;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -38,7 +38,7 @@ pub struct Pipeline {
     core: mortarmq_node::Pipeline,
     receiver: ConnectionReceiver,
     /// The topics that a lookup or a declare has returned.
-    topics: BTreeMap<TopicIncarnation, Topic>,
+    topics: HashMap<TopicIncarnation, Topic>,
     last_subscription: u16,
     /// The requests since the last flush. Publishes accumulate in `run` until another kind of request arrives.
     requests: Vec<Request>,
@@ -69,7 +69,7 @@ impl Queue {
             id,
             core: mortarmq_node::Pipeline::new(self.resend_budget.clone()),
             receiver,
-            topics: BTreeMap::new(),
+            topics: HashMap::new(),
             last_subscription: 0,
             requests: Vec::new(),
             run: PublishRunBuilder::default(),
