@@ -16,7 +16,6 @@ mod target;
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
 use std::path::Path;
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ use mortarmq_text::units;
 use crate::bench::{DiskBaseline, measure_disk};
 use crate::child::one_or_three;
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, grouped, note};
+use crate::output::{Cell, RowArgs, Rows, grouped, note, warn};
 use crate::session::{self, ServerArgs};
 use crate::tls::TlsArgs;
 use crate::values::within;
@@ -78,8 +77,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=1024))]
     outstanding: u16,
     /// Offer this many messages per second in the publish phase, instead of as many as possible
-    #[arg(long, value_name = "N")]
-    rate: Option<NonZeroU32>,
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    rate: Option<u32>,
     /// Size of each message value in bytes; the first 8 hold a timestamp
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = within::<u32>(units::bytes, 8..=1_048_576))]
     size: u32,
@@ -241,7 +240,11 @@ impl Bench {
         }
         for turn in 0..targets.len() {
             let target = &targets[(turn + run + index) % targets.len()];
-            results.push(target.side, measure::run(target, topic_name(run, index), phase, self.extent).await?);
+            let sample = measure::run(target, topic_name(run, index), phase, self.extent).await?;
+            if target.side == Side::Broker {
+                warn_of_shortfall(phase, &sample);
+            }
+            results.push(target.side, sample);
         }
         Ok(())
     }
@@ -340,6 +343,15 @@ fn summary(floors: &[DiskBaseline]) {
 /// Returns a topic name that is unlikely to collide with a user's.
 fn topic_name(run: usize, index: usize) -> String {
     format!("mortarmq-bench-{}-{run}-{index}", std::process::id())
+}
+
+/// Warns if a measurement's latencies do not describe the load that was asked for.
+fn warn_of_shortfall(phase: &Phase, sample: &measure::Sample) {
+    if sample.messages == 0 {
+        warn(format_args!("phase {} completed no message in time; raise --seconds", phase.name));
+    } else if let Some(rate) = phase.load.rate.filter(|rate| sample.per_s() < 0.95 * f64::from(*rate)) {
+        warn(format_args!("only {:.0} of the {rate} offered messages per second were confirmed", sample.per_s()));
+    }
 }
 
 /// Parses the address of another server, with or without `http://`. Rates are comparable only on one machine.

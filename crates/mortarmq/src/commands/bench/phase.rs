@@ -1,7 +1,6 @@
 //! Benchmark phases, and the profiles that select them.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
 
 use clap::ValueEnum;
 
@@ -147,7 +146,7 @@ pub(super) struct Load {
     /// Children of the topic.
     pub(super) children: u16,
     /// Messages per second that all producers offer together; `None` for as many as possible.
-    pub(super) rate: Option<NonZeroU32>,
+    pub(super) rate: Option<u32>,
 }
 
 impl Load {

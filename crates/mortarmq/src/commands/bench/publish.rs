@@ -24,7 +24,7 @@ pub(super) async fn run(clients: Vec<Client>, plan: &Plan) -> Result<Recorder, F
                 if plan.load.batch > 1 {
                     batches(producer, &plan).await
                 } else if let Some(rate) = plan.load.rate {
-                    paced(&producer, &plan, number, rate.get()).await
+                    paced(&producer, &plan, number, rate).await
                 } else {
                     singles(&producer, &plan, number).await
                 }

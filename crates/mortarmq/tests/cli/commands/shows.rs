@@ -145,6 +145,9 @@ fn bench_shares_the_offered_rate_among_its_producers() {
     // Publishes of the warm-up may be confirmed late.
     assert!((1..=125).contains(&rows[0]["messages"].as_u64().unwrap()), "{rows:?}");
 
+    let (_, stderr) = bench(&["--phase", "publish", "--rate", "100000000", "--no-floors"]);
+    assert!(stderr.contains("offered messages") || stderr.contains("completed no message"), "{stderr}");
+
     let refused = run(&["bench", "--rate", "100"]);
     assert!(refused.code == Some(2) && refused.stderr.contains("--phase publish"), "{}", refused.stderr);
 }
