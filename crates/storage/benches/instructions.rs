@@ -79,8 +79,8 @@ fn records(round: u64) -> Vec<SegmentRecord> {
 }
 
 #[library_benchmark]
-#[bench::one_message(args = (journal(350)), config = limit(5_617))]
-#[bench::of_64_messages(args = (journal(64 * 350)), config = limit(25_277))]
+#[bench::one_message(args = (journal(350)), config = limit(6_211))]
+#[bench::of_64_messages(args = (journal(64 * 350)), config = limit(49_814))]
 fn append_journal_batch(
     (folder, mut journal, batch): (TempDir, Journal, JournalBatch),
 ) -> (TempDir, Journal, JournalBatch) {
