@@ -80,6 +80,12 @@ impl Node {
         self.cluster.transfers.has_planned_transfer(&self.engine.base)
     }
 
+    /// The log index of the last applied entry.
+    #[must_use]
+    pub fn applied_log_index(&self) -> u64 {
+        self.engine.base.replica.applied_log_index()
+    }
+
     /// The log index of the last entry, if all entries are applied.
     #[must_use]
     pub fn applied_log_end(&self) -> Option<u64> {

@@ -25,8 +25,9 @@ pub(crate) struct Cluster {
     pub(super) targets: BTreeMap<Client, usize>,
 }
 
-/// Commit index, epoch, cluster time, total downtime and wall time. A batch without commands has no commit index of its own.
-type Moment = (CommitIndex, Epoch, ClusterTime, u64, WallTime);
+/// Commit index, epoch, cluster time, total downtime, wall time and log index. A batch without commands can change the state,
+/// but has no commit index of its own and may share its times with the previous one.
+type Moment = (CommitIndex, Epoch, ClusterTime, u64, WallTime, u64);
 
 #[derive(Clone, Copy, Debug)]
 struct Loss {
@@ -119,7 +120,7 @@ impl World {
         let moment = moment(&process.node);
         let seen = self.cluster.seen.insert(key, moment).unwrap_or_default();
         // A wall clock that has jumped implies no order.
-        let in_order = |(commit, epoch, time, gaps_ms, _): Moment| (commit, epoch, time, gaps_ms);
+        let in_order = |(commit, epoch, time, gaps_ms, ..): Moment| (commit, epoch, time, gaps_ms);
         let has_jumped = || self.nodes.iter().any(|machine| machine.clock.has_jumped);
         if in_order(moment) < in_order(seen) || (moment < seen && !has_jumped()) {
             return self.fail(format!("P10: node {} regressed from {seen:?} to {moment:?}", node + 1));
@@ -308,7 +309,7 @@ impl World {
 
 fn moment(node: &Node) -> Moment {
     let state = node.shard().state();
-    (state.commit_index, state.epoch, state.time, state.gaps_ms, state.wall)
+    (state.commit_index, state.epoch, state.time, state.gaps_ms, state.wall, node.applied_log_index())
 }
 
 /// Returns a hash of the node's whole state.

@@ -10,6 +10,15 @@ use std::thread;
 
 use mortarmq_sim::{Keep, Tally, draw, play};
 
+/// The first retries an extend behind its own ack. In the second, an empty batch assigns partitions in the same millisecond as the
+/// batch before it, and a new node installs that state.
+#[test]
+fn rare_legal_runs_are_accepted() {
+    for seed in [590_693, 591_672] {
+        play_seeds(&AtomicU64::new(seed), seed + 1);
+    }
+}
+
 #[test]
 fn guarantees_hold_in_every_seed() {
     let seeds = seeds();

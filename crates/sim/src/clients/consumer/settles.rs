@@ -247,6 +247,7 @@ impl World {
                         self.note_postponed(number, &said);
                         self.keep_settle(number, &said);
                         self.note_acked(number, &said, position);
+                        self.end_lease_of_later_extends(number, &said);
                     }
                     self.check_handle(&said, outcome);
                     let is_extended =
@@ -259,6 +260,22 @@ impl World {
             }
             Ok(other) => self.fail(format!("unexpected response to {} settles: {other:?}", all.len())),
             Err(failure) => self.settle_refused(number, all, &failure),
+        }
+    }
+
+    /// A confirmed ack is final, so a retried extend that was sent behind it has no lease left.
+    fn end_lease_of_later_extends(&mut self, number: usize, confirmed: &PendingSettle) {
+        if confirmed.what != What::Ack {
+            return;
+        }
+
+        for expected in &mut self.consumers[number].expects {
+            let Expect::Settled(settles) = expected else { continue };
+            for later in settles {
+                if later.delivery_id == confirmed.delivery_id && later.what == What::Extend {
+                    later.held.served_until_us = None;
+                }
+            }
         }
     }
 
