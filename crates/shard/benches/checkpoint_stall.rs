@@ -104,7 +104,7 @@ fn main() {
     };
     let name = "orders".to_owned();
     let begin = [
-        Command::SetDefaults(Defaults::BUILD),
+        Command::SetDefaults(Box::new(Defaults::BUILD)),
         Command::CreateTopic(CreateTopic { name, settings }),
         Command::JoinGroup(join),
     ];

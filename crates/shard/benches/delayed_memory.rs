@@ -20,7 +20,7 @@ fn main() {
         let mut shard = Shard::default();
         let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
         let mut batch = BatchBuilder::default();
-        batch.add(&Command::SetDefaults(Defaults::BUILD));
+        batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
         batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
         apply(&mut shard, &mut batch, 1);
         let before = resident_bytes();

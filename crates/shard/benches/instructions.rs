@@ -59,7 +59,7 @@ struct Leader {
 impl Leader {
     fn new() -> Self {
         let mut leader = Self::default();
-        leader.batch.add(&Command::SetDefaults(Defaults::BUILD));
+        leader.batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
         let settings = SettingsPatch { values: vec![(Setting::Partitions, 4)] };
         leader.batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
         leader.batch.add(&Command::JoinGroup(JoinGroup {

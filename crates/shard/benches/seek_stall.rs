@@ -144,7 +144,7 @@ fn main() {
         })
     };
     bench.commands(&[
-        Command::SetDefaults(Defaults::BUILD),
+        Command::SetDefaults(Box::new(Defaults::BUILD)),
         Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }),
         join("busy", StartPolicy::Earliest, MEMBER),
     ]);

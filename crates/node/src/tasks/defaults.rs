@@ -8,7 +8,9 @@ use crate::write::waiter::WaiterKind;
 
 pub(crate) fn add_defaults(engine: &mut Engine) {
     if engine.writes.proposer().is_forced() && engine.base.state().defaults.is_none() {
-        engine.writes.add_command(&Command::SetDefaults(engine.base.config.initial.clone()), WaiterKind::Nobody);
+        engine
+            .writes
+            .add_command(&Command::SetDefaults(Box::new(engine.base.config.initial.clone())), WaiterKind::Nobody);
     }
 }
 

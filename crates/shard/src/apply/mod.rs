@@ -178,7 +178,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Publish(publish) => publish::apply(state, publish, effects),
         Command::PublishBatch(batch) => publish::apply_batch(state, batch, effects),
         _ if let Some(refusal) = refusal_for_version(state, &command) => Outcome::Refused(refusal),
-        Command::SetDefaults(defaults) => set_defaults::apply(state, defaults, effects),
+        Command::SetDefaults(defaults) => set_defaults::apply(state, *defaults, effects),
         Command::CreateTopic(create) => create_topic::apply(state, create).unwrap_or_else(Outcome::Refused),
         Command::DeleteTopic { name } => delete_topic::apply(state, &name, effects),
         Command::JoinGroup(join) => join_group::apply(state, join, effects),

@@ -160,7 +160,7 @@ fn get_resume(fields: &mut Fields, kind: u8) -> Result<ResumeMember, CommandErro
 pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
     let mut fields = Fields::new(bytes);
     let command = match fields.u8()? {
-        KIND_SET_DEFAULTS => Command::SetDefaults(get_defaults(&mut fields)?),
+        KIND_SET_DEFAULTS => Command::SetDefaults(Box::new(get_defaults(&mut fields)?)),
         KIND_CREATE_TOPIC => {
             Command::CreateTopic(CreateTopic { name: fields.text()?, settings: get_settings(&mut fields)? })
         }

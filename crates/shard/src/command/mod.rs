@@ -55,7 +55,7 @@ const OF_A_MESSAGE: usize = 5;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Writes the cluster defaults to the catalog. Only the first such command has an effect.
-    SetDefaults(Defaults),
+    SetDefaults(Box<Defaults>),
     /// Creates a topic, or compares settings if it exists.
     CreateTopic(CreateTopic),
     /// Deletes a topic by name.

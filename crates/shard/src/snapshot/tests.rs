@@ -34,7 +34,7 @@ const HEADER_BYTES: usize = 1 + 8 + 2 + 8;
 fn small() -> Shard {
     let settings = SettingsPatch { values: vec![(Setting::Partitions, 2)] };
     let mut builder = BatchBuilder::default();
-    builder.add(&Command::SetDefaults(Defaults::BUILD));
+    builder.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
     builder.add(&Command::CreateTopic(CreateTopic { name: "Orders".to_owned(), settings }));
     builder.add(&join("billing", MEMBER));
     let mut run = run(1..4);

@@ -31,7 +31,7 @@ impl Queue {
         let settings = SettingsPatch { values: [&[(Setting::Partitions, 1)], settings].concat() };
         let group = "default".to_owned();
         queue.run([
-            Command::SetDefaults(defaults),
+            Command::SetDefaults(Box::new(defaults)),
             Command::RaiseApplyVersion { version: 3 },
             Command::CreateTopic(CreateTopic { name: "jobs".to_owned(), settings }),
             Command::CreateGroup(CreateGroup {

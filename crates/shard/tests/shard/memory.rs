@@ -72,7 +72,7 @@ fn shard() -> (Shard, BatchBuilder) {
     let mut shard = Shard::default();
     let mut batch = BatchBuilder::default();
     let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
-    batch.add(&Command::SetDefaults(Defaults::BUILD));
+    batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
     batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
     let settings = SettingsPatch { values: vec![(Setting::LeaseMs, 43_200_000)] };
     join_with(&mut batch, MEMBER, settings);
@@ -185,7 +185,7 @@ fn spread_over_a_delay(has_link: bool) -> u64 {
     const INTERVALS: u64 = 16_384;
     const INTERVAL_MS: u64 = 200;
     let (mut shard, mut batch) = (Shard::default(), BatchBuilder::default());
-    batch.add(&Command::SetDefaults(Defaults { apply_version: 2, ..Defaults::BUILD }));
+    batch.add(&Command::SetDefaults(Box::new(Defaults { apply_version: 2, ..Defaults::BUILD })));
     for name in ["orders", "later"] {
         let settings = SettingsPatch { values: vec![(Setting::Partitions, 16)] };
         batch.add(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings }));
@@ -276,7 +276,7 @@ const KINDS: [(&str, u64); 6] = [
 fn per_entry(kind: usize) -> u64 {
     let limit = if std::env::var_os("MORTARMQ_FULL").is_some() { Defaults::BUILD.state_entries_max } else { 200_000 };
     let (mut shard, mut batch) = (Shard::default(), BatchBuilder::default());
-    batch.add(&Command::SetDefaults(Defaults { state_entries_max: limit, ..Defaults::BUILD }));
+    batch.add(&Command::SetDefaults(Box::new(Defaults { state_entries_max: limit, ..Defaults::BUILD })));
     let settings = SettingsPatch { values: vec![(Setting::Partitions, 128)] };
     batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
     if matches!(kind, 0 | 5) {

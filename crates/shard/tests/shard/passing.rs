@@ -71,7 +71,7 @@ impl Leader {
 fn p4_a_million_messages_pass_one_that_is_delayed_one_that_was_nacked_and_one_that_is_leased() {
     let mut leader = Leader { shard: Shard::default(), batch: BatchBuilder::default(), time_ms: 1 };
     let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
-    leader.batch.add(&Command::SetDefaults(Defaults::BUILD));
+    leader.batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
     leader.batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
     leader.join(SLOW);
     leader.join(FAST);

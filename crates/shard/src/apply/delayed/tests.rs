@@ -29,7 +29,7 @@ impl Bench {
         let mut bench = Self { shard: Shard::default(), time_ms: 0 };
         let settings = SettingsPatch { values: [&[(Setting::Partitions, 1)], settings].concat() };
         bench.run(&[
-            Command::SetDefaults(Defaults { max_delayed_per_partition: 3, ..Defaults::BUILD }),
+            Command::SetDefaults(Box::new(Defaults { max_delayed_per_partition: 3, ..Defaults::BUILD })),
             Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }),
         ]);
         bench
@@ -185,7 +185,7 @@ fn rule_9_the_shard_keeps_so_many_delayed_messages_in_all() {
     let mut bench = Bench { shard: Shard::default(), time_ms: 0 };
     let settings = SettingsPatch { values: vec![(Setting::Partitions, 2)] };
     bench.run(&[
-        Command::SetDefaults(Defaults { state_entries_max: 2, ..Defaults::BUILD }),
+        Command::SetDefaults(Box::new(Defaults { state_entries_max: 2, ..Defaults::BUILD })),
         Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }),
     ]);
     assert!(matches!(bench.publish_batch(&[5, 5]), Outcome::PublishedBatch(_)));

@@ -17,7 +17,7 @@ impl Bench {
     /// [`Bench::ready`] under apply version 2. Its topic has no queue.
     pub(super) fn upgraded() -> Self {
         let mut bench = Self::ready();
-        bench.run(&[Command::SetDefaults(Defaults { apply_version: 2, ..Defaults::BUILD })]);
+        bench.run(&[Command::SetDefaults(Box::new(Defaults { apply_version: 2, ..Defaults::BUILD }))]);
         bench
     }
 

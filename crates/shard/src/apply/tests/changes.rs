@@ -276,7 +276,7 @@ fn initial_values_count_for_what_is_made_later_and_for_the_bounds_at_once() {
     assert_eq!(applied.outcomes, [DONE]);
     assert!(applied.effects.contains(&Effect::SegmentBytes(1 << 20)), "files that are begun from now on");
     // The first leader's defaults arrive too late.
-    bench.run(&[Command::SetDefaults(Defaults::BUILD)]);
+    bench.run(&[Command::SetDefaults(Box::new(Defaults::BUILD))]);
     let create = CreateTopic { name: "parcels".to_owned(), settings: SettingsPatch::default() };
     bench.run(&[Command::CreateTopic(create), join("older", MEMBER)]);
     let state = bench.shard.state();
@@ -365,7 +365,7 @@ fn groups_that_expire_at_once_go_one_in_a_batch_and_the_book_of_dead_letters_sta
 #[test]
 fn p10_the_apply_version_never_falls() {
     let mut bench = Bench::ready();
-    bench.run(&[Command::SetDefaults(Defaults::BUILD)]);
+    bench.run(&[Command::SetDefaults(Box::new(Defaults::BUILD))]);
     bench.run(&[3, 2].map(|version| Command::RaiseApplyVersion { version }));
     assert_eq!(bench.shard.state().defaults, Some(Defaults { apply_version: 3, ..Defaults::BUILD }));
 }

@@ -61,7 +61,7 @@ impl Bench {
 
     fn bound(&mut self, entries: u64) {
         let defaults = Defaults { state_entries_max: entries, ..Defaults::BUILD };
-        self.run(&[Command::SetDefaults(defaults)]);
+        self.run(&[Command::SetDefaults(Box::new(defaults))]);
     }
 }
 
@@ -212,7 +212,7 @@ fn p3_a_shorter_idle_time_of_producers_counts_from_its_change_on() {
 #[test]
 fn rule_9_at_the_bound_facts_go_first_and_a_path_passes_nothing_over_and_settles_go_on() {
     let mut bench = Bench::ready();
-    bench.run(&[Command::SetDefaults(Defaults { state_entries_max: 12, ..Defaults::BUILD })]);
+    bench.run(&[Command::SetDefaults(Box::new(Defaults { state_entries_max: 12, ..Defaults::BUILD }))]);
     bench.publish(1..2, b"k", b"x");
     for number in 2..=9 {
         bench.publish_once("", (0, 0), b"x");

@@ -24,7 +24,7 @@ const YEAR_MS: u64 = 52 * WEEK_MS;
 const DEAD: TopicIncarnation = TopicIncarnation::new(2);
 
 fn version(apply_version: u32) -> Command {
-    Command::SetDefaults(Defaults { apply_version, ..Defaults::BUILD })
+    Command::SetDefaults(Box::new(Defaults { apply_version, ..Defaults::BUILD }))
 }
 
 fn trim_below(below: u64) -> Command {
@@ -398,7 +398,7 @@ fn p4_settled_messages_may_go_at_once_and_others_never_by_that_rule() {
 #[test]
 fn p4_what_one_group_has_settled_stays_for_the_others() {
     let mut bench = Bench::with(&[(Setting::RetentionMs, 0), (Setting::KeepSettled, 0)]);
-    bench.run(&[Command::SetDefaults(Defaults { segment_max_bytes: 4096, ..Defaults::BUILD })]);
+    bench.run(&[Command::SetDefaults(Box::new(Defaults { segment_max_bytes: 4096, ..Defaults::BUILD }))]);
     bench.run(&[join("audit", MemberId::new(71))]);
     bench.store(200, &[7; 100], Times::default());
     bench.lease(200);
@@ -513,7 +513,7 @@ fn a_trim_of_what_does_not_exist_is_refused() {
 #[test]
 fn p4_a_message_delayed_under_version_1_is_retained_from_its_due_time_after_the_upgrade() {
     let mut bench = Bench::with(&[]);
-    bench.run(&[Command::SetDefaults(Defaults::BUILD)]);
+    bench.run(&[Command::SetDefaults(Box::new(Defaults::BUILD))]);
     for delay_ms in [0, 4 * WEEK_MS, 0] {
         bench.store(1, b"v", Times { delay_ms, ttl_ms: 0 });
         bench.stand_still(WEEK_MS / 7);

@@ -7,7 +7,7 @@ use crate::defaults::Defaults;
 /// A shard at apply version 2 with messages 1 to 5.
 fn bench() -> Bench {
     let mut bench = Bench::ready();
-    bench.run(&[Command::SetDefaults(Defaults::BUILD), Command::RaiseApplyVersion { version: 2 }]);
+    bench.run(&[Command::SetDefaults(Box::new(Defaults::BUILD)), Command::RaiseApplyVersion { version: 2 }]);
     bench.publish(1..6, b"", b"value");
     bench
 }

@@ -19,7 +19,7 @@ struct Queue {
 impl Queue {
     fn new(version: u32, style: LeaseStyle, keys: &str) -> Self {
         let mut bench = Bench::ready();
-        bench.run(&[Command::SetDefaults(Defaults::BUILD), Command::RaiseApplyVersion { version }]);
+        bench.run(&[Command::SetDefaults(Box::new(Defaults::BUILD)), Command::RaiseApplyVersion { version }]);
 
         let mut queue = Self { bench, style, lease_ms: None, last_seq: 0, last_holder: 1000 };
         queue.set(Setting::MaxAttempts, 0);

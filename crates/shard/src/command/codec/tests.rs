@@ -40,7 +40,7 @@ fn others() -> Vec<Command> {
     let fact = MessageMeta { key_hash: KeyHash::new(5), size_bytes: 7, expires_at_ms: 0 };
     let range = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact; 3] };
     vec![
-        Command::SetDefaults(Defaults::BUILD),
+        Command::SetDefaults(Box::new(Defaults::BUILD)),
         Command::CreateTopic(CreateTopic {
             name: "orders".to_owned(),
             settings: patch(&[(Setting::Partitions, 7), (Setting::Order, 0)]),

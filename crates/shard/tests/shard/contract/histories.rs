@@ -328,13 +328,13 @@ fn begin(seed: u64) -> Result<ModelRun, String> {
     let mut life = ModelRun::default();
     let mut builder = BatchBuilder::default();
     let is_tight = seed % 4 == 3;
-    builder.add(&Command::SetDefaults(Defaults {
+    builder.add(&Command::SetDefaults(Box::new(Defaults {
         producer_window: if is_tight { 64 } else { WINDOW },
         state_entries_max: if is_tight { 8 + seed / 4 % 40 } else { Defaults::BUILD.state_entries_max },
         max_delayed_per_partition: DELAYED_MAX,
         idempotency_window_ms: 60_000,
         ..Defaults::BUILD
-    }));
+    })));
     life.batch(5, 0, &mut builder)?;
     life.is_tight = is_tight;
     for op in Op::beginning(seed) {

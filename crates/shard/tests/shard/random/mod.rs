@@ -50,7 +50,7 @@ fn command(random: &mut Rng) -> Command {
             settings: settings(random, false),
             start: start(random),
         }),
-        20 => Command::SetDefaults(defaults(random)),
+        20 => Command::SetDefaults(Box::new(defaults(random))),
         0 if random.below(4) == 0 => Command::ChangeTopic(ChangeTopic {
             topic: TopicIncarnation::new(random.below(5)),
             settings: settings(random, true),

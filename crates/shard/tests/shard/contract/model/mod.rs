@@ -388,7 +388,7 @@ impl Model {
         }
         match command {
             Command::SetDefaults(defaults) => {
-                self.defaults.get_or_insert_with(|| defaults.clone());
+                self.defaults.get_or_insert_with(|| defaults.as_ref().clone());
                 self.note_idle_ms();
                 seen.expect(&Outcome::Done)
             }
