@@ -37,21 +37,6 @@ impl Journal {
         self.poison_on_failure(|journal| journal.file.prepare())
     }
 
-    fn poison_on_failure(
-        &mut self,
-        write: impl FnOnce(&mut Self) -> Result<(), JournalError>,
-    ) -> Result<(), JournalError> {
-        if self.poisoned {
-            return Err(JournalError::Poisoned);
-        }
-
-        // Poisoned until proven durable, so that no early return can forget it.
-        self.poisoned = true;
-        let written = write(self);
-        self.poisoned = !matches!(written, Ok(()) | Err(JournalError::DiskFull { .. }));
-        written
-    }
-
     fn write_and_sync(&mut self, batch: &JournalBatch) -> Result<(), JournalError> {
         let bytes = checked_disk_bytes(batch)?;
         if !self.file.has_room(bytes) {

@@ -194,6 +194,22 @@ impl Journal {
         let dir = data_dir.join(JOURNAL_DIR);
         Ok(disk.exists(&dir)? && name::is_any(disk, &dir)?)
     }
+
+    /// Runs a change to the files under invariant 1: after any error but a full disk, every later change is rejected.
+    fn poison_on_failure<T>(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<T, JournalError>,
+    ) -> Result<T, JournalError> {
+        if self.poisoned {
+            return Err(JournalError::Poisoned);
+        }
+
+        // Poisoned until proven durable, so that no early return can forget it.
+        self.poisoned = true;
+        let result = change(self);
+        self.poisoned = !matches!(result, Ok(_) | Err(JournalError::DiskFull { .. }));
+        result
+    }
 }
 
 /// The result of recovery.

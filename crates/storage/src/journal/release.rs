@@ -22,18 +22,15 @@ impl Journal {
     /// # Errors
     /// Disk errors, which poison the journal (failure rule 2).
     pub fn release(&mut self, log_index: u64, keep_bytes: u64) -> Result<Released, JournalError> {
-        if self.poisoned {
-            return Err(JournalError::Poisoned);
-        }
-        self.poisoned = true;
-        let mut released = Released::default();
-        while let Some(file) = self.releasable(log_index, keep_bytes) {
-            released.files += 1;
-            released.bytes += file.bytes;
-            self.free(&file)?;
-        }
-        self.poisoned = false;
-        Ok(released)
+        self.poison_on_failure(|journal| {
+            let mut released = Released::default();
+            while let Some(file) = journal.releasable(log_index, keep_bytes) {
+                released.files += 1;
+                released.bytes += file.bytes;
+                journal.free(&file)?;
+            }
+            Ok(released)
+        })
     }
 
     /// Removes the oldest file from the list if it can be released.

@@ -31,17 +31,14 @@ impl Journal {
     /// # Errors
     /// Disk errors, which poison the journal (failure rule 2).
     pub fn drop_spares(&mut self, keep: usize) -> Result<(), JournalError> {
-        if self.poisoned {
-            return Err(JournalError::Poisoned);
-        }
-        self.poisoned = true;
-        while self.spares.len() > keep
-            && let Some(spare) = self.spares.pop()
-        {
-            self.disk.remove(&spare.path).map_err(JournalError::io("remove", &spare.path))?;
-        }
-        self.poisoned = false;
-        Ok(())
+        self.poison_on_failure(|journal| {
+            while journal.spares.len() > keep
+                && let Some(spare) = journal.spares.pop()
+            {
+                journal.disk.remove(&spare.path).map_err(JournalError::io("remove", &spare.path))?;
+            }
+            Ok(())
+        })
     }
 
     /// An unused path for another spare, or `None` if there are enough spares.
