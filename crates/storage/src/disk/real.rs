@@ -202,10 +202,13 @@ impl RealFile {
         let (blocks, tail) = rest.split_at(rest.len() - rest.len() % DIRECT_ALIGN_BYTES);
 
         self.write_all_at(head, offset)?;
-        if !platform::write_direct_at(direct, blocks, aligned)? {
-            self.write_behind_at(blocks, aligned)?;
-        }
+        self.write_blocks_at(direct, blocks, aligned)?;
         self.write_all_at(tail, aligned + blocks.len() as u64)
+    }
+
+    /// Writes to the direct descriptor, or through the page cache if the device refuses.
+    fn write_blocks_at(&self, direct: &File, blocks: &[u8], offset: u64) -> io::Result<()> {
+        if platform::write_direct_at(direct, blocks, offset)? { Ok(()) } else { self.write_behind_at(blocks, offset) }
     }
 
     /// Extends the file by writing zeros, for file systems without `fallocate`.
@@ -278,7 +281,9 @@ mod tests {
         assert_eq!(&found, b"\0\0\0no whole block");
 
         if let Some(direct) = super::platform::open_direct(&file.file) {
-            super::platform::write_direct_at(&direct, b"misaligned", 3).expect("a refusal is not a failed write");
+            file.write_blocks_at(&direct, b"is not aligned", 3).expect("a refusal is not a failed write");
+            file.read_exact_at(&mut found, 0).expect("read");
+            assert_eq!(&found, b"\0\0\0is not aligned");
         }
     }
 
