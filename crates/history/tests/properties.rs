@@ -166,9 +166,13 @@ fn record() -> impl Strategy<Value = Record<'static>> {
     ]
 }
 
-/// Records, unreadable lines and torn ends of one file.
+/// The records and unreadable lines of one file. It has none if it starts like UTF-16 or UTF-32, the only cause of a refusal.
 fn read(bytes: Vec<u8>) -> (u64, u64) {
-    let source = Source::from_reader(Path::new("random"), Cursor::new(bytes)).expect("memory can be read");
+    let is_utf8 = mortarmq_text::file::without_bom(&bytes).is_ok();
+    let opened = Source::from_reader(Path::new("random"), Cursor::new(bytes));
+    assert_eq!(opened.is_ok(), is_utf8);
+    let Ok(source) = opened else { return (0, 0) };
+
     let mut reader = Reader::new(vec![source], Limits { line_bytes: 4096 });
     let mut seen = (0, 0);
     while let Some(line) = reader.next_line().expect("memory can be read") {
@@ -180,6 +184,11 @@ fn read(bytes: Vec<u8>) -> (u64, u64) {
 
 /// The magic bytes of compressed files, and an empty prefix for a plain one.
 const STARTS: &[&[u8]] = &[b"", b"\x28\xb5\x2f\xfd", b"\x1f\x8b\x08"];
+
+#[test]
+fn bytes_that_start_like_utf16_have_no_lines() {
+    assert_eq!(read(vec![0, 1, 0, 1, b'\n']), (0, 0));
+}
 
 proptest! {
     #[test]
