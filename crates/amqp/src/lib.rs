@@ -1,0 +1,1 @@
+//! AMQP 0-9-1, the protocol of RabbitMQ, as a translation onto the queue service.
