@@ -208,6 +208,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
         ErrorCode::UnknownTopic
         | ErrorCode::UnknownGroup
+        | ErrorCode::UnknownExchange
         | ErrorCode::UnknownJob
         | ErrorCode::UnknownUser
         | ErrorCode::UnknownSchedule
@@ -223,6 +224,11 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::DlqPathOverflow
         | ErrorCode::TopicExistsMismatch
         | ErrorCode::GroupExistsMismatch
+        | ErrorCode::ExchangeExistsMismatch
+        | ErrorCode::NoRoute
+        | ErrorCode::QueueLocked
+        | ErrorCode::ConsumerConflict
+        | ErrorCode::QueueInUse
         | ErrorCode::SchemaConflict
         | ErrorCode::JobConflict
         | ErrorCode::UserExists
@@ -238,6 +244,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         ErrorCode::MaxWaitingPulls
         | ErrorCode::Backpressure
         | ErrorCode::QuotaExceeded
+        | ErrorCode::QueueFull
         | ErrorCode::RateLimited
         | ErrorCode::NoCredit
         | ErrorCode::SlowConsumer => StatusCode::TOO_MANY_REQUESTS,

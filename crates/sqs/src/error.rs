@@ -81,7 +81,7 @@ impl From<Failure> for Error {
             ErrorCode::Internal => Code::InternalError,
             ErrorCode::UnknownTopic => return Self::no_queue(),
             ErrorCode::TopicExistsMismatch => Code::QueueAlreadyExists,
-            ErrorCode::Forbidden => Code::AccessDenied,
+            ErrorCode::Forbidden | ErrorCode::QueueLocked | ErrorCode::ConsumerConflict => Code::AccessDenied,
             ErrorCode::NotAuthenticated => Code::InvalidClientTokenId,
             ErrorCode::ProducerEpochStale | ErrorCode::MutationFenced => Code::ServiceUnavailable,
             _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => Code::ServiceUnavailable,

@@ -316,6 +316,18 @@ registry! {
         [StaysOpen, Refused, RetryHelps, Client] MAX_WAITING_PULLS:
         "the subscription already has an open pull",
         "wait for that pull to complete";
+    QueueLocked = 0x0028
+        [StaysOpen, Refused, RetryIsVain, Client] QUEUE_LOCKED:
+        "the queue is exclusive to another connection",
+        "use the connection that created it, or another queue";
+    ConsumerConflict = 0x0029
+        [StaysOpen, Refused, RetryIsVain, Client] CONSUMER_CONFLICT:
+        "an exclusive consumer cannot share its queue with other consumers",
+        "cancel the other consumers first";
+    QueueInUse = 0x002A
+        [StaysOpen, Refused, RetryIsVain, Client] QUEUE_IN_USE:
+        "a conditional delete found that the queue has consumers or messages, or that the exchange has bindings",
+        "remove them first, or delete without the condition";
     DlqPathOverflow = 0x0030
         [StaysOpen, Refused, RetryIsVain, Client] DLQ_PATH_OVERFLOW:
         "the dead-letter topic is full",
@@ -324,6 +336,14 @@ registry! {
         [StaysOpen, Refused, RetryHelps, Client] DLQ_UNAVAILABLE:
         "the dead letter cannot be stored now; the source keeps the message",
         "retry later";
+    UnknownExchange = 0x0040
+        [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_EXCHANGE:
+        "the exchange does not exist or was deleted",
+        "check the name, or create the exchange";
+    NoRoute = 0x0041
+        [StaysOpen, Refused, RetryIsVain, Client] NO_ROUTE:
+        "no binding leads the message to a topic",
+        "check the routing key with mortarmq exchanges bindings, or add a binding";
     TopicExistsMismatch = 0x2001
         [StaysOpen, Refused, RetryIsVain, Client] TOPIC_EXISTS_MISMATCH:
         "the topic exists with different settings, or with a name that differs only in case",
@@ -348,6 +368,10 @@ registry! {
         [StaysOpen, Refused, RetryHelps, Client] MUTATION_FENCED:
         "the cluster's state prevented a leadership transfer, a membership change or a readmission",
         "check mortarmq members list, then retry";
+    ExchangeExistsMismatch = 0x2007
+        [StaysOpen, Refused, RetryIsVain, Client] EXCHANGE_EXISTS_MISMATCH:
+        "the exchange exists with another type or other options",
+        "match the existing exchange, or use another name";
     Backpressure = 0x4001
         [StaysOpen, Refused, RetryHelps, Client] BACKPRESSURE:
         "a queue or buffer in the broker is full",
@@ -376,6 +400,10 @@ registry! {
         [Closes, Refused, RetryHelps, Client] SLOW_CONSUMER:
         "the connection reads its messages too slowly",
         "reconnect with a smaller credit window or smaller pulls";
+    QueueFull = 0x4008
+        [StaysOpen, Refused, RetryHelps, Client] QUEUE_FULL:
+        "the queue has reached max_ready or max_ready_bytes",
+        "retry when consumers have caught up, or raise the limit";
     QuorumLost = 0x6001
         [StaysOpen, Unknown, RetryHelps, Client] QUORUM_LOST:
         "a majority did not confirm the write in time; it may still commit",
