@@ -1,8 +1,9 @@
-//! `GET /v1/balance`: the counters of every consumer group and link, which balance in every response (P9).
+//! `GET /v1/balance`: the counters of every group, link and exchange, which balance in every response (P9).
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::exchanges::ExchangeBalance;
 use crate::links::LinkBalance;
 
 /// The counters of the requested groups at one commit index.
@@ -17,6 +18,9 @@ pub struct BalanceView {
     /// One row per link.
     #[serde(default)]
     pub links: Vec<LinkBalance>,
+    /// One row per exchange; omitted if there are none, or if the request names a topic.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exchanges: Vec<ExchangeBalance>,
     /// Topics that no group reads.
     #[serde(default)]
     pub without_group: Vec<TopicWithoutGroup>,

@@ -9,6 +9,7 @@ mod balance;
 mod broker;
 mod cluster;
 mod envelope;
+mod exchanges;
 mod groups;
 mod jobs;
 mod links;
@@ -36,6 +37,10 @@ pub use cluster::{
     PendingChange, PendingReadmission, ReadmitRequest, TransferRequest,
 };
 pub use envelope::{Committed, ErrorBody, Staleness};
+pub use exchanges::{
+    Binding, BindingPage, ExchangeBalance, ExchangeCounters, ExchangePage, ExchangeRequest, ExchangeType, ExchangeView,
+    HeaderMatch, MatchMode,
+};
 pub use groups::{
     AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,
     WorkerName, WorkerView, group_command, group_set_command,

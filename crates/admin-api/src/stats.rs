@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::exchanges::ExchangeBalance;
 use crate::links::LinkBalance;
 use crate::schedules::ScheduleStats;
 
@@ -30,6 +31,9 @@ pub struct StatsView {
     /// One row per link.
     #[serde(default)]
     pub links: Vec<LinkBalance>,
+    /// One row per exchange; omitted if there are none, or if the request names a topic.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exchanges: Vec<ExchangeBalance>,
 }
 
 /// The counters of one topic.

@@ -374,6 +374,7 @@ fn stats() -> StatsView {
         groups_expired: 0,
         topics: vec![topic],
         links: Vec::new(),
+        exchanges: Vec::new(),
     }
 }
 
@@ -390,7 +391,15 @@ fn balance() -> BalanceView {
     let without_group = vec![TopicWithoutGroup { topic: "audit".to_owned(), messages: 7 }];
     let (parent, child) = ("orders".to_owned(), "audit".to_owned());
     let link = LinkBalance { parent, child, attached: true, enqueued: 10, copied: 7, dropped: 0, lag: 3, due: 1 };
-    BalanceView { commit_index: 8123, epoch: 3, paths: vec![path], links: vec![link], without_group, stale: false }
+    BalanceView {
+        commit_index: 8123,
+        epoch: 3,
+        paths: vec![path],
+        links: vec![link],
+        exchanges: Vec::new(),
+        without_group,
+        stale: false,
+    }
 }
 
 fn trace() -> TraceView {

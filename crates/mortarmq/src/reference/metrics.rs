@@ -115,6 +115,7 @@ fn stats() -> StatsView {
         groups_expired: 0,
         topics: vec![topic],
         links: vec![link],
+        exchanges: Vec::new(),
     }
 }
 

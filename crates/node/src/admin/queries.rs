@@ -112,6 +112,7 @@ impl Admin {
             groups_expired: engine.base.state().groups_expired,
             topics: shown.into_iter().map(row).collect(),
             links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), engine.base.time()),
+            exchanges: Vec::new(),
         }
     }
 

@@ -76,6 +76,7 @@ fn stats() -> StatsView {
         groups_expired: 0,
         topics: vec![orders, quiet],
         links: vec![link],
+        exchanges: Vec::new(),
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> Bala
         epoch: state.epoch.get(),
         paths,
         links,
+        exchanges: Vec::new(),
         without_group,
         stale: false,
     }
