@@ -1,1 +1,5 @@
 //! AMQP 0-9-1, the protocol of RabbitMQ, as a translation onto the queue service.
+
+mod error;
+
+pub use error::Exception;
