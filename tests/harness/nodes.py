@@ -66,16 +66,17 @@ def free_port() -> int:
 
 
 class Node:
-    def __init__(self, directory: Path, **config: Any) -> None:
+    def __init__(self, directory: Path, *, amqp: bool = False, **config: Any) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.binary = os.environ["MORTARMQ_BINARY"]
         self.directory = directory
         self.config_file = directory / "node.json"
-        self.ports = {name: free_port() for name in ("client", "peer", "admin", "http", "sqs")}
+        self.ports = {name: free_port() for name in ("client", "peer", "admin", "http", "sqs", "amqp")}
         self.endpoint = f"http://{self.address('sqs')}"
         self.url = f"http://{self.address('http')}"
         self.console = f"http://{self.address('admin')}/"
-        listeners = {f"listen_{name}": self.address(name) for name in self.ports}
+        self.amqp_url = f"amqp://guest:guest@{self.address('amqp')}"
+        listeners = {f"listen_{name}": self.address(name) for name in self.ports if amqp or name != "amqp"}
         # With a relative path, the node would use the data of a node in the working directory.
         data = directory.absolute() / "data"
         self.config: dict[str, Any] = listeners | {"data_dir": str(data), "disk_reserve_bytes": 0} | config

@@ -1,0 +1,49 @@
+"""Shorthands for pika."""
+
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
+
+from harness import until
+
+
+def declare(channel: Any, **arguments: object) -> str:
+    """Declares a new queue, and returns its name. The keyword `max_length` is the argument `x-max-length`."""
+    table = {f"x-{key.replace('_', '-')}": value for key, value in arguments.items()}
+    return str(channel.queue_declare(uuid.uuid4().hex, durable=True, arguments=table).method.queue)
+
+
+def ready(channel: Any, queue: str) -> int:
+    return int(channel.queue_declare(queue, passive=True).method.message_count)
+
+
+def exists(connection: Any, queue: str) -> bool:
+    try:
+        with connection.channel() as channel:
+            ready(channel, queue)
+    except ChannelClosedByBroker as error:
+        return bool(error.reply_code != 404)
+    return True
+
+
+def get(channel: Any, queue: str, auto_ack: bool = False) -> Any:
+    """Waits for a message, and returns its method, properties and body."""
+    return until(lambda: message if (message := channel.basic_get(queue, auto_ack))[0] else None)
+
+
+def drain(channel: Any, queue: str) -> list[bytes]:
+    """Takes the bodies of all ready messages."""
+    return [body for _, _, body in iter(lambda: channel.basic_get(queue, auto_ack=True), (None, None, None))]
+
+
+@contextmanager
+def refused(code: int, text: str = "") -> Iterator[None]:
+    """Expects the broker to close the channel or, if the code calls for that, the connection."""
+    with pytest.raises(ChannelClosedByBroker if 403 <= code <= 406 else ConnectionClosedByBroker) as caught:
+        yield
+    assert caught.value.reply_code == code, caught.value
+    assert text in caught.value.reply_text

@@ -1,0 +1,54 @@
+"""Messages between AMQP and the other protocols."""
+
+import struct
+
+import pytest
+from pika import BasicProperties
+
+from support import get
+
+
+def table(*entries):
+    fields = b"".join(bytes([len(name)]) + name + value for name, value in entries)
+    return len(fields).to_bytes(4) + fields
+
+
+@pytest.mark.usefixtures("node")
+@pytest.mark.parametrize("padding", [0, 20_000])
+def test_properties_arrive_byte_for_byte(confirming, queue, monkeypatch, padding):
+    headers = table(
+        (b"unsorted", b"b\xff"),
+        (b"float", b"f" + struct.pack(">f", 0.1)),
+        (b"nested", b"F" + table((b"z", b"V"), (b"a", b"u\x00\x01"))),
+        (b"bytes", b"x" + padding.to_bytes(4) + b"\xfe" * padding),
+    )
+    sent = b"\x24\x00" + headers + b"\x02\xff\x00"
+    monkeypatch.setattr(BasicProperties, "encode", lambda _: [sent])
+    monkeypatch.setattr(BasicProperties, "decode", lambda self, data, offset=0: setattr(self, "raw", data[offset:]))
+
+    confirming.basic_publish("", queue, "body")
+    _, properties, body = get(confirming, queue)
+    assert (properties.raw, body) == (sent, b"body")
+
+
+@pytest.mark.parametrize("padding", [0, 20_000])
+def test_http_gets_the_body_and_text_headers(node, confirming, queue, padding):
+    properties = BasicProperties(correlation_id="c1", headers={"count": 3, "padding": "x" * padding})
+    confirming.basic_publish("", queue, "body", properties)
+
+    message = node.http("GET", f"/v1/topics/{queue}/consume").json()
+    assert message["payload"] == "body"
+    assert message["headers"].items() >= {"correlation-id": "c1", "count": "3"}.items()
+
+
+def test_amqp_gets_the_messages_of_other_protocols(node, channel, queue):
+    channel.queue_bind(queue, "amq.topic", f"{queue}.*")
+    node.http("POST", f"/v1/exchanges/amq.topic/produce?routing_key={queue}.eu", b"routed")
+    node.rows("pub", queue, "plain", "--header", "color=red")
+
+    method, _, body = get(channel, queue)
+    assert (method.exchange, method.routing_key, body) == ("amq.topic", f"{queue}.eu", b"routed")
+
+    method, properties, body = get(channel, queue)
+    assert (method.exchange, method.routing_key, body) == ("", queue, b"plain")
+    assert (properties.delivery_mode, properties.headers) == (2, {"color": "red"})

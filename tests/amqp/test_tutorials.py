@@ -1,0 +1,45 @@
+"""The six patterns of RabbitMQ's tutorials, with each client library. Every program prints what it has received."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+PROGRAMS = Path(__file__).parent / "programs"
+TOOLS = os.environ.get("AMQP_TOOLS", "")
+JAVA = ["java", "--class-path", f"{TOOLS}/java/*"]
+EXPECTED = """\
+hello: world
+work: 1 3 | 2 4
+fanout: a.x b.x a.y
+direct: b.x
+topic: a.x a.y
+rpc: PING
+"""
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param([sys.executable, "with_pika.py"], id="pika"),
+        pytest.param([sys.executable, "with_aio_pika.py"], id="aio-pika"),
+        pytest.param(["node", "with_amqplib.cjs"], id="amqplib"),
+        pytest.param([f"{TOOLS}/go/tutorials"], id="amqp091-go", marks=pytest.mark.long),
+        pytest.param([*JAVA, "java/WithSpring.java"], id="spring", marks=pytest.mark.long),
+    ],
+)
+def test_patterns(url, command):
+    assert subprocess.check_output([*command, url], cwd=PROGRAMS, text=True, timeout=120) == EXPECTED
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flags", ["", "--quorum-queue --confirm 100 --qos 200", "--ptxsize 10 --ctxsize 10"])
+def test_perftest(node, name, flags):
+    load = f"--queue {name} --auto-delete false --producers 2 --pmessages 2000 --cmessages 4000 {flags}"
+    subprocess.run(
+        [*JAVA, "com.rabbitmq.perf.PerfTest", "--uri", node.amqp_url, *load.split()], check=True, timeout=120
+    )
+
+    assert node.balance(name) == {"produced": 4000, "delivered": 4000}
