@@ -29,7 +29,7 @@ where
             Ok(Path(segments)) => Ok(Self(segments)),
             Err(PathRejection::FailedToDeserializePathParams(_)) => Err(Refusal::new(
                 ErrorCode::InvalidTopic,
-                "a name in the URL path is not valid UTF-8; names use [A-Za-z0-9._-]",
+                "a name in the URL path is not valid UTF-8; names use [A-Za-z0-9._@:~-]",
             )),
             Err(_) => Err(Refusal::internal("the route has no path parameters")),
         }

@@ -1,4 +1,8 @@
-//! The rules for topic and group names.
+//! The rules for topic, exchange and group names.
+
+mod vhost;
+
+pub use vhost::{is_reply_queue, prefix_of, qualified, unqualified, vhost_prefix};
 
 /// The reason that a name is rejected. The message states the violated rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,12 +17,14 @@ pub enum NameError {
         found: usize,
     },
     /// A character outside the allowed set.
-    #[error("a name may contain only A-Z a-z 0-9 . _ -, found {character:?} at position {place}")]
+    #[error("a name may contain only A-Z a-z 0-9 {punctuation}, found {character:?} at position {place}")]
     Character {
         /// The first character that is not allowed.
         character: char,
         /// Its position, starting at 1.
         place: usize,
+        /// The allowed punctuation, separated by spaces.
+        punctuation: &'static str,
     },
     /// The name has a special meaning in file system and HTTP paths.
     #[error("the names . and .. are not allowed")]
@@ -31,11 +37,30 @@ pub enum NameError {
 /// The maximum length of a name.
 pub const NAME_MAX_BYTES: usize = 200;
 
-/// Validates the name of a topic or group that a client wants to create.
+/// Validates the name of a group, a schedule or a user.
 ///
 /// # Errors
 /// The first rule that the name breaks.
 pub fn check_name(name: &str) -> Result<(), NameError> {
+    check(name, ". _ -")
+}
+
+/// Validates the name of a topic or an exchange.
+///
+/// # Errors
+/// The first rule that the name breaks.
+pub fn check_topic_name(name: &str) -> Result<(), NameError> {
+    check(name, ". _ - @ : ~")
+}
+
+/// Validates the name of a topic under the rules of an apply version.
+pub(crate) fn check_topic_name_at(apply_version: u32, name: &str) -> Result<(), NameError> {
+    if apply_version >= 3 { check_topic_name(name) } else { check_name(name) }
+}
+
+fn check(name: &str, punctuation: &'static str) -> Result<(), NameError> {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || (it != ' ' && punctuation.contains(it));
+
     if name.is_empty() {
         return Err(NameError::Empty);
     }
@@ -45,12 +70,8 @@ pub fn check_name(name: &str) -> Result<(), NameError> {
     if name == "." || name == ".." {
         return Err(NameError::Dots);
     }
-    if let Some((place, character)) = name
-        .chars()
-        .enumerate()
-        .find(|(_, character)| !character.is_ascii_alphanumeric() && !"._-".contains(*character))
-    {
-        return Err(NameError::Character { character, place: place + 1 });
+    if let Some((place, character)) = name.chars().enumerate().find(|(_, character)| !is_allowed(*character)) {
+        return Err(NameError::Character { character, place: place + 1, punctuation });
     }
     if name.len() > NAME_MAX_BYTES {
         return Err(NameError::TooLong { found: name.len() });
@@ -80,7 +101,15 @@ const DEAD_LETTER_PREFIX: &str = "$dlq.";
 
 #[cfg(test)]
 mod tests {
-    use super::{NameError, check_name, dead_letter_name, source_name};
+    use super::{NameError, check_name, check_topic_name_at, dead_letter_name, source_name};
+
+    #[test]
+    fn vhost_characters_need_version_3() {
+        for name in ["@a", "a:b", "a~20"] {
+            assert_eq!(check_topic_name_at(3, name), Ok(()));
+            assert!(check_topic_name_at(2, name).is_err() && check_name(name).is_err(), "{name}");
+        }
+    }
 
     #[test]
     fn a_dead_letter_topic_is_named_for_its_source_and_by_the_broker_only() {
@@ -97,7 +126,7 @@ mod tests {
         assert_eq!(check_name(""), Err(NameError::Empty));
         assert_eq!(check_name(".."), Err(NameError::Dots));
         assert_eq!(check_name("$dlq.orders"), Err(NameError::Reserved));
-        assert_eq!(check_name("a b"), Err(NameError::Character { character: ' ', place: 2 }));
+        assert_eq!(check_name("a b"), Err(NameError::Character { character: ' ', place: 2, punctuation: ". _ -" }));
         assert_eq!(check_name(&"a".repeat(201)), Err(NameError::TooLong { found: 201 }));
     }
 }

@@ -36,7 +36,7 @@ impl Profile {
         }
 
         let arns = policy["sourceQueueArns"].as_array().into_iter().flatten();
-        Some(arns.filter_map(|arn| Some(arn.as_str()?.rsplit_once(':')?.1.to_owned())).collect())
+        Some(arns.filter_map(|arn| Some(arn.as_str()?.splitn(6, ':').nth(5)?.to_owned())).collect())
     }
 
     /// Its approximate size in memory, which counts toward [`PROFILE_BYTES_MAX`].

@@ -12,7 +12,7 @@ pub(crate) fn is_fifo(queue: &str) -> bool {
 
 /// Whether a topic of this name counts as a queue. The broker's own topics do not.
 pub(crate) fn is_queue(topic: &str) -> bool {
-    mortarmq_shard::names::check_name(topic).is_ok()
+    mortarmq_shard::names::check_topic_name(topic).is_ok()
 }
 
 /// Whether this is a valid name for a new queue.
@@ -38,10 +38,10 @@ pub(crate) fn is_queue_path(path: &str) -> bool {
     account.len() == ACCOUNT.len() && account.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The last of an ARN's six fields.
+/// The last of an ARN's six fields, which may itself contain colons.
 pub(crate) fn in_arn(arn: &str) -> Result<&str, Error> {
     let name = arn.strip_prefix("arn:").and_then(|fields| fields.splitn(5, ':').nth(4));
-    name.filter(|name| !name.is_empty() && !name.contains(':')).ok_or_else(|| {
+    name.filter(|name| !name.is_empty()).ok_or_else(|| {
         Error::invalid(format!("{} is not an ARN: expected arn:aws:sqs:REGION:ACCOUNT:NAME", quoted(arn)))
     })
 }
@@ -59,7 +59,8 @@ mod tests {
             assert_eq!(in_url(url), "jobs", "{url}");
         }
         assert_eq!(in_arn("arn:aws-cn:sqs:x:1:jobs"), Ok("jobs"));
-        for bad in ["jobs", "arn:aws:sqs:x:jobs", "arn:aws:sqs:x:1:", "arn:aws:sqs:x:1:jobs:2"] {
+        assert_eq!(in_arn("arn:aws:sqs:x:1:@shop:jobs"), Ok("@shop:jobs"));
+        for bad in ["jobs", "arn:aws:sqs:x:jobs", "arn:aws:sqs:x:1:"] {
             assert!(in_arn(bad).is_err(), "{bad}");
         }
     }

@@ -97,8 +97,9 @@ pub enum DecodeError {
     },
     /// A topic or group name is invalid.
     #[error(
-        "the {kind} name {problem}; use 1 to {MAX_NAME_LEN} characters from A-Z a-z 0-9 . _ - \
-         (\".\" and \"..\" are not allowed)"
+        "the {kind} name {problem}; use 1 to {MAX_NAME_LEN} characters from A-Z a-z 0-9 {} \
+         (\".\" and \"..\" are not allowed)",
+        kind.punctuation()
     )]
     InvalidName {
         /// The kind of name.

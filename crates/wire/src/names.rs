@@ -18,6 +18,16 @@ pub enum NameKind {
     Group,
 }
 
+impl NameKind {
+    /// The allowed punctuation, separated by spaces.
+    pub(crate) const fn punctuation(self) -> &'static str {
+        match self {
+            Self::Topic => ". _ - @ : ~",
+            Self::Group => ". _ -",
+        }
+    }
+}
+
 impl std::fmt::Display for NameKind {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.pad(match self {
@@ -29,6 +39,7 @@ impl std::fmt::Display for NameKind {
 
 /// Validates a name chosen by a client: it must match `[A-Za-z0-9._-]{1,200}` and must not be `.` or `..`. Names that
 /// start with `$` are reserved for the broker. METADATA only reads, so it accepts any name.
+/// A topic name may also contain `@`, `:` and `~`.
 ///
 /// # Errors
 /// [`DecodeError::InvalidName`], naming the violated rule.
@@ -43,7 +54,10 @@ pub fn check_name(kind: NameKind, bytes: &[u8]) -> Result<&str, DecodeError> {
     if bytes[0] == b'$' {
         return invalid("starts with \"$\", which is reserved for the broker");
     }
-    if !bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte)) {
+    if !bytes
+        .iter()
+        .all(|byte| byte.is_ascii_alphanumeric() || (*byte != b' ' && kind.punctuation().as_bytes().contains(byte)))
+    {
         return invalid("contains an invalid character");
     }
     match std::str::from_utf8(bytes) {
@@ -61,7 +75,7 @@ mod tests {
 
     #[test]
     fn names_within_the_rules_are_taken() {
-        for name in ["a", "orders.eu-1_X", "...", "-", &"n".repeat(MAX_NAME_LEN)] {
+        for name in ["a", "orders.eu-1_X", "...", "@shop:a~20b", "-", &"n".repeat(MAX_NAME_LEN)] {
             assert_eq!(check_name(NameKind::Topic, name.as_bytes()), Ok(name));
         }
     }
@@ -69,7 +83,7 @@ mod tests {
     #[test]
     fn names_against_the_rules_are_invalid_topic_and_close_nothing() {
         let long = "n".repeat(MAX_NAME_LEN + 1);
-        for name in ["", ".", "..", "$dlq.a", "a/b", "a b", "ä", "a\0", &long] {
+        for name in ["", ".", "..", "$dlq.a", "a/b", "a:b", "a b", "ä", "a\0", &long] {
             let error = check_name(NameKind::Group, name.as_bytes()).expect_err(name);
             assert_eq!(error.code(), ErrorCode::InvalidTopic, "{name}");
             assert!(!error.code().closes());

@@ -17,7 +17,7 @@ use crate::response::{RouteResult, committed, json_with_status};
 documented_body!(
     CreateTopic,
     topic_schema()
-        .property("name", ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[A-Za-z0-9._-]{1,200}$")))
+        .property("name", ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[A-Za-z0-9._@:~-]{1,200}$")))
         .required("name")
         .property("default_group", default_group_schema())
         .property("preset", setting_schema(Setting::Preset).default(Some("simple".into())))

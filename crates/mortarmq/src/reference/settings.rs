@@ -10,7 +10,7 @@ const HEAD: &str = "# Topic and group settings
 The same keys work in `--set KEY=VALUE`, `topics set`, `groups set`, the options of DECLARE and SUB, and the admin API.
 If the topic or group already exists, DECLARE and SUB compare only the keys that they are given.
 
-Topic and group names match `[A-Za-z0-9._-]{1,200}`, except `.` and `..`. Topic names must differ in more than case.
+Topic and group names match `[A-Za-z0-9._-]{1,200}`, except `.` and `..`. Topic names may also contain `@`, `:` and `~`, and must differ in more than case.
 A dead-letter topic, `$dlq.TOPIC`, uses the partition count, priorities, retention limits and `keep_settled` of its source.
 Neither it nor its group `default` counts toward the limits on partitions and groups.
 

@@ -112,7 +112,7 @@ pub(crate) fn check_grant(Grant { action, patterns }: &Grant) -> Result<(), Stri
     }
     match patterns.iter().find(|pattern| !is_pattern(pattern)) {
         Some(bad) => Err(format!(
-            "invalid pattern {bad:?}: expected 1 to {PATTERN_BYTES_MAX} characters of A-Z a-z 0-9 . _ -, optionally \
+            "invalid pattern {bad:?}: expected 1 to {PATTERN_BYTES_MAX} characters of A-Z a-z 0-9 . _ - @ : ~, optionally \
              ending in *"
         )),
         None => Ok(()),
@@ -122,7 +122,7 @@ pub(crate) fn check_grant(Grant { action, patterns }: &Grant) -> Result<(), Stri
 fn is_pattern(pattern: &str) -> bool {
     let name = pattern.strip_suffix('*').unwrap_or(pattern);
     (1..=PATTERN_BYTES_MAX).contains(&pattern.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@:~".contains(&byte))
 }
 
 fn digest(hex: &str) -> Option<[u8; 32]> {

@@ -3,7 +3,7 @@
 use crate::catalog::Listing;
 use crate::command::CreateTopic;
 use crate::idempotency::Keys;
-use crate::names::check_name;
+use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
 use crate::producer::Producers;
 use crate::retention::Kept;
@@ -40,7 +40,7 @@ pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, R
 
 /// Validates the name of a new topic, and returns the topic that already has it.
 pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>, Refusal> {
-    check_name(name).map_err(Refusal::Name)?;
+    check_topic_name_at(state.defaults().apply_version, name).map_err(Refusal::Name)?;
     let Some(incarnation) = state.names.get(&name.to_ascii_lowercase()) else { return Ok(None) };
     let existing = &state.topics[incarnation].name;
     if existing == name { Ok(Some(*incarnation)) } else { Err(Refusal::NameCase { existing: existing.clone() }) }

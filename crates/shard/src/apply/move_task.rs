@@ -5,7 +5,7 @@ use super::{delayed, deliver, drop_dead, publish, queue};
 use crate::command::{EndMove, MoveMessages, MovedMessage, Publish, PublishRecord, STEPS_MAX, StartMove, Times};
 use crate::effect::Effect;
 use crate::move_task::{MoveFault, MoveStatus, MoveTask, RUNNING_MAX};
-use crate::names::check_name;
+use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::settings::SettingsPatch;
@@ -16,7 +16,9 @@ use mortarmq_types::{Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncar
 pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
     let StartMove { topic: id, destination, rate } = start;
     let topic = state.topics.get(&id).ok_or(Refusal::UnknownTopic)?;
-    destination.as_deref().map(check_name).transpose().map_err(Refusal::Name)?;
+    if let Some(name) = &destination {
+        check_topic_name_at(state.defaults().apply_version, name).map_err(Refusal::Name)?;
+    }
     if state.move_tasks.running_of(id).is_some() {
         return Err(Refusal::MoveTaskRunning);
     }

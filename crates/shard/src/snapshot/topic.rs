@@ -47,7 +47,7 @@ use super::SnapshotError;
 use super::head::Head;
 use super::section::{Body, NUMBER_MAX, put_settings, put_text};
 use crate::idempotency::{FirstUse, IdempotencyKey, Keys};
-use crate::names::{check_name, source_name};
+use crate::names::{check_topic_name_at, source_name};
 use crate::producer::{ProducerStream, Producers, Remembered, StreamKey};
 use crate::retention::Kept;
 use crate::schedule::Schedule;
@@ -75,7 +75,7 @@ pub(super) fn put(out: &mut BytesMut, topic: &Topic) {
 /// Decodes a topic without its partitions and producers, which have their own sections.
 pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError> {
     let name = body.text("name")?;
-    if check_name(source_name(&name).unwrap_or(&name)).is_err() {
+    if check_topic_name_at(head.layout_version().into(), source_name(&name).unwrap_or(&name)).is_err() {
         return Err(body.wrong("name", name.len() as u64));
     }
     let settings = TopicSettings::new(&TopicSettings::BUILD, &body.settings()?);
