@@ -76,12 +76,12 @@ pub struct TopicView {
     /// Its name and size.
     #[serde(flatten)]
     pub summary: TopicSummary,
-    /// Its effective settings, including those that its groups inherit.
+    /// Its effective settings, including those that its groups inherit. A setting without a value is absent.
     pub settings: Map<String, Value>,
     /// The source of each setting: `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<String, String>,
-    /// `standard` or `simple`. Absent whenever `sources` is.
+    /// `standard`, `simple` or `amqp`. Absent whenever `sources` is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preset: Option<String>,
     /// The version of its schema; 0 without one.

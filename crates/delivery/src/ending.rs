@@ -57,15 +57,21 @@ pub enum Death {
     Exhausted(Cause),
     /// Its consumer dead-lettered it, regardless of the attempt.
     Rejected,
+    /// Its TTL ended in a queue with a dead-letter exchange.
+    Expired,
+    /// It was evicted from a full queue with a dead-letter exchange.
+    Overflow,
 }
 
 impl Death {
-    /// The name used in text and headers: that of the last cause, or `rejected`.
+    /// The name used in text and headers: that of the last cause, `rejected`, `ttl` or `overflow`.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
             Self::Exhausted(cause) => cause.word(),
             Self::Rejected => "rejected",
+            Self::Expired => "ttl",
+            Self::Overflow => "overflow",
         }
     }
 }

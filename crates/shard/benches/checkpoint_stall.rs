@@ -93,11 +93,11 @@ impl Bench {
 
 fn main() {
     let mut bench = Bench { shard: Shard::default(), time: 1, producer_seq: 0, leased: Vec::new() };
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, PARTITIONS)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, PARTITIONS)]);
     let join = JoinGroup {
         topic: TOPIC,
         group: "billing".to_owned(),
-        settings: SettingsPatch { values: vec![(Setting::Order, 0), (Setting::MaxPassedOver, 1_000_000)] },
+        settings: SettingsPatch::of(vec![(Setting::Order, 0), (Setting::MaxPassedOver, 1_000_000)]),
         start: StartPolicy::Earliest,
         member: MEMBER,
         secret_hash: 1,

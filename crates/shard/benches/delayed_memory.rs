@@ -18,7 +18,7 @@ fn main() {
         ("delays spread over a day", |number| 86_400_000 + number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % 86_400_000),
     ] {
         let mut shard = Shard::default();
-        let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+        let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
         let mut batch = BatchBuilder::default();
         batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
         batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));

@@ -60,12 +60,12 @@ impl Leader {
     fn new() -> Self {
         let mut leader = Self::default();
         leader.batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
-        let settings = SettingsPatch { values: vec![(Setting::Partitions, 4)] };
+        let settings = SettingsPatch::of(vec![(Setting::Partitions, 4)]);
         leader.batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
         leader.batch.add(&Command::JoinGroup(JoinGroup {
             topic: TOPIC,
             group: "billing".to_owned(),
-            settings: SettingsPatch { values: Vec::new() },
+            settings: SettingsPatch::of(Vec::new()),
             start: StartPolicy::Earliest,
             member: MEMBER,
             secret_hash: 1,

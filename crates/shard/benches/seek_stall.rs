@@ -132,12 +132,12 @@ fn seek(path: PathId, place: impl Fn(u16) -> u64) -> Command {
 
 fn main() {
     let mut bench = Bench { shard: Shard::default(), time: 1, leased: Vec::new() };
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, u64::from(PARTITIONS))] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, u64::from(PARTITIONS))]);
     let join = |group: &str, start, member| {
         Command::JoinGroup(JoinGroup {
             topic: TOPIC,
             group: group.to_owned(),
-            settings: SettingsPatch { values: vec![(Setting::Order, 0)] },
+            settings: SettingsPatch::of(vec![(Setting::Order, 0)]),
             start,
             member,
             secret_hash: 1,

@@ -5,7 +5,8 @@
 //! | field | bytes | meaning |
 //! |---|---|---|
 //! | version | 1 | [`LEDGER_VERSION`]; an unknown version is rejected (P11) |
-//! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed, 12 rescheduled, 13 postponed |
+//! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed, 12 rescheduled, 13 postponed, |
+//! | | | 14 dead by TTL, 15 dead by overflow |
 //! | cause | 1 | leased, lease ended: its cause; dead: the last attempt's, 0 if rejected; dropped: reason number; else 0 |
 //! | path | 8 | the path's id |
 //! | first_seq, count | 8, 4 | the range of messages; up to 2³² − 1 in one dropped or replayed event |
@@ -119,6 +120,8 @@ impl LedgerEvent {
             // Link events use the kinds 9 to 11.
             LedgerKind::Rescheduled => (12, 0),
             LedgerKind::Postponed => (13, 0),
+            LedgerKind::Dead(Death::Expired) => (14, 0),
+            LedgerKind::Dead(Death::Overflow) => (15, 0),
         };
         out.put_slice(&[LEDGER_VERSION, kind, cause]);
         out.put_u64(self.path.get());
@@ -166,6 +169,8 @@ impl LedgerEvent {
             8 => LedgerKind::Replayed,
             12 => LedgerKind::Rescheduled,
             13 => LedgerKind::Postponed,
+            14 => LedgerKind::Dead(Death::Expired),
+            15 => LedgerKind::Dead(Death::Overflow),
             found => return Err(LedgerError::Field { field: "kind", found }),
         };
         Ok(Self {
@@ -277,7 +282,7 @@ mod tests {
 
     #[test]
     fn p7_an_event_survives_its_bytes_and_no_prefix_of_them_does() {
-        for death in [Death::Rejected, Death::Exhausted(Cause::ConsumerLost)] {
+        for death in [Death::Rejected, Death::Expired, Death::Overflow, Death::Exhausted(Cause::ConsumerLost)] {
             let dead = LedgerEvent { kind: LedgerKind::Dead(death), ..event(3, 4) };
             assert_eq!(LedgerEvent::decode(dead.encode()), Ok(dead));
         }
@@ -327,7 +332,7 @@ mod tests {
         let redriven = LedgerEvent { kind: LedgerKind::Redriven, previous: DeliveryId::new(9), ..event(3, 0) };
         assert_eq!((redriven.encode()[1], LedgerEvent::decode(redriven.encode())), (7, Ok(redriven)));
         let mut bytes = event(3, 0).encode().to_vec();
-        for (kind, reason) in [(6, 8), (9, 0), (14, 0)] {
+        for (kind, reason) in [(6, 9), (9, 0), (16, 0)] {
             bytes[1..3].copy_from_slice(&[kind, reason]);
             assert!(LedgerEvent::decode(bytes.clone().into()).is_err(), "kind {kind}, reason {reason}");
         }

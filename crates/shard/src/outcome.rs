@@ -292,6 +292,19 @@ pub enum Refusal {
         /// The setting.
         key: &'static str,
     },
+    /// The command breaks a rule of a queue's settings.
+    #[error(transparent)]
+    QueueSetting(#[from] crate::queue::QueueSettingError),
+    /// The topic's queue has reached a limit on its ready messages, and rejects more.
+    #[error("the queue of topic {topic:?} is full ({key} = {limit})")]
+    QueueFull {
+        /// The topic's name.
+        topic: String,
+        /// The setting.
+        key: &'static str,
+        /// Its value.
+        limit: u64,
+    },
     /// The partition count would shrink.
     #[error("partitions cannot be reduced from {have} to {asked}; nothing was changed")]
     FewerPartitions {

@@ -8,6 +8,35 @@ pub const QUEUE_GROUP: &str = "default";
 /// The default `max_in_flight` of a queue with the preset `simple`.
 pub const QUEUE_IN_FLIGHT: u64 = 1024;
 
+/// The rule of [`Setting::OF_QUEUE`] that a command breaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum QueueSettingError {
+    /// A dead-letter topic would get one of them.
+    #[error("{key} cannot be set on a dead-letter topic; to limit it, set dead_letter_retention_ms on its source")]
+    DeadLetterTopic {
+        /// The setting.
+        key: &'static str,
+    },
+    /// The routing key would have no effect.
+    #[error("dead_letter_routing_key needs a dead_letter_exchange: set or unset both")]
+    KeyWithoutExchange,
+    /// The topic has not counted the bytes of its messages.
+    #[error("max_ready_bytes can be added only when a topic is created; use max_ready, or create a new topic")]
+    LateByteLimit,
+    /// The queue would be positioned among messages whose sizes apply does not know.
+    #[error("with max_ready_bytes, the group default can only seek to latest; unset the limit, or use another group")]
+    PositionUnderByteLimit,
+}
+
+impl TopicSettings {
+    pub(crate) fn check_dead_letter_route(&self) -> Result<(), QueueSettingError> {
+        if self.dead_letter_routing_key().is_some() && self.dead_letter_exchange().is_none() {
+            return Err(QueueSettingError::KeyWithoutExchange);
+        }
+        Ok(())
+    }
+}
+
 /// The settings in which a queue differs from other groups at apply version 2.
 const DEFAULTS_V2: [(Setting, u64); 6] = [
     (Setting::RetryBackoffBaseMs, 0),

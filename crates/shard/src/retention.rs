@@ -19,7 +19,7 @@ pub mod holds;
 pub(crate) mod unfinished;
 
 use crate::names::source_name;
-use crate::settings::{Defaults, Setting};
+use crate::settings::{Defaults, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, State, Topic};
 use delays::DueTimes;
@@ -203,14 +203,34 @@ impl State {
     /// The value of a topic's setting. A dead-letter topic takes its retention settings from its source.
     #[must_use]
     pub fn topic_setting(&self, topic: &Topic, setting: Setting) -> u64 {
-        self.settings_with(topic, setting).get(setting)
+        let (settings, setting) = self.deciding_setting(topic, setting);
+        settings.get(setting)
     }
 
-    /// The settings that decide one setting of a topic: its own, or its source's.
+    /// The origin of that value.
     #[must_use]
-    pub fn settings_with<'a>(&'a self, topic: &'a Topic, setting: Setting) -> &'a crate::TopicSettings {
+    pub fn topic_setting_source(&self, topic: &Topic, setting: Setting) -> Source {
+        let (settings, setting) = self.deciding_setting(topic, setting);
+        settings.source(setting)
+    }
+
+    /// The setting that decides one of a topic: its own, or one of its source.
+    fn deciding_setting<'a>(&'a self, topic: &'a Topic, setting: Setting) -> (&'a TopicSettings, Setting) {
         let is_retention = matches!(setting, Setting::RetentionMs | Setting::RetentionBytes | Setting::KeepSettled);
-        if is_retention { &self.retention_source(topic).settings } else { &topic.settings }
+        if !is_retention || !topic.holds_dead_letters() {
+            return (&topic.settings, setting);
+        }
+
+        let source = &self.retention_source(topic).settings;
+        let is_replaced = setting == Setting::RetentionMs && source.get(Setting::DeadLetterRetentionMs) != UNSET;
+        (source, if is_replaced { Setting::DeadLetterRetentionMs } else { setting })
+    }
+
+    /// Whether the topic's age limit is the one that spares unfinished work.
+    #[must_use]
+    pub fn has_default_retention(&self, topic: &Topic) -> bool {
+        let (settings, age) = self.deciding_setting(topic, Setting::RetentionMs);
+        age == Setting::RetentionMs && settings.has_default_retention()
     }
 
     /// The topic whose retention settings apply to this one.
@@ -222,9 +242,9 @@ impl State {
     /// How long a topic keeps its messages.
     #[must_use]
     pub fn retention(&self, topic: &Topic) -> Retention {
-        let settings = &self.retention_source(topic).settings;
+        let (settings, age) = self.deciding_setting(topic, Setting::RetentionMs);
         Retention {
-            ms: settings.get(Setting::RetentionMs),
+            ms: settings.get(age),
             bytes: settings.get(Setting::RetentionBytes),
             keep_settled: settings.get(Setting::KeepSettled) != 0,
         }

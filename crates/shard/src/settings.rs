@@ -1,15 +1,18 @@
 //! Topic and group settings: one table of keys, ranges and defaults. `resolve` decides which value applies.
 //!
 //! The same keys are used in DECLARE and SUB options, `--set KEY=VALUE`, HTTP bodies and `describe`. Every value is an integer,
-//! `true`/`false`, or one of two names; commands carry them as `(Setting, u64)`.
+//! `true`/`false`, one of a few names, or text; commands carry them as `(Setting, u64)`, and a text after its number.
 
+mod patch;
 mod resolve;
 mod values;
 
+pub use self::patch::SettingsPatch;
 pub(crate) use self::values::Values;
 pub use self::values::{GroupSettings, Preset, Source, TopicSettings};
 pub use crate::defaults::Defaults;
-use serde_json::{Map, Value};
+use crate::names::check_topic_name;
+use serde_json::Value;
 
 /// Declares the settings with their key, kind and range.
 macro_rules! settings {
@@ -27,6 +30,9 @@ macro_rules! settings {
 
             /// Every setting that is resolved, topic keys first.
             pub const ALL: &'static [Self] = Self::KEYS.split_at(Self::Preset.place()).0;
+
+            /// The topic settings that govern its queue. They have no cluster default, and take memory only where they are set.
+            pub const OF_QUEUE: &'static [Self] = Self::KEYS.split_at(Self::MaxReady.place()).1;
 
             /// The key in text and JSON.
             #[must_use]
@@ -95,7 +101,7 @@ settings! {
          shortened by up to half by jitter.";
     RetryBackoffMaxMs = 35, "retry_backoff_max_ms", Group, Range::Between(0, 43_200_000), 30_000,
         "Upper limit of the backoff, before jitter.";
-    Order = 36, "order", Group, Range::Words("none", "key"), 1,
+    Order = 36, "order", Group, Range::Words(&["none", "key"]), 1,
         "With `key`, messages that share a key are delivered in order.";
     MaxPassedOver = 37, "max_passed_over", Group, Range::Between(1, 1_000_000), 65_536,
         "Limit per partition on messages that are leased, or wait for a retry or their key. At the limit, no new \
@@ -113,7 +119,7 @@ settings! {
     ExpireIdleMs = 43, "expire_idle_ms", Group, Range::Between(0, AGE_MAX_MS), 0,
         "Deletes the group and drops its unsettled messages after this long without a consumer, downtime included; \
          0 = never. As a cluster default, it spares a group with [unfinished work](../guides/message-loss.md#retention).";
-    Type = 44, "type", Group, Range::Words("shared", "exclusive"), 0,
+    Type = 44, "type", Group, Range::Words(&["shared", "exclusive"]), 0,
         "With `exclusive`, each partition belongs to one consumer. Fixed at creation, and never inherited.";
     RateLimit = 45, "rate_limit", Group, Range::Between(0, 1_000_000_000), 0,
         "[Limit](../guides/limits.md) on the group's deliveries, redeliveries included, in any `rate_interval_ms`; \
@@ -122,15 +128,38 @@ settings! {
         "Length of the sliding window in which `rate_limit` applies.";
     MaxLeases = 47, "max_leases", Group, Range::Between(0, 1_000_000_000), 0,
         "Limit on the group's leased messages, across all consumers and partitions; 0 = no limit.";
-    Preset = 64, "preset", Topic, Range::Words("standard", "simple"), 0,
+    SingleActive = 48, "single_active", Group, Range::Bool, 0,
+        "If true, only the group's oldest consumer receives messages.";
+    Preset = 64, "preset", Topic, Range::Words(&["standard", "simple", "amqp"]), 0,
         "The values of the settings that nobody sets. Fixed at creation.";
     MaxPriority = 65, "max_priority", Topic, Range::Between(0, 255), 0,
         "The highest [priority](../guides/priorities.md); 0 = none. The topic has one partition for each priority. \
          Fixed at creation, and never a cluster default.";
+    MaxReady = 66, "max_ready", Topic, Range::Between(0, BYTES_MAX), UNSET,
+        "[Limit](../guides/limits.md#queue-length) on the messages that are unsettled, due and not leased. 0 is a limit too.";
+    MaxReadyBytes = 67, "max_ready_bytes", Topic, Range::Between(0, BYTES_MAX), UNSET,
+        "Limit on the keys, headers and values of those messages. It can be changed or unset, but not added after \
+         creation, and allows no seek except to `latest`.";
+    Overflow = 68, "overflow", Topic, Range::Words(&["reject", "evict"]), 0,
+        "At either limit, `reject` refuses new messages, and `evict` removes the oldest of the lowest priority.";
+    DeadLetterExchange = 69, "dead_letter_exchange", Topic, Range::Exchange, UNSET,
+        "The exchange that dead letters are forwarded to, including expired and evicted messages. The empty name routes \
+         them to the topic that their routing key names.";
+    DeadLetterRoutingKey = 70, "dead_letter_routing_key", Topic, Range::Text(255), UNSET,
+        "Replaces the routing keys of forwarded dead letters. It needs a `dead_letter_exchange`.";
+    DeadLetterRetentionMs = 71, "dead_letter_retention_ms", Topic, Range::ZeroOrBetween(RETENTION_MIN_MS, AGE_MAX_MS), UNSET,
+        "How long dead letters are kept, even if unsettled; 0 = forever. If unset, `retention_ms` applies.";
+    AutoDelete = 72, "auto_delete", Topic, Range::Bool, 0,
+        "If true, the topic and its messages are deleted when its last consumer ends.";
+    DeleteIdleMs = 73, "delete_idle_ms", Topic, Range::Between(0, AGE_MAX_MS), 0,
+        "Deletes the topic and its messages after this long without a consumer, receive or declare; 0 = never.";
 }
 
-/// In a patch, unsets a setting. It lies outside every range, and needs apply version 3.
+/// In a patch, unsets a setting. It is also the value of a setting without a default. It lies outside every range, and needs
+/// apply version 3.
 pub const UNSET: u64 = u64::MAX;
+/// The number that stands for any text.
+const TEXT: u64 = 1;
 
 /// The longest delay and the longest TTL of a message, in milliseconds: a hundred years.
 pub const AGE_MAX_MS: u64 = 3_153_600_000_000;
@@ -163,8 +192,12 @@ pub enum Range {
     Only(u64, &'static str),
     /// `true` or `false`.
     Bool,
-    /// The name for 0 and the name for 1.
-    Words(&'static str, &'static str),
+    /// The names for the numbers from 0.
+    Words(&'static [&'static str]),
+    /// Text of at most this many bytes.
+    Text(usize),
+    /// The name of an exchange, or the empty text.
+    Exchange,
     /// The only supported name.
     OnlyWord(&'static str),
 }
@@ -234,105 +267,6 @@ impl SettingError {
     }
 }
 
-/// The settings that a request specifies. Only these are compared and changed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SettingsPatch {
-    /// Setting and value or [`UNSET`], in the order of the settings' numbers, each at most once.
-    pub values: Vec<(Setting, u64)>,
-}
-
-impl SettingsPatch {
-    /// Reads a JSON object of settings.
-    ///
-    /// # Errors
-    /// The first key that is unknown, misplaced or out of range.
-    pub fn from_json(object: &Map<String, Value>, scope: Scope) -> Result<Self, SettingError> {
-        Self::read(object, scope, |_| false)
-    }
-
-    /// Reads a change of settings, in which `null` unsets one.
-    ///
-    /// # Errors
-    /// As [`Self::from_json`].
-    pub fn change_from_json(object: &Map<String, Value>, scope: Scope) -> Result<Self, SettingError> {
-        Self::read(object, scope, Setting::can_be_unset)
-    }
-
-    fn read(object: &Map<String, Value>, scope: Scope, takes_null: fn(Setting) -> bool) -> Result<Self, SettingError> {
-        let mut patch = Self::default();
-        for (key, value) in object {
-            let setting = Setting::named(key).ok_or_else(|| {
-                let in_scope = Setting::KEYS.iter().filter(|setting| scope == Scope::Topic || setting.scope() == scope);
-                let known: Vec<&str> = in_scope.map(|setting| setting.key()).collect();
-                let nearest = nearest_of(&known, key);
-                SettingError::UnknownKey { key: key.clone(), nearest, known: known.join(", ") }
-            })?;
-            if scope == Scope::Group && setting.scope() == Scope::Topic {
-                return Err(SettingError::NotHere { key: setting.key() });
-            }
-
-            let range = if scope == Scope::Topic { setting.inherited_range() } else { setting.range() };
-            let number = match range.read(setting.key(), value) {
-                Err(error) if takes_null(setting) => error.unless_unset(value)?,
-                read => read?,
-            };
-            if patch.entry(setting).is_some_and(|earlier| earlier != number) {
-                return Err(SettingError::Twice { key: setting.key() });
-            }
-            patch.add(setting, number);
-        }
-        Ok(patch)
-    }
-
-    /// The value of one setting, if the request sets it.
-    #[must_use]
-    pub fn get(&self, setting: Setting) -> Option<u64> {
-        self.entry(setting).filter(|value| *value != UNSET)
-    }
-
-    /// The value of one setting or [`UNSET`], if the request names it.
-    #[must_use]
-    pub fn entry(&self, setting: Setting) -> Option<u64> {
-        self.values.iter().find(|(named, _)| *named == setting).map(|(_, value)| *value)
-    }
-
-    /// Whether it unsets a setting, or names one that older apply versions lack.
-    pub(crate) fn is_of_version_3(&self) -> bool {
-        self.values.iter().any(|(setting, value)| setting.is_of_version_3() || *value == UNSET)
-    }
-
-    /// Whether it asks for an exclusive group.
-    #[must_use]
-    pub fn is_exclusive(&self) -> bool {
-        self.get(Setting::Type) == Some(1)
-    }
-
-    /// The group settings in the patch.
-    pub fn of_groups(&self) -> impl Iterator<Item = (Setting, u64)> {
-        self.values.iter().copied().filter(|(setting, _)| setting.scope() == Scope::Group)
-    }
-
-    /// Adds a setting, unless the patch already has a value for it.
-    pub fn add(&mut self, setting: Setting, value: u64) {
-        if self.entry(setting).is_none() {
-            self.values.push((setting, value));
-            self.values.sort_unstable_by_key(|(setting, _)| *setting);
-        }
-    }
-
-    /// The settings that differ from the values in `have`, as text for a refusal.
-    #[must_use]
-    pub fn differences(&self, have: impl Fn(Setting) -> u64) -> Vec<String> {
-        self.values
-            .iter()
-            .filter(|(setting, value)| have(*setting) != *value)
-            .map(|(setting, value)| {
-                format!("{} is {}, not {}", setting.key(), setting.show(have(*setting)), setting.show(*value))
-            })
-            .collect()
-    }
-}
-
 impl Setting {
     /// The setting with this key or alias.
     #[must_use]
@@ -344,6 +278,18 @@ impl Setting {
     #[must_use]
     pub const fn is_of_version_3(self) -> bool {
         self as u8 >= Self::RateLimit as u8
+    }
+
+    /// Whether it is one of [`Self::OF_QUEUE`].
+    #[must_use]
+    pub const fn is_of_queue(self) -> bool {
+        self as u8 >= Self::MaxReady as u8
+    }
+
+    /// Whether its value is text that must be kept as it is written.
+    #[must_use]
+    pub const fn is_text(self) -> bool {
+        matches!(self.range(), Range::Text(_) | Range::Exchange)
     }
 
     /// Its source if none is recorded. Nobody can have set a setting before it existed.
@@ -399,8 +345,8 @@ impl Range {
     /// A value of the wrong kind or outside the range.
     pub(crate) fn read(self, key: &'static str, value: &Value) -> Result<u64, SettingError> {
         let number = match (self, value) {
-            (Self::Words(zero, _), Value::String(word)) if word == zero => Some(0),
-            (Self::Words(_, one), Value::String(word)) if word == one => Some(1),
+            (Self::Words(words), Value::String(word)) => words.iter().position(|it| it == word).map(|it| it as u64),
+            (_, Value::String(text)) if self.accepts_text(text) => Some(TEXT),
             (Self::OnlyWord(only), Value::String(word)) if word == only => Some(0),
             (Self::Bool, Value::Bool(given)) => Some(u64::from(*given)),
             (Self::Only(..) | Self::Between(..) | Self::ZeroOrBetween(..), Value::Number(number)) => number.as_u64(),
@@ -420,8 +366,24 @@ impl Range {
             Self::Between(least, most) => least <= number && number <= most,
             Self::Only(only, _) => number == only,
             Self::ZeroOrBetween(least, most) => number == 0 || (least <= number && number <= most),
-            Self::Bool | Self::Words(..) => number <= 1,
+            Self::Bool => number <= 1,
+            Self::Words(words) => number < words.len() as u64,
+            Self::Text(_) | Self::Exchange => number == TEXT,
             Self::OnlyWord(_) => number == 0,
+        }
+    }
+
+    /// Whether a text is one of the values of a text setting.
+    pub(crate) fn accepts_text(self, text: &str) -> bool {
+        match self {
+            Self::Text(most) => text.len() <= most,
+            Self::Exchange => text.is_empty() || check_topic_name(text).is_ok(),
+            Self::Between(..)
+            | Self::ZeroOrBetween(..)
+            | Self::Only(..)
+            | Self::Bool
+            | Self::Words(_)
+            | Self::OnlyWord(_) => false,
         }
     }
 
@@ -433,18 +395,25 @@ impl Range {
             Self::Only(only, because) => format!("{only} ({because})"),
             Self::ZeroOrBetween(least, most) => format!("0, or an integer from {least} to {most}"),
             Self::Bool => "true or false".to_owned(),
-            Self::Words(zero, one) => format!("\"{zero}\" or \"{one}\""),
+            Self::Words(words) => {
+                let (others, last) = words.split_at(words.len() - 1);
+                format!("\"{}\" or \"{}\"", others.join("\", \""), last[0])
+            }
+            Self::Text(most) => format!("text of at most {most} bytes"),
+            Self::Exchange => "the name of an exchange, or \"\"".to_owned(),
             Self::OnlyWord(only) => format!("\"{only}\""),
         }
     }
 
-    /// A value as JSON.
+    /// A value as JSON: `null` if it is unset, or stands for a text.
     #[must_use]
     pub fn show(self, number: u64) -> Value {
         match self {
+            _ if number == UNSET => Value::Null,
+            Self::Text(_) | Self::Exchange => Value::Null,
             Self::Between(..) | Self::ZeroOrBetween(..) | Self::Only(..) => Value::from(number),
             Self::Bool => Value::from(number != 0),
-            Self::Words(zero, one) => Value::from(if number == 0 { zero } else { one }),
+            Self::Words(words) => Value::from(words.get(number as usize).copied()),
             Self::OnlyWord(only) => Value::from(only),
         }
     }

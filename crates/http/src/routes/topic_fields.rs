@@ -73,7 +73,12 @@ pub(super) fn parse_number(name: &str, text: &str) -> Result<Option<u64>, Refusa
 
 fn parse_value(name: &str, text: &str) -> Result<Value, Refusal> {
     // No setting has a long value, and parsing one could take many times its size.
-    let text = if text.len() > VALUE_BYTES_MAX { "\"...\"" } else { text };
+    if text.len() > VALUE_BYTES_MAX {
+        let message =
+            format!("invalid value for {name:.64}: it has {} bytes, more than any setting accepts", text.len());
+        return Err(Refusal::new(ErrorCode::InvalidTopic, message));
+    }
+
     let invalid = |error| Refusal::parameter(format!("invalid value for {name}: {error}"));
 
     parse_unit(name, serde_json::from_str(text).map_err(invalid)?)
@@ -89,7 +94,10 @@ fn parse_unit(name: &str, value: Value) -> Result<Value, Refusal> {
 
 /// The OpenAPI schema of the settings of a scope.
 pub(super) fn settings_schema(scope: Scope) -> ObjectBuilder {
-    let settings = Setting::ALL.iter().filter(|setting| scope == Scope::Topic || setting.scope() == scope);
+    let settings = Setting::ALL
+        .iter()
+        .chain(Setting::OF_QUEUE)
+        .filter(|setting| scope == Scope::Topic || setting.scope() == scope);
     settings.fold(
         ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(false))),
         |all, setting| all.property(setting.key(), setting_schema(*setting)),
@@ -101,10 +109,11 @@ pub(super) fn setting_schema(setting: Setting) -> ObjectBuilder {
     let kind = match setting.show(setting.default_value()) {
         Value::Bool(_) => Type::Boolean,
         Value::String(_) => Type::String,
+        _ if setting.is_text() => Type::String,
         _ => Type::Integer,
     };
     let description = format!("{} Accepts {}.", setting.meaning(), setting.range().accepted());
-    let words = if let Range::Words(zero, one) = setting.range() { Some([zero, one]) } else { None };
+    let words = if let Range::Words(words) = setting.range() { Some(words.iter().copied()) } else { None };
     ObjectBuilder::new().schema_type(kind).enum_values(words).description(Some(description))
 }
 
@@ -142,7 +151,8 @@ pub(super) fn lease_for(timeout_ms: u64) -> Result<u64, Refusal> {
 
 const CAPS: [(&str, Setting); 2] =
     [("max_in_flight_per_partition", Setting::MaxInFlight), ("max_acked_ahead_per_partition", Setting::MaxAckedAhead)];
-const VALUE_BYTES_MAX: usize = 256;
+/// Enough for a routing key in which every byte is escaped.
+const VALUE_BYTES_MAX: usize = 2048;
 
 /// Declares a type that stands for a request body in the OpenAPI document, with a schema that is built at run time.
 macro_rules! documented_body {

@@ -32,6 +32,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         | Refusal::DeadLetterGroup
         | Refusal::DeadLetterPartitions
         | Refusal::Fixed { .. }
+        | Refusal::QueueSetting(_)
         | Refusal::PriorityPartitions { .. }
         | Refusal::PriorityExclusive
         | Refusal::FewerPartitions { .. } => ErrorCode::InvalidTopic,
@@ -51,6 +52,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         | Refusal::GroupQuota { .. }
         | Refusal::DelayQuota { .. }
         | Refusal::KeyQuota { .. } => ErrorCode::QuotaExceeded,
+        Refusal::QueueFull { .. } => ErrorCode::QueueFull,
         Refusal::DelayedFull { .. } => ErrorCode::Backpressure,
         Refusal::MemberLimit { .. } => ErrorCode::GroupMemberLimit,
     };
@@ -63,6 +65,9 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::SeqExpired { .. } => "; start a new producer",
         Refusal::DelayedFull { .. } | Refusal::DelayQuota { .. } => {
             "; nothing was stored: retry after some delayed messages are delivered"
+        }
+        Refusal::QueueFull { .. } => {
+            "; nothing was stored: publish again once consumers have caught up, or raise the limit"
         }
         Refusal::KeyQuota { .. } => "; nothing was stored: retry in a minute, or publish without an idempotency key",
         Refusal::GroupQuota { .. } => "; reuse a group, delete unused ones, or set expire_idle_ms on them",

@@ -139,7 +139,7 @@ pub(crate) fn compare_group(base: &Base, path: PathId, mut settings: SettingsPat
 
     // The same batch may have deleted the group.
     if let Some(group) = base.state().paths.get(&path) {
-        let differences = settings.differences(|setting| group.settings.get(setting));
+        let differences = settings.differences(|setting| group.settings.show(setting));
         if !differences.is_empty() {
             return Err(failure(&Refusal::GroupMismatch { differences }));
         }

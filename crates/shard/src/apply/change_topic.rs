@@ -10,6 +10,7 @@ use super::{attach, change_group};
 use crate::command::ChangeTopic;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
+use crate::queue::QueueSettingError;
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::links::LinkPartition;
 use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, State, Topic, topic_of};
@@ -28,8 +29,11 @@ pub(super) fn apply(state: &mut State, wanted: &ChangeTopic, effects: &mut Vec<E
 pub(super) fn check(state: &State, change: &ChangeTopic) -> Result<usize, Refusal> {
     let topic = state.topics.get(&change.topic).ok_or(Refusal::UnknownTopic)?;
     check_settings(topic, &change.settings)?;
+
+    let changed = state.defaults().changed_topic(&topic.settings, &change.settings);
+    changed.check_dead_letter_route()?;
     if change.settings.entry(Setting::RetentionMs).is_some() {
-        let retention_ms = state.defaults().changed_topic(&topic.settings, &change.settings).get(Setting::RetentionMs);
+        let retention_ms = changed.get(Setting::RetentionMs);
         attach::check_retention(retention_ms, state.links_from(topic).map(|link| link.delay_ms).max().unwrap_or(0))?;
     }
     let have = topic.partitions.len();
@@ -69,6 +73,12 @@ fn check_settings(topic: &Topic, patch: &SettingsPatch) -> Result<(), Refusal> {
         if patch.entry(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
             return Err(Refusal::DeadLetterAttempts);
         }
+        if let Some((setting, _)) = patch.values.iter().find(|(setting, _)| setting.is_of_queue()) {
+            return Err(QueueSettingError::DeadLetterTopic { key: setting.key() }.into());
+        }
+    }
+    if patch.get(Setting::MaxReadyBytes).is_some() && topic.settings.of_queue(Setting::MaxReadyBytes).is_none() {
+        return Err(QueueSettingError::LateByteLimit.into());
     }
     topic.settings.check_partitions(patch)?;
     match patch.get(Setting::Partitions) {
@@ -99,7 +109,7 @@ fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {
     // The new partitions share one empty state until they are written, as in a new topic.
     topic.partitions.resize(partitions, empty);
     if partitions > have {
-        let patch = SettingsPatch { values: vec![(Setting::Partitions, partitions as u64)] };
+        let patch = SettingsPatch::of(vec![(Setting::Partitions, partitions as u64)]);
         topic.settings = defaults.changed_topic(&topic.settings, &patch);
     }
     state.path_partitions_total += (partitions - have) * topic.counted_paths();

@@ -25,7 +25,7 @@ const CACHED_ENTRIES_MAX_V1: usize = 65_536;
 pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, Refusal> {
     if let Some(incarnation) = find(state, &create.name)? {
         let topic = &state.topics[&incarnation];
-        let mut differences = create.settings.differences(|setting| topic.settings.get(setting));
+        let mut differences = create.settings.differences(|setting| topic.settings.show(setting));
         mutant!(MismatchAccepted, differences.clear());
         if !differences.is_empty() {
             return Err(Refusal::TopicMismatch { differences });
@@ -46,8 +46,9 @@ pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>
     if existing == name { Ok(Some(*incarnation)) } else { Err(Refusal::NameCase { existing: existing.clone() }) }
 }
 
-/// Creates a topic that [`find`] did not find, if the partition limit allows it.
+/// Creates a topic that [`find`] did not find, if its settings and the partition limit allow it.
 pub(super) fn add(state: &mut State, name: String, settings: TopicSettings) -> Result<TopicIncarnation, Refusal> {
+    settings.check_dead_letter_route()?;
     if state.partitions_total + settings.partitions() > PARTITIONS_MAX {
         return Err(Refusal::CatalogQuota { what: "partitions", limit: PARTITIONS_MAX });
     }

@@ -94,9 +94,9 @@ fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
         (Setting::MaxAttempts, 0),
         (Setting::MaxPriority, topic.settings.get(Setting::MaxPriority)),
     ];
-    let settings = state.defaults().new_topic(Preset::Standard, &SettingsPatch { values });
+    let settings = state.defaults().new_topic(Preset::Standard, &SettingsPatch::of(values));
     // The group lasts as long as its topic, regardless of the cluster's default for idle expiry.
-    let stays = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 0)] };
+    let stays = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 0)]);
     let of_group = state.defaults().new_group(&settings, DEAD_LETTER_GROUP, &stays);
     let target = create_topic::insert(state, name, settings);
     let path_partitions = PathPartitions::new((0..partitions).map(|_| PathPartition::new(Seq::FIRST)));

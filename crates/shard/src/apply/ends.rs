@@ -87,6 +87,6 @@ fn text_of<'a>(end: &Ended, detail: &'a str) -> &'a str {
     match end.end {
         End::Ended(Cause::Nacked) | End::Trimmed(Cause::Nacked) | End::Held => detail,
         End::Dead(Death::Rejected | Death::Exhausted(Cause::Nacked)) => detail,
-        End::Acked | End::Ended(_) | End::Trimmed(_) | End::Dead(Death::Exhausted(_)) => "",
+        End::Acked | End::Ended(_) | End::Trimmed(_) | End::Dead(_) => "",
     }
 }

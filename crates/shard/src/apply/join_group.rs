@@ -50,6 +50,6 @@ fn check_join(state: &State, id: PathId, member: MemberId, settings: &SettingsPa
     // A member that names no type expects a shared group.
     let mut settings = settings.clone();
     settings.add(Setting::Type, 0);
-    let differences = settings.differences(|setting| path.settings.get(setting));
+    let differences = settings.differences(|setting| path.settings.show(setting));
     if differences.is_empty() { Ok(()) } else { Err(Refusal::GroupMismatch { differences }) }
 }

@@ -40,7 +40,7 @@ impl Bench {
     /// A topic with one partition and one group with one member.
     fn ready() -> Self {
         let mut bench = Self { shard: Shard::default(), time_ms: 0 };
-        let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+        let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
         bench.run(&[Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings })]);
         bench.run(&[join("billing", MEMBER)]);
         bench
@@ -286,7 +286,7 @@ fn a_topic_deleted_and_made_again_is_another() {
 fn settings_that_differ_are_named_and_those_not_given_are_not_compared() {
     let mut bench = Bench::ready();
     let create = |name: &str, values: &[(Setting, u64)]| {
-        let settings = SettingsPatch { values: values.to_vec() };
+        let settings = SettingsPatch::of(values.to_vec());
         Command::CreateTopic(CreateTopic { name: name.to_owned(), settings })
     };
     let existed = bench.run(&[create("orders", &[])]).outcomes;

@@ -322,6 +322,9 @@ pub(super) fn put_settings(out: &mut BytesMut, patch: &SettingsPatch) {
     for (setting, value) in &patch.values {
         out.put_u8(*setting as u8);
         out.put_u64(*value);
+        if let Some(text) = patch.text(*setting) {
+            put_text(out, text);
+        }
     }
 }
 
@@ -337,7 +340,16 @@ pub(super) fn get_settings(fields: &mut Fields) -> Result<SettingsPatch, Command
         if !is_valid || patch.entry(setting).is_some() {
             return Err(CommandError::Field { field: setting.key(), found: value });
         }
-        patch.add(setting, value);
+
+        if setting.is_text() && value != UNSET {
+            let text = fields.text()?;
+            if !setting.range().accepts_text(&text) {
+                return Err(CommandError::Field { field: setting.key(), found: text.len() as u64 });
+            }
+            patch.add_text(setting, &text);
+        } else {
+            patch.add(setting, value);
+        }
     }
     Ok(patch)
 }
@@ -354,7 +366,7 @@ fn put_defaults(out: &mut BytesMut, defaults: &Defaults) {
     // Every build must be able to decode this command. `ChangeDefaults` sets the newer settings.
     let settings = Setting::ALL.iter().filter(|setting| !setting.is_of_version_3());
     let of_all = settings.map(|setting| (*setting, defaults.settings.get(*setting)));
-    put_settings(out, &SettingsPatch { values: of_all.collect() });
+    put_settings(out, &SettingsPatch::of(of_all.collect()));
 }
 
 fn get_defaults(fields: &mut Fields) -> Result<Defaults, CommandError> {

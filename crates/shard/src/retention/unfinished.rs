@@ -56,7 +56,7 @@ impl State {
 
     /// Where each group stops the default retention of a partition. Dead letters in a topic without groups wait for its first.
     pub(super) fn unfinished(&self, topic: &Topic, number: usize, now: ClusterTime) -> Vec<(Option<PathId>, Stop)> {
-        if !self.retention_source(topic).settings.has_default_retention() {
+        if !self.has_default_retention(topic) {
             return Vec::new();
         }
         let partition = &topic.partitions[number];

@@ -38,7 +38,13 @@ impl Defaults {
         let mut blank = TopicSettings::BUILD;
         blank.0.set(Setting::Preset, patch.get(Setting::Preset).unwrap_or(preset as u64), Source::Stored);
         let values = Setting::ALL.iter().map(|setting| (*setting, patch.get(*setting).unwrap_or(UNSET))).collect();
-        let mut settings = self.changed_topic(&blank, &SettingsPatch { values });
+        let mut settings = self.changed_topic(&blank, &SettingsPatch::of(values));
+        settings.change_queue(patch);
+
+        // A queue of RabbitMQ delivers in the order of arrival, which a cluster default must not break.
+        if settings.preset() == Preset::Amqp && settings.source(Setting::Partitions) == Source::Cluster {
+            settings.0.set(Setting::Partitions, 1, Source::Preset);
+        }
 
         if let Some(max_priority @ 1..) = patch.get(Setting::MaxPriority) {
             settings.0.set(Setting::MaxPriority, max_priority, Source::Topic);
@@ -54,16 +60,19 @@ impl Defaults {
             return TopicSettings::new(topic, patch);
         }
 
-        let mut values = topic.0.clone();
-        for &(setting, value) in &patch.values {
+        let mut changed = topic.clone();
+        changed.change_queue(patch);
+
+        let values = &mut changed.0;
+        for &(setting, value) in patch.values.iter().filter(|(setting, _)| !setting.is_of_queue()) {
             match (value, self.explicit(setting)) {
                 (UNSET, Some(default)) => values.set(setting, default, Source::Cluster),
-                (UNSET, None) => values.set(setting, setting.default_value(), Source::Preset),
+                (UNSET, None) => values.set(setting, topic.preset().value_of(setting), Source::Preset),
                 _ => values.set(setting, value, Source::Topic),
             }
         }
 
-        if is_simple(topic) {
+        if topic.preset() != Preset::Standard {
             // Without a backoff, a default attempt limit would dead-letter every message during the briefest outage.
             if values.source(Setting::MaxAttempts) == Source::Cluster
                 && values.get(Setting::MaxAttempts) != 0
@@ -71,9 +80,9 @@ impl Defaults {
             {
                 values.set(BASE, BASE.default_value(), Source::Cluster);
             }
-            fill_simple(&mut values);
+            fill_simple(values);
         }
-        TopicSettings(values)
+        changed
     }
 
     /// The settings of a new group.
@@ -117,7 +126,7 @@ fn resolve_group(
         values.set(setting, value, source);
     }
 
-    if is_simple(topic) {
+    if topic.preset() != Preset::Standard {
         fill_simple(&mut values);
     }
     GroupSettings(values)
@@ -129,13 +138,15 @@ fn inherited(topic: &TopicSettings, group: &str, setting: Setting) -> (u64, Sour
         (Setting::Type, _) => (0, Source::Preset),
         // An expiry that is meant for temporary groups must not delete the topic's backlog.
         (Setting::ExpireIdleMs, _) if is_queue => (0, Source::Preset),
-        (Setting::MaxInFlight, Source::Preset) if is_queue && is_simple(topic) => (QUEUE_IN_FLIGHT, Source::Preset),
+        (Setting::MaxInFlight, Source::Preset) if is_queue && topic.preset() == Preset::Simple => {
+            (QUEUE_IN_FLIGHT, Source::Preset)
+        }
         (_, Source::Stored) => (topic.get(setting), Source::Topic),
         (_, source) => (topic.get(setting), source),
     }
 }
 
-/// Gives the unset settings their values in the preset `simple`.
+/// Gives the unset settings their values in the presets `simple` and `amqp`.
 fn fill_simple(values: &mut Values) {
     // Either backoff setting alone would have no effect with the other at 0.
     let backs_off = [BASE, MAX].into_iter().any(|half| values.source(half) != Source::Preset && values.get(half) != 0);
@@ -146,10 +157,6 @@ fn fill_simple(values: &mut Values) {
             values.set(setting, value, Source::Preset);
         }
     }
-}
-
-fn is_simple(topic: &TopicSettings) -> bool {
-    topic.get(Setting::Preset) == Preset::Simple as u64
 }
 
 const BASE: Setting = Setting::RetryBackoffBaseMs;
@@ -163,7 +170,7 @@ mod tests {
     const CURRENT: Defaults = Defaults { apply_version: 3, ..Defaults::BUILD };
 
     fn patch(setting: Setting, value: u64) -> SettingsPatch {
-        SettingsPatch { values: vec![(setting, value)] }
+        SettingsPatch::of(vec![(setting, value)])
     }
 
     #[test]

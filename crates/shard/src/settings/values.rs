@@ -1,8 +1,11 @@
 //! The effective settings of a topic or group, each with its source.
 
-use mortarmq_delivery::{Order, PathRules};
+use std::sync::Arc;
 
-use super::{Setting, SettingsPatch};
+use mortarmq_delivery::{Order, PathRules};
+use serde_json::Value;
+
+use super::{Range, Setting, SettingsPatch};
 
 /// The values of the settings that nobody sets. The discriminant is the value of [`Setting::Preset`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +14,25 @@ pub enum Preset {
     Standard = 0,
     /// No order, no attempt limit and no backoff.
     Simple = 1,
+    /// As a queue of RabbitMQ: like `Simple`, with one partition that keeps each message exactly until it is settled.
+    Amqp = 2,
+}
+
+impl Preset {
+    /// The value of an unset setting, except for the order, attempts and backoff, which `resolve` fills in together.
+    pub(super) const fn value_of(self, setting: Setting) -> u64 {
+        if !matches!(self, Self::Amqp) {
+            return setting.default_value();
+        }
+
+        match (setting, setting.range()) {
+            (Setting::Partitions | Setting::Overflow, _) => 1,
+            (Setting::RetentionMs | Setting::KeepSettled, _) => 0,
+            (Setting::MaxMessageBytes | Setting::MaxPassedOver, Range::Between(_, most)) => most,
+            (Setting::DeadLetterRetentionMs, _) => 86_400_000,
+            _ => setting.default_value(),
+        }
+    }
 }
 
 /// The origin of an effective value. The discriminant is stored in snapshots.
@@ -44,7 +66,11 @@ impl Source {
 
 /// The settings of one topic, which include those that its groups inherit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicSettings(pub(crate) Values);
+pub struct TopicSettings(
+    pub(crate) Values,
+    /// Those of [`Setting::OF_QUEUE`] that the topic sets, if there are any.
+    pub(crate) Option<Arc<SettingsPatch>>,
+);
 
 impl TopicSettings {
     /// The built-in defaults.
@@ -57,25 +83,63 @@ impl TopicSettings {
             sources[place] = Setting::KEYS[place].unrecorded_source();
             place += 1;
         }
-        Self(Values { numbers, sources })
+        Self(Values { numbers, sources }, None)
     };
 
     /// Stored settings: the patch over a copy of `base`.
     #[must_use]
     pub fn new(base: &Self, patch: &SettingsPatch) -> Self {
-        Self(base.0.stored(patch))
+        Self(base.0.stored(patch), None)
     }
 
     /// The effective value of a setting.
     #[must_use]
+    #[inline]
     pub fn get(&self, setting: Setting) -> u64 {
-        self.0.get(setting)
+        if !setting.is_of_queue() {
+            return self.0.get(setting);
+        }
+        self.of_queue(setting).unwrap_or_else(|| self.preset().value_of(setting))
+    }
+
+    /// The value of a [text setting](Setting::is_text), if it is set.
+    #[must_use]
+    pub fn text(&self, setting: Setting) -> Option<&str> {
+        self.1.as_ref()?.text(setting)
+    }
+
+    /// The effective value of a setting as JSON; `null` if it has none.
+    #[must_use]
+    pub fn show(&self, setting: Setting) -> Value {
+        self.text(setting).map_or_else(|| setting.show(self.get(setting)), Value::from)
     }
 
     /// The origin of that value.
     #[must_use]
     pub fn source(&self, setting: Setting) -> Source {
-        self.0.source(setting)
+        if self.of_queue(setting).is_some() { Source::Topic } else { self.0.source(setting) }
+    }
+
+    /// The topic's preset.
+    #[must_use]
+    pub fn preset(&self) -> Preset {
+        match self.0.get(Setting::Preset) {
+            0 => Preset::Standard,
+            1 => Preset::Simple,
+            _ => Preset::Amqp,
+        }
+    }
+
+    /// The exchange that the queue's dead letters are forwarded to. The empty one routes by topic name.
+    #[must_use]
+    pub fn dead_letter_exchange(&self) -> Option<&str> {
+        self.text(Setting::DeadLetterExchange)
+    }
+
+    /// The routing key that replaces those of forwarded dead letters.
+    #[must_use]
+    pub fn dead_letter_routing_key(&self) -> Option<&str> {
+        self.text(Setting::DeadLetterRoutingKey)
     }
 
     /// Whether nobody chose `retention_ms`. That is never known of a value from before apply version 3.
@@ -92,6 +156,24 @@ impl TopicSettings {
 
     pub(crate) fn partitions(&self) -> usize {
         usize::try_from(self.get(Setting::Partitions)).expect("at most 1024 partitions")
+    }
+
+    /// The value of one of [`Setting::OF_QUEUE`], if the topic sets it.
+    #[inline]
+    pub(crate) fn of_queue(&self, setting: Setting) -> Option<u64> {
+        self.1.as_ref()?.get(setting)
+    }
+
+    /// Applies the part of a patch that concerns [`Setting::OF_QUEUE`].
+    pub(crate) fn change_queue(&mut self, patch: &SettingsPatch) {
+        let mut next = SettingsPatch::default();
+        for &setting in Setting::OF_QUEUE {
+            match &self.1 {
+                Some(current) if patch.entry(setting).is_none() => next.add_from(current, setting),
+                Some(_) | None => next.add_from(patch, setting),
+            }
+        }
+        self.1 = (!next.values.is_empty()).then(|| Arc::new(next));
     }
 }
 
@@ -120,6 +202,12 @@ impl GroupSettings {
         self.0.source(setting)
     }
 
+    /// The effective value of a setting as JSON.
+    #[must_use]
+    pub fn show(&self, setting: Setting) -> Value {
+        setting.show(self.get(setting))
+    }
+
     /// The group's delivery rules.
     #[must_use]
     pub fn rules(&self) -> PathRules {
@@ -146,12 +234,13 @@ pub(crate) struct Values {
 }
 
 impl Values {
+    #[inline]
     pub(crate) fn get(&self, setting: Setting) -> u64 {
-        self.numbers[setting.place()]
+        if setting.is_of_queue() { setting.default_value() } else { self.numbers[setting.place()] }
     }
 
     pub(crate) fn source(&self, setting: Setting) -> Source {
-        self.sources[setting.place()]
+        if setting.is_of_queue() { Source::Preset } else { self.sources[setting.place()] }
     }
 
     pub(crate) fn set(&mut self, setting: Setting, value: u64, source: Source) {
@@ -169,4 +258,4 @@ impl Values {
     }
 }
 
-const COUNT: usize = Setting::KEYS.len();
+const COUNT: usize = Setting::KEYS.len() - Setting::OF_QUEUE.len();

@@ -4,18 +4,21 @@
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | defaults | 22 | the list of the cluster defaults | an explicit value taken for an unset one |
-//! | topics | n × (1 + 22) | flags (bit 0: the preset, bit 1: the partitions are priorities) and list, by ascending incarnation | as above |
-//! | paths | n × 22 | lists, by ascending id | a group that disagrees with its topic |
+//! | defaults | 23 | the list of the cluster defaults | an explicit value taken for an unset one |
+//! | topics | n × (1 + 23 + m) | flags, list and queue settings, by ascending incarnation | as above |
+//! | paths | n × 23 | lists, by ascending id | a group that disagrees with its topic |
+//!
+//! Bits 0 and 1 of the flags are the preset. Bit 2 says that the partitions are priorities, and bit 3 that queue settings follow:
+//! for each of [`Setting::OF_QUEUE`] its value (8; all ones if unset), and then its text if it has one.
 
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 
-use super::section::Body;
+use super::section::{Body, put_text};
 use super::{SnapshotError, StateSnapshot};
 use crate::catalog::Listing;
-use crate::settings::{Setting, SettingsPatch, Source, Values};
+use crate::settings::{Setting, SettingsPatch, Source, UNSET, Values};
 use crate::state::State;
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
@@ -24,8 +27,12 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
     }
     for topic in snapshot.topics.values() {
         let priorities = if topic.has_priorities() { FLAG_PRIORITIES } else { 0 };
-        out.put_u8(u8::from(topic.settings.get(Setting::Preset) != 0) | priorities);
+        let queue = if topic.settings.1.is_some() { FLAG_QUEUE } else { 0 };
+        out.put_u8(topic.settings.preset() as u8 | priorities | queue);
         put_list(out, &topic.settings.0);
+        if let Some(queue) = &topic.settings.1 {
+            put_queue(out, queue);
+        }
     }
     for (_, group) in &snapshot.paths {
         put_list(out, &group.path.settings.0);
@@ -40,7 +47,7 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
 
     for topic in state.topics.values_mut() {
         let flags = body.u8()?;
-        let preset = u64::from(flags & !FLAG_PRIORITIES);
+        let preset = u64::from(flags & !(FLAG_PRIORITIES | FLAG_QUEUE));
         if !Setting::Preset.accepts(preset) {
             return Err(body.wrong("preset", preset));
         }
@@ -58,6 +65,14 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
 
             let listing = Listing::clone(state.catalog.topic(&topic.name).expect("listed when it was read"));
             Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { max_priority, ..listing });
+        }
+
+        if flags & FLAG_QUEUE != 0 {
+            let queue = take_queue(body)?;
+            if queue.values.is_empty() || topic.holds_dead_letters() {
+                return Err(body.wrong("flags", flags.into()));
+            }
+            Arc::make_mut(topic).settings.change_queue(&queue);
         }
     }
 
@@ -89,5 +104,34 @@ fn take_list(body: &mut Body, values: &mut Values, allowed: &[Source]) -> Result
     Ok(())
 }
 
-const FLAG_PRIORITIES: u8 = 2;
+fn put_queue(out: &mut BytesMut, queue: &SettingsPatch) {
+    for &setting in Setting::OF_QUEUE {
+        out.put_u64(queue.get(setting).unwrap_or(UNSET));
+        if let Some(text) = queue.text(setting) {
+            put_text(out, text);
+        }
+    }
+}
+
+fn take_queue(body: &mut Body) -> Result<SettingsPatch, SnapshotError> {
+    let mut queue = SettingsPatch::default();
+    for &setting in Setting::OF_QUEUE {
+        match body.u64()? {
+            UNSET => {}
+            value if !setting.accepts(value) => return Err(body.wrong(setting.key(), value)),
+            value if !setting.is_text() => queue.add(setting, value),
+            _ => {
+                let text = body.text(setting.key())?;
+                if !setting.range().accepts_text(&text) {
+                    return Err(body.wrong(setting.key(), text.len() as u64));
+                }
+                queue.add_text(setting, &text);
+            }
+        }
+    }
+    Ok(queue)
+}
+
+const FLAG_PRIORITIES: u8 = 4;
+const FLAG_QUEUE: u8 = 8;
 const SOURCES: [Source; 5] = [Source::Stored, Source::Preset, Source::Cluster, Source::Topic, Source::Group];

@@ -32,7 +32,7 @@ const HEADER_BYTES: usize = 1 + 8 + 2 + 8;
 /// A topic with two partitions and a delayed message. In its group, one member has a leased, an acked and a nacked message. One
 /// member is leaving, and the other is reserved for an isolated message.
 fn small() -> Shard {
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 2)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 2)]);
     let mut builder = BatchBuilder::default();
     builder.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
     builder.add(&Command::CreateTopic(CreateTopic { name: "Orders".to_owned(), settings }));
@@ -612,14 +612,13 @@ fn p11_a_dead_letter_topic_that_does_not_fit_its_source_is_refused() {
     };
     let renamed = |state: &mut State| topic(state, TOPIC, &|topic| topic.name = "Offers".to_owned());
     assert_eq!(refused(&renamed), "source");
-    let limited = SettingsPatch { values: vec![(Setting::Partitions, 2), (Setting::MaxAttempts, 3)] };
+    let limited = SettingsPatch::of(vec![(Setting::Partitions, 2), (Setting::MaxAttempts, 3)]);
     let limited = |state: &mut State| {
         topic(state, dead, &|topic| topic.settings = TopicSettings::new(&TopicSettings::BUILD, &limited))
     };
     assert_eq!(refused(&limited), "max_attempts");
     let of_group = |state: &mut State| {
-        let topic =
-            TopicSettings::new(&TopicSettings::BUILD, &SettingsPatch { values: vec![(Setting::MaxAttempts, 3)] });
+        let topic = TopicSettings::new(&TopicSettings::BUILD, &SettingsPatch::of(vec![(Setting::MaxAttempts, 3)]));
         state.paths.get_mut(&PATH.next()).expect("its own book").settings =
             GroupSettings::new(&topic, &SettingsPatch::default());
     };
@@ -649,7 +648,7 @@ fn lineage_keeps_its_encoding() {
 #[test]
 fn sources_keep_their_encoding() {
     let mut shard = small();
-    let settings = SettingsPatch { values: vec![(Setting::LeaseMs, 30_000), (Setting::Preset, 1)] };
+    let settings = SettingsPatch::of(vec![(Setting::LeaseMs, 30_000), (Setting::Preset, 1)]);
     let mut builder = BatchBuilder::default();
     builder.add(&Command::RaiseApplyVersion { version: 3 });
     builder.add(&Command::CreateTopic(CreateTopic { name: "new".to_owned(), settings }));
@@ -658,10 +657,10 @@ fn sources_keep_their_encoding() {
     let mut section = BytesMut::new();
     super::sources::put(&mut section, &shard.snapshot());
     let state = shard.state();
-    // The settings that an upgrade keeps are stored values, and the three limits that it adds are unset.
-    let upgraded = [vec![0; 19], vec![1; 3]].concat();
+    // The settings that an upgrade keeps are stored values, and the four that it adds are unset.
+    let upgraded = [vec![0; 19], vec![1; 4]].concat();
     let old_topics = [&[0], &upgraded[..]].concat().repeat(state.topics.len() - 1);
-    let new_topic = from_hex("01 010101010101 03010101010101010101010101 010101").to_vec();
+    let new_topic = from_hex("01 010101010101 03010101010101010101010101 01010101").to_vec();
     let groups = upgraded.repeat(state.paths.keys().count());
     assert_eq!(section, [upgraded, old_topics, new_topic, groups].concat());
 

@@ -36,6 +36,7 @@ pub mod paths;
 pub(crate) mod pins;
 mod priority;
 pub mod queues;
+pub mod ready;
 pub mod timers;
 
 use crate::catalog::{Catalog, Listing};

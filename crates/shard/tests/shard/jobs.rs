@@ -28,7 +28,7 @@ impl Queue {
         let stamp = BatchTime { time: ClusterTime::new(1), gap_ms: 0, wall: WallTime::new(1) };
         let mut queue = Self { shard: Shard::default(), stamp };
 
-        let settings = SettingsPatch { values: [&[(Setting::Partitions, 1)], settings].concat() };
+        let settings = SettingsPatch::of([&[(Setting::Partitions, 1)], settings].concat());
         let group = "default".to_owned();
         queue.run([
             Command::SetDefaults(Box::new(defaults)),

@@ -71,10 +71,10 @@ const CASE: &str = "MORTARMQ_MEMORY_CASE";
 fn shard() -> (Shard, BatchBuilder) {
     let mut shard = Shard::default();
     let mut batch = BatchBuilder::default();
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
     batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
     batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
-    let settings = SettingsPatch { values: vec![(Setting::LeaseMs, 43_200_000)] };
+    let settings = SettingsPatch::of(vec![(Setting::LeaseMs, 43_200_000)]);
     join_with(&mut batch, MEMBER, settings);
     apply(&mut shard, &mut batch, 0);
     (shard, batch)
@@ -187,7 +187,7 @@ fn spread_over_a_delay(has_link: bool) -> u64 {
     let (mut shard, mut batch) = (Shard::default(), BatchBuilder::default());
     batch.add(&Command::SetDefaults(Box::new(Defaults { apply_version: 2, ..Defaults::BUILD })));
     for name in ["orders", "later"] {
-        let settings = SettingsPatch { values: vec![(Setting::Partitions, 16)] };
+        let settings = SettingsPatch::of(vec![(Setting::Partitions, 16)]);
         batch.add(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings }));
     }
     if has_link {
@@ -277,7 +277,7 @@ fn per_entry(kind: usize) -> u64 {
     let limit = if std::env::var_os("MORTARMQ_FULL").is_some() { Defaults::BUILD.state_entries_max } else { 200_000 };
     let (mut shard, mut batch) = (Shard::default(), BatchBuilder::default());
     batch.add(&Command::SetDefaults(Box::new(Defaults { state_entries_max: limit, ..Defaults::BUILD })));
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 128)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 128)]);
     batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
     if matches!(kind, 0 | 5) {
         join(&mut batch, MEMBER);

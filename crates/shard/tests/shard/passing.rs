@@ -33,7 +33,7 @@ impl Leader {
     }
 
     fn join(&mut self, member: MemberId) {
-        let settings = SettingsPatch { values: vec![(Setting::LeaseMs, 6 * HOUR_MS)] };
+        let settings = SettingsPatch::of(vec![(Setting::LeaseMs, 6 * HOUR_MS)]);
         let (group, start) = ("billing".to_owned(), StartPolicy::Earliest);
         self.batch.add(&Command::JoinGroup(JoinGroup { topic: TOPIC, group, settings, start, member, secret_hash: 1 }));
     }
@@ -70,7 +70,7 @@ impl Leader {
 #[test]
 fn p4_a_million_messages_pass_one_that_is_delayed_one_that_was_nacked_and_one_that_is_leased() {
     let mut leader = Leader { shard: Shard::default(), batch: BatchBuilder::default(), time_ms: 1 };
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
     leader.batch.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
     leader.batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
     leader.join(SLOW);

@@ -19,7 +19,7 @@ pub(crate) fn view(state: &State) -> DefaultsView {
 /// The source of each setting in `shown`, if the cluster records sources.
 pub(crate) fn sources(state: &State, shown: &Settings, source: impl Fn(Setting) -> Source) -> BTreeMap<String, String> {
     let mut sources = BTreeMap::new();
-    for &setting in Setting::ALL.iter().chain([&Setting::MaxPriority]) {
+    for &setting in Setting::ALL.iter().chain([&Setting::MaxPriority]).chain(Setting::OF_QUEUE) {
         let key = [setting.key(), DefaultKey::Setting(setting).key()].into_iter().find(|key| shown.contains_key(*key));
         if let Some(key) = key
             && state.defaults().has_presets()

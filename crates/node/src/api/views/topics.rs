@@ -1,7 +1,7 @@
 //! Builds `GET /v1/topics` and `GET /v1/topics/{topic}` from the state.
 
 use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView};
-use mortarmq_calls::TopicsView;
+use mortarmq_calls::{Settings, TopicsView};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
@@ -26,13 +26,19 @@ pub(crate) fn list(state: &State) -> TopicsView {
 }
 
 pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leader: Option<u16>) -> TopicView {
-    let settings = Setting::ALL
+    let mut settings: Settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Topic || **setting != Setting::Type)
         .filter(|setting| state.defaults().supports(**setting))
         .chain(topic.has_priorities().then_some(&Setting::MaxPriority))
         .map(|setting| (setting.key().to_owned(), setting.show(state.topic_setting(topic, *setting))))
         .collect();
+    if state.defaults().has_presets() && !topic.holds_dead_letters() {
+        let of_queue =
+            Setting::OF_QUEUE.iter().map(|setting| (setting.key().to_owned(), topic.settings.show(*setting)));
+        settings.extend(of_queue.filter(|(_, value)| !value.is_null()));
+    }
+
     let preset = Setting::Preset.show(topic.settings.get(Setting::Preset));
     let partition_stats = (0..topic.partitions.len()).map(|number| partition(state, topic, number, leader)).collect();
     let listing = state.catalog.topic(&topic.name).expect("every topic is in the catalog");
@@ -41,9 +47,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
     TopicView {
         summary: summary(state, id, topic),
         preset: state.defaults().has_presets().then(|| preset.as_str().unwrap_or_default().to_owned()),
-        sources: super::defaults::sources(state, &settings, |setting| {
-            state.settings_with(topic, setting).source(setting)
-        }),
+        sources: super::defaults::sources(state, &settings, |setting| state.topic_setting_source(topic, setting)),
         settings,
         schema_version,
         schema,

@@ -27,7 +27,7 @@ impl Bench {
     /// A topic with one partition and no group.
     fn new(settings: &[(Setting, u64)]) -> Self {
         let mut bench = Self { shard: Shard::default(), time_ms: 0 };
-        let settings = SettingsPatch { values: [&[(Setting::Partitions, 1)], settings].concat() };
+        let settings = SettingsPatch::of([&[(Setting::Partitions, 1)], settings].concat());
         bench.run(&[
             Command::SetDefaults(Box::new(Defaults { max_delayed_per_partition: 3, ..Defaults::BUILD })),
             Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }),
@@ -183,7 +183,7 @@ fn p2_a_batch_that_would_have_too_many_wait_is_refused_whole() {
 #[test]
 fn rule_9_the_shard_keeps_so_many_delayed_messages_in_all() {
     let mut bench = Bench { shard: Shard::default(), time_ms: 0 };
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 2)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 2)]);
     bench.run(&[
         Command::SetDefaults(Box::new(Defaults { state_entries_max: 2, ..Defaults::BUILD })),
         Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }),
@@ -340,7 +340,7 @@ fn p4_a_message_that_is_due_in_a_new_partition_stays_for_the_group_that_has_not_
     // Method: add a partition after two groups exist, and let only one of them read it.
     let mut bench = Bench::ready();
     bench.join("later", StartPolicy::Earliest);
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 2)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 2)]);
     bench.run(&[Command::ChangeTopic(ChangeTopic { topic: TOPIC, settings })]);
     let mut run = PublishRunBuilder::default();
     let times = Times { delay_ms: 100, ttl_ms: 0 };

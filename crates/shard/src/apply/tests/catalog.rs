@@ -48,7 +48,7 @@ impl Bench {
 }
 
 fn patch(setting: Setting, value: u64) -> SettingsPatch {
-    SettingsPatch { values: vec![(setting, value)] }
+    SettingsPatch::of(vec![(setting, value)])
 }
 
 pub(super) fn create(name: &str, partitions: u64, schema_bytes: usize) -> Command {

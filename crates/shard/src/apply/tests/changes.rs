@@ -14,11 +14,11 @@ use mortarmq_types::{Cause, ClusterTime, KeyHash, PathId, Seq, TopicIncarnation}
 const DEAD_LETTERS: TopicIncarnation = TopicIncarnation::new(2);
 
 fn change_topic(topic: TopicIncarnation, values: &[(Setting, u64)]) -> Command {
-    Command::ChangeTopic(ChangeTopic { topic, settings: SettingsPatch { values: values.to_vec() } })
+    Command::ChangeTopic(ChangeTopic { topic, settings: SettingsPatch::of(values.to_vec()) })
 }
 
 fn change_group(values: &[(Setting, u64)]) -> Command {
-    Command::ChangeGroup(ChangeGroup { path: PATH, settings: SettingsPatch { values: values.to_vec() } })
+    Command::ChangeGroup(ChangeGroup { path: PATH, settings: SettingsPatch::of(values.to_vec()) })
 }
 
 const DONE: Outcome = Outcome::Changed;
@@ -216,7 +216,7 @@ fn p5_p7_leases_attempts_and_backoff_follow_the_settings_from_the_change_on() {
     assert_eq!(entry.map(|lease| lease.deadline.get()), Some(3000), "an extension has the new length");
     let letters = Command::ChangeGroup(ChangeGroup {
         path: PathId::new(2),
-        settings: SettingsPatch { values: vec![(Setting::MaxAttempts, 3)] },
+        settings: SettingsPatch::of(vec![(Setting::MaxAttempts, 3)]),
     });
     assert_eq!(bench.change(letters), Outcome::Refused(Refusal::DeadLetterAttempts));
 }
@@ -358,7 +358,7 @@ fn groups_that_expire_at_once_go_one_in_a_batch_and_the_book_of_dead_letters_sta
     }
     assert_eq!(left, [4, 3, 2, 2], "the own book of the dead letters, and the group that has a member");
     let letters =
-        ChangeGroup { path: PathId::new(2), settings: SettingsPatch { values: vec![(Setting::ExpireIdleMs, 1000)] } };
+        ChangeGroup { path: PathId::new(2), settings: SettingsPatch::of(vec![(Setting::ExpireIdleMs, 1000)]) };
     assert_eq!(bench.change(Command::ChangeGroup(letters)), Outcome::Refused(Refusal::DeadLetterGroup));
 }
 

@@ -203,7 +203,7 @@ fn p4_what_dies_in_a_dead_letter_topic_stays_there() {
     let limited = JoinGroup {
         topic: DEAD_LETTERS,
         group: "other".to_owned(),
-        settings: SettingsPatch { values: vec![(Setting::MaxAttempts, 3)] },
+        settings: SettingsPatch::of(vec![(Setting::MaxAttempts, 3)]),
         start: StartPolicy::Earliest,
         member: MemberId::new(91),
         secret_hash: 0,
@@ -242,7 +242,7 @@ fn a_dead_letter_topic_is_the_brokers_and_goes_with_its_source() {
 fn p4_no_limit_of_the_catalog_loses_a_dead_message() {
     // Goal: dead-lettering works at the shard's partition limit. Method: reach the limit, then reject a message.
     let mut bench = Bench::ready();
-    let settings = |partitions| SettingsPatch { values: vec![(Setting::Partitions, partitions)] };
+    let settings = |partitions| SettingsPatch::of(vec![(Setting::Partitions, partitions)]);
     let create = |number: u64, partitions| {
         Command::CreateTopic(CreateTopic { name: format!("filler-{number}"), settings: settings(partitions) })
     };

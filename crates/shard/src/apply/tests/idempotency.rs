@@ -95,7 +95,7 @@ fn p3_a_repeat_inside_the_window_is_answered_as_the_first_whatever_its_bytes_and
 fn p3_the_scope_of_a_key_is_its_topic_and_a_topic_made_again_knows_nothing_of_the_former() {
     let mut bench = Bench::ready();
     let create = |name: &str| {
-        let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+        let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
         Command::CreateTopic(CreateTopic { name: name.to_owned(), settings })
     };
     bench.run(&[create("parcels")]);
@@ -130,7 +130,7 @@ fn p3_a_batch_may_repeat_keys_of_before_and_of_its_own() {
 #[test]
 fn a_message_without_a_key_is_placed_by_its_idempotency_key() {
     let mut bench = Bench { shard: Shard::default(), time_ms: 0 };
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 7)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 7)]);
     bench.run(&[Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings })]);
     for number in 0..20 {
         let key = format!("order-{number}");
@@ -147,7 +147,7 @@ fn rule_9_p3_at_the_bound_what_is_new_is_refused_by_name_and_nothing_inside_its_
     // Goal: test the windows at capacity. Method: five producer publishes and five keys fill a shard of ten entries.
     let mut bench = Bench { shard: Shard::default(), time_ms: 1000 };
     bench.bound(10);
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
     bench.run(&[Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings })]);
     for number in 1..=5 {
         assert_eq!(bench.publish_once("", (5, number), b"x"), stored(number, false));
@@ -196,7 +196,7 @@ fn rule_9_p3_at_the_bound_what_is_new_is_refused_by_name_and_nothing_inside_its_
 #[test]
 fn p3_a_shorter_idle_time_of_producers_counts_from_its_change_on() {
     let mut bench = Bench { shard: Shard::default(), time_ms: 1000 };
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
     bench.run(&[Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings })]);
     assert_eq!(bench.publish_once("", (5, 1), b"x"), stored(1, false));
     bench.time_ms += 700_000;

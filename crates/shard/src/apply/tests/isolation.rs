@@ -23,10 +23,10 @@ impl Restarting {
     /// A topic with `partitions` partitions, and a group without backoff.
     fn of(partitions: u64, group: &[(Setting, u64)]) -> Self {
         let mut bench = Bench { shard: Shard::default(), time_ms: 0 };
-        let settings = SettingsPatch { values: vec![(Setting::Partitions, partitions)] };
+        let settings = SettingsPatch::of(vec![(Setting::Partitions, partitions)]);
         bench.run(&[Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings })]);
         let mut lives = Self { bench, charged: BTreeMap::new() };
-        let mut settings = SettingsPatch { values: group.to_vec() };
+        let mut settings = SettingsPatch::of(group.to_vec());
         settings.add(Setting::RetryBackoffBaseMs, 0);
         settings.add(Setting::LeaseMs, 1000);
         let start = StartPolicy::Earliest;

@@ -65,7 +65,7 @@ impl Bench {
         let mut bench = Self { shard: Shard::default(), time_ms: 0 };
         bench.run(first);
 
-        let mut settings = SettingsPatch { values: settings.to_vec() };
+        let mut settings = SettingsPatch::of(settings.to_vec());
         settings.add(Setting::Partitions, 1);
         bench.run(&[Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings })]);
         bench

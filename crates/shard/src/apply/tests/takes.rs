@@ -78,7 +78,7 @@ fn a_duration_of_0_returns_the_message_without_backoff() {
 #[test]
 fn a_group_without_members_expires_only_after_its_last_take_and_lease() {
     let mut bench = bench();
-    let settings = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 1000)] };
+    let settings = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 1000)]);
     let leave = Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false });
     bench.run(&[Command::ChangeGroup(ChangeGroup { path: PATH, settings }), leave]);
     bench.time_ms = 900;

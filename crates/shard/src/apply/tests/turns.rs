@@ -29,7 +29,7 @@ impl Queue {
     }
 
     fn set(&mut self, setting: Setting, value: u64) {
-        let settings = SettingsPatch { values: vec![(setting, value)] };
+        let settings = SettingsPatch::of(vec![(setting, value)]);
         self.bench.run(&[Command::ChangeGroup(ChangeGroup { path: PATH, settings })]);
     }
 

@@ -20,7 +20,7 @@ use mortarmq_types::{
 use proptest::prelude::{any, prop, proptest};
 
 fn patch(values: &[(Setting, u64)]) -> SettingsPatch {
-    SettingsPatch { values: values.to_vec() }
+    SettingsPatch::of(values.to_vec())
 }
 
 /// One sample of each command except publish.

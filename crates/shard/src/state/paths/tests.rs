@@ -119,7 +119,7 @@ impl Bench {
 }
 
 fn create(name: &str, partitions: u64) -> Command {
-    let settings = SettingsPatch { values: vec![(Setting::Partitions, partitions)] };
+    let settings = SettingsPatch::of(vec![(Setting::Partitions, partitions)]);
     Command::CreateTopic(CreateTopic { name: name.to_owned(), settings })
 }
 
@@ -127,7 +127,7 @@ fn join(topic: TopicIncarnation, group: &str, member: u64) -> Command {
     Command::JoinGroup(JoinGroup {
         topic,
         group: group.to_owned(),
-        settings: SettingsPatch { values: vec![(Setting::ExpireIdleMs, 60_000)] },
+        settings: SettingsPatch::of(vec![(Setting::ExpireIdleMs, 60_000)]),
         start: StartPolicy::Earliest,
         member: MemberId::new(member),
         secret_hash: 1,

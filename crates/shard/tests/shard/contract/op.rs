@@ -241,7 +241,7 @@ impl Op {
     pub(crate) fn abandon(seed: u64) -> Vec<Self> {
         let random = &mut Rng::new(seed);
         let path = random.below(1 << 20);
-        let settings = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 2000)] };
+        let settings = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 2000)]);
         let mut ops = vec![Self::ChangeGroup { path, settings }];
         if random.below(4) != 0 {
             let take = Take { lease_ms: Some(5000), ..Take::default() };
@@ -266,7 +266,7 @@ impl Op {
     /// Publishes and leases messages, trims past them, then ends their deliveries.
     pub(crate) fn trim_under_load(seed: u64) -> Vec<Self> {
         let random = &mut Rng::new(seed);
-        let limit = SettingsPatch { values: vec![(Setting::RetentionBytes, *random.pick(&[60, 120, 300]))] };
+        let limit = SettingsPatch::of(vec![(Setting::RetentionBytes, *random.pick(&[60, 120, 300]))]);
         let trim = |number| Self::Trim { topic: 1, partition: Partition::new(number), below: u64::MAX };
         let items = |random: &mut Rng| (0..3).map(|_| (Pick::Live(random.below(1 << 16)), kind(random))).collect();
         vec![
@@ -291,7 +291,7 @@ impl Op {
     /// Takes with leases of 0 ms until a message is isolated, then one that keeps it, and a delivery to a member meanwhile.
     pub(crate) fn take_until_isolated(seed: u64) -> Vec<Self> {
         let random = &mut Rng::new(seed);
-        let settings = SettingsPatch { values: vec![(Setting::MaxAttempts, 0)] };
+        let settings = SettingsPatch::of(vec![(Setting::MaxAttempts, 0)]);
         let of = |lease_ms| Self::Take {
             path: 0,
             holder: 6,
@@ -332,9 +332,11 @@ impl Op {
             topic: 0,
             group: 1,
             member: 1,
-            settings: SettingsPatch {
-                values: vec![(Setting::LeaseMs, 60_000), (Setting::MaxInFlight, 0), (Setting::MaxPassedOver, 20_000)],
-            },
+            settings: SettingsPatch::of(vec![
+                (Setting::LeaseMs, 60_000),
+                (Setting::MaxInFlight, 0),
+                (Setting::MaxPassedOver, 20_000),
+            ]),
             start: StartPolicy::Latest,
         };
         let purge = Self::DeleteGroup { path: 0 };

@@ -612,7 +612,7 @@ impl stateright::Model for World {
 
     fn init_states(&self) -> Vec<Moment> {
         let mut builder = BatchBuilder::default();
-        let mut settings = SettingsPatch { values: self.settings.to_vec() };
+        let mut settings = SettingsPatch::of(self.settings.to_vec());
         settings.add(Setting::Partitions, 1);
         settings.values.sort_unstable_by_key(|(setting, _)| *setting);
         builder.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));

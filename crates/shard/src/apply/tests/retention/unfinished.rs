@@ -137,7 +137,7 @@ fn p4_new_expiry_counts_from_the_change() {
         bench.run(&[join("billing", MEMBER), leave]);
 
         bench.time_ms = 100_000;
-        let settings = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 3000)] };
+        let settings = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 3000)]);
         bench.run(&[Command::ChangeGroup(crate::command::ChangeGroup { path: PATH, settings })]);
 
         bench.trim_at(102_999);

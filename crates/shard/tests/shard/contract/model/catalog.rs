@@ -118,10 +118,10 @@ impl Model {
         };
         let settings = if self.defaults().apply_version >= 3 {
             let values = Setting::ALL.iter().filter_map(|it| Some((*it, given(*it)?))).collect();
-            self.defaults().new_group(&topic.settings, QUEUE, &SettingsPatch { values })
+            self.defaults().new_group(&topic.settings, QUEUE, &SettingsPatch::of(values))
         } else {
             let values = Setting::ALL.iter().map(|it| (*it, given(*it).unwrap_or_else(|| default(*it)))).collect();
-            GroupSettings::new(&topic.settings, &SettingsPatch { values })
+            GroupSettings::new(&topic.settings, &SettingsPatch::of(values))
         };
         let partitions = obligations(topic, &StartPolicy::Earliest);
         self.add_path(id, QUEUE.to_owned(), settings, partitions);

@@ -54,7 +54,7 @@ impl Model {
         if count == topic.partitions.len() {
             return;
         }
-        let patch = SettingsPatch { values: vec![(Setting::Partitions, wanted)] };
+        let patch = SettingsPatch::of(vec![(Setting::Partitions, wanted)]);
         topic.settings = defaults.changed_topic(&topic.settings, &patch);
         topic.partitions.resize(count, Messages::new());
         let (mut under_load, mut has_groups) = (false, false);

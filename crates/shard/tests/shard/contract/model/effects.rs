@@ -172,12 +172,9 @@ impl Model {
             (Setting::MaxAttempts, 0),
             (Setting::MaxPriority, self.topics[&source].settings.get(Setting::MaxPriority)),
         ];
-        let settings = self.defaults().new_topic(Preset::Standard, &SettingsPatch { values });
-        let of_group = self.defaults().new_group(
-            &settings,
-            "default",
-            &SettingsPatch { values: vec![(Setting::ExpireIdleMs, 0)] },
-        );
+        let settings = self.defaults().new_topic(Preset::Standard, &SettingsPatch::of(values));
+        let of_group =
+            self.defaults().new_group(&settings, "default", &SettingsPatch::of(vec![(Setting::ExpireIdleMs, 0)]));
         let id = self.add_topic(Topic::new(name, settings));
         self.add_path(id, "default".to_owned(), of_group, vec![Obligation::new(1, 0); partitions]);
         id

@@ -67,7 +67,7 @@ impl Op {
             topic: 0,
             group: 2,
             member,
-            settings: SettingsPatch { values: values.clone() },
+            settings: SettingsPatch::of(values.clone()),
             start: StartPolicy::Earliest,
         };
         let more = Self::ChangeTopic { topic: 0, settings: SettingsPatch::default(), more: true };

@@ -55,5 +55,5 @@ fn change_limits(random: &mut Rng) -> Op {
         (Setting::RateIntervalMs, *random.pick(&[1, 300, 1000, 60_000])),
         (Setting::MaxLeases, *random.pick(&[0, 1, 3])),
     ];
-    Op::ChangeGroup { path: 0, settings: SettingsPatch { values } }
+    Op::ChangeGroup { path: 0, settings: SettingsPatch::of(values) }
 }

@@ -137,7 +137,7 @@ fn disturbance(random: &mut Rng) -> Vec<Op> {
         }
         2 => {
             let values = vec![(Setting::RetentionMs, *random.pick(&[3_600_000, 3_600_299, 3_600_300]))];
-            vec![Op::ChangeTopic { topic, settings: SettingsPatch { values }, more: false }]
+            vec![Op::ChangeTopic { topic, settings: SettingsPatch::of(values), more: false }]
         }
         3 | 4 => {
             let trim = Op::Trim { topic, partition: Partition::ZERO, below: u64::MAX };

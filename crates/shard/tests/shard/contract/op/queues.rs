@@ -99,10 +99,11 @@ impl Op {
     /// Batches, each after some milliseconds, that create a queue with a profile and use it as an SQS client would.
     pub(crate) fn visibility_lifecycle(seed: u64) -> Vec<(u64, Self)> {
         let random = &mut Rng::new(seed);
-        let settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
-        let queue = SettingsPatch {
-            values: vec![(Setting::MaxAttempts, 1 + random.below(3)), (Setting::Order, random.below(3).min(1))],
-        };
+        let settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
+        let queue = SettingsPatch::of(vec![
+            (Setting::MaxAttempts, 1 + random.below(3)),
+            (Setting::Order, random.below(3).min(1)),
+        ]);
         let profile = Some(Box::new(Profile { version: 0, ..profile(random) }));
         let create = CreateQueue { settings, queue, profile, schema: None, ..new_queue(random, JOBS) };
         let publish =

@@ -13,7 +13,7 @@ impl Op {
     /// Creates a topic, and trims it between steps of work. Each operation comes with the time that passes before it.
     pub(crate) fn retention_lifecycle(seed: u64) -> Vec<(u64, Self)> {
         let random = &mut Rng::new(seed);
-        let mut settings = SettingsPatch { values: vec![(Setting::Partitions, 1)] };
+        let mut settings = SettingsPatch::of(vec![(Setting::Partitions, 1)]);
         match random.below(6) {
             0 => settings.add(Setting::RetentionMs, WEEK_MS),
             1 => settings.add(Setting::KeepSettled, 0),
