@@ -10,6 +10,7 @@
 pub mod access;
 mod admin;
 mod backend;
+pub mod connection;
 mod limits;
 mod links;
 mod messages;

@@ -3,6 +3,7 @@
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use mortarmq_service::connection::Reservation;
 use mortarmq_wire::frame::{CONNECT_TIMEOUT_MS, HALF_FRAME_IDLE_MS, HALF_FRAME_TOTAL_MS, KEEPALIVE_TIMEOUT_MS};
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -104,7 +105,8 @@ impl Deadlines {
     pub(crate) fn is_too_slow(&self, now: Instant, received_bytes: usize) -> bool {
         self.frame_begun.is_some_and(|begun| {
             let in_flight = now.saturating_duration_since(begun);
-            in_flight >= self.timeouts.slow_grace && (received_bytes as u64) < in_flight.as_secs() * MIN_BYTES_PER_S
+            in_flight >= self.timeouts.slow_grace
+                && (received_bytes as u64) < in_flight.as_secs() * Reservation::MIN_BYTES_PER_S
         })
     }
 
@@ -192,8 +194,6 @@ impl CheckTimer {
 
 /// The interval between the checks of a connection that is not idle.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
-/// The minimum bytes per second, after the grace period, of a frame that blocks others. The largest then takes about a minute.
-const MIN_BYTES_PER_S: u64 = 256 << 10;
 
 #[cfg(test)]
 mod tests {

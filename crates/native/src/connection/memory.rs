@@ -20,7 +20,7 @@ impl Connection {
     /// Sizes the receive buffer after frames were consumed from it. `was_large` is whether it held more than
     /// [`KEPT_INPUT_BYTES`] before.
     pub(super) fn fit_input(&mut self, was_large: bool) {
-        let capacity = match self.grant.reserved_bytes() {
+        let capacity = match self.reservation.reserved_bytes() {
             // One allocation for the whole frame. Growing by doubling would take up to twice the reservation.
             Some(frame_bytes) if self.input.capacity() < frame_bytes => frame_bytes + READ_BYTES,
             // The first bytes of the next frame must not keep the buffer of a large one alive.

@@ -12,8 +12,6 @@ pub(crate) mod deadlines;
 mod deliveries;
 mod memory;
 mod outbox;
-mod receive_budget;
-mod wake_flag;
 mod writing;
 
 use std::future::poll_fn;
@@ -27,6 +25,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use mortarmq_node::Failure;
 use mortarmq_service::access::WRONG_TOKEN_DELAY;
+use mortarmq_service::connection::{Reservation, WakeFlag};
 use mortarmq_transport::linger;
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::task::coop::cooperative;
@@ -42,8 +41,6 @@ use deadlines::{CheckTimer, Deadlines, Verdict};
 use deliveries::Backlog;
 use memory::KEPT_INPUT_BYTES;
 use outbox::Outbox;
-use receive_budget::Grant;
-use wake_flag::WakeFlag;
 
 /// Serves one connection until it ends. Returns the future that closes its socket, which may wait for the client.
 pub async fn serve(
@@ -76,7 +73,7 @@ struct Connection {
     input: BytesMut,
     /// Whether `input` holds frames that wait because too many requests are outstanding.
     is_held: bool,
-    grant: Grant,
+    reservation: Reservation,
     outbox: Outbox,
     backlog: Backlog,
     deadlines: Deadlines,
@@ -103,7 +100,7 @@ enum Signal {
 
 impl Connection {
     fn new(stream: FrameStream, session: Session) -> Self {
-        let grant = Grant::new(Arc::clone(&session.api.config.receive_budget));
+        let reservation = Reservation::new(Arc::clone(&session.api.config.receive_budget));
         let deadlines = Deadlines::new(session.api.config.timeouts, Instant::now());
 
         Self {
@@ -111,7 +108,7 @@ impl Connection {
             session,
             input: BytesMut::new(),
             is_held: false,
-            grant,
+            reservation,
             outbox: Outbox::default(),
             backlog: Backlog::default(),
             deadlines,
@@ -168,7 +165,7 @@ impl Connection {
                         return Ok(reason);
                     }
                 }
-                () = self.grant.granted(), if self.grant.is_waiting() => {}
+                () = self.reservation.granted(), if self.reservation.is_waiting() => {}
                 () = sleep_until(self.reject_at), if self.reject_at.is_some() => self.reject(),
                 moved = poll_fn(|context| self.stream.poll_io(context, wants, &mut self.input)),
                     if wants.read || wants.write => match moved
@@ -218,7 +215,7 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        self.has_capacity() && !self.is_held && !self.grant.is_waiting()
+        self.has_capacity() && !self.is_held && !self.reservation.is_waiting()
     }
 
     /// Whether only the keepalive can time out: no frame is partly read or written. A pull may be outstanding.
@@ -286,7 +283,7 @@ impl Connection {
         let is_early = self.session.stage == Stage::BeforeConnect;
         // A frame keeps its reservation while it is validated.
         if !self.session.pipeline.is_validating() {
-            self.grant.reserve(if is_early { 0 } else { decoded.pending_bytes });
+            self.reservation.reserve(if is_early { 0 } else { decoded.pending_bytes });
         }
         self.fit_input(was_large);
     }
@@ -318,7 +315,7 @@ impl Connection {
         if !self.may_read() {
             self.deadlines.handle_not_reading(now);
         }
-        if self.grant.is_contended() && self.deadlines.is_too_slow(now, self.input.len()) {
+        if self.reservation.is_contended() && self.deadlines.is_too_slow(now, self.input.len()) {
             return Some("a large frame is arriving too slowly while other connections wait for receive budget");
         }
         match self.deadlines.verdict(now) {

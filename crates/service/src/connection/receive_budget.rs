@@ -9,7 +9,7 @@ use mortarmq_wire::frame::MAX_FRAME_LEN;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 /// One connection's share of the budget.
-pub(crate) struct Grant {
+pub struct Reservation {
     budget: Arc<Semaphore>,
     /// The bytes needed for the frame being received; 0 if it needs no reservation.
     frame_bytes: u32,
@@ -19,13 +19,17 @@ pub(crate) struct Grant {
 
 type Waiting = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
 
-impl Grant {
-    pub(crate) fn new(budget: Arc<Semaphore>) -> Self {
+impl Reservation {
+    /// The minimum bytes per second, after a grace period, of a frame that blocks others. The largest then takes about a minute.
+    pub const MIN_BYTES_PER_S: u64 = 256 << 10;
+
+    /// Creates an empty share.
+    pub fn new(budget: Arc<Semaphore>) -> Self {
         Self { budget, frame_bytes: 0, permit: None, waiting: None }
     }
 
     /// Reserves budget for the frame being received (0 if none) and releases the previous frame's reservation.
-    pub(crate) fn reserve(&mut self, frame_bytes: usize) {
+    pub fn reserve(&mut self, frame_bytes: usize) {
         let frame_bytes = if frame_bytes <= FREE_BYTES { 0 } else { frame_bytes };
         let frame_bytes = u32::try_from(frame_bytes).expect("a frame has at most 16 MiB");
         if frame_bytes == self.frame_bytes {
@@ -42,23 +46,39 @@ impl Grant {
         }
     }
 
+    /// Changes the reservation for bytes that are already in memory, or returns `false`. Connections that waited for more while
+    /// they hold some could deadlock.
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
+        let Ok(frame_bytes) = u32::try_from(bytes) else { return false };
+        let missing = bytes.saturating_sub(self.reserved_bytes().unwrap_or(0));
+        let Ok(mut permit) = Arc::clone(&self.budget).try_acquire_many_owned(missing as u32) else { return false };
+        if let Some(held) = self.permit.take() {
+            permit.merge(held);
+        }
+
+        self.frame_bytes = frame_bytes;
+        self.permit = permit.split(bytes);
+        self.waiting = None;
+        true
+    }
+
     /// Whether reading is paused until the reservation is granted.
-    pub(crate) fn is_waiting(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
     /// The size of the frame that holds a reservation, if any.
-    pub(crate) fn reserved_bytes(&self) -> Option<usize> {
+    pub fn reserved_bytes(&self) -> Option<usize> {
         self.permit.as_ref().map(OwnedSemaphorePermit::num_permits)
     }
 
     /// Whether this connection holds budget that another large frame may be waiting for.
-    pub(crate) fn is_contended(&self) -> bool {
+    pub fn is_contended(&self) -> bool {
         self.permit.is_some() && self.budget.available_permits() < MAX_FRAME_LEN
     }
 
     /// Waits for the reservation. Cancel safe.
-    pub(crate) async fn granted(&mut self) {
+    pub async fn granted(&mut self) {
         if let Some(waiting) = &mut self.waiting {
             self.permit = Some(waiting.await.expect("the budget is never closed"));
             self.waiting = None;
@@ -71,14 +91,25 @@ const FREE_BYTES: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {
-    use super::{FREE_BYTES, Grant};
+    use super::{FREE_BYTES, Reservation};
     use std::sync::Arc;
     use tokio::sync::Semaphore;
+
+    #[test]
+    fn resize_never_waits() {
+        let budget = Arc::new(Semaphore::new(100));
+        let mut reservation = Reservation::new(Arc::clone(&budget));
+
+        for (bytes, fits, available) in [(60, true, 40), (101, false, 40), (100, true, 0), (30, true, 70)] {
+            assert_eq!(reservation.try_resize(bytes), fits);
+            assert_eq!(budget.available_permits(), available);
+        }
+    }
 
     #[tokio::test]
     async fn rule_9_large_frames_wait_for_the_budget_and_small_ones_do_not() {
         let budget = Arc::new(Semaphore::new(1 << 20));
-        let (mut first, mut second) = (Grant::new(Arc::clone(&budget)), Grant::new(Arc::clone(&budget)));
+        let (mut first, mut second) = (Reservation::new(Arc::clone(&budget)), Reservation::new(Arc::clone(&budget)));
         first.reserve(1 << 20);
         assert!(!first.is_waiting());
         second.reserve(FREE_BYTES);

@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// Wakes one task, and remembers that it did.
-pub(super) struct WakeFlag {
+pub struct WakeFlag {
     is_woken: AtomicBool,
     task: Waker,
 }
 
 impl WakeFlag {
     /// Creates a flag that wakes the calling task. No other task may use it.
-    pub(super) async fn for_current_task() -> Arc<Self> {
+    pub async fn for_current_task() -> Arc<Self> {
         let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         Arc::new(Self { is_woken: AtomicBool::new(true), task })
     }
 
     /// Calls `poll`, unless it was pending last time and has not triggered its waker since.
-    pub(super) fn poll<T>(self: &Arc<Self>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pub fn poll<T>(self: &Arc<Self>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         // Clear the flag before polling, so that a wake-up during the poll is not lost. The load usually avoids a write.
         if !self.is_woken.load(Ordering::Acquire) || !self.is_woken.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
