@@ -191,7 +191,8 @@ impl Access {
     }
 
     /// Whether a configured user or token has this name.
-    pub(crate) fn defines(&self, name: &str) -> bool {
+    #[must_use]
+    pub fn defines(&self, name: &str) -> bool {
         self.find(|holder| holder.name == name).is_some()
     }
 

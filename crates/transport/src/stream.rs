@@ -4,10 +4,12 @@ use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -51,6 +53,15 @@ impl Stream {
     #[must_use]
     pub fn is_tls(&self) -> bool {
         matches!(self.layer, Some(Layer::Tls(_)))
+    }
+
+    /// Turns on TCP keepalive, so that an idle stream fails about two minutes after its peer has vanished.
+    ///
+    /// # Errors
+    /// Any I/O error from the socket.
+    pub fn enable_keepalive(&self) -> io::Result<()> {
+        let keepalive = TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
+        SockRef::from(&self.socket).set_tcp_keepalive(&keepalive.with_retries(6))
     }
 
     /// Checks that the peer's certificate matches `host`: a name, or an IP address with or without brackets. Call it
