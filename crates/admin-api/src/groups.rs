@@ -76,10 +76,10 @@ pub struct MemberView {
     pub held_bytes: u64,
 }
 
-/// The identity of a consumer that has no session.
+/// The identity of an HTTP, SQS or AMQP consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, ToSchema)]
 pub struct WorkerName {
-    /// `http` or `sqs`.
+    /// `http`, `sqs` or `amqp`.
     pub protocol: String,
     /// The IP address of the worker, or of its proxy.
     pub address: String,

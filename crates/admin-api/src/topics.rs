@@ -95,6 +95,9 @@ pub struct TopicView {
     /// Messages that are retained for a first reader, because the topic has no group and no child. Absent if 0.
     #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
     pub unread: u64,
+    /// Set if it is an exclusive queue, which ends with its AMQP connection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub locked: bool,
     /// Set if no leader is known, so that the partitions' figures may be out of date.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,

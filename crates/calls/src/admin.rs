@@ -288,6 +288,13 @@ pub enum CatalogChange {
         /// Its name, for the error if it is gone.
         name: String,
     },
+    /// Uses a queue that may be locked. A purge or deletion counts the ready messages as dropped. Needs apply version 3.
+    Queue {
+        /// The secret of the connection, as in a [`crate::MemberRequest`].
+        secret: u64,
+        /// The operation.
+        operation: crate::QueueOperation,
+    },
     /// Transfers a topic. Needs apply version 3.
     SetOwner {
         /// The topic.

@@ -89,6 +89,8 @@ pub enum QueryResponse {
     Defaults(DefaultsView),
     /// For [`crate::Query::Queue`].
     Queue(QueueView),
+    /// For [`crate::QueueOperation::Status`].
+    QueueStatus(crate::QueueStatus),
     /// For [`crate::AdminOperation::Nodes`], if it is rejected or a dry run.
     Objections(Vec<Objection>),
     /// For [`crate::AdminOperation::BeginBackup`].

@@ -1,5 +1,7 @@
 //! The requests of client connections.
 
+pub(crate) mod members;
+
 use mortarmq_shard::{NoticeKind, PublishRun, SettleItem, StartPolicy};
 use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -56,6 +58,8 @@ pub enum Request {
     Subscribe(Subscribe),
     /// Continues a subscription whose stream broke. Only a pipeline makes this request.
     Resume(Box<crate::Resume>),
+    /// Joins a queue in a role, changes that role, or leaves.
+    Member(Box<crate::MemberRequest>),
     /// Changes the credit window of a subscription.
     Credit {
         /// The subscription.
@@ -147,6 +151,7 @@ impl Request {
             Self::Declare { options, .. } | Self::DeclareOwned { options, .. } => options.len(),
             Self::Subscribe(subscribe) => subscribe.options.len(),
             Self::Resume(resume) => (resume.held.len() + resume.ownerships.len()) * size_of::<u64>(),
+            Self::Member(request) => request.held_bytes(),
             Self::Metadata { names } => names.iter().map(String::len).sum(),
             Self::Ping
             | Self::Refused(_)

@@ -55,6 +55,15 @@ pub enum Response {
         /// Present if a pipeline can resume the subscription: the value for [`crate::Resume::held`].
         resumable: Option<Vec<DeliveryId>>,
     },
+    /// A [`crate::MemberRequest`] has opened a session.
+    Joined {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// The time without a heartbeat after which the session ends.
+        session_ms: u64,
+    },
+    /// The number of a queue's ready messages.
+    Ready(u64),
     /// A credit window was changed.
     Credit(CreditGranted),
     /// Deliveries were settled: one code for each.

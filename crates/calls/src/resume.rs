@@ -1,5 +1,6 @@
 //! The request with which a pipeline continues a subscription on a new stream.
 
+use mortarmq_admin_api::WorkerName;
 use mortarmq_types::{CommitIndex, DeliveryId, MemberId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
@@ -32,4 +33,7 @@ pub struct Resume {
     pub ownerships: Vec<u64>,
     /// Whether a pull was open. The leader then ends it after the resent leases.
     pub has_pull: bool,
+    /// The identity of a member that joined with a [`crate::MemberRequest`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<Box<WorkerName>>,
 }

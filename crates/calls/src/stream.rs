@@ -43,7 +43,8 @@ pub enum StreamOutput {
     Replies(Vec<Reply>),
     /// A change of a member's partitions.
     Notice { subscription: u16, notice: Notice },
-    /// The response to a pull, after its messages.
+    /// The response to a pull, after its messages. With `UNKNOWN_TOPIC`, it needs no pull, and tells a member that
+    /// joined with a [`crate::MemberRequest`] that its queue is deleted.
     PullEnded { subscription: u16, position: Position, result: Result<u16, Failure> },
     /// Messages of one partition. They have an encoding of their own.
     #[serde(skip)]

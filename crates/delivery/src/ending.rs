@@ -155,7 +155,7 @@ impl PathPartition {
         self.runs.forget(now.cluster, FORGET_PER_CALL);
     }
 
-    /// Ends a member's leases, as `ConsumerLost` if the member was lost and as `Released` otherwise.
+    /// Ends a member's leases, with the cause `ConsumerLost`, `Nacked` or else `Released`.
     ///
     /// A lease past its deadline ends as expired instead. The budget works as in [`Self::end_due`].
     ///
@@ -172,7 +172,12 @@ impl PathPartition {
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> bool {
-        let left = if cause == Cause::ConsumerLost { Failure::Lost } else { Failure::GivenBack };
+        let left = match cause {
+            Cause::ConsumerLost => Failure::Lost,
+            Cause::Nacked => Failure::Nacked { delay_ms: 0 },
+            _ => Failure::GivenBack,
+        };
+
         while let Some(seq) = self.first_held_by(member) {
             if *budget == 0 {
                 return false;
@@ -250,6 +255,7 @@ impl PathPartition {
         let Some(lease) = entry.lease().copied() else {
             panic!("P5: message {seq} has no live delivery to end");
         };
+        let is_exempt = self.granted(&lease).is_exempt;
         let death = failure.death(entry.attempt, rules);
         let mut is_trimmed = seq < self.kept_from;
         mutant!(RetryDropped, is_trimmed |= seq == self.kept_from);
@@ -276,6 +282,7 @@ impl PathPartition {
         }
         let entry = self.entry_mut(seq);
         entry.follow(lease.delivery_id, failure);
+        entry.alone &= !is_exempt;
         if failure == Failure::Held {
             entry.state = State::Held;
             self.held.insert(seq);
@@ -295,7 +302,9 @@ impl PathPartition {
             }
             Failure::GivenBack | Failure::Postponed | Failure::Follower { .. } | Failure::Held | Failure::Rejected => 0,
         };
-        if delay_ms == 0 {
+        if delay_ms == 0 && is_exempt {
+            self.wait(seq);
+        } else if delay_ms == 0 {
             self.wait_for_retry(seq, rules);
         } else {
             let due = now.cluster.after_ms(delay_ms);

@@ -30,6 +30,8 @@ pub struct LeaseRequest {
     pub granted_at: Position,
     /// If set, the call leases one isolated message and nothing else. Otherwise it leases no isolated messages.
     pub alone: bool,
+    /// See [`Granted::is_exempt`].
+    pub is_exempt: bool,
     /// Set if the leases are visibility timeouts.
     pub visibility: Option<Visibility>,
 }
@@ -415,8 +417,8 @@ impl PathPartition {
         let member = call.request.member;
         let deadline = call.request.now.lease.after_ms(call.rules.lease_ms);
         let ordered = self.order == Order::Key;
-        let (grant, granted_at) = (call.request.grant, call.request.granted_at);
-        let (tenure, commit_low) = self.entries.tenures_mut().begin(Granted { member, grant, granted_at });
+        let LeaseRequest { grant, granted_at, is_exempt, .. } = *call.request;
+        let (tenure, commit_low) = self.entries.tenures_mut().begin(Granted { member, grant, granted_at, is_exempt });
         let source = self.source_of(seq);
         let entry = self.entry_mut(seq);
         assert!(entry.is_waiting(), "P5: message {seq} is leased while it is {:?}", entry.state);

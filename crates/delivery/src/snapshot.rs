@@ -60,7 +60,7 @@
 //! | due | 8 | scheduled only: cluster time | a retry that never happens (P4) |
 //! | delivery_id | 8 | leased only: newer than `previous`, unique | a late settle applied to this delivery (P5) |
 //! | member | 8 | leased only: the holder | a lease that outlives its session |
-//! | grant | 1 | leased only: 0 push, 1 pull | returning credit that was never taken |
+//! | grant | 1 | leased only: 0 push, 1 pull; plus 128 if exempt | returning credit that was never taken |
 //! | deadline | 8 | leased only: lease time | a lease that never ends (P4) or ends early (P5) |
 //! | ordered | 1 | leased only: 1 if granted in key order, plus 128 if repeatable | a key that resumes in the middle of its queue (P8) |
 //! | granted_at | 8, 8 | leased only: the command's epoch and commit index | a resend tied to another run of its key (P8) |

@@ -22,6 +22,8 @@ pub struct Granted {
     /// The command that granted it. A resent message carries it unchanged, so that a consumer can tell which messages were leased
     /// together.
     pub granted_at: Position,
+    /// Whether a failure of this lease neither isolates the message nor requeues it behind later ones.
+    pub is_exempt: bool,
 }
 
 /// The tenures of the live leases.
@@ -39,6 +41,7 @@ pub(crate) struct Tenures {
 struct Tenure {
     member: MemberId,
     grant: Grant,
+    is_exempt: bool,
     epoch: Epoch,
     /// The upper half of the commit index.
     era: u32,
@@ -65,7 +68,8 @@ impl Tenures {
     pub(crate) fn begin(&mut self, granted: Granted) -> (u16, u32) {
         let commit_index = granted.granted_at.commit_index.get();
         let (era, commit_low) = ((commit_index >> 32) as u32, commit_index as u32);
-        let tenure = Tenure { member: granted.member, grant: granted.grant, epoch: granted.granted_at.epoch, era };
+        let Granted { member, grant, granted_at, is_exempt } = granted;
+        let tenure = Tenure { member, grant, is_exempt, epoch: granted_at.epoch, era };
         let number = self.numbers.get(&tenure).copied().unwrap_or_else(|| self.add(tenure));
         self.slots[usize::from(number)].leases += 1;
         (number, commit_low)
@@ -100,9 +104,9 @@ impl Tenures {
 
     /// The holder and origin of a live lease.
     pub(crate) fn of(&self, lease: &Lease) -> Granted {
-        let Tenure { member, grant, epoch, era } = self.slots[usize::from(lease.tenure)].tenure;
+        let Tenure { member, grant, is_exempt, epoch, era } = self.slots[usize::from(lease.tenure)].tenure;
         let commit_index = CommitIndex::new(u64::from(era) << 32 | u64::from(lease.commit_low));
-        Granted { member, grant, granted_at: Position { epoch, commit_index } }
+        Granted { member, grant, granted_at: Position { epoch, commit_index }, is_exempt }
     }
 
     /// Asserts the invariant, given every live lease.
@@ -130,7 +134,7 @@ mod tests {
 
     fn granted(member: u64, commit_index: u64) -> Granted {
         let granted_at = Position { epoch: Epoch::new(2), commit_index: CommitIndex::new(commit_index) };
-        Granted { member: MemberId::new(member), grant: Grant::Pull, granted_at }
+        Granted { member: MemberId::new(member), grant: Grant::Pull, granted_at, is_exempt: false }
     }
 
     fn begin(tenures: &mut Tenures, granted: Granted) -> Lease {

@@ -186,6 +186,7 @@ fn write_response(
             response.encode(out);
         }
         Response::AlreadyAcked { .. } => unreachable!("only a call gets this response"),
+        Response::Joined { .. } | Response::Ready(_) => unreachable!("the wire protocol has no roles"),
         Response::Heartbeat if op == Op::ControlAck.number() => ControlAckOk { position }.encode(out),
         Response::Heartbeat => HeartbeatOk { position }.encode(out),
     }

@@ -68,6 +68,7 @@ pub use mortarmq_calls::{
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NodeChange, NodeEdit, PinnedBackup,
     Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
 };
+pub use mortarmq_calls::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};
 pub use mortarmq_calls::{Request, Source, StreamInput, Subscribe, Unsent};
 pub use mortarmq_calls::{Resume, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};

@@ -140,7 +140,7 @@ impl Queue {
         self.run_operation(AdminOperation::Catalog(change), Some(audit)).await
     }
 
-    async fn run_operation(
+    pub(crate) async fn run_operation(
         &self,
         operation: AdminOperation,
         audit: Option<Audit>,

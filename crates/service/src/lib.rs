@@ -28,7 +28,7 @@ pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
-pub use messages::{Contents, Message, Messages, Publish, Receive, Visibility};
+pub use messages::{Contents, Message, Messages, Publish, Receive, Visibility, random_id};
 pub use mortarmq_schema as schema;
 pub use pipeline::Pipeline;
 pub use profiles::QueueEdit;

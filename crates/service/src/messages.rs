@@ -421,7 +421,10 @@ fn new_holder() -> Result<MemberId, Failure> {
 }
 
 /// 63 random bits, not 0.
-pub(crate) fn random_id() -> Result<u64, Failure> {
+///
+/// # Errors
+/// If the operating system provides no randomness.
+pub fn random_id() -> Result<u64, Failure> {
     let failed = |error| Failure {
         outcome: Outcome::Refused,
         ..Failure::new(ErrorCode::Internal, format!("cannot generate an id: {error}"))

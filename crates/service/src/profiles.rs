@@ -1,5 +1,7 @@
 //! The operations on a topic's queue as a whole: its profile, its counts, a purge, and move tasks.
 
+mod locks;
+
 use std::sync::Arc;
 use std::time::Duration;
 

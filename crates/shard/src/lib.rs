@@ -37,6 +37,7 @@ pub mod state;
 
 pub use apply::{Applied, Shard};
 pub use catalog::{Catalog, Listing, StoredUser};
+pub use command::members::{DeleteIf, Departure};
 pub use command::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeJob, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
     CreateGroup, CreateQueue, DeadLetter, DropDead, EndMove, Feed, Grant, IndexRange, JobAction, JoinGroup, LeaseStyle,
@@ -61,4 +62,4 @@ pub use snapshot::{SnapshotError, StateSnapshot};
 pub use state::assignment::{Assignment, Notice, NoticeKind};
 pub use state::links::Link;
 pub use state::paths::Gone;
-pub use state::{Path, State, Topic};
+pub use state::{MemberTerms, Path, Role, State, Topic};

@@ -205,6 +205,31 @@ pub enum Refusal {
     /// A take names an exclusive group.
     #[error("the group is exclusive, so only its members on the wire protocol can receive from it")]
     ExclusiveGroup,
+    /// The topic is reserved for one connection.
+    #[error("the queue is exclusive to another connection; use another queue, or wait until that connection closes")]
+    Locked {
+        /// The group of the lock.
+        path: PathId,
+        /// The member that holds it.
+        member: MemberId,
+    },
+    /// A consumer cannot share a group with an existing one.
+    #[error("the queue has a consumer, and either that or the new one needs exclusive use; stop that consumer first")]
+    ConsumerConflict {
+        /// The group.
+        path: PathId,
+        /// Its oldest consumer.
+        member: MemberId,
+    },
+    /// A deletion requires a queue without consumers.
+    #[error("the queue is in use; stop its consumers first")]
+    HasConsumers,
+    /// A deletion requires a queue without ready messages.
+    #[error("the queue is not empty; consume or purge its messages first")]
+    NotEmpty,
+    /// An exclusive group would get `single_active`.
+    #[error("single_active needs a shared group: an exclusive one already has one consumer for each partition")]
+    SingleActiveExclusive,
     /// The command belongs to an apply version that is not in force.
     #[error("this request needs apply_version {needed}, but the cluster is at version {active}")]
     ApplyVersion {

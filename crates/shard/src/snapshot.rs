@@ -52,7 +52,7 @@ use crate::recurring::RecurringMessages;
 use crate::state::links::Links;
 use crate::state::paths::Paths;
 use crate::state::pins::pins_of;
-use crate::state::timers::ByTopic;
+use crate::state::timers::{ByTopic, Timers};
 use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, Path, State, Topic, dead_letters_fault};
 use bytes::{BufMut, Bytes, BytesMut};
 use head::Head;
@@ -154,6 +154,7 @@ impl StateSnapshot {
             section::put(out, Section::Sources, |out| sources::put(out, self));
             limits::put(out, self);
             recurring::put(out, &self.recurring);
+            topic::lifetimes::put(out, self);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
         }
     }
@@ -221,6 +222,7 @@ impl Shard {
             body.finish()?;
             limits::take(&mut reader, &mut state)?;
             recurring::take(&mut reader, &mut state)?;
+            topic::lifetimes::take(&mut reader, &mut state)?;
             let mut body = reader.section(Section::Lineage)?;
             Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
             body.finish()?;
@@ -427,6 +429,7 @@ impl Loading {
             delayed: delayed as u64,
             idle: ByTopic::default(),
             handovers: ByTopic::default(),
+            deletions: Timers::default(),
             groups_expired: head.groups_expired,
             ending: head.ending,
             entries: crate::state::entries::Entries::default(),

@@ -129,6 +129,8 @@ mutants! {
     VoteNotPersisted = "vote-not-persisted";
     /// A new leader ends all consumer sessions (P7).
     MembersLostOnFailover = "members-lost-on-failover";
+    /// A new leader ends the locks of exclusive queues, which deletes them (P4).
+    LockLostOnFailover = "lock-lost-on-failover";
     /// A new leader lets cluster time jump, so that leases end early (P5).
     LeaseShortenedOnFailover = "lease-shortened-on-failover";
     /// A delivery that waited for a disk read is sent although its lease has ended (P5, P8).

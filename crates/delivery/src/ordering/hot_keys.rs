@@ -255,6 +255,7 @@ mod tests {
             now: NOW,
             granted_at,
             alone: false,
+            is_exempt: false,
             visibility: None,
         };
         let mut handed = LeaseOutcome::default();

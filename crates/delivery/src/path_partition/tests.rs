@@ -49,6 +49,7 @@ fn path() -> PathPartition {
         now,
         granted_at: Position::default(),
         alone: false,
+        is_exempt: false,
         visibility: None,
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);

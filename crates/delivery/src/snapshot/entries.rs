@@ -48,12 +48,14 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
         State::Leased(lease) => {
             out.put_u8(2);
             out.put_u64(lease.delivery_id.get());
-            let Granted { member, grant, granted_at } = tenures.of(lease);
+            let Granted { member, grant, granted_at, is_exempt } = tenures.of(lease);
             out.put_u64(member.get());
-            out.put_u8(match grant {
-                Grant::Push => 0,
-                Grant::Pull => 1,
-            });
+            out.put_u8(
+                match grant {
+                    Grant::Push => 0,
+                    Grant::Pull => 1,
+                } | if is_exempt { FLAG_EXEMPT } else { 0 },
+            );
             out.put_u64(lease.deadline.get());
             out.put_u8(u8::from(lease.ordered) | if lease.is_repeatable { FLAG_REPEATABLE } else { 0 });
             out.put_u64(granted_at.epoch.get());
@@ -171,7 +173,9 @@ fn take_requeued(fields: &mut Bytes) -> Result<Requeued, SnapshotError> {
 fn take_lease(fields: &mut Bytes, previous: DeliveryId, tenures: &mut Tenures) -> Result<Lease, SnapshotError> {
     let delivery_id = DeliveryId::new(fields.u64_in("delivery_id", previous.get() + 1, NUMBER_MAX)?);
     let member = MemberId::new(fields.try_get_u64()?);
-    let grant = match fields.try_get_u8()? {
+    let grant_byte = fields.try_get_u8()?;
+    let is_exempt = grant_byte & FLAG_EXEMPT != 0;
+    let grant = match grant_byte & !FLAG_EXEMPT {
         0 => Grant::Push,
         1 => Grant::Pull,
         found => return Err(SnapshotError::Field { field: "grant", found: u64::from(found) }),
@@ -186,7 +190,7 @@ fn take_lease(fields: &mut Bytes, previous: DeliveryId, tenures: &mut Tenures) -
     if tenures.is_full() {
         return Err(SnapshotError::Field { field: "member", found: member.get() });
     }
-    let (tenure, commit_low) = tenures.begin(Granted { member, grant, granted_at });
+    let (tenure, commit_low) = tenures.begin(Granted { member, grant, granted_at, is_exempt });
     Ok(Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low })
 }
 
@@ -194,4 +198,5 @@ const ENTRY_LEAST_BYTES: usize = 8 + 8 + 4 + 8 + 8 + 4 + 1 + 8 + 2 + 1 + 1;
 
 // These flags occur only from apply version 2 on, in a shard snapshot whose version an older build rejects.
 const FLAG_RECEIVED: u8 = 0x80;
+const FLAG_EXEMPT: u8 = 128;
 const FLAG_REPEATABLE: u8 = 0x80;

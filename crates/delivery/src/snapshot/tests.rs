@@ -54,6 +54,7 @@ fn path() -> PathPartition {
         now: NOW,
         granted_at: GRANTED_AT,
         alone: false,
+        is_exempt: false,
         visibility: None,
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
@@ -91,6 +92,7 @@ fn crowded() -> PathPartition {
             now: NOW,
             granted_at: GRANTED_AT,
             alone: false,
+            is_exempt: false,
             visibility: None,
         };
         path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
@@ -160,7 +162,8 @@ fn fell_due(path: &mut PathPartition, seq: u64) {
 
 /// Moves a lease to another consumer.
 fn hand_over(path: &mut PathPartition, seq: u64) {
-    let granted = Granted { member: MemberId::new(2), grant: Grant::Push, granted_at: Position::default() };
+    let granted =
+        Granted { member: MemberId::new(2), grant: Grant::Push, granted_at: Position::default(), is_exempt: false };
     let (tenure, _) = path.entries.tenures_mut().begin(granted);
     lease_of(path, seq).tenure = tenure;
 }

@@ -108,6 +108,7 @@ impl TestRun {
                     now,
                     granted_at,
                     alone,
+                    is_exempt: false,
                     visibility: None,
                 };
                 let mut handed = LeaseOutcome::default();

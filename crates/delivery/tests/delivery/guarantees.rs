@@ -133,6 +133,7 @@ impl Bench {
             now: self.now(),
             granted_at: Position::default(),
             alone: self.alone,
+            is_exempt: false,
             visibility: None,
         };
         let mut path = self.path.clone();

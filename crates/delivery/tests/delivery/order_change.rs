@@ -56,6 +56,7 @@ impl TestRun {
             now: NOW,
             granted_at: Position::default(),
             alone: false,
+            is_exempt: false,
             visibility: None,
         };
         let mut handed = LeaseOutcome::default();

@@ -300,6 +300,7 @@ fn topic(name: &str) -> TopicView {
         schema_version: 0,
         schema: None,
         unread: 0,
+        locked: false,
         partial: false,
     }
 }

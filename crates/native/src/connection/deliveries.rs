@@ -56,7 +56,7 @@ impl Backlog {
                 Step::PullEnded(subscription, position, result)
             }
             // The protocol has no frame for it. Later requests get `UNKNOWN_MEMBER`.
-            PipelineEvent::Ended(_) => return,
+            PipelineEvent::Ended(_) | PipelineEvent::Deleted(_) => return,
             PipelineEvent::Isolated => Step::Isolated,
         });
     }

@@ -1,6 +1,7 @@
 //! Admin operations on the catalog: builds the commands that create and change queues, links, move tasks and users.
 
-use mortarmq_calls::{CatalogChange, Failure, Settings};
+use mortarmq_calls::{CatalogChange, Failure, QueueOperation, Settings};
+use mortarmq_shard::command::members::{QueueAction, QueueCommand};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
 use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
@@ -9,8 +10,9 @@ use mortarmq_wire::ErrorCode;
 
 use crate::admin::groups::group_creation;
 use crate::api::options;
-use crate::api::refusal::failure;
+use crate::api::refusal::{failure, unknown_topic};
 use crate::base::Base;
+use crate::consume::resume::secret_hash;
 use crate::schedules::admin::schedule_change;
 use crate::write::waiter::Change;
 
@@ -20,8 +22,7 @@ pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
     }
     Ok(match change {
         CatalogChange::CreateTopic { name, settings, queue, omits_queue, owner, schema, link, profile } => {
-            let read = |settings: &_| SettingsPatch::from_json(settings, Scope::Topic).map_err(options::refused);
-            let settings = topic_settings(settings, profile.as_deref(), read)?;
+            let settings = new_topic_settings(settings, profile.as_deref())?;
             base.check_preset(&settings)?;
             let queue = options::change(&queue, Scope::Group)?;
             (
@@ -41,6 +42,7 @@ pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
         }
         CatalogChange::EndMove(end) => (Command::EndMove(end), Change::Other),
         CatalogChange::DeleteTopic { topic, name } => (Command::DeleteIncarnation { topic }, Change::Delete { name }),
+        CatalogChange::Queue { secret, operation } => queue_change(base, secret_hash(secret), operation)?,
         CatalogChange::SetOwner { topic, owner } => {
             (Command::Owner(OwnerCommand { owner, action: OwnerAction::Transfer(topic) }), Change::Topic { topic })
         }
@@ -51,6 +53,23 @@ pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
         CatalogChange::User(change) => (Command::ChangeUser(change), Change::Other),
         CatalogChange::Schedule { topic, name, change } => schedule_change(base, topic, name, change)?,
     })
+}
+
+fn queue_change(base: &Base, secret_hash: u64, operation: QueueOperation) -> Result<(Command, Change), Failure> {
+    let (topic, action) = match operation {
+        QueueOperation::Status(name) => {
+            (base.state().topic_by_name(&name).ok_or_else(|| unknown_topic(&name))?.0, QueueAction::Touch)
+        }
+        QueueOperation::Purge(topic) => (topic, QueueAction::Purge { secret_hash }),
+        QueueOperation::Delete(topic, conditions) => (topic, QueueAction::Delete { secret_hash, conditions }),
+    };
+
+    let change = if action == QueueAction::Touch { Change::Touch { topic } } else { Change::Other };
+    Ok((Command::Queue(QueueCommand { topic, action }), change))
+}
+
+pub(crate) fn new_topic_settings(settings: Settings, profile: Option<&Profile>) -> Result<SettingsPatch, Failure> {
+    topic_settings(settings, profile, |it| SettingsPatch::from_json(it, Scope::Topic).map_err(options::refused))
 }
 
 /// Reads topic settings. With a profile, `retention_ms` may be below its usual range, and the profile must fit into a command.

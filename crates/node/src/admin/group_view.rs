@@ -33,6 +33,7 @@ pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Group
     let members = path
         .members
         .iter()
+        .filter(|(_, member)| member.terms.role.is_consumer())
         .map(|(id, member)| MemberView {
             member: format!("{:016x}", id.get()),
             held_messages: member.held_messages,

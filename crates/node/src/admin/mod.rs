@@ -2,7 +2,7 @@
 
 pub(crate) mod ages;
 pub(crate) mod backups;
-mod catalog;
+pub(crate) mod catalog;
 pub(crate) mod changes;
 pub(crate) mod group_view;
 mod groups;

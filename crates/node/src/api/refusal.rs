@@ -35,12 +35,16 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         | Refusal::QueueSetting(_)
         | Refusal::PriorityPartitions { .. }
         | Refusal::PriorityExclusive
+        | Refusal::SingleActiveExclusive
         | Refusal::FewerPartitions { .. } => ErrorCode::InvalidTopic,
         Refusal::Link(_) => ErrorCode::LinkConflict,
         Refusal::NameCase { .. } | Refusal::TopicExists | Refusal::TopicMismatch { .. } => {
             ErrorCode::TopicExistsMismatch
         }
         Refusal::GroupMismatch { .. } | Refusal::ExclusiveGroup => ErrorCode::GroupExistsMismatch,
+        Refusal::Locked { .. } => ErrorCode::QueueLocked,
+        Refusal::ConsumerConflict { .. } => ErrorCode::ConsumerConflict,
+        Refusal::HasConsumers | Refusal::NotEmpty => ErrorCode::QueueInUse,
         Refusal::LeaseGone { .. } => ErrorCode::StaleOwner,
         Refusal::StaleNotice => ErrorCode::StaleGeneration,
         Refusal::TooLarge { .. } => ErrorCode::TooLarge,

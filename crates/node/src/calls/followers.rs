@@ -52,6 +52,9 @@ struct Link {
     /// The number of its calls that await their reply.
     open_calls: usize,
     silent_ticks: u32,
+    heard_at: MonotonicTime,
+    /// Since when each requester has waited for a frame: see [`Followers::probe`].
+    probes: BTreeMap<u64, MonotonicTime>,
     is_congested: bool,
     /// Whether the follower may not have read a [`ToFollower::Closed`] yet.
     has_unread_close: bool,
@@ -88,6 +91,7 @@ impl Followers {
         };
         link.channel.handle(&frame.segment);
         link.silent_ticks = 0;
+        link.heard_at = now;
 
         while let Some(item) = self.link(process).channel.next_item() {
             match item {
@@ -260,6 +264,18 @@ impl Followers {
         self.streams.is_empty() && !self.links.values().any(|link| link.has_unread_close)
     }
 
+    /// Whether a stream's node has sent a frame since `requester` first asked. The link of a crashed node stays open for longer
+    /// than its clients need to reconnect elsewhere.
+    pub(crate) fn probe(&mut self, now: MonotonicTime, stream: u64, requester: u64) -> bool {
+        let Some(link) = self.streams.get(&stream).and_then(|it| self.links.get_mut(&it.process)) else { return false };
+
+        let is_alive = link.heard_at > *link.probes.entry(requester).or_insert(now);
+        if is_alive {
+            link.probes.remove(&requester);
+        }
+        is_alive
+    }
+
     /// The next frame for a follower.
     pub(crate) fn poll_frame(&mut self, from: u64) -> Option<CallFrame> {
         self.links.iter_mut().find_map(|((to, _), link)| {
@@ -273,6 +289,7 @@ impl Followers {
         let mut silent = Vec::new();
         for (process, link) in &mut self.links {
             link.channel.tick();
+            link.probes.retain(|_, since| link.heard_at.since_ms(*since) < PROBE_KEPT_MS);
 
             let is_used = link.open_calls > 0 || !link.streams.is_empty() || link.channel.backlog() > 0;
             link.silent_ticks = if is_used { link.silent_ticks + 1 } else { 0 };
@@ -333,6 +350,8 @@ impl Link {
             unacked_bytes: 0,
             streams: BTreeMap::new(),
             clock: FollowerClock::default(),
+            heard_at: MonotonicTime::ZERO,
+            probes: BTreeMap::new(),
             open_calls: 0,
             silent_ticks: 0,
             is_congested: false,
@@ -364,6 +383,8 @@ const SILENT_TICKS_MAX: u32 = 20;
 const STREAM_BYTES_MAX: u64 = 4 << 20;
 /// The unacknowledged output of streams at which a link is full.
 const LINK_BYTES_MAX: usize = 16 << 20;
+/// A requester that has not asked again by then has gone.
+const PROBE_KEPT_MS: u64 = 5000;
 
 #[cfg(test)]
 mod tests {

@@ -377,7 +377,11 @@ fn needs_version_3(call: &Call) -> bool {
         Call::Admin(AdminOperation::Catalog(change)) => {
             matches!(
                 change,
-                SetOwner { .. } | CreateGroup { .. } | Schedule { .. } | CreateTopic { omits_queue: true, .. }
+                CatalogChange::Queue { .. }
+                    | SetOwner { .. }
+                    | CreateGroup { .. }
+                    | Schedule { .. }
+                    | CreateTopic { omits_queue: true, .. }
             )
         }
         Call::Admin(AdminOperation::SetPaused { .. }) | Call::Query(Query::Schedules(_)) => true,

@@ -299,6 +299,7 @@ impl Consumers {
     /// Ends the subscription and the session of a member that is gone.
     pub(crate) fn forget_member(&mut self, engine: &mut Engine, key: SessionKey) {
         if engine.base.is_leader() {
+            self.report_deletion(engine, key);
             self.end_subscription(engine, key);
             self.dispatch_mut().sessions.close(key);
         }

@@ -16,11 +16,16 @@ impl Consumers {
         for (id, path) in &engine.base.state().paths {
             for (member, session) in dispatch.sessions.pushable(*id) {
                 let has_credit = path.members.get(&member).is_some_and(|held| session.has_credit(held));
-                if has_credit && session.connection.is_some_and(|(address, _)| is_clear(address)) {
+                if has_credit
+                    && path.is_active(member)
+                    && session.connection.is_some_and(|(address, _)| is_clear(address))
+                {
                     waiting.push((*id, member));
                 }
             }
         }
+
+        waiting.retain(|(id, member)| engine.base.state().paths.get(id).is_none_or(|path| path.may_pull(*member)));
         waiting
     }
 

@@ -5,6 +5,7 @@ mod deadline;
 pub(crate) mod deliveries;
 mod inspect;
 pub(crate) mod join;
+mod members;
 pub(crate) mod notices;
 pub(crate) mod pulls;
 pub(crate) mod requests;
@@ -24,6 +25,7 @@ use mortarmq_types::{PathId, TopicIncarnation, mutant};
 use crate::api::address::Address;
 use crate::api::config::Now;
 use crate::base::Base;
+use crate::consume::members::expiry::Expiries;
 use crate::consume::pulls::Pulls;
 use crate::consume::scheduler::Rotation;
 use crate::consume::scheduler::in_flight::InFlight;
@@ -53,6 +55,7 @@ struct Dispatch {
     pulls: Pulls,
     takes: Takes,
     workers: Workers,
+    expiries: Expiries,
     /// Held messages that are queued for a retry.
     retries: VecDeque<(PathId, Unsent)>,
     /// Paths that may have something to deliver.

@@ -105,6 +105,7 @@ impl Consumers {
             return self.end_pull(engine, destination, Err(failure));
         }
         self.dispatch_mut().sessions.renew((path, member), now.monotonic);
+        self.note_use(&engine.base, path);
 
         let mut wait_ms = u64::from(limits.wait_ms);
         mutant!(PullWaitsTooLong, wait_ms += 5000);

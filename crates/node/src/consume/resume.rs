@@ -59,6 +59,11 @@ impl Consumers {
         resume: &Resume,
         outcome: &Outcome,
     ) -> Result<Response, Failure> {
+        let topic = engine.base.state().topics.get(&resume.topic);
+        if resume.client.is_some() && topic.is_none_or(|topic| !topic.paths.contains_key(&resume.group)) {
+            return Err(failure(&Refusal::UnknownTopic));
+        }
+
         let gone = || failure(&Refusal::UnknownMember);
         let Outcome::Joined { path, member } = *outcome else { return Err(gone()) };
         let key = (path, member);
@@ -79,6 +84,7 @@ impl Consumers {
         self.end_subscription(engine, key);
         let session = self.dispatch_mut().sessions.get_mut(key).ok_or_else(gone)?;
         session.connection = Some(destination);
+        session.client.clone_from(&resume.client);
         session.credit_epoch = resume.credit_epoch;
         session.set_messages(u32::from(resume.credit_messages), resume.credit_messages == u16::MAX);
         session.set_bytes(u64::from(resume.credit_bytes), resume.credit_bytes == u32::MAX);

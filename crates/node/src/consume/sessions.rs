@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_admin_api::WorkerName;
 use mortarmq_shard::command::EndMember;
 use mortarmq_shard::state::Member;
-use mortarmq_shard::{Command, GroupSettings, Setting};
-use mortarmq_types::{MemberId, MonotonicTime, Mutant, PathId};
+use mortarmq_shard::{Command, GroupSettings, Role, Setting};
+use mortarmq_types::{MemberId, MonotonicTime, PathId, mutant};
 
 use crate::api::address::Destination;
 use crate::api::config::Now;
@@ -35,8 +36,10 @@ pub(crate) struct Sessions {
 }
 
 /// One session.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Session {
+    /// The identity of a member that joined in a role.
+    pub(crate) client: Option<Box<WorkerName>>,
     /// The destination of its messages; `None` while disconnected.
     pub(crate) connection: Option<Destination>,
     /// The push credit window, in messages.
@@ -52,16 +55,17 @@ pub(crate) struct Session {
     session_ms: u64,
     /// Offset as in invariant 2, once the session is in `Sessions`.
     deadline: MonotonicTime,
-    ending: bool,
+    /// Whether it has expired, and its end is proposed.
+    pub(super) ending: bool,
 }
 
 impl Sessions {
     pub(crate) fn open(&mut self, key: SessionKey, session: Session) {
-        let session = Session { deadline: self.to_stored_time(session.deadline), ..session };
-        if let Some(old) = self.all.insert(key, session) {
+        let deadline = self.to_stored_time(session.deadline);
+        if let Some(old) = self.all.insert(key, Session { deadline, ..session }) {
             self.by_deadline.remove(&(old.deadline, key));
         }
-        self.by_deadline.insert((session.deadline, key));
+        self.by_deadline.insert((deadline, key));
     }
 
     pub(crate) fn close(&mut self, key: SessionKey) {
@@ -161,6 +165,7 @@ impl Session {
     pub(crate) fn new(connection: Option<Destination>, session_ms: u64, now: MonotonicTime) -> Self {
         let deadline = now.after_ms(session_ms);
         Self {
+            client: None,
             connection,
             window_messages: 0,
             window_bytes: 0,
@@ -211,9 +216,11 @@ impl Consumers {
         let Some(dispatch) = &mut self.dispatch else { return };
         let sessions = &mut dispatch.sessions;
         for (id, path) in &base.state().paths {
-            let session_ms =
-                if Mutant::MembersLostOnFailover.is_on() { 0 } else { path.settings.get(Setting::SessionMs) };
             for member in path.members.keys() {
+                let mut session_ms = path.settings.get(Setting::SessionMs);
+                mutant!(MembersLostOnFailover, session_ms = 0);
+                mutant!(LockLostOnFailover, session_ms *= u64::from(path.role_of(*member) != Some(Role::Lock)));
+
                 if sessions.get((*id, *member)).is_none() {
                     sessions.open((*id, *member), Session::new(None, session_ms, now.monotonic));
                 }

@@ -176,8 +176,8 @@ impl Consumers {
             return engine.fail_call(slot, failure);
         }
         let path = topic.paths.get(&receive.group.name).copied();
-        if path.is_some_and(|path| state.paths[&path].assignment.is_some()) {
-            return engine.fail_call(slot, failure(&Refusal::ExclusiveGroup));
+        if let Some(Err(refusal)) = path.map(|path| state.check_take(path)) {
+            return engine.fail_call(slot, failure(&refusal));
         }
         let create = path.is_none().then(|| {
             let group = receive.group.name.clone();
@@ -424,7 +424,8 @@ impl Consumers {
 
     fn finish_empty(&mut self, engine: &mut Engine, slot: u64) {
         self.record_worker(&engine.base, slot, &[]);
-        if self.takes_mut().remove(slot).is_some() {
+        if let Some(wait) = self.takes_mut().remove(slot) {
+            self.note_use(&engine.base, wait.queue.0);
             self.end_pull(engine, (Address::Call(slot), 0), Ok(0));
         }
     }

@@ -42,6 +42,7 @@ struct Activity {
 /// The workers under one name at this moment.
 struct Tally<'a> {
     name: &'a WorkerName,
+    /// One for each worker. Members are numbered instead.
     ports: BTreeSet<u16>,
     waiting: u64,
     leases: u64,
@@ -135,10 +136,11 @@ impl Consumers {
 
     /// Fills in a group's number of consumers, and its state.
     pub(crate) fn fill_consumers(&self, base: &Base, id: PathId, stats: &mut GroupStats) {
-        let members = base.state().paths[&id].members.len() as u64;
+        let path = &base.state().paths[&id];
         let workers: u64 = self.tally_workers(base, id).iter().map(Tally::count).sum();
         // A lease from an earlier leader shows that there is a worker, though not which.
-        let consumers = (members + workers).max(u64::from(stats.in_flight > 0));
+        let has_worker = stats.in_flight > 0 && path.members.is_empty();
+        let consumers = (path.consumers.len() as u64 + workers).max(u64::from(has_worker));
 
         stats.consumers = Some(consumers);
         stats.state = String::from(if consumers == 0 { "empty" } else { "active" });
@@ -147,6 +149,7 @@ impl Consumers {
     /// The workers of a group that hold the most leases.
     pub(crate) fn worker_views(&self, base: &Base, id: PathId) -> Vec<WorkerView> {
         let mut tallies = self.tally_workers(base, id);
+        tallies.extend(self.tally_members(base, id));
         tallies.sort_by_key(|tally| (std::cmp::Reverse(tally.leases), &tally.name.address, &tally.name.client));
 
         let view = |tally: &Tally<'_>| WorkerView {
@@ -157,6 +160,24 @@ impl Consumers {
             last_poll_s: tally.idle_ms / 1000,
         };
         tallies.iter().take(LISTED_MAX).map(view).collect()
+    }
+
+    /// The consumers that have both a session and a name. One with free credit counts as waiting.
+    fn tally_members(&self, base: &Base, id: PathId) -> impl Iterator<Item = Tally<'_>> {
+        let path = &base.state().paths[&id];
+
+        let mut tallies = BTreeMap::new();
+        for (number, (_, member)) in (0..).zip(&path.consumers) {
+            let Some(session) = self.session_of(id, *member) else { continue };
+            let Some(name) = session.client.as_deref() else { continue };
+            let held = &path.members[member];
+
+            let tally = tallies.entry(hash(name)).or_insert_with(|| Tally::new(name));
+            tally.ports.insert(number);
+            tally.leases += u64::from(held.held_messages);
+            tally.waiting += u64::from(session.has_credit(held));
+        }
+        tallies.into_values()
     }
 
     fn tally_workers(&self, base: &Base, id: PathId) -> Vec<Tally<'_>> {

@@ -101,6 +101,7 @@ impl Node {
             }
             Request::Metadata { names } => engine.reads.await_read_index(PendingQuery::Metadata { to, names }),
             Request::Subscribe(subscribe) => consumers.add_subscribe(engine, now, to, subscribe),
+            Request::Member(request) => self.add_member_request(to, request)?,
             Request::Resume(resume) => add_auto_resume(engine, to, resume),
             Request::Settle { subscription, items } => engine.add_settle(to, member(subscription)?.0, items),
             Request::SettleGroup { path, items } => engine.add_settle(to, path, items),

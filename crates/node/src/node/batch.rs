@@ -161,7 +161,10 @@ impl Node {
         for waiter in waiters {
             match waiter.kind {
                 WaiterKind::Nobody => {}
-                WaiterKind::Connection(to) | WaiterKind::Join { to, .. } | WaiterKind::Resume { to, .. } => {
+                WaiterKind::Connection(to)
+                | WaiterKind::Join { to, .. }
+                | WaiterKind::Member { to, .. }
+                | WaiterKind::Resume { to, .. } => {
                     self.engine.respond_all(to, u64::from(waiter.commands), failure);
                 }
                 WaiterKind::Admin { query } | WaiterKind::Change { query, .. } => {

@@ -81,6 +81,10 @@ impl Node {
                         let result = self.consumers.continue_session(&mut self.engine, *to, resume, &outcome);
                         self.engine.connections.respond_applied(*to, Reply { position, result });
                     }
+                    WaiterKind::Member { to, request } => {
+                        let result = self.member_applied(now, *to, request, outcome);
+                        self.engine.connections.respond_applied(*to, Reply { position, result });
+                    }
                     WaiterKind::Pull { pull_id } => {
                         self.consumers.pull_delivered(&mut self.engine, now, *pull_id, &outcome)
                     }

@@ -9,6 +9,7 @@ mod clients;
 mod commit;
 mod disk;
 pub(crate) mod inspect;
+mod members;
 mod operations;
 mod peers;
 mod queries;

@@ -1,7 +1,7 @@
 //! Dispatch of admin operations, and of their outcomes.
 
 use mortarmq_admin_api::Moved;
-use mortarmq_calls::{AdminOperation, QueryResponse};
+use mortarmq_calls::{AdminOperation, CatalogChange, QueryResponse};
 use mortarmq_shard::Outcome;
 use mortarmq_types::Position;
 
@@ -11,6 +11,7 @@ use crate::admin::queries::Requester;
 use crate::api::config::Now;
 use crate::api::refusal::{failure, unknown, unknown_topic};
 use crate::api::views::defaults;
+use crate::api::views::queue::queue_status;
 use crate::base::Freshness;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
@@ -58,6 +59,11 @@ impl Node {
             }
             AdminOperation::DeadLetters(asked) => self.redrives.begin_run(&mut self.engine.base, query_id, asked),
             AdminOperation::Nodes(change) => self.cluster.change_nodes(&mut self.engine, query_id, change),
+            AdminOperation::Catalog(CatalogChange::Queue { secret, operation: wanted })
+                if let Some(result) = self.answer_without_command(*secret, wanted).transpose() =>
+            {
+                self.engine.base.reply(query_id, result);
+            }
             AdminOperation::BeginBackup => self.backups.begin(&mut self.engine.base, query_id),
             _ => propose_commands(&mut self.engine, query_id, operation),
         }
@@ -84,6 +90,7 @@ impl Node {
             (outcome, Change::Schedule { topic, name }) => {
                 self.publisher.schedule_set(&self.engine.base, &topic, &name, &outcome)
             }
+            (_, Change::Touch { topic }) => queue_status(self.engine.base.state(), topic),
             (_, Change::Topic { topic }) => describe_topic(&self.engine.base, topic),
             (Outcome::GroupDeclared { path, .. }, Change::Pause) | (_, Change::Group { path }) => {
                 self.admin.describe_group(&self.engine, &self.consumers, path)

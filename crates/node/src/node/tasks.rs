@@ -14,6 +14,7 @@ impl Node {
         add_defaults(&mut self.engine);
         self.tasks.apply_versions.propose(&mut self.engine, now);
         self.consumers.add_lost_members(&mut self.engine, now);
+        self.consumers.add_expiries(&mut self.engine);
         self.consumers.add_retries(&mut self.engine);
         self.tasks.retention.add_trims(&mut self.engine, now);
         self.redrives.advance_runs(&mut self.engine, now);

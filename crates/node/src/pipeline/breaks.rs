@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use mortarmq_calls::{Failure, Reply, Request, Response, StreamInput};
+use mortarmq_calls::{Failure, MemberAction, Reply, Request, Response, StreamInput};
 use mortarmq_shard::NoticeKind;
 use mortarmq_types::mutant;
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -18,16 +18,15 @@ impl Pipeline {
         self.requeue(end.admitted);
         self.sent = 0;
         self.resumes = 0;
+        self.deleted_while_joining.clear();
         self.floor = self.reported;
         self.inputs.push_back(StreamInput::Open);
 
         let loses_request = end.refusal.is_some() && self.queued.iter().any(is_never_retried);
         self.reply_to_queued(end.refusal.as_ref());
-        if self
-            .subscriptions
-            .values()
-            .any(|found| end.is_isolated || loses_request || self.is_evicted || !found.is_resumable())
-        {
+        if self.subscriptions.values().any(|found| {
+            end.is_isolated || (loses_request && !found.has_role()) || self.is_evicted || !found.is_resumable()
+        }) {
             return self.isolate(end.refusal);
         }
 
@@ -47,8 +46,13 @@ impl Pipeline {
         self.resumes -= 1;
         let Err(failure) = &reply.result else { return };
 
-        if failure.code == ErrorCode::UnknownMember {
-            self.handle_pull_end(subscription, reply.position, Err(failure.clone()));
+        if failure.code == ErrorCode::UnknownTopic {
+            self.handle_deletion(subscription);
+        }
+
+        if matches!(failure.code, ErrorCode::UnknownMember | ErrorCode::UnknownTopic) {
+            let ended = Failure { code: ErrorCode::UnknownMember, ..failure.clone() };
+            self.handle_pull_end(subscription, reply.position, Err(ended));
             self.end_subscription(subscription);
         } else if !self.subscriptions.is_empty() {
             // The leader cannot commit.
@@ -154,6 +158,7 @@ fn is_write(request: &Request) -> bool {
         | Request::Settle { .. }
         | Request::SettleGroup { .. }
         | Request::Transaction { .. } => true,
+        Request::Member(request) => !matches!(request.action, MemberAction::CountReady),
         Request::Heartbeat { leave, .. } => *leave,
         Request::ConfirmNotice { kind, .. } => *kind == NoticeKind::Revoke,
         Request::Ping

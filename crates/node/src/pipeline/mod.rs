@@ -7,9 +7,10 @@
 
 mod breaks;
 mod budget;
+mod members;
 mod subscription;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use mortarmq_calls::{Delivery, Failure, Reply, Request, Response, StreamInput, Unsent};
@@ -41,6 +42,7 @@ pub struct Pipeline {
     /// The requests that wait for those resumes.
     queued: VecDeque<Pending>,
     subscriptions: BTreeMap<u16, Subscription>,
+    deleted_while_joining: BTreeSet<u16>,
     /// The highest position of any reply.
     reported: Position,
     /// The highest position that was reported before the requests in flight were sent.
@@ -83,6 +85,8 @@ pub enum PipelineEvent {
     },
     /// A subscription was left, or a resume or a heartbeat found that its session is gone.
     Ended(u16),
+    /// The queue of a member that joined in a role was deleted, which ends its subscription.
+    Deleted(u16),
     /// The subscriptions cannot continue here, and all requests are answered. The adapter closes the connection, so that the
     /// client resumes elsewhere.
     Isolated,
@@ -220,6 +224,10 @@ impl Pipeline {
 
     /// Handles [`Output::PullEnded`](crate::Output::PullEnded).
     pub fn handle_pull_end(&mut self, subscription: u16, position: Position, mut result: Result<u16, Failure>) {
+        if has_code(&result, ErrorCode::UnknownTopic) {
+            return self.handle_deletion(subscription);
+        }
+
         let Some(pulls) = self.pulls.get_mut(&subscription) else { return };
         // This error rejects a second pull; the first is still open.
         let is_second = pulls.len() > 1 && has_code(&result, ErrorCode::MaxWaitingPulls);
@@ -256,6 +264,9 @@ impl Pipeline {
     fn note_sent(&mut self, mut pending: Pending) {
         pending.number = self.sent;
         self.sent += 1;
+        if let Request::Member(request) = &pending.request {
+            self.forget_if_leaving(request);
+        }
 
         if let Request::Pull { subscription, .. } = pending.request {
             self.pulls.entry(subscription).or_default().push_back(Pull { pending, received: 0, is_interrupted: false });
@@ -339,6 +350,7 @@ impl Pipeline {
                 let unsent = items.iter().map(released_lease).collect();
                 self.inputs.push_back(StreamInput::Unsent { subscription, unsent });
             }
+            (Request::Member(request), _) => self.finish_member_request(&request, reply),
             (Request::Resume(resume), _) => self.finish_resume(resume.subscription, reply),
             _ => {}
         }

@@ -48,9 +48,13 @@ impl Subscription {
             ..Resume::default()
         });
 
+        Self { is_resumable, ..Self::resumable(resume, first_request) }
+    }
+
+    pub(super) const fn resumable(resume: Box<Resume>, first_request: u64) -> Self {
         Self {
             resume,
-            is_resumable,
+            is_resumable: true,
             first_request,
             last_command: CommitIndex::ZERO,
             send_before: MonotonicTime::ZERO,
@@ -60,6 +64,11 @@ impl Subscription {
 
     pub(super) const fn is_resumable(&self) -> bool {
         self.is_resumable
+    }
+
+    /// Whether it joined in a role. Its adapter then repeats a refused change of credit.
+    pub(super) const fn has_role(&self) -> bool {
+        self.resume.client.is_some()
     }
 
     /// Whether it was confirmed when the request with this number was sent.

@@ -55,6 +55,11 @@ impl<'a> Demand<'a> {
 
         let mut members = BTreeMap::new();
         for &member in path.members.keys() {
+            let is_pulling = path.may_pull(member) && diagnosis.pulls.contains(&(id, member));
+            if !path.is_active(member) && !is_pulling && path.assignment.is_none() {
+                continue;
+            }
+
             let mut readiness = session_readiness(diagnosis, id, member);
             if matches!(readiness, Readiness::Bytes(_)) {
                 if has_isolated && isolated_with.is_none() && path.holds_nothing(member) {

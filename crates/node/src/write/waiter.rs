@@ -26,6 +26,8 @@ pub(crate) enum WaiterKind {
     Connection(ReplySlot),
     /// Respond to a connection, and open a session for the member that joined or resumed.
     Join { to: ReplySlot, session: NewSession },
+    /// Respond to a member with a role.
+    Member { to: ReplySlot, request: Box<mortarmq_calls::MemberRequest> },
     /// An automatic resume.
     Resume { to: ReplySlot, resume: Box<mortarmq_calls::Resume> },
     /// Respond to an admin operation once all of its commands are applied.
@@ -68,6 +70,8 @@ pub(crate) enum Change {
     CreateGroup { settings: SettingsPatch },
     /// Deletes a topic.
     Delete { name: String },
+    /// Records the use of a queue whose status was requested.
+    Touch { topic: TopicIncarnation },
     /// Cancels or reschedules a job.
     Job(ProposedChange),
     /// Changes the cluster defaults.

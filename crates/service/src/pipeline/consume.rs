@@ -1,11 +1,12 @@
 //! The subscriptions of a pipeline. The grant to consume is checked once, when one begins.
 
-use mortarmq_node::{ErrorCode, Failure, Request, SingleSettle, Subscribe, fold};
+use mortarmq_node::{ErrorCode, Failure, MemberAction, MemberRequest, Request, SingleSettle, Subscribe, fold};
+use mortarmq_shard::names::is_reply_queue;
 use mortarmq_shard::{NoticeKind, SettleKind, StartPolicy};
 use mortarmq_types::{MemberId, TopicIncarnation};
 
 use super::Pipeline;
-use super::topics::options_text;
+use super::topics::{forbidden, options_text};
 use crate::access::Action;
 use crate::messages::random_id;
 
@@ -72,6 +73,33 @@ impl Pipeline {
         self.push(Request::Subscribe(subscribe), join.group.len());
         self.last_subscription = subscription;
         Ok(subscription)
+    }
+
+    /// Adds a request of a member with a role. The caller chooses its subscription, so do not mix it with [`Self::subscribe`].
+    ///
+    /// # Errors
+    /// `FORBIDDEN`.
+    pub fn member(&mut self, mut request: MemberRequest) -> Result<(), Failure> {
+        let needed = match request.action {
+            MemberAction::Join { .. } | MemberAction::CountReady => Some(Action::Consume),
+            MemberAction::Lock(_) => Some(Action::Create),
+            MemberAction::Cancel | MemberAction::Leave(_) => None,
+        };
+        if let Some(action) = needed
+            && !is_reply_queue(&request.topic)
+            && !self.caller.rights.may(action, &request.topic)
+        {
+            return Err(forbidden(action, &request.topic));
+        }
+
+        if let MemberAction::Lock(queue) = &mut request.action {
+            queue.owner = self.caller.rights.name().map(str::to_owned);
+            let topic = request.topic.clone();
+            self.push_audited(Request::Member(Box::new(request)), "create topic", &topic);
+        } else {
+            self.push(Request::Member(Box::new(request)), 0);
+        }
+        Ok(())
     }
 
     /// Replaces a subscription's window.

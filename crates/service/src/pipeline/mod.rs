@@ -260,6 +260,7 @@ impl Pipeline {
             PipelineEvent::Deliveries { .. }
             | PipelineEvent::Notice { .. }
             | PipelineEvent::Ended(_)
+            | PipelineEvent::Deleted(_)
             | PipelineEvent::Isolated => {}
         }
         Some(event)

@@ -84,7 +84,12 @@ impl Pipeline {
     pub(super) fn note_topics(&mut self, reply: &mut Reply, audit: Option<Box<Audit>>) {
         if let Some(audit) = audit {
             audit.finish(&reply.result, |response| {
-                matches!(response, Response::Declared { existed: false, .. } | Response::Deleted { existed: true })
+                matches!(
+                    response,
+                    Response::Declared { existed: false, .. }
+                        | Response::Deleted { existed: true }
+                        | Response::Joined { .. }
+                )
             });
         }
 
@@ -106,7 +111,7 @@ impl Pipeline {
         }
     }
 
-    fn push_audited(&mut self, request: Request, operation: &'static str, topic: &str) {
+    pub(super) fn push_audited(&mut self, request: Request, operation: &'static str, topic: &str) {
         self.push(request, topic.len());
 
         let audit = Audit::new(&self.caller.rights, operation, topic);
@@ -127,7 +132,7 @@ pub(super) fn options_text(options: &[u8]) -> Result<String, Failure> {
 }
 
 /// A `FORBIDDEN` error that names the missing grant.
-fn forbidden(action: Action, name: &str) -> Failure {
+pub(super) fn forbidden(action: Action, name: &str) -> Failure {
     let text = format!(
         "the token may not {word} on topic {name:?}; it needs the grant \
          {{\"action\": \"{word}\", \"patterns\": [{name:?}]}}",

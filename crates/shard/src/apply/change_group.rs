@@ -20,6 +20,9 @@ pub(super) fn apply(state: &mut State, change: &ChangeGroup, effects: &mut Vec<E
     if Mutant::OrderChangeRefused.is_on() && change.settings.get(Setting::Order).is_some() {
         return Outcome::Refused(Refusal::Fixed { key: Setting::Order.key() });
     }
+    if path.assignment.is_some() && change.settings.get(Setting::SingleActive) == Some(1) {
+        return Outcome::Refused(Refusal::SingleActiveExclusive);
+    }
     let has_limit = change.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0);
     if has_limit && state.topics[&path.topic].holds_dead_letters() {
         return Outcome::Refused(Refusal::DeadLetterAttempts);

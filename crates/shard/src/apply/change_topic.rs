@@ -58,6 +58,7 @@ pub(super) fn change(state: &mut State, change: &ChangeTopic, partitions: usize,
         grow(state, dead_letters, partitions);
     }
 
+    state.touch(change.topic);
     change_group::follow_topic(state, change.topic, effects);
 }
 

@@ -11,7 +11,7 @@ use crate::state::path_partitions::PathPartitions;
 use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, Path, State, Topic, topic_of};
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn apply(state: &mut State, create: CreateGroup) -> Outcome {
     let declared = find(state, create.topic, &create.group).and_then(|existing| match existing {
@@ -30,6 +30,8 @@ pub(super) fn find(state: &State, topic: TopicIncarnation, group: &str) -> Resul
 /// Creates a group that [`find`] did not find, if its settings and the catalog's limits allow it.
 pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refusal> {
     let topic = state.topics.get(&create.topic).ok_or(Refusal::UnknownTopic)?;
+    topic.check_lock(None)?;
+
     // A dead letter is never dead-lettered again.
     if topic.holds_dead_letters() && create.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
         return Err(Refusal::DeadLetterAttempts);
@@ -98,6 +100,7 @@ pub(super) fn insert(
         settings,
         partitions,
         members,
+        consumers: BTreeSet::new(),
         idle_since,
         is_unread,
         is_spared: false,

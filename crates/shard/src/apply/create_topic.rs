@@ -11,6 +11,7 @@ use crate::schedule::Schedule;
 use crate::settings::{Preset, TopicSettings};
 use crate::state::index_window::IndexWindow;
 use crate::state::path_partitions::ChangedPartitions;
+use crate::state::queues::lifetime::Lifetime;
 use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
 use imbl::OrdMap;
 use mortarmq_types::{Seq, TopicIncarnation, mutant};
@@ -67,6 +68,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         settings,
         created_epoch: state.epoch,
         created_at: state.wall,
+        lifetime: Lifetime::default(),
         partitions: vec![empty; partitions],
         paths: BTreeMap::new(),
         children: Vec::new(),
@@ -86,6 +88,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
     Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);
     state.names.insert(topic.name.to_ascii_lowercase(), state.last_topic);
     state.topics.insert(state.last_topic, Arc::new(topic));
+    state.touch(state.last_topic);
     state.last_topic
 }
 

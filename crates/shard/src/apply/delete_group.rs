@@ -16,6 +16,10 @@ pub(super) fn apply(state: &mut State, id: PathId, effects: &mut Vec<Effect>) ->
     if path.group == DEAD_LETTER_GROUP && state.topics[&path.topic].holds_dead_letters() {
         return Outcome::Refused(Refusal::DeadLetterGroup);
     }
+    if let Err(refusal) = state.topics[&path.topic].check_lock(None) {
+        return Outcome::Refused(refusal);
+    }
+
     let left = moves::left_of(state.topics[&path.topic].partitions.len());
     Outcome::Moved { replayed: 0, dropped: end(state, id, left, effects), is_partial: false }
 }
@@ -46,11 +50,14 @@ pub(super) fn end(state: &mut State, id: PathId, left: u32, effects: &mut Vec<Ef
         state.timers.set(incarnation, (id, number), None);
         steps.book(state, id, number, effects);
     }
-    state.paths.remove(&id);
+    let had_consumers = state.paths.remove(&id).is_some_and(|path| !path.consumers.is_empty());
     state.idle.set(incarnation, id, None);
     state.handovers.set(incarnation, id, None);
     let topic = topic_of(&mut state.topics, incarnation).expect("invariant 1: a group's topic exists");
     topic.paths.remove(&group);
+    if had_consumers {
+        state.note_consumer_ended(incarnation);
+    }
     for number in 0..count {
         delayed::forget_without(state, incarnation, number);
     }

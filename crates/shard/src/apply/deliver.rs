@@ -9,7 +9,7 @@ use crate::effect::{DeliverEffect, Effect};
 use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
 use crate::state::index_window::IndexView;
-use crate::state::{GrantKind, Member, Pulled, State, topic_of};
+use crate::state::{GrantKind, Member, MemberTerms, Pulled, State, topic_of};
 use mortarmq_delivery::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Visibility};
 use mortarmq_types::{
     Attempt, DeliveryId, MemberId, Partition, PathId, Position, Seq, TopicIncarnation, mutant, mutants,
@@ -26,6 +26,13 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
         GrantKind::Again(granted_at) => return pull_again::apply(state, deliver, granted_at, effects),
         GrantKind::Stale => return nothing,
     }
+
+    let is_pull = matches!(deliver.grant, Grant::Pull { .. });
+    let is_served = if is_pull { path.may_pull(deliver.member) } else { path.is_active(deliver.member) };
+    if !is_served {
+        return nothing;
+    }
+
     let mut budget = Budget::of(deliver, member);
     super::capacity::make(state, 1);
     match isolation::share(state, deliver, effects) {
@@ -113,6 +120,7 @@ pub(super) struct Budget {
     too_large: Option<u32>,
     /// Whether the last partition may have more to lease, and only lacked index entries, steps or bytes.
     has_stopped_early: bool,
+    terms: MemberTerms,
 }
 
 impl Budget {
@@ -143,6 +151,7 @@ impl Budget {
             is_isolated: false,
             too_large: None,
             has_stopped_early: false,
+            terms: member.terms,
         }
     }
 
@@ -184,6 +193,8 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     let mut rules = state.rules(path, number);
     if let Some(lease_ms) = deliver.grant.as_take().and_then(|take| take.lease_ms) {
         rules.lease_ms = u64::from(lease_ms);
+    } else if budget.terms.lease_ms != 0 {
+        rules.lease_ms = u64::from(budget.terms.lease_ms);
     }
     let id = Partition::from_index(number);
     let range = deliver.range.as_ref().filter(|range| range.partition == id);
@@ -204,6 +215,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
         now,
         granted_at: state.position(),
         alone: budget.is_isolated,
+        is_exempt: budget.terms.is_exempt,
         visibility: visibility(deliver.grant, state),
     };
     let topic = path.topic;

@@ -6,32 +6,63 @@ use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::assignment::EXCLUSIVE_MEMBERS_MAX;
-use crate::state::{MEMBERS_MAX, Member, State};
-use mortarmq_types::{MemberId, PathId, mutant};
+use crate::state::{MEMBERS_MAX, Member, MemberTerms, State};
+use mortarmq_types::{CommitIndex, MemberId, PathId, mutant};
 use std::collections::btree_map::Entry;
 
-pub(super) fn apply(state: &mut State, join: JoinGroup, effects: &mut Vec<Effect>) -> Outcome {
-    let member = join.member;
-    join_group(state, join, effects).map_or_else(Outcome::Refused, |path| Outcome::Joined { path, member })
+pub(super) fn apply(state: &mut State, command: JoinGroup, effects: &mut Vec<Effect>) -> Outcome {
+    let member = command.member;
+    join(state, command, MemberTerms::default(), effects)
+        .map_or_else(Outcome::Refused, |path| Outcome::Joined { path, member })
 }
 
 /// Validates everything before it creates the group, so that a rejected join changes nothing (P2).
-fn join_group(state: &mut State, join: JoinGroup, effects: &mut Vec<Effect>) -> Result<PathId, Refusal> {
-    let JoinGroup { topic, group, settings, start, member, secret_hash } = join;
+pub(super) fn join(
+    state: &mut State,
+    command: JoinGroup,
+    terms: MemberTerms,
+    effects: &mut Vec<Effect>,
+) -> Result<PathId, Refusal> {
+    let JoinGroup { topic, group, settings, start, member, secret_hash } = command;
     let id = match create_group::find(state, topic, &group)? {
-        Some(id) => check_join(state, id, member, &settings).map(|()| id)?,
+        Some(id) => {
+            state.topics[&topic].check_lock(Some(secret_hash))?;
+            state.check_role(id, terms.role)?;
+            check_join(state, id, member, &settings)?;
+            id
+        }
         None if member == MemberId::ZERO => return Err(Refusal::UnknownMember),
         None => create_group::add(state, CreateGroup { topic, group, settings, start })?,
     };
-    let path = state.path_mut(id).expect("the group was found or created above");
+
+    insert(state, id, member, secret_hash, terms, effects);
+    Ok(id)
+}
+
+/// Adds a member to an existing group, without validation.
+pub(super) fn insert(
+    state: &mut State,
+    id: PathId,
+    member: MemberId,
+    secret_hash: u64,
+    terms: MemberTerms,
+    effects: &mut Vec<Effect>,
+) {
+    let joined_at = if state.defaults().apply_version >= 3 { state.commit_index } else { CommitIndex::ZERO };
+    let path = state.path_mut(id).expect("looked up by the caller");
+    let topic = path.topic;
     if let Entry::Vacant(place) = path.members.entry(member) {
-        place.insert(Member { secret_hash, ..Member::default() });
+        place.insert(Member { secret_hash, terms, joined_at, ..Member::default() });
+        if terms.role.is_consumer() {
+            path.consumers.insert((joined_at, member));
+        }
         handover::membership_changed(state, id, member, effects);
     }
+
     state.note_subscribed(id, member);
     state.note_consumer(id);
     state.retime_idle(id);
-    Ok(id)
+    state.touch(topic);
 }
 
 /// Checks that a member may join an existing group.

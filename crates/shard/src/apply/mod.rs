@@ -28,6 +28,7 @@ mod feed;
 mod handover;
 mod isolation;
 mod join_group;
+mod member;
 mod move_task;
 mod moves;
 mod owner;
@@ -48,6 +49,7 @@ mod set_nodes;
 mod set_paused;
 mod settle;
 mod take;
+mod temporary;
 mod transaction;
 mod trim;
 
@@ -183,6 +185,8 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::DeleteTopic { name } => delete_topic::apply(state, &name, effects),
         Command::JoinGroup(join) => join_group::apply(state, join, effects),
         Command::EndMember(end) => end_member::apply(state, end, effects),
+        Command::Member(command) => member::apply(state, command, effects).unwrap_or_else(Outcome::Refused),
+        Command::Queue(command) => temporary::apply(state, command, effects).unwrap_or_else(Outcome::Refused),
         Command::CreateGroup(create) => create_group::apply(state, create),
         Command::CreateQueue(create) => queue::create(state, create).unwrap_or_else(Outcome::Refused),
         Command::ChangeQueue(change) => queue::change(state, change, effects).unwrap_or_else(Outcome::Refused),

@@ -20,6 +20,7 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, take: Take, effects: &
     }
     state.note_consumer(id);
     state.restart_idle(id);
+    state.touch(state.paths[&id].topic);
     let outcome = match first_granted(&state.paths[&id], holder) {
         None => lease_new(state, deliver, take, effects),
         Some(granted_at) if take.style == LeaseStyle::Repeatable => {
@@ -63,9 +64,7 @@ fn partitions_held(path: &Path, holder: MemberId) -> Vec<Partition> {
 
 fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), Refusal> {
     let path = state.paths.get(&id).ok_or(Refusal::UnknownGroup)?;
-    if path.assignment.is_some() {
-        return Err(Refusal::ExclusiveGroup);
-    }
+    state.check_take(id)?;
     let partitions = state.topics[&path.topic].partitions.len();
     if let Some(requested) = take.partition.filter(|partition| partition.index() >= partitions) {
         let partitions = u16::try_from(partitions).expect("at most 1024 partitions");

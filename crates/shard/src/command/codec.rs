@@ -9,8 +9,10 @@ use super::batch::{
     KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED,
     KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
 };
+use super::batch::{KIND_MEMBER, KIND_QUEUE};
 use super::deliver::{get_deliver, put_deliver};
 use super::job::ChangeJob;
+use super::members::{MemberCommand, QueueCommand};
 use super::pause::SetPaused;
 use super::settle::{get_settle, put_settle};
 use super::transaction::get_transaction;
@@ -94,6 +96,8 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             out.put_u64(change.path.get());
             put_settings(out, &change.settings);
         }),
+        Command::Member(command) => framed(out, KIND_MEMBER, |out| command.encode(out)),
+        Command::Queue(command) => framed(out, KIND_QUEUE, |out| command.encode(out)),
         Command::SetPaused(command) => framed(out, KIND_SET_PAUSED, |out| command.encode(out)),
         Command::ChangeDefaults(patch) => framed(out, KIND_CHANGE_DEFAULTS, |out| put_defaults_patch(out, patch)),
         Command::RaiseApplyVersion { version } => framed(out, KIND_RAISE_APPLY_VERSION, |out| out.put_u32(*version)),
@@ -193,6 +197,8 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_CHANGE_GROUP => {
             Command::ChangeGroup(ChangeGroup { path: PathId::new(fields.u64()?), settings: get_settings(&mut fields)? })
         }
+        KIND_MEMBER => Command::Member(MemberCommand::decode(&mut fields)?),
+        KIND_QUEUE => Command::Queue(QueueCommand::decode(&mut fields)?),
         KIND_SET_PAUSED => Command::SetPaused(SetPaused::decode(&mut fields)?),
         KIND_CHANGE_DEFAULTS => Command::ChangeDefaults(get_defaults_patch(&mut fields)?),
         KIND_RAISE_APPLY_VERSION => Command::RaiseApplyVersion { version: fields.u32()? },

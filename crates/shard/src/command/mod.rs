@@ -11,6 +11,7 @@ pub mod dead_letters;
 mod deliver;
 mod job;
 mod links;
+pub mod members;
 mod move_tasks;
 mod owner;
 mod pause;
@@ -71,6 +72,10 @@ pub enum Command {
     JoinGroup(JoinGroup),
     /// Ends a member's session.
     EndMember(EndMember),
+    /// Adds, changes or ends a member with a role. Needs apply version 3.
+    Member(members::MemberCommand),
+    /// Keeps, purges or deletes a queue under conditions. Needs apply version 3.
+    Queue(members::QueueCommand),
     /// Leases a group's next messages to a consumer.
     Deliver(Deliver),
     /// Ends or extends deliveries.
@@ -189,6 +194,7 @@ impl Command {
             }
             Self::ChangeDefaults(patch) if patch.is_of_version_3() => 3,
             Self::CreateQueue(create) if create.omits_queue => 3,
+            Self::Member(_) | Self::Queue(_) => 3,
             Self::CreateGroup(_)
             | Self::CreateQueue(_)
             | Self::ChangeQueue(_)
@@ -256,7 +262,7 @@ impl Command {
             | Self::StartMove(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
-            Self::CreateQueue(_) | Self::ChangeQueue(_) => 3 * all + 5,
+            Self::CreateQueue(_) | Self::ChangeQueue(_) | Self::Member(_) | Self::Queue(_) => 3 * all + 5,
             Self::Publish(_) | Self::Recurring(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
             Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,

@@ -186,7 +186,7 @@ fn take_ending(body: &mut Body, last_path: PathId) -> Result<VecDeque<(PathId, M
         let path = PathId::new(body.u64_in("ending group", 1, last_path.get())?);
         let member = MemberId::new(body.u64_in("ending consumer", 1, u64::MAX)?);
         let cause = match Cause::from_number(body.u8()?) {
-            Some(cause @ (Cause::ConsumerLost | Cause::Released)) => cause,
+            Some(cause @ (Cause::ConsumerLost | Cause::Nacked | Cause::Released)) => cause,
             other => return Err(body.wrong("ending cause", other.map_or(u64::MAX, |cause| u64::from(cause.number())))),
         };
         if !seen.insert((path, member)) {

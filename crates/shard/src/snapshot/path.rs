@@ -23,7 +23,8 @@
 //! | granted_at | 8, 8 | leader epoch and commit index of the command that served it; 0, 0 if none | as above |
 //!
 //! In an exclusive group, the [`assignment`] follows. Version 3 appends the [retention state](super::retention), and then each
-//! member's `subscribed_at` (8), which keeps a stale connection from resuming it. The per-partition state has its own format:
+//! member's `subscribed_at` (8), which keeps a stale connection from resuming it, and its `joined_at` (8), role (1),
+//! `lease_ms` (4) and `is_exempt` (1). The per-partition state has its own format:
 //! see `snapshot` in the delivery crate.
 
 use super::head::Head;
@@ -33,13 +34,13 @@ use crate::names::check_name;
 use crate::settings::{GroupSettings, Setting};
 use crate::state::path::limits::RateWindow;
 use crate::state::path_partitions::PathPartitions;
-use crate::state::{MEMBERS_MAX, Member, PartitionState, Path, Pulled, Reserved, Topic};
+use crate::state::{MEMBERS_MAX, Member, MemberTerms, PartitionState, Path, Pulled, Reserved, Role, Topic};
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::{
     ClusterTime, CommitIndex, Epoch, LeaseTime, MemberId, Partition, Position, Seq, TopicIncarnation,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) fn put(out: &mut BytesMut, path: &Path, numbers: impl ExactSizeIterator<Item = Partition>) {
@@ -76,6 +77,8 @@ pub(super) fn put_version_3(out: &mut BytesMut, path: &Path) {
     super::retention::put_path(out, path);
     for member in path.members.values() {
         out.put_u64(member.subscribed_at.get());
+        out.put_u64(member.joined_at.get());
+        member.terms.encode(out);
     }
 }
 
@@ -117,6 +120,7 @@ pub(super) fn take(
         settings,
         partitions,
         members,
+        consumers: BTreeSet::new(),
         idle_since,
         is_unread: false,
         is_spared: false,
@@ -130,9 +134,24 @@ pub(super) fn take(
         super::retention::take_path(body, &mut path)?;
         for member in path.members.values_mut() {
             member.subscribed_at = CommitIndex::new(body.u64_in("subscribed_at", 0, head.commit_index.get())?);
+            member.joined_at = CommitIndex::new(body.u64_in("joined_at", 0, head.commit_index.get())?);
+            member.terms = take_terms(body)?;
         }
     }
+
+    path.consumers = path.find_consumers().collect();
     Ok((path, numbers))
+}
+
+fn take_terms(body: &mut Body) -> Result<MemberTerms, SnapshotError> {
+    let number = body.u8()?;
+    let role = Role::from_repr(number).ok_or_else(|| body.wrong("role", number.into()))?;
+    let lease_ms = body.u32()?;
+
+    match body.u8()? {
+        flag @ (0 | 1) => Ok(MemberTerms { role, lease_ms, is_exempt: flag == 1 }),
+        found => Err(body.wrong("is_exempt", found.into())),
+    }
 }
 
 /// Decodes strictly ascending partition numbers below the topic's partition count.

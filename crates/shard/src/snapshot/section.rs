@@ -26,6 +26,8 @@ pub enum Section {
     Links,
     /// Profiles and move tasks.
     Queues,
+    /// The lifetimes of temporary topics.
+    Lifetimes,
     /// The schedules.
     Recurring,
     /// The presets, and the sources of settings.
@@ -48,6 +50,7 @@ impl std::fmt::Display for Section {
             Self::Catalog => write!(formatter, "the catalog"),
             Self::Links => write!(formatter, "the links"),
             Self::Queues => write!(formatter, "the profiles and move tasks"),
+            Self::Lifetimes => write!(formatter, "the lifetimes of temporary topics"),
             Self::Recurring => write!(formatter, "the schedules"),
             Self::Sources => write!(formatter, "the sources of settings"),
             Self::Limits => write!(formatter, "the limits of groups"),
@@ -165,6 +168,7 @@ impl Section {
             Self::Catalog => (7, 0, 0),
             Self::Links => (8, 0, 0),
             Self::Queues => (9, 0, 0),
+            Self::Lifetimes => (23, 0, 0),
             Self::Recurring => (15, 0, 0),
             Self::Sources => (12, 0, 0),
             Self::Limits => (14, 0, 0),

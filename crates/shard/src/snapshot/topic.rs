@@ -43,6 +43,8 @@
 //!
 //! An idempotency key is: hash (16), partition (2), sequence (8), commit index (8), index within the command (2), first use (8).
 
+pub mod lifetimes;
+
 use super::SnapshotError;
 use super::head::Head;
 use super::section::{Body, NUMBER_MAX, put_settings, put_text};
@@ -55,6 +57,7 @@ use crate::settings::{Setting, TopicSettings};
 use crate::state::index_window::IndexWindow;
 use crate::state::marks::{Mark, Marks};
 use crate::state::path_partitions::ChangedPartitions;
+use crate::state::queues::lifetime::Lifetime;
 use crate::state::{PartitionState, Topic};
 use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
@@ -85,6 +88,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         settings,
         created_epoch: Epoch::new(body.u64_in("created_epoch", 0, head.epoch.get())?),
         created_at: WallTime::new(body.u64()?),
+        lifetime: Lifetime::default(),
         partitions: Vec::with_capacity(usize::from(partitions)),
         paths: BTreeMap::new(),
         children: Vec::new(),

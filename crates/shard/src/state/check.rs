@@ -36,6 +36,7 @@ impl State {
             assert_eq!(dead_letters_fault(topic, &self.topics, &self.names, &self.paths), None, "invariant 7");
         }
         self.check_pins();
+        self.check_lifetimes();
         self.check_links();
         assert!(self.topics.keys().all(|incarnation| *incarnation <= self.last_topic), "invariant 2");
         assert!(self.paths.keys().all(|path| *path <= self.last_path), "invariant 2");
@@ -87,6 +88,7 @@ impl State {
             let (now, granted_at) = (self.position(), partition.latest_grant());
             assert!(granted_at <= now, "invariant 2, P10: a lease of {granted_at:?} at {now:?}");
         }
+        assert_eq!(path.consumers, path.find_consumers().collect(), "the consumers of {id}");
         assert_eq!(path.alone_fault(), None, "invariant 11: {id}");
         let places = (path.settings.get(Setting::Type) == 1).then_some(topic.partitions.len());
         assert_eq!(path.assignment.as_ref().map(|it| it.owners.len()), places, "invariant 13: {id}");

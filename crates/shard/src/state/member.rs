@@ -1,5 +1,8 @@
 //! A member of a path, and its most recent pull that was granted leases.
 
+pub(super) mod roles;
+
+use self::roles::MemberTerms;
 use crate::command::Grant;
 use crate::state::State;
 use mortarmq_types::{CommitIndex, MemberId, PathId, Position};
@@ -10,6 +13,10 @@ use std::cmp::Ordering;
 pub struct Member {
     /// Hash of the secret that resumes the session.
     pub secret_hash: u64,
+    /// Its role and the terms of its leases.
+    pub terms: MemberTerms,
+    /// The command that created it; 0 if that was before apply version 3.
+    pub joined_at: CommitIndex,
     /// The command of its client's latest SUB; 0 if that was before apply version 3.
     pub subscribed_at: CommitIndex,
     /// The number of pushed messages that the member holds.

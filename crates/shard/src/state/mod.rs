@@ -61,11 +61,13 @@ use mortarmq_types::{
 };
 use path_partitions::ChangedPartitions;
 use paths::Paths;
+use queues::lifetime::Lifetime;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use timers::{ByTopic, PathPartitionId};
+use timers::{ByTopic, PathPartitionId, Timers};
 
 pub(crate) use member::GrantKind;
+pub use member::roles::{MemberTerms, Role, Seniority};
 pub use member::{Member, Pulled};
 pub use path::Path;
 pub(crate) use path::Reserved;
@@ -127,6 +129,8 @@ pub struct State {
     pub(crate) idle: ByTopic<PathId>,
     /// When a partition of each exclusive group next needs to change hands.
     pub(crate) handovers: ByTopic<PathId>,
+    /// When each temporary topic is to be deleted.
+    pub(crate) deletions: Timers<TopicIncarnation>,
     /// The number of groups that have expired.
     pub groups_expired: u64,
     /// Members whose leases are still being ended, a bounded number per batch.
@@ -155,6 +159,8 @@ pub struct Topic {
     pub created_epoch: Epoch,
     /// The wall clock at creation, for display.
     pub created_at: WallTime,
+    /// Its lock, and the times that lead to its automatic deletion.
+    pub lifetime: Lifetime,
     /// Its partitions.
     pub partitions: Vec<Arc<PartitionState>>,
     /// Its groups by name.

@@ -5,12 +5,12 @@ pub(crate) mod limits;
 use self::limits::RateWindow;
 use super::assignment::Assignment;
 use super::path_partitions::PathPartitions;
-use super::{Member, PartitionState, Topic};
+use super::{Member, PartitionState, Seniority, Topic};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::settings::{GroupSettings, Setting};
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::{ClusterTime, LeaseTime, MemberId, TopicIncarnation};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The durable state of one consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct Path {
     pub partitions: PathPartitions,
     /// Its members.
     pub members: BTreeMap<MemberId, Member>,
+    /// The members that count as consumers.
+    pub consumers: BTreeSet<Seniority>,
     /// When the group became idle; `None` while it has members.
     pub idle_since: Option<ClusterTime>,
     /// Whether it has never had a consumer. A group from before apply version 3 is assumed to have had one.
@@ -99,6 +101,7 @@ impl Path {
             settings: self.settings.clone(),
             partitions: PathPartitions::default(),
             members: self.members.clone(),
+            consumers: self.consumers.clone(),
             assignment: self.assignment.clone(),
             rate: self.rate.clone(),
             ..*self

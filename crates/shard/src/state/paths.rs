@@ -153,6 +153,7 @@ impl State {
         self.move_tasks.remove(id);
         self.recurring.remove_topic(&topic.name);
         self.handovers.remove(id);
+        self.deletions.set(id, None);
         let Entries { with_facts, run_ages, .. } = &mut self.entries;
         let remains = Remains {
             id,

@@ -36,6 +36,9 @@ impl TopicSettings {
 
     /// Rejects an exclusive group on a topic with priorities, because its members would divide the priorities among them.
     pub(crate) fn check_group_type(&self, group: &SettingsPatch) -> Result<(), Refusal> {
+        if group.is_exclusive() && group.get(Setting::SingleActive) == Some(1) {
+            return Err(Refusal::SingleActiveExclusive);
+        }
         if self.max_priority() != 0 && group.is_exclusive() { Err(Refusal::PriorityExclusive) } else { Ok(()) }
     }
 }

@@ -226,7 +226,7 @@ impl World {
                     PipelineEvent::Deliveries { subscription, messages: deliveries, .. } => {
                         messages.extend(self.write_deliveries(connection, subscription, deliveries));
                     }
-                    PipelineEvent::Ended(_) => {}
+                    PipelineEvent::Ended(_) | PipelineEvent::Deleted(_) => {}
                     PipelineEvent::Isolated => is_isolated = true,
                 }
             }

@@ -52,8 +52,18 @@ impl Rig {
         let (member, granted_at) = (MemberId::new(1), Position::default());
         let (may_pass_over, alone) = (true, false);
         let (grant, last_seq, now) = (Grant::Pull, LAST, NOW);
-        let request =
-            LeaseRequest { member, grant, limits, may_pass_over, last_seq, now, granted_at, alone, visibility: None };
+        let request = LeaseRequest {
+            member,
+            grant,
+            limits,
+            may_pass_over,
+            last_seq,
+            now,
+            granted_at,
+            alone,
+            is_exempt: false,
+            visibility: None,
+        };
         let mut handed = LeaseOutcome::default();
         let stop = self.path.lease(&request, &RULES, &Keys, &mut self.last_delivery, &mut handed);
         assert!(matches!(stop, LeaseStop::NothingReady | LeaseStop::LimitReached), "{stop:?}");

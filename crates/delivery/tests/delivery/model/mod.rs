@@ -353,6 +353,7 @@ impl Pair<'_> {
             now: self.now(),
             granted_at: Position::default(),
             alone,
+            is_exempt: false,
             visibility: is_visibility.then_some(visibility),
         };
         let to = self.model.position.saturating_add(known).min(self.model.last_seq());

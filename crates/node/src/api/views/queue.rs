@@ -1,9 +1,13 @@
 //! Describes a topic's queue, the group `default`, from one consistent state.
 
-use mortarmq_calls::QueueView;
+use mortarmq_calls::{Failure, QueryResponse, QueueStatus, QueueView};
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::settings::Scope;
 use mortarmq_shard::state::queues::QueueCounts;
-use mortarmq_shard::{Setting, State, Topic};
+use mortarmq_shard::{Refusal, Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
+
+use crate::api::refusal::failure;
 
 pub(crate) fn view(state: &State, id: TopicIncarnation, topic: &Topic) -> QueueView {
     let queue = state.queue_settings(topic);
@@ -20,4 +24,24 @@ pub(crate) fn view(state: &State, id: TopicIncarnation, topic: &Topic) -> QueueV
         delayed,
         moves: state.move_tasks.of(id).to_vec(),
     }
+}
+
+pub(crate) fn queue_status(state: &State, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
+    let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
+    let listing = state.catalog.topic(&topic.name).expect("every topic is in the catalog");
+
+    let of_queue = state.queue_settings(topic);
+    let mut settings = super::topics::settings(state, topic);
+    for setting in Setting::ALL.iter().filter(|setting| setting.scope() == Scope::Group) {
+        settings.insert(setting.key().to_owned(), setting.show(of_queue.get(*setting)));
+    }
+
+    Ok(QueryResponse::QueueStatus(QueueStatus {
+        topic: id,
+        ready: state.ready_messages(topic),
+        consumers: topic.paths.get(QUEUE_GROUP).map_or(0, |path| state.paths[path].consumers.len() as u64),
+        is_locked: topic.lifetime.lock.is_some(),
+        settings,
+        profile: (*listing.profile).clone(),
+    }))
 }

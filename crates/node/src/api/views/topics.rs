@@ -25,7 +25,7 @@ pub(crate) fn list(state: &State) -> TopicsView {
     TopicsView { topics: state.topics.iter().map(|(id, topic)| summary(state, *id, topic)).collect() }
 }
 
-pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leader: Option<u16>) -> TopicView {
+pub(super) fn settings(state: &State, topic: &Topic) -> Settings {
     let mut settings: Settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Topic || **setting != Setting::Type)
@@ -38,7 +38,11 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
             Setting::OF_QUEUE.iter().map(|setting| (setting.key().to_owned(), topic.settings.show(*setting)));
         settings.extend(of_queue.filter(|(_, value)| !value.is_null()));
     }
+    settings
+}
 
+pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leader: Option<u16>) -> TopicView {
+    let settings = settings(state, topic);
     let preset = Setting::Preset.show(topic.settings.get(Setting::Preset));
     let partition_stats = (0..topic.partitions.len()).map(|number| partition(state, topic, number, leader)).collect();
     let listing = state.catalog.topic(&topic.name).expect("every topic is in the catalog");
@@ -53,6 +57,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         schema,
         partition_stats,
         unread: unread_messages(topic),
+        locked: topic.lifetime.lock.is_some(),
         partial: leader.is_none(),
     }
 }

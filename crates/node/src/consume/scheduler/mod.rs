@@ -7,10 +7,12 @@ pub(super) mod in_flight;
 pub(super) mod limits;
 mod receivers;
 pub(super) mod supply;
+mod turns;
 
 use std::collections::BTreeMap;
 
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
+use mortarmq_shard::state::Seniority;
 use mortarmq_shard::{Command, Grant, IndexRange};
 use mortarmq_types::{MemberId, Partition, PathId};
 
@@ -38,6 +40,8 @@ pub(super) struct Rotation {
     turn: u64,
     /// The next round starts at this member.
     first_member: MemberId,
+    /// The consumer that had the last strict turn.
+    last_served: Seniority,
     /// Whether the next round of a limited group serves its members before its receives.
     members_first: bool,
     /// Whether the last round of a limited group has leased nothing so far.
@@ -132,13 +136,22 @@ impl Consumers {
             added += self.add_exclusive(engine, &round);
         } else if has_members {
             let wanted = wanted_receivers(&engine.base, &round, min_receivers);
-            let (receivers, has_more) = self.next_receivers(engine, id, wanted);
+            let is_strict = min_receivers == 0 && self.takes_strict_turns(&engine.base, &round);
+            let (receivers, has_more) = if is_strict {
+                self.next_consumers(engine, id, wanted)
+            } else {
+                self.next_receivers(engine, id, wanted)
+            };
             if has_more && wanted < DELIVERS_MAX && !round.supplies.is_empty() {
                 widen_to = Some(2 * wanted);
             } else {
                 self.dispatch_mut().pulls.mark_checked(id);
             }
-            added += self.add_shared(engine, &round, &receivers);
+            added += if is_strict {
+                self.deal(engine, &round, receivers)
+            } else {
+                self.add_shared(engine, &round, &receivers)
+            };
         }
 
         if added > 0 {

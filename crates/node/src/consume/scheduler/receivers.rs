@@ -35,7 +35,8 @@ impl Consumers {
 
         members.flat_map(move |(member, session)| {
             let push = push_receiver(engine, path, member, session, freed.get(&member).copied().unwrap_or(0));
-            self.pull_receiver(engine, (id, member)).into_iter().chain(push)
+            let pull = if path.may_pull(member) { self.pull_receiver(engine, (id, member)) } else { None };
+            pull.into_iter().chain(push)
         })
     }
 
@@ -95,7 +96,7 @@ pub(super) fn push_receiver(
     session: &Session,
     freed: u64,
 ) -> Option<Receiver> {
-    if !session.is_pushable() {
+    if !session.is_pushable() || !path.is_active(member) {
         return None;
     }
 

@@ -457,6 +457,39 @@ fn priorities_match_the_model() {
 }
 
 #[test]
+fn roles_match_the_model() {
+    let seed = from_environment("MORTARMQ_SEED", 1);
+    let random = &mut Rng::new(seed);
+    let mut run = ModelRun::default();
+    let mut builder = BatchBuilder::default();
+    builder.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
+    builder.add(&Command::RaiseApplyVersion { version: 3 });
+    run.batch(5, 0, &mut builder).expect("the defaults are written");
+
+    for number in 0..if is_full_search() { 200_000 } else { 10_000 } {
+        let step = Step {
+            advance: Advance::Ms(*random.pick(&[0, 0, 50, 250])),
+            gap_ms: *random.pick(&[0, 0, 0, 200]),
+            snapshot: random.one_in(8),
+            ops: vec![Op::with_roles(&run.model, random)],
+        };
+        run.step(&step).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}, step {number}: {step:?}: {text}"));
+    }
+
+    for case in [
+        "repeated join",
+        "join of a locked queue",
+        "conflict with sole",
+        "deliver to an inactive consumer",
+        "last consumer ended",
+        "lock ended",
+        "idle topic deleted",
+    ] {
+        assert!(run.model.reached.get(case).is_some_and(|times| *times >= 10), "{case}: {:?}", run.model.reached);
+    }
+}
+
+#[test]
 fn model_detects_passed_priority() {
     if !mutants::choose(Some(Mutant::UncachedPriorityPassed)) {
         return;

@@ -10,6 +10,7 @@ mod priority;
 mod queues;
 mod recurring;
 mod retention;
+mod roles;
 
 use crate::contract::model::{Messages, Model, Stands, Topic};
 use catalog::CatalogOp;
@@ -61,6 +62,7 @@ pub(crate) enum Op {
     RaiseApplyVersion,
     SetNodes { node: u16, is_stale: bool },
     Restored,
+    Fixed(Box<Command>),
     Settle { path: u64, items: Vec<(Pick, SettleKind)> },
     Purge { path: u64 },
     Seek { path: u64, target: SeekTarget },
@@ -499,6 +501,7 @@ impl Op {
                 let version = model.nodes.version + u64::from(*is_stale);
                 Command::SetNodes(NodeTable { version, rows: [(NodeId::new(*node), row)].into() })
             }
+            Self::Fixed(command) => (**command).clone(),
             Self::Restored => Command::Restored,
             Self::EndRevocation { pick } => exclusive::end_revocation(model, *pick),
             Self::Catalog(op) => op.command(model),

@@ -229,6 +229,7 @@ impl Model {
             Grant::Take(take) => (asked, if take.max_bytes == 0 { u64::MAX } else { take.max_bytes }, true),
         };
         let take = if let Grant::Take(take) = deliver.grant { take } else { Take::default() };
+        let own_lease_ms = Some(self.terms(deliver.path, deliver.member).lease_ms).filter(|ms| *ms != 0);
         let is_visibility = matches!(deliver.grant, Grant::Take(take) if take.style != LeaseStyle::Plain);
         Call {
             received_at: if is_visibility { self.wall.get() as u32 } else { 0 },
@@ -237,7 +238,7 @@ impl Model {
             member: deliver.member,
             pull: !matches!(deliver.grant, Grant::Push { .. }),
             pinned: take.partition.map(Partition::index),
-            lease_ms: take.lease_ms.map_or(path.get(Setting::LeaseMs), u64::from),
+            lease_ms: take.lease_ms.or(own_lease_ms).map_or(path.get(Setting::LeaseMs), u64::from),
             now: self.time,
             lease_now: self.lease_time(),
             granted_at: self.commit_index,

@@ -159,6 +159,7 @@ impl Model {
         if self.goes_with_its_lease(id, number, seq) {
             return self.end_trimmed(id, number, seq, lease, LedgerKind::LeaseEnded(failure.cause()));
         }
+        let is_exempt = self.terms(id, lease.member).is_exempt;
         let pair = self.pair_mut(id, number, seq);
         let open = pair.open.as_mut().expect("it is leased");
         open.cause = failure.cause();
@@ -173,6 +174,7 @@ impl Model {
         } else if failure == Failure::GivenBack || (failure == Failure::Postponed && open.given_back < 5) {
             open.given_back += 1;
         }
+        open.alone &= !is_exempt;
         let wait = match failure {
             Failure::Nacked { delay_ms } if delay_ms != 0 => Some((delay_ms, delay_ms)),
             Failure::Expired | Failure::Lost | Failure::Nacked { .. } => waits[0],
@@ -184,7 +186,7 @@ impl Model {
             Some((least, most)) => Stands::Scheduled { earliest: now + least, latest: now + most },
             None => Stands::Waiting,
         };
-        if open.stands == Stands::Waiting {
+        if open.stands == Stands::Waiting && !is_exempt {
             self.retry(id, number, seq);
         }
         self.tell_end(id, number, seq, lease, attempts, LedgerKind::LeaseEnded(failure.cause()));

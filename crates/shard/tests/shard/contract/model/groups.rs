@@ -82,6 +82,7 @@ impl Model {
     /// Ends a member's live leases, as `consumer_lost` if it vanished and otherwise as `released`. Leases that follow another of
     /// their key are released with it and are not charged an attempt.
     pub(super) fn end_member(&mut self, end: &EndMember, seen: &Seen<'_>) -> Verdict {
+        self.note_departure(end.path, end.member);
         let Some(path) = self.paths.get_mut(&end.path) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownGroup));
         };

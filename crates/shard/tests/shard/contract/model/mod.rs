@@ -30,6 +30,7 @@ mod pulls;
 mod recurring;
 mod redrive;
 mod retention;
+mod roles;
 mod settle;
 mod take;
 mod time;
@@ -86,6 +87,7 @@ pub(crate) struct Model {
     job_requests: BTreeSet<(PathId, usize, u64)>,
     /// The names of deleted topics.
     deleted: BTreeMap<TopicIncarnation, String>,
+    roles: roles::Roles,
     /// Each member's last nonempty pull.
     pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
     /// The commit index of each member's latest SUB.
@@ -356,6 +358,7 @@ impl Model {
             let seen = Seen { outcome, effects: effects(self.commit_index) };
             self.run(command, &seen)
                 .and_then(|()| self.account(&seen.effects))
+                .and_then(|()| self.follow_lifetimes())
                 .map_err(|text| format!("{command:?}\n  was answered {outcome:?}: {text}"))?;
             self.release_delays();
         }
@@ -386,6 +389,9 @@ impl Model {
             self.reach("command of a later apply version");
             return seen.expect(&Outcome::Refused(Refusal::ApplyVersion { needed: 2, active }));
         }
+        if let Some(outcome) = self.outcome_by_role(command) {
+            return seen.expect(&outcome);
+        }
         match command {
             Command::SetDefaults(defaults) => {
                 self.defaults.get_or_insert_with(|| defaults.as_ref().clone());
@@ -398,6 +404,8 @@ impl Model {
             Command::PublishBatch(batch) => self.publish_batch(batch, seen),
             Command::JoinGroup(join) => self.join(join, seen),
             Command::EndMember(end) => self.end_member(end, seen),
+            Command::Member(command) => self.run_member(command, seen),
+            Command::Queue(command) => self.run_queue(*command, seen),
             Command::Deliver(deliver) => self.deliver(deliver, seen),
             Command::Settle(settle) => self.settle(settle, seen),
             Command::PurgePath { path } => self.purge(*path, seen),

@@ -59,6 +59,7 @@ impl Model {
         }
         self.paths.get_mut(&deliver.path).expect("looked up above").idle_since = self.time;
         self.note_consumer(deliver.path);
+        self.note_use(deliver.path);
         let path = self.paths[&deliver.path].clone();
         match granted_to(&path, deliver.member) {
             Some(granted_at) if is_repeatable => {

@@ -1,0 +1,76 @@
+//! Proposes the deletions of temporary topics that are due, and logs the receives that postpone them.
+
+use std::collections::BTreeSet;
+
+use mortarmq_shard::Command;
+use mortarmq_shard::command::members::{QueueAction, QueueCommand};
+use mortarmq_types::{LeaseTime, PathId, TopicIncarnation};
+
+use crate::base::Base;
+use crate::consume::Consumers;
+use crate::engine::Engine;
+use crate::write::waiter::WaiterKind;
+
+/// The leader's progress.
+#[derive(Debug, Default)]
+pub(crate) struct Expiries {
+    /// The topics with a use that is not logged yet.
+    used: BTreeSet<TopicIncarnation>,
+    /// The log index of the last batch with such commands. The state shows their topics as due until it is applied.
+    log_index: u64,
+}
+
+impl Consumers {
+    /// Records a pull or receive. If it finds no message, it has no command of its own.
+    pub(in crate::consume) fn note_use(&mut self, base: &Base, path: PathId) {
+        let state = base.state();
+        if let Some(dispatch) = &mut self.dispatch
+            && let Some(path) = state.paths.get(&path)
+            && state.needs_touch(&state.topics[&path.topic], base.state_time().lease)
+        {
+            dispatch.expiries.used.insert(path.topic);
+        }
+    }
+
+    /// Adds the commands that keep or delete temporary topics.
+    pub(crate) fn add_expiries(&mut self, engine: &mut Engine) {
+        let base = &engine.base;
+        if !base.is_ready() || base.replica.applied_log_index() < self.dispatch().expiries.log_index {
+            return;
+        }
+
+        let used = std::mem::take(&mut self.dispatch_mut().expiries.used);
+        let mut commands: Vec<_> =
+            used.into_iter().map(|topic| QueueCommand { topic, action: QueueAction::Touch }).collect();
+
+        let now = base.state_time().lease;
+        for topic in base.state().due_deletions(now).take(DELETIONS_MAX) {
+            if let Some(action) = self.action_when_due(base, topic, now) {
+                commands.push(QueueCommand { topic, action });
+            }
+        }
+        if commands.is_empty() {
+            return;
+        }
+
+        self.dispatch_mut().expiries.log_index = base.replica.last_log_index() + 1;
+        for command in commands {
+            engine.writes.add_command(&Command::Queue(command), WaiterKind::Nobody);
+        }
+    }
+
+    fn action_when_due(&self, base: &Base, id: TopicIncarnation, now: LeaseTime) -> Option<QueueAction> {
+        let state = base.state();
+        let topic = &state.topics[&id];
+        let is_polled = topic.paths.values().any(|path| self.dispatch().takes.has_queued(*path));
+        if is_polled && topic.lifetime.ended_at.is_none() {
+            return Some(QueueAction::Touch);
+        }
+
+        let awaits_forwarder = now < state.deletion_due(topic)?;
+        (!awaits_forwarder).then_some(QueueAction::Expire)
+    }
+}
+
+/// Keeps a batch short when many topics expire together.
+const DELETIONS_MAX: usize = 256;

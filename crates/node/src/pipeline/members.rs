@@ -1,0 +1,52 @@
+//! The subscriptions of members that join in a role.
+
+use mortarmq_calls::{MemberAction, MemberRequest, Reply, Request, Response, Resume};
+use mortarmq_shard::queue::QUEUE_GROUP;
+
+use super::subscription::Subscription;
+use super::{Pipeline, PipelineEvent};
+
+impl Pipeline {
+    /// Forgets a member that is leaving, so that no resume or heartbeat reports its session as lost.
+    pub(super) fn forget_if_leaving(&mut self, request: &MemberRequest) {
+        if matches!(request.action, MemberAction::Leave(_)) {
+            self.subscriptions.remove(&request.subscription);
+        }
+    }
+
+    pub(super) fn finish_member_request(&mut self, request: &MemberRequest, reply: &Reply) {
+        let MemberRequest { subscription, member, secret, .. } = *request;
+        let Some((credit_messages, client)) = request.new_session() else { return self.forget_if_leaving(request) };
+
+        let is_deleted = self.deleted_while_joining.remove(&subscription);
+        let Ok(Response::Joined { topic, .. }) = reply.result else { return };
+        if is_deleted {
+            return self.events.push_back(PipelineEvent::Deleted(subscription));
+        }
+
+        let resume = Resume {
+            subscription,
+            topic,
+            group: QUEUE_GROUP.to_owned(),
+            member,
+            secret,
+            subscribed_at: reply.position.commit_index,
+            credit_messages,
+            credit_bytes: MemberRequest::CREDIT_BYTES,
+            client: Some(client),
+            ..Resume::default()
+        };
+        self.subscriptions.insert(subscription, Subscription::resumable(Box::new(resume), self.sent));
+    }
+
+    /// Handles the notice that a subscription's queue is deleted, which can overtake the reply to its join.
+    pub(super) fn handle_deletion(&mut self, subscription: u16) {
+        let is_its_join = |request: &Request| matches!(request, Request::Member(it) if it.subscription == subscription && it.new_session().is_some());
+
+        if self.subscriptions.remove(&subscription).is_some() {
+            self.events.push_back(PipelineEvent::Deleted(subscription));
+        } else if self.in_flight.iter().any(|pending| is_its_join(&pending.request)) {
+            self.deleted_while_joining.insert(subscription);
+        }
+    }
+}
