@@ -249,7 +249,10 @@ impl NodeRecovery {
         let mut batch = BatchWork::new((epoch, applied.stamp.wall), RECOVERY_TICKET, applied.effects.len());
         for effect in applied.effects {
             match effect {
-                Effect::TopicDeleted(topic) => self.unwritten.recent.drop_topic(topic),
+                Effect::TopicDeleted(topic) => {
+                    self.unwritten.recent.drop_topic(topic);
+                    self.has_freed = true;
+                }
                 Effect::Trim { .. } => self.has_freed = true,
                 // The previous process's connections are gone, so there is nobody to deliver to or notify.
                 _ => {}

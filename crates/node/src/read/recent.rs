@@ -55,6 +55,8 @@ pub(crate) struct Recent {
     partitions: BTreeMap<(TopicIncarnation, Partition), VecDeque<Cached>>,
     /// The eviction queue, in append order: each record's location, and the ticket of the segment work that writes it.
     order: VecDeque<(MessageLocation, u64)>,
+    /// The entries that deleted topics have left in `order` since it was last cleaned.
+    orphans: usize,
     /// For each partition with unwritten copies, the ticket that writes the last one.
     copies: BTreeMap<(TopicIncarnation, Partition), u64>,
     /// The total size of the cached records, including their overhead.
@@ -76,7 +78,7 @@ const COST_BYTES: u64 = 2 * (size_of::<Cached>() + size_of::<(MessageLocation, u
 impl Recent {
     pub(crate) fn new(limit_bytes: u64) -> Self {
         let (partitions, order, copies) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
-        Self { partitions, order, copies, bytes: 0, limit_bytes, idle_since: None }
+        Self { partitions, order, orphans: 0, copies, bytes: 0, limit_bytes, idle_since: None }
     }
 
     pub(crate) fn push(
@@ -152,11 +154,20 @@ impl Recent {
 
     pub(crate) fn drop_topic(&mut self, topic: TopicIncarnation) {
         let gone = self.partitions.extract_if((topic, Partition::ZERO)..=(topic, Partition::MAX), |_, _| true);
-        self.bytes -= gone.map(|(_, records)| record_bytes(&records)).sum::<u64>();
+        for (_, records) in gone {
+            self.bytes -= record_bytes(&records);
+            self.orphans += records.len();
+        }
         self.copies.retain(|(of, _), _| *of != topic);
-        // Remove its queue entries too. Below the limit nothing is evicted, so short-lived topics would leak them.
+
+        // Below the limit nothing is evicted, so short-lived topics would leak their queue entries. Removing those scans the
+        // entries of all topics, so it waits until it pays off.
         let before = self.order.len();
-        self.order.retain(|(held, _)| held.topic != topic);
+        if self.orphans < before / 4 {
+            return;
+        }
+        self.orphans = 0;
+        self.order.retain(|(held, _)| self.partitions.contains_key(&(held.topic, held.partition)));
         self.bytes -= (before - self.order.len()) as u64 * COST_BYTES;
     }
 

@@ -14,6 +14,8 @@ pub(crate) struct Checkpoints {
     pub(super) journal_bytes: u64,
     /// Bytes that links have copied since then. They take no journal space, but a restart has to write them again.
     copied_bytes: u64,
+    /// Topics that were deleted since then.
+    pub(super) deleted_topics: u32,
     /// The file size of the last durable checkpoint, in bytes; 0 before the first.
     pub(super) last_bytes: u64,
     /// The number of files that it had to sync.
@@ -104,6 +106,7 @@ impl Checkpoints {
         };
         let snapshot = Box::new(base.shard.snapshot());
         (self.journal_bytes, self.copied_bytes) = (0, 0);
+        self.deleted_topics = 0;
         self.writing = Some(log_index);
         (self.terms.0, self.commits.0) = (term, state.commit_index);
         base.outputs.push(Output::Checkpoint { meta, snapshot, holds: holds.collect() });

@@ -23,11 +23,15 @@ impl Checkpoints {
         self.due_at = Some(wanted_from);
     }
 
-    /// The next checkpoint removes a deleted topic's files. If space is low, requests that checkpoint immediately.
+    /// Requests the checkpoint that removes a deleted topic's files: at once if space is low or many have piled up.
     pub(crate) fn note_topic_deleted(&mut self, base: &Base) {
-        if base.disk.is_low {
-            self.request(MonotonicTime::ZERO);
+        self.deleted_topics += 1;
+        if base.disk.is_low || self.deleted_topics >= DELETED_TOPICS_MAX {
+            return self.request(MonotonicTime::ZERO);
         }
+
+        let delay_ms = REMOVAL_DELAY_MS + self.last_bytes / REMOVAL_BYTES_PER_MS;
+        self.request(base.clock.last_turn().after_ms(delay_ms));
     }
 
     /// Releases the journal that the last durable checkpoint covers.
@@ -75,6 +79,12 @@ const CHECKPOINT_SHARE: u64 = 4;
 const SYNC_BYTES: u64 = 4096;
 /// Half the default journal file size, so that file N is free for reuse before file N + 2 is started.
 const EARLY_CHECKPOINT_BYTES: u64 = 32 << 20;
+/// A topic that has held a message leaves at least three files.
+const DELETED_TOPICS_MAX: u32 = 1000;
+/// The least delay from fewer deletions to their checkpoint.
+const REMOVAL_DELAY_MS: u64 = 10_000;
+/// A large state waits longer, so that these checkpoints write at most 1 MB/s.
+const REMOVAL_BYTES_PER_MS: u64 = 1000;
 /// The retry delay for a checkpoint that did not fit: space has to be freed first.
 const CHECKPOINT_RETRY_MS: u64 = 5000;
 /// Divides the checkpoint interval while space is low. By default that gives 64 MiB, which is one journal file.

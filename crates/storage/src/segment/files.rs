@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -133,10 +134,10 @@ impl Shared {
         self.views.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Drops the views of the topics that match `gone`.
-    pub(super) fn forget_views(&self, gone: impl Fn(TopicIncarnation) -> bool) {
+    /// Drops the views of these partitions.
+    pub(super) fn forget_views(&self, keys: impl RangeBounds<Key>) {
         let mut views = self.views.write().unwrap_or_else(PoisonError::into_inner);
-        views.retain(|(topic, _), _| !gone(*topic));
+        views.extract_if(keys, |_, _| true).for_each(drop);
     }
 
     /// Closes the files of the topics that match `gone`.

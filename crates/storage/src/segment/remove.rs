@@ -3,10 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{Partition, TopicIncarnation};
 
 use super::checkpoint::Outstanding;
 use super::layout::FileIdentity;
+use super::written::WrittenFiles;
 use super::{DirectoryError, SegmentWriter};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointError, checkpoint_numbers, list_if_there};
 use crate::disk::Disk;
@@ -22,10 +23,11 @@ impl SegmentWriter {
     /// # Durability
     /// None. After a crash, the replay of that command drops the topic again.
     pub fn drop_topic(&mut self, topic: TopicIncarnation) {
-        self.partitions.retain(|(of, _), _| *of != topic);
-        self.waiting.retain(|(of, _)| *of != topic);
-        self.written.forget(|of| of == topic);
-        self.shared.forget_views(|of| of == topic);
+        let keys = (topic, Partition::ZERO)..=(topic, Partition::MAX);
+        self.partitions.extract_if(keys.clone(), |_, _| true).for_each(drop);
+        self.waiting.extract_if(keys.clone(), |_| true).for_each(drop);
+        self.written.forget_topic(topic);
+        self.shared.forget_views(keys);
         self.dropped.insert(topic);
         // Close last, so that a reader that still knew the topic has not reopened a file in the meantime.
         self.shared.close_files(|of| of == topic);
@@ -63,12 +65,12 @@ impl SegmentWriter {
     pub(super) fn forget_all(&mut self) {
         self.partitions.clear();
         self.waiting.clear();
-        self.written.forget(|_| true);
+        self.written = WrittenFiles::default();
         self.dropped.clear();
         self.trimmed.clear();
         *self.shared.outstanding() = Outstanding::default();
         self.file_bytes_max = u64::MAX;
-        self.shared.forget_views(|_| true);
+        self.shared.forget_views(..);
         self.shared.close_files(|_| true);
     }
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{Partition, TopicIncarnation};
 
 use super::SegmentOptions;
 use super::checkpoint::Outstanding;
 use super::files::Shared;
-use super::layout::FileIdentity;
+use super::layout::{FileIdentity, Kind};
 use crate::disk::{DiskFile, SYNC_STEP_BYTES};
 
 /// Every file with its length, its running checksum, and how much of it is durable.
@@ -121,9 +121,12 @@ impl WrittenFiles {
         self.unsynced.remove(&identity);
     }
 
-    /// Forgets the files of the topics that match `gone`.
-    pub(super) fn forget(&mut self, gone: impl Fn(TopicIncarnation) -> bool) {
-        self.files.retain(|identity, _| !gone(identity.topic));
-        self.unsynced.retain(|identity, _| !gone(identity.topic));
+    /// Forgets the files of a topic.
+    pub(super) fn forget_topic(&mut self, topic: TopicIncarnation) {
+        let first = FileIdentity { topic, partition: Partition::ZERO, kind: Kind::Segment, number: 0 };
+        let last = FileIdentity { topic, partition: Partition::MAX, kind: Kind::Ledger, number: u64::MAX };
+
+        self.files.extract_if(first..=last, |_, _| true).for_each(drop);
+        self.unsynced.extract_if(first..=last, |_, _| true).for_each(drop);
     }
 }
