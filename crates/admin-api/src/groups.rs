@@ -28,7 +28,7 @@ pub struct GroupView {
     pub sources: BTreeMap<String, String>,
     /// Its consumers on the wire protocol.
     pub members: Vec<MemberView>,
-    /// Up to 100 of its HTTP and SQS workers, most leases first. Only admins and the topic's owner see them.
+    /// Up to 100 of its HTTP, SQS and AMQP workers, most leases first. Only admins and the topic's owner see them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<WorkerView>,
     /// The owners of its partitions, if it is exclusive.

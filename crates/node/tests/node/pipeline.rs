@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_node::{
-    CreditGranted, Delivery, ErrorCode, Failure, Outcome, Pipeline, PipelineEvent, Reply, Request, ResendBudget,
-    Response, StreamEnd, StreamInput, Subscribe, Unsent,
+    CreditGranted, Delivery, ErrorCode, Failure, MemberAction, MemberRequest, NewQueue, Outcome, Pipeline,
+    PipelineEvent, Reply, Request, ResendBudget, Response, StreamEnd, StreamInput, Subscribe, Unsent,
 };
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_shard::{NoticeKind, PublishRun, StartPolicy};
@@ -89,6 +89,33 @@ fn delivery(id: u64, send_before_ms: u64) -> Delivery {
         first_received: 0,
         record: open_record(&bytes.freeze()).unwrap(),
         salt: None,
+    }
+}
+
+#[test]
+fn deletion_is_reported_once_after_join() {
+    let deleted = || Failure::new(ErrorCode::UnknownTopic, "");
+    let action = MemberAction::Lock(NewQueue::default());
+    let lock = MemberRequest { topic: "t".to_owned(), subscription: 1, member: MemberId::new(7), secret: 8, action };
+
+    for moment in ["before the reply", "after the reply", "during a failover"] {
+        let mut pipeline = Pipeline::default();
+        pipeline.submit(vec![Request::Member(Box::new(lock.clone()))]);
+        if moment == "before the reply" {
+            pipeline.handle_pull_end(1, Position::default(), Err(deleted()));
+        }
+        reply(&mut pipeline, Ok(Response::Joined { topic: TopicIncarnation::new(1), session_ms: 1000 }));
+
+        if moment == "after the reply" {
+            pipeline.handle_pull_end(1, Position::default(), Err(deleted()));
+        } else if moment == "during a failover" {
+            pipeline.handle_break(StreamEnd { admitted: 1, refusal: None, is_isolated: false });
+            reply(&mut pipeline, Err(deleted()));
+        }
+        assert!(
+            matches!(events(&mut pipeline)[..], [PipelineEvent::Replies(_), PipelineEvent::Deleted(1)]),
+            "{moment}"
+        );
     }
 }
 

@@ -1,6 +1,7 @@
 //! Integration tests of the simulator: seeds, pinned digests, saved schedules, scripts and planted bugs.
 
 mod cluster;
+mod locks;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod pipelines;

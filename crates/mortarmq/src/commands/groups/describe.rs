@@ -29,7 +29,7 @@ pub(crate) struct Args {
     /// Print only the counters and ages, which otherwise go to stderr. Columns: counter, value
     #[arg(long, group = "part")]
     counters: bool,
-    /// Print only the HTTP and SQS workers, which admins and the owner otherwise get on stderr. Columns: protocol, address, user,
+    /// Print only the HTTP, SQS and AMQP workers, which admins and the owner otherwise get on stderr. Columns: protocol, address, user,
     /// count, waiting, leases, last_poll_s, client
     #[arg(long, group = "part")]
     workers: bool,

@@ -6,5 +6,6 @@ mod hot_keys;
 mod isolation;
 mod reasons;
 mod resume;
+mod roles;
 mod sessions;
 mod waiting;
