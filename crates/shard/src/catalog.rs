@@ -1,4 +1,4 @@
-//! The catalog: topic names with their owners, schemas and profiles, and the users that the API manages.
+//! The catalog: topic names with their owners, schemas and profiles, the exchanges, and the users that the API manages.
 //!
 //! A node hands it to other threads, which authorize and validate requests without a trip through the event loop. Its maps are
 //! persistent, so a change copies only a few nodes. Apply treats schemas, password hashes and grants as opaque text.
@@ -12,16 +12,19 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use mortarmq_types::{TopicIncarnation, WallTime};
 
+use crate::exchange::Exchanges;
 use crate::lineage::Lineage;
 use crate::names::source_name;
 use crate::outcome::Refusal;
 use crate::profile::{PROFILE_BYTES_MAX, PROFILES_BYTES_MAX, Profile};
 
-/// Topics and users by name.
+/// Topics, exchanges and users by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     /// The clusters that have held the data.
     pub lineage: Arc<Lineage>,
+    /// The exchanges and their bindings.
+    pub exchanges: Exchanges,
     topics: OrdMap<String, Arc<Listing>>,
     users: OrdMap<String, Arc<StoredUser>>,
     schema_bytes: usize,

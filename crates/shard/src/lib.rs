@@ -6,7 +6,8 @@
 //! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
-//! (the parts of a queue that SQS clients need), [`nodes`] (the node table), [`lineage`] (identifiers across restores).
+//! (the parts of a queue that SQS clients need), [`exchange`] (routing), [`nodes`] (the node table),
+//! [`lineage`] (identifiers across restores).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -16,6 +17,7 @@ pub mod command;
 pub mod dead_letter;
 pub mod defaults;
 pub mod effect;
+pub mod exchange;
 pub mod idempotency;
 pub mod ledger;
 pub mod lineage;
@@ -44,11 +46,13 @@ pub use command::{
     MoveMessages, MovedMessage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder, Redrive, SeekTarget,
     SettleItem, SettleKind, StartMove, StartPolicy, Take, Times, Trim, UserChange,
 };
+pub use command::{ExchangeCommand, NewRoute, Route};
 pub use dead_letter::{Envelope, Forwarded};
 pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};
 pub use effect::{
     AppendEffect, CopyEffect, DeliverEffect, Effect, FeedEffect, LedgerEffect, LinkEffect, MessageLocation, PlacedCopy,
 };
+pub use exchange::{ExchangeError, RouteResult, Routed};
 pub use idempotency::IdempotencyKey;
 pub use mortarmq_delivery::DropReason;
 pub use move_task::{MOVED_AT_HEADER, MoveFault, MoveStatus, MoveTask};

@@ -1,5 +1,6 @@
 //! Results of apply: one [`Outcome`] per command. Rejections are plain data; the protocol layer adds their text and error code.
 
+use crate::exchange::{ExchangeError, Routed};
 use crate::names::NameError;
 use crate::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, RETENTION_MARGIN_MS};
 use mortarmq_delivery::JobStatus;
@@ -19,6 +20,13 @@ pub enum Outcome {
     Published(Published),
     /// Several messages are stored.
     PublishedBatch(Vec<Published>),
+    /// A message was routed.
+    Routed(Routed),
+    /// An exchange or a binding was created or removed, unless that was already so.
+    Exchange {
+        /// Whether it existed before.
+        existed: bool,
+    },
     /// A topic exists.
     TopicDeclared {
         /// The topic.
@@ -180,6 +188,9 @@ pub enum Refusal {
     /// The command breaks a rule of links.
     #[error(transparent)]
     Link(#[from] LinkError),
+    /// The command breaks a rule of exchanges.
+    #[error(transparent)]
+    Exchange(#[from] ExchangeError),
     /// An earlier purge, seek or change of order is still in progress for the group.
     #[error("a purge, seek or change of order is still in progress for this group; nothing was changed")]
     MoveUnderWay,
@@ -489,6 +500,12 @@ pub enum LinkError {
         /// The link's delay.
         delay_ms: u64,
     },
+    /// A binding would lead to a topic that cannot take every message.
+    #[error("a topic with a schema, a delayed child or a dead-letter topic cannot be bound: bind another topic")]
+    Unbindable,
+    /// A bound topic would become such a topic.
+    #[error("a topic that is bound to an exchange cannot get a schema or become a delayed child: unbind it first")]
+    Bound,
     /// A publish names a delay child.
     #[error("direct produce to a delayed child topic is not allowed")]
     PublishToDelayChild,

@@ -9,7 +9,8 @@
 //! | body | n | key, headers, value: exactly the bytes that PUB carried and MSG will carry |
 //! | checksum | 4 | CRC32C of all preceding bytes, little-endian: detects a bit flip anywhere end to end |
 
-use bytes::{BufMut, Bytes, BytesMut};
+use crate::dead_letter::Header;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hash32::Hasher as _;
 use mortarmq_types::{KeyHash, ProducerId, ProducerSeq};
 use std::hash::Hasher as _;
@@ -152,6 +153,30 @@ impl Record {
     pub fn body(&self) -> &Bytes {
         &self.body
     }
+}
+
+/// The headers of an encoded record, read in place. They end early if the record is malformed.
+pub(crate) fn headers(record: &[u8]) -> impl Iterator<Item = Header<'_>> {
+    let (count, mut rest) = headers_block(record).unwrap_or_default();
+    (0..count).map_while(move |_| Some((split_prefixed(&mut rest, 1)?, split_prefixed(&mut rest, 2)?)))
+}
+
+/// The number of a record's headers, and its bytes from the first header on.
+fn headers_block(record: &[u8]) -> Option<(u16, &[u8])> {
+    let (header, mut body) = record.split_at_checked(HEADER_BYTES)?;
+    if header[1] & FLAG_HEADERS == 0 {
+        return None;
+    }
+
+    let _key = split_prefixed(&mut body, 2)?;
+    Some((body.try_get_u16().ok()?, body))
+}
+
+/// Takes a length-prefixed field from the front of `bytes`.
+#[inline]
+pub(crate) fn split_prefixed<'a>(bytes: &mut &'a [u8], prefix_bytes: usize) -> Option<&'a [u8]> {
+    let length = bytes.try_get_uint(prefix_bytes).ok()?;
+    bytes.split_off(..length as usize)
 }
 
 /// Hashes a key; 0 if there is none. The lower half is `fnv1a32` and selects the partition; the upper half makes collisions rare.

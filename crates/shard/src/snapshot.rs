@@ -33,6 +33,7 @@
 
 pub mod assignment;
 pub mod catalog;
+pub mod exchanges;
 pub mod head;
 pub mod limits;
 pub mod lineage;
@@ -47,6 +48,8 @@ pub mod topic;
 
 use crate::apply::Shard;
 use crate::catalog::{Catalog, Listing};
+use crate::exchange::ExchangeId;
+use crate::exchange::traffic::{Routing, Traffic};
 use crate::move_task::MoveTasks;
 use crate::recurring::RecurringMessages;
 use crate::state::links::Links;
@@ -77,6 +80,7 @@ pub struct StateSnapshot {
     topics: BTreeMap<TopicIncarnation, Arc<Topic>>,
     paths: Vec<(PathId, PathSnapshot)>,
     catalog: Arc<Catalog>,
+    traffic: BTreeMap<ExchangeId, Arc<Traffic>>,
     links: Links,
     move_tasks: MoveTasks,
     recurring: RecurringMessages,
@@ -153,6 +157,7 @@ impl StateSnapshot {
         if version >= 3 {
             section::put(out, Section::Sources, |out| sources::put(out, self));
             limits::put(out, self);
+            exchanges::put(out, self);
             recurring::put(out, &self.recurring);
             topic::lifetimes::put(out, self);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
@@ -176,6 +181,7 @@ impl Shard {
             topics: state.topics.clone(),
             paths: state.paths.iter().map(path).collect(),
             catalog: Arc::clone(&state.catalog),
+            traffic: state.routing.traffic.clone(),
             links: state.links.clone(),
             move_tasks: state.move_tasks.clone(),
             recurring: state.recurring.clone(),
@@ -221,6 +227,7 @@ impl Shard {
             sources::take(&mut body, &mut state)?;
             body.finish()?;
             limits::take(&mut reader, &mut state)?;
+            exchanges::take(&mut reader, &mut state)?;
             recurring::take(&mut reader, &mut state)?;
             topic::lifetimes::take(&mut reader, &mut state)?;
             let mut body = reader.section(Section::Lineage)?;
@@ -268,8 +275,9 @@ impl Loading {
             body.finish()?;
         }
         let mut body = reader.section(Section::Producers(id))?;
-        found.producers = topic::take_producers(&mut body, &found, &self.head)?;
-        found.keys = topic::take_keys(&mut body, &found, &self.head)?;
+        let last_seqs: Vec<_> = found.partitions.iter().map(|partition| partition.last_seq).collect();
+        found.producers = topic::take_producers(&mut body, &last_seqs, &self.head)?;
+        found.keys = topic::take_keys(&mut body, &last_seqs, &self.head)?;
         body.finish()?;
         self.catalog.list(found.name.clone(), Listing { id, ..Listing::default() });
         self.topics.insert(id, found);
@@ -424,6 +432,7 @@ impl Loading {
             nodes: head.nodes,
             last_topic: head.last_topic,
             last_path: head.last_path,
+            routing: Routing::default(),
             timers: ByTopic::default(),
             delays: ByTopic::default(),
             delayed: delayed as u64,

@@ -307,6 +307,10 @@ mutants! {
     PinnedFileDeleted = "pinned-file-deleted";
     /// A transaction acks its messages and reports its records as stored, but does not store them.
     AckWithoutPublish = "ack-without-publish";
+    /// A route stores only some of its copies (P4).
+    RoutePartial = "route-partial";
+    /// A repeated route is stored again (P3).
+    RepeatRoutedAgain = "repeat-routed-again";
     /// A partition goes to its next owner while the previous one may still settle its leases.
     AssignedBeforeRevoked = "assigned-before-revoked";
     /// An only voter that restarts forgets the timestamps of its uncommitted entries, so leases end early (P5).

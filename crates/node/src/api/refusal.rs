@@ -2,7 +2,7 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_shard::recurring::RecurringError;
-use mortarmq_shard::{LinkError, Refusal, SettleCode, Topic};
+use mortarmq_shard::{ExchangeError, LinkError, Refusal, SettleCode, Topic};
 use mortarmq_types::{NodeId, Partition};
 use mortarmq_wire::{ErrorCode, Outcome};
 
@@ -24,6 +24,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::MoveUnderWay | Refusal::ProfileVersion | Refusal::NodeTableVersion => {
             return back_pressure(&format!("{refusal}: retry later"));
         }
+        Refusal::Exchange(error) => exchange_code(error),
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
         | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })
@@ -80,6 +81,17 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     };
     let retry_after_ms = if code == ErrorCode::Backpressure { DELAYED_RETRY_AFTER_MS } else { 0 };
     Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{advice}")) }
+}
+
+const fn exchange_code(error: &ExchangeError) -> ErrorCode {
+    match error {
+        ExchangeError::Unknown { .. } => ErrorCode::UnknownExchange,
+        ExchangeError::Mismatch { .. } => ErrorCode::ExchangeExistsMismatch,
+        ExchangeError::InUse => ErrorCode::QueueInUse,
+        ExchangeError::NotOwner | ExchangeError::Internal => ErrorCode::Forbidden,
+        ExchangeError::TooLong { .. } | ExchangeError::Invalid(_) => ErrorCode::MalformedPayload,
+        ExchangeError::TooLarge { .. } => ErrorCode::TooLarge,
+    }
 }
 
 const fn schedule_code(error: &RecurringError) -> ErrorCode {

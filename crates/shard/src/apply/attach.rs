@@ -16,6 +16,9 @@ pub(super) fn apply(state: &mut State, child: TopicIncarnation, link: NewLink) -
     let parent = check_parent(state, link)?;
     check_child(found)?;
     check_schemas(state, link, found.schema_version)?;
+    if (link.delay_ms > 0 || parent.schema_version != 0) && state.catalog.exchanges.is_bound(child) {
+        return Err(LinkError::Bound.into());
+    }
     create_group::check_room(state, 1, parent.partitions.len())?;
     insert(state, child, link);
     Ok(Outcome::Changed)

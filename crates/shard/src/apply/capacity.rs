@@ -12,7 +12,7 @@ use crate::state::{State, topic_of};
 use mortarmq_types::mutant;
 
 impl Shard {
-    /// Forgets all producers, to implement [`Mutant::DedupLostInSnapshot`]. Never called in a build without mutants.
+    /// Forgets the producers of all topics, to implement [`Mutant::DedupLostInSnapshot`]. Never called in a build without mutants.
     ///
     /// [`Mutant::DedupLostInSnapshot`]: mortarmq_types::Mutant::DedupLostInSnapshot
     pub fn forget_producers(&mut self) {
@@ -23,7 +23,7 @@ impl Shard {
             }
             self.state.entries.producer_ages.set(id, None);
         }
-        self.state.producer_entries = 0;
+        self.state.producer_entries = self.state.routing.producer_entries();
     }
 }
 
@@ -38,8 +38,11 @@ pub(super) fn make(state: &mut State, needed: u64) {
         if drop_facts(state) {
             continue;
         }
-        let gone =
-            forget_producers(state, steps).or_else(|| forget_keys(state, steps)).or_else(|| forget_runs(state, steps));
+        let gone = forget_producers(state, steps)
+            .or_else(|| forget_route_producers(state, steps))
+            .or_else(|| forget_keys(state, steps))
+            .or_else(|| forget_route_keys(state, steps))
+            .or_else(|| forget_runs(state, steps));
         let Some(gone) = gone else { return };
         steps = steps.saturating_sub(gone);
     }
@@ -79,6 +82,23 @@ fn forget_keys(state: &mut State, steps: u32) -> Option<u32> {
     mutant!(KeyEvictedEarly, gone += keys.forget(state.time, KEEP_LEAST_MS - 5000, u32::MAX));
     state.entries.keys -= u64::from(gone);
     state.entries.key_ages.set(id, keys.oldest());
+    (gone > 0).then_some(gone)
+}
+
+fn forget_route_producers(state: &mut State, steps: u32) -> Option<u32> {
+    let now = state.time;
+    let id = state.routing.producer_ages.due(now)?;
+    let limit = FORGET_MAX.min(steps as usize);
+
+    let gone = state.change_route_producers(id, |producers| producers.forget_idle(now, IDLE_LEAST_MS, limit));
+    (gone > 0).then_some(gone as u32)
+}
+
+fn forget_route_keys(state: &mut State, steps: u32) -> Option<u32> {
+    let now = state.time;
+    let id = state.routing.key_ages.due(now)?;
+
+    let gone = state.change_route_keys(id, |keys| keys.forget(now, KEEP_LEAST_MS, steps.max(1)));
     (gone > 0).then_some(gone)
 }
 

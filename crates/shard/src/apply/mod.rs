@@ -24,6 +24,7 @@ mod due;
 mod end_member;
 mod ends;
 mod enqueue;
+mod exchange;
 mod feed;
 mod handover;
 mod isolation;
@@ -42,6 +43,7 @@ mod recurring;
 mod redrive;
 mod restored;
 mod resume_member;
+mod route;
 mod seek_path;
 mod set_cluster_id;
 mod set_defaults;
@@ -180,6 +182,8 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Publish(publish) => publish::apply(state, publish, effects),
         Command::PublishBatch(batch) => publish::apply_batch(state, batch, effects),
         _ if let Some(refusal) = refusal_for_version(state, &command) => Outcome::Refused(refusal),
+        Command::Route(route) => route::apply(state, route, effects).unwrap_or_else(Outcome::Refused),
+        Command::Exchange(command) => exchange::apply(state, *command).unwrap_or_else(Outcome::Refused),
         Command::SetDefaults(defaults) => set_defaults::apply(state, *defaults, effects),
         Command::CreateTopic(create) => create_topic::apply(state, create).unwrap_or_else(Outcome::Refused),
         Command::DeleteTopic { name } => delete_topic::apply(state, &name, effects),

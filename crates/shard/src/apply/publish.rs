@@ -91,16 +91,55 @@ pub(super) fn store_all(state: &mut State, batch: PublishBatch, effects: &mut Ve
     batch.records.into_iter().map(|record| admission.store_once(record, effects)).collect()
 }
 
+/// Stores a copy of a routed message, whose plan has checked the topic and the capacity.
+pub(super) fn store_checked(
+    state: &mut State,
+    topic: TopicIncarnation,
+    record: PublishRecord,
+    effects: &mut Vec<Effect>,
+) {
+    let admission = Admission::open(state, topic, Partition::ANY, ProducerId::ZERO);
+    admission.expect("the topic was checked").store(record, effects);
+}
+
 fn answer_again(known: Remembered) -> Published {
     Published { partition: known.partition, seq: known.seq, deduplicated: true }
 }
 
 impl Topic {
+    /// Rejects a topic that only the broker writes to.
+    #[inline]
+    pub(super) fn check_publishable(&self) -> Result<(), Refusal> {
+        if self.holds_dead_letters() {
+            return Err(Refusal::DeadLetterTopic);
+        }
+        if self.is_delay_child { Err(LinkError::PublishToDelayChild.into()) } else { Ok(()) }
+    }
+
+    /// Rejects a value that is too large, or that was not validated against the current schema.
+    #[inline]
+    pub(super) fn check_value(&self, value_bytes: u32, schema_version: u32) -> Result<(), Refusal> {
+        if schema_version != self.schema_version {
+            return Err(Refusal::SchemaVersion { found: schema_version, current: self.schema_version });
+        }
+
+        let limit = self.settings.get(Setting::MaxMessageBytes);
+        if u64::from(value_bytes) > limit { Err(Refusal::TooLarge { found: value_bytes, limit }) } else { Ok(()) }
+    }
+
     /// The partitions that these publishes would go to if they were applied next and none was rejected or deduplicated.
+    /// Every route is taken to reach this topic.
     pub fn expected_partitions<'a>(&self, runs: impl Iterator<Item = &'a PublishRun>) -> PartitionSet {
         let mut round_robin = self.round_robin;
         let mut expected = PartitionSet::default();
-        for (requested, record) in runs.flat_map(PublishRun::records) {
+        let records = |run: &PublishRun| {
+            if !run.is_routes() {
+                return run.records();
+            }
+            run.routes().map(|route| (Partition::ANY, self.routed_record(&route))).collect()
+        };
+
+        for (requested, record) in runs.flat_map(records) {
             let number = self.place(requested, &record, &mut round_robin).index();
             if number < self.partitions.len() {
                 expected.insert(number);
@@ -110,7 +149,7 @@ impl Topic {
     }
 
     /// Chooses the partition: the requested one, else priority 0, else by key, else by idempotency key, else round-robin.
-    fn place(&self, requested: Partition, record: &PublishRecord, round_robin: &mut u64) -> Partition {
+    pub(super) fn place(&self, requested: Partition, record: &PublishRecord, round_robin: &mut u64) -> Partition {
         let mut requested = record.partition.unwrap_or(requested);
         mutant!(PartitionIgnored, requested = Partition::ANY);
         if requested != Partition::ANY {
@@ -161,12 +200,7 @@ impl<'a> Admission<'a> {
         let found = state.topics.get(&incarnation).ok_or(Refusal::UnknownTopic)?;
         let mark_steps = state.mark_steps(found);
         let topic = topic_of(&mut state.topics, incarnation).expect("looked up above");
-        if topic.holds_dead_letters() {
-            return Err(Refusal::DeadLetterTopic);
-        }
-        if topic.is_delay_child {
-            return Err(LinkError::PublishToDelayChild.into());
-        }
+        topic.check_publishable()?;
         Ok(Self {
             topic,
             producer_entries: &mut state.producer_entries,
@@ -237,14 +271,7 @@ impl<'a> Admission<'a> {
         if let Some(own) = record.partition {
             self.check_partition(own)?;
         }
-        if record.schema_version != self.topic.schema_version {
-            return Err(Refusal::SchemaVersion { found: record.schema_version, current: self.topic.schema_version });
-        }
-        let limit = self.topic.settings.get(Setting::MaxMessageBytes);
-        if u64::from(record.value_bytes) > limit {
-            return Err(Refusal::TooLarge { found: record.value_bytes, limit });
-        }
-        Ok(())
+        self.topic.check_value(record.value_bytes, record.schema_version)
     }
 
     fn check_partition(&self, requested: Partition) -> Result<(), Refusal> {
@@ -319,6 +346,8 @@ impl<'a> Admission<'a> {
         self.store(record, effects)
     }
 
+    // As for `apply`: routes are a second caller.
+    #[inline(always)]
     fn store(&mut self, record: PublishRecord, effects: &mut Vec<Effect>) -> Published {
         let mut round_robin = self.topic.round_robin;
         let partition = self.topic.place(self.requested, &record, &mut round_robin);
@@ -414,9 +443,9 @@ const ENTRIES_PER_RECORD: u64 = 3;
 /// The index stores an expiry time in 48 bits.
 const EXPIRY_MAX_MS: u64 = (1 << 48) - 1;
 /// The publishes remembered per producer stream when the shard is at its entry limit.
-const WINDOW_AT_LIMIT: usize = 64;
+pub(super) const WINDOW_AT_LIMIT: usize = 64;
 
-fn judge(standing: Standing, found: ProducerSeq) -> Result<Option<Remembered>, Refusal> {
+pub(super) fn judge(standing: Standing, found: ProducerSeq) -> Result<Option<Remembered>, Refusal> {
     match standing {
         Standing::Next => Ok(None),
         Standing::Known(known) => Ok(Some(known)),

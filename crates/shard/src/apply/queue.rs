@@ -142,6 +142,9 @@ fn check_schema(state: &State, id: TopicIncarnation, schema: &NextSchema) -> Res
         return Err(Refusal::SchemaVersion { found: schema.base_version, current: topic.schema_version });
     }
     let topics = with_children(state, id);
+    if topics.iter().any(|id| state.catalog.exchanges.is_bound(*id)) {
+        return Err(LinkError::Bound.into());
+    }
     topics.iter().try_for_each(|id| state.catalog.check_schema_room(state.listing(*id), &schema.document))?;
     state.catalog.check_total_schema_room(topics.len() * schema.document.len())
 }

@@ -23,6 +23,7 @@ mod idempotency;
 mod links;
 mod pulls;
 mod redrive;
+mod routes;
 mod takes;
 mod turns;
 

@@ -4,10 +4,11 @@ use super::batch::{
     KIND_ATTACH, KIND_AUTO_RESUME, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_JOB, KIND_CHANGE_QUEUE,
     KIND_CHANGE_TOPIC, KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
     KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER,
-    KIND_END_MOVE, KIND_END_REVOCATION, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH,
-    KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_RECURRING, KIND_REDRIVE, KIND_RESTORED,
-    KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED,
-    KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
+    KIND_END_MOVE, KIND_END_REVOCATION, KIND_EXCHANGE, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER,
+    KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_RECURRING, KIND_REDRIVE,
+    KIND_RESTORED, KIND_RESUME_MEMBER, KIND_ROUTE, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS,
+    KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command,
+    open_command,
 };
 use super::batch::{KIND_MEMBER, KIND_QUEUE};
 use super::deliver::{get_deliver, put_deliver};
@@ -63,6 +64,8 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::Publish(_) | Command::PublishBatch(_) | Command::Transaction(_) => {
             panic!("publishes are encoded by the connection and added as a run")
         }
+        Command::Route(route) => route.encode(out),
+        Command::Exchange(command) => framed(out, KIND_EXCHANGE, |out| command.encode(out)),
         Command::SetDefaults(defaults) => framed(out, KIND_SET_DEFAULTS, |out| put_defaults(out, defaults)),
         Command::CreateTopic(create) => framed(out, KIND_CREATE_TOPIC, |out| {
             put_text(out, &create.name);
@@ -171,6 +174,8 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_DELETE_TOPIC => Command::DeleteTopic { name: fields.text()? },
         KIND_PUBLISH => Command::Publish(publish::decode_publish(&mut fields)?),
         KIND_PUBLISH_BATCH => Command::PublishBatch(publish::decode_publish_batch(&mut fields)?),
+        KIND_ROUTE => Command::Route(super::Route::decode(&mut fields)?),
+        KIND_EXCHANGE => Command::Exchange(super::ExchangeCommand::decode(&mut fields)?.into()),
         KIND_JOIN_GROUP => Command::JoinGroup(get_join(&mut fields)?),
         KIND_END_MEMBER => Command::EndMember(EndMember {
             path: PathId::new(fields.u64()?),
@@ -216,7 +221,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_END_MOVE => Command::EndMove(move_tasks::get_end(&mut fields)?),
         KIND_RECURRING => Command::Recurring(super::RecurringCommand::decode(&mut fields)?.into()),
         KIND_SET_NODES => {
-            let table = NodeTable::decode(&std::mem::take(&mut fields.bytes));
+            let table = NodeTable::decode(&fields.take_rest());
             Command::SetNodes(table.ok_or(CommandError::Field { field: "nodes", found: 0 })?)
         }
         KIND_RESTORED => Command::Restored,
@@ -241,6 +246,10 @@ impl Fields {
 
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
+    }
+
+    pub(super) fn take_rest(&mut self) -> Bytes {
+        std::mem::take(&mut self.bytes)
     }
 
     pub(super) fn u8(&mut self) -> Result<u8, CommandError> {

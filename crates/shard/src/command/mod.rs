@@ -9,6 +9,7 @@ mod catalog;
 pub mod codec;
 pub mod dead_letters;
 mod deliver;
+mod exchange;
 mod job;
 mod links;
 pub mod members;
@@ -17,6 +18,7 @@ mod owner;
 mod pause;
 pub mod publish;
 mod recurring;
+mod route;
 mod settle;
 mod transaction;
 
@@ -34,6 +36,7 @@ pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
+pub use exchange::ExchangeCommand;
 pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
@@ -41,6 +44,7 @@ pub use owner::{OwnerAction, OwnerCommand};
 pub use pause::SetPaused;
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
+pub use route::{NewRoute, Route};
 pub use settle::{Settle, SettleItem, SettleKind};
 pub use transaction::Transaction;
 
@@ -68,6 +72,10 @@ pub enum Command {
     Publish(Publish),
     /// Stores several messages atomically.
     PublishBatch(PublishBatch),
+    /// Stores one message in the topics that it is routed to. Needs apply version 3.
+    Route(Route),
+    /// Changes an exchange or its bindings. Needs apply version 3.
+    Exchange(Box<ExchangeCommand>),
     /// Adds a member to a group, creating the group if needed.
     JoinGroup(JoinGroup),
     /// Ends a member's session.
@@ -211,6 +219,7 @@ impl Command {
             | Self::Transaction(_)
             | Self::EndRevocation(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
+            Self::Route(_) | Self::Exchange(_) => crate::exchange::APPLY_VERSION,
             Self::Owner(_) => OwnerCommand::APPLY_VERSION,
             Self::SetClusterId(_) | Self::SetPaused(_) | Self::Recurring(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
@@ -263,7 +272,7 @@ impl Command {
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
             Self::CreateQueue(_) | Self::ChangeQueue(_) | Self::Member(_) | Self::Queue(_) => 3 * all + 5,
-            Self::Publish(_) | Self::Recurring(_) => OF_A_MESSAGE,
+            Self::Publish(_) | Self::Route(_) | Self::Recurring(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
             Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,
             Self::Feed(feed) => OF_A_MESSAGE * (feed.max_messages as usize).min(all),
@@ -282,6 +291,7 @@ impl Command {
             | Self::DeleteIncarnation { .. }
             | Self::ChangeUser(_)
             | Self::Owner(_)
+            | Self::Exchange(_)
             | Self::Detach { .. }
             | Self::EndMove(_)
             | Self::EndMember(_)

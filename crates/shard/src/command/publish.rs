@@ -3,18 +3,19 @@
 //! A record is encoded once, together with its command. A pipelined connection submits all publishes from one socket read as one
 //! [`PublishRun`], which the loop appends with a single copy.
 
-use super::batch::{KIND_PUBLISH, KIND_PUBLISH_BATCH, close_command, open_command};
+use super::batch::{KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_ROUTE, close_command, open_command};
 use super::codec::{self, CommandError, Fields};
-use super::{Command, ITEMS_MAX, Publish, PublishBatch, PublishExtras, PublishRecord, Times};
+use super::{Command, ITEMS_MAX, NewRoute, Publish, PublishBatch, PublishExtras, PublishRecord, Route, Times};
+use crate::exchange::ExchangeError;
 use crate::idempotency::IdempotencyKey;
 use crate::record::{NewRecord, write_record};
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{KeyHash, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
-/// Encoded publishes of one topic, in the order in which they were sent.
+/// Encoded publishes of one topic, or encoded routes, in the order in which they were sent.
 #[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
 pub struct PublishRun {
-    /// The topic of all the publishes.
+    /// The topic of all the publishes; 0 for routes.
     pub topic: TopicIncarnation,
     /// The number of commands.
     pub count: u32,
@@ -27,6 +28,18 @@ impl PublishRun {
     #[must_use]
     pub fn is_one_batch(&self) -> bool {
         self.count == 1 && self.commands.get(size_of::<u32>()) == Some(&KIND_PUBLISH_BATCH)
+    }
+
+    /// Whether the commands are routes, which need apply version 3.
+    #[must_use]
+    pub fn is_routes(&self) -> bool {
+        self.commands.get(size_of::<u32>()) == Some(&KIND_ROUTE)
+    }
+
+    /// Decodes the routes. A run of publishes has none.
+    pub fn routes(&self) -> impl Iterator<Item = Route> + use<> {
+        let mut fields = Fields::new(self.commands.clone());
+        std::iter::from_fn(move || Route::decode_framed(&mut fields).ok())
     }
 
     /// Decodes the messages, each with the partition that its command requests.
@@ -44,8 +57,8 @@ impl PublishRun {
         }
     }
 
-    /// Validates commands encoded by another node: each must be a publish to the topic. Returns whether every message has a
-    /// producer id or an idempotency key, so that retries are deduplicated.
+    /// Validates commands encoded by another node: all must be routes, or publishes to the topic. Returns whether every
+    /// message has a producer id or an idempotency key, so that retries are deduplicated.
     ///
     /// # Errors
     /// If the bytes differ from what [`PublishRunBuilder`] writes. They must not reach the log (P11).
@@ -55,7 +68,12 @@ impl PublishRun {
         for _ in 0..self.count {
             let command = fields.long_bytes()?;
             let kind = command.first().copied().unwrap_or_default();
+            if (kind == KIND_ROUTE) != self.is_routes() {
+                return Err(CommandError::UnknownKind { found: kind });
+            }
+
             let (topic, producer_id, records) = match codec::decode(command)? {
+                Command::Route(route) => (TopicIncarnation::ZERO, route.producer_id, vec![route.record]),
                 Command::Publish(publish) => (publish.topic, publish.producer_id, vec![publish.record]),
                 Command::PublishBatch(batch) => (batch.topic, batch.producer_id, batch.records),
                 _ => return Err(CommandError::UnknownKind { found: kind }),
@@ -192,6 +210,22 @@ impl PublishRunBuilder {
         close_command(&mut self.buffer, start);
     }
 
+    /// Adds one route. The routes of a run may enter at different exchanges.
+    ///
+    /// # Errors
+    /// If it has too many keys, or a key or the exchange's name is too long. Nothing is added.
+    ///
+    /// # Panics
+    /// If the builder holds a publish. The caller must take that run first.
+    pub fn add_route(&mut self, route: &NewRoute<'_>) -> Result<(), ExchangeError> {
+        assert!(self.count == 0 || self.topic == TopicIncarnation::ZERO, "a run holds either publishes or routes");
+        route.encode(&mut self.buffer)?;
+
+        self.topic = TopicIncarnation::ZERO;
+        self.count += 1;
+        Ok(())
+    }
+
     /// The topic of the added publishes, if there are any.
     #[must_use]
     pub fn topic(&self) -> Option<TopicIncarnation> {
@@ -222,7 +256,7 @@ fn put_target(out: &mut BytesMut, topic: TopicIncarnation, requested: Partition,
 /// u8, then delay_ms u64 if bit 0 is set, ttl_ms u64 if bit 1 is, the idempotency key's hash (16 bytes) if bit 2 is,
 /// partition u16 if bit 3 is, schema_version u32 if bit 4 is, and the alternate key's hash if bit 5 is.
 /// A delay, TTL or schema version of 0 is omitted.
-fn put_record(
+pub(super) fn put_record(
     out: &mut BytesMut,
     (payload_bytes, value_bytes): (u32, u32),
     record: &NewRecord<'_>,
@@ -294,7 +328,8 @@ pub(super) fn decode_publish_batch(fields: &mut Fields) -> Result<PublishBatch, 
     Ok(PublishBatch { topic, requested, producer_id, records })
 }
 
-fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
+#[inline]
+pub(super) fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
     let (producer_seq, key_hash) = (ProducerSeq::new(fields.u64()?), KeyHash::new(fields.u64()?));
     let (content_hash, payload_bytes, value_bytes) = (fields.u64()?, fields.u32()?, fields.u32()?);
     let record = fields.long_bytes()?;

@@ -22,6 +22,8 @@ pub enum Section {
     PathPartition(PathId, Partition),
     /// Owners, schemas and users.
     Catalog,
+    /// Exchanges, bindings and their traffic.
+    Exchanges,
     /// The links between topics.
     Links,
     /// Profiles and move tasks.
@@ -48,6 +50,7 @@ impl std::fmt::Display for Section {
             Self::Path(path) => write!(formatter, "group {path}"),
             Self::PathPartition(path, number) => write!(formatter, "partition {number} of group {path}"),
             Self::Catalog => write!(formatter, "the catalog"),
+            Self::Exchanges => write!(formatter, "the exchanges"),
             Self::Links => write!(formatter, "the links"),
             Self::Queues => write!(formatter, "the profiles and move tasks"),
             Self::Lifetimes => write!(formatter, "the lifetimes of temporary topics"),
@@ -166,6 +169,7 @@ impl Section {
             Self::Path(path) => (5, path.get(), 0),
             Self::PathPartition(path, number) => (6, path.get(), number.get()),
             Self::Catalog => (7, 0, 0),
+            Self::Exchanges => (20, 0, 0),
             Self::Links => (8, 0, 0),
             Self::Queues => (9, 0, 0),
             Self::Lifetimes => (23, 0, 0),

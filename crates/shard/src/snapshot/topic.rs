@@ -240,18 +240,18 @@ pub(super) fn put_keys(out: &mut BytesMut, keys: &Keys) {
     }
 }
 
-/// Decodes the idempotency keys of a topic whose partitions are already decoded.
-pub(super) fn take_keys(body: &mut Body, topic: &Topic, head: &Head) -> Result<Keys, SnapshotError> {
+/// Decodes the idempotency keys, given the last sequence of each partition.
+pub(super) fn take_keys(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Result<Keys, SnapshotError> {
     let count = body.count("keys", KEY_BYTES)?;
     let mut keys = Keys::default();
     let (mut before, mut earliest) = (None, 0);
     for _ in 0..count {
         let key = IdempotencyKey::new(u128::from(body.u64()?) << 64 | u128::from(body.u64()?));
         let partition = Partition::new(body.u16()?);
-        let Some(placed) = topic.partitions.get(partition.index()) else {
+        let Some(last_seq) = last_seqs.get(partition.index()) else {
             return Err(body.wrong("key partition", u64::from(partition.get())));
         };
-        let seq = Seq::new(body.u64_in("key seq", 1, placed.last_seq.get())?);
+        let seq = Seq::new(body.u64_in("key seq", 1, last_seq.get())?);
         let commit_index = CommitIndex::new(body.u64_in("key commit_index", 1, head.commit_index.get())?);
         let place = body.u16()?;
         let at = ClusterTime::new(body.u64_in("key at", earliest, head.time.get())?);
@@ -265,25 +265,25 @@ pub(super) fn take_keys(body: &mut Body, topic: &Topic, head: &Head) -> Result<K
     Ok(keys)
 }
 
-/// Decodes the producers of a topic whose partitions are already decoded.
-pub(super) fn take_producers(body: &mut Body, topic: &Topic, head: &Head) -> Result<Producers, SnapshotError> {
+/// Decodes the producers, given the last sequence of each partition.
+pub(super) fn take_producers(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Result<Producers, SnapshotError> {
     let count = body.count("producer streams", LINE_LEAST_BYTES)?;
     let mut lines: Vec<(StreamKey, ProducerStream)> = Vec::with_capacity(count);
     for _ in 0..count {
         let partition = Partition::new(body.u16()?);
-        if partition != Partition::ANY && partition.index() >= topic.partitions.len() {
+        if partition != Partition::ANY && partition.index() >= last_seqs.len() {
             return Err(body.wrong("partition", u64::from(partition.get())));
         }
         let key = (partition, ProducerId::new(body.u64_in("producer", 1, u64::MAX)?));
         if lines.last().is_some_and(|(before, _)| *before >= key) {
             return Err(body.wrong("producer", key.1.get()));
         }
-        lines.push((key, take_line(body, topic, head)?));
+        lines.push((key, take_line(body, last_seqs, head)?));
     }
     Ok(Producers::restore(lines))
 }
 
-fn take_line(body: &mut Body, topic: &Topic, head: &Head) -> Result<ProducerStream, SnapshotError> {
+fn take_line(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Result<ProducerStream, SnapshotError> {
     let last = ProducerSeq::new(body.u64_in("last", 1, NUMBER_MAX)?);
     let filed = ClusterTime::new(body.u64_in("filed", 0, head.time.get())?);
     let count = body.count("window", REMEMBERED_BYTES)?;
@@ -294,10 +294,10 @@ fn take_line(body: &mut Body, topic: &Topic, head: &Head) -> Result<ProducerStre
     for _ in 0..count {
         let partition = Partition::new(body.u16()?);
         // A publish deduplicated by its idempotency key may be in a different partition than its stream's.
-        let Some(placed) = topic.partitions.get(partition.index()) else {
+        let Some(last_seq) = last_seqs.get(partition.index()) else {
             return Err(body.wrong("window partition", u64::from(partition.get())));
         };
-        let seq = Seq::new(body.u64_in("window seq", 1, placed.last_seq.get())?);
+        let seq = Seq::new(body.u64_in("window seq", 1, last_seq.get())?);
         window.push_back(Remembered { partition, seq, content_hash: body.u64()? });
     }
     Ok(ProducerStream { last, window, filed })

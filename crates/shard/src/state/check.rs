@@ -38,6 +38,8 @@ impl State {
         self.check_pins();
         self.check_lifetimes();
         self.check_links();
+        self.check_exchanges();
+        self.check_traffic();
         assert!(self.topics.keys().all(|incarnation| *incarnation <= self.last_topic), "invariant 2");
         assert!(self.paths.keys().all(|path| *path <= self.last_path), "invariant 2");
         for (id, path) in self.paths.iter() {
@@ -119,9 +121,9 @@ impl State {
         let facts: usize = partitions().map(|partition| partition.facts.len()).sum();
         assert_eq!(self.entries.facts, facts as u64, "invariant 10: index entries");
         let keys: u64 = self.topics.values().map(|topic| topic.keys.len()).sum();
-        assert_eq!(self.entries.keys, keys, "invariant 10: idempotency keys");
+        assert_eq!(self.entries.keys, keys + self.routing.key_entries(), "invariant 10: idempotency keys");
         let producers: u64 = self.topics.values().map(|topic| topic.producers.entries()).sum();
-        assert_eq!(self.producer_entries, producers, "invariant 10: producers");
+        assert_eq!(self.producer_entries, producers + self.routing.producer_entries(), "invariant 10: producers");
         let of_paths = self.paths.values().flat_map(|path| path.partitions.made());
         let paths: u64 = of_paths.map(|(_, partition)| partition.kept_entries()).sum();
         let marks: u64 = self.links.live.values().map(|link| link.marks()).sum();

@@ -41,6 +41,7 @@ pub mod timers;
 
 use crate::catalog::{Catalog, Listing};
 use crate::dead_letter::DEAD_LETTER_GROUP;
+use crate::exchange::traffic::Routing;
 use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, source_name};
@@ -105,7 +106,7 @@ pub struct State {
     pub topics: BTreeMap<TopicIncarnation, Arc<Topic>>,
     /// Incarnations by lower-case name.
     pub names: BTreeMap<String, TopicIncarnation>,
-    /// Owners, schemas and users. The pointer changes whenever a shared catalog does.
+    /// Owners, schemas, exchanges and users. The pointer changes whenever a shared catalog does.
     pub catalog: Arc<Catalog>,
     /// Groups by id.
     pub paths: Paths,
@@ -120,6 +121,7 @@ pub struct State {
     /// The incarnation of the topic that was created last, even if it was deleted since.
     pub last_topic: TopicIncarnation,
     pub(crate) last_path: PathId,
+    pub(crate) routing: Routing,
     pub(crate) timers: ByTopic<PathPartitionId>,
     /// The next due time of each partition's delayed messages.
     pub(crate) delays: ByTopic<Partition>,

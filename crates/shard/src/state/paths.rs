@@ -150,6 +150,7 @@ impl State {
         let topic = self.topics.remove(&id).expect("invariant 1: a name refers to a topic");
         self.names.remove(&topic.name.to_ascii_lowercase());
         Arc::make_mut(&mut self.catalog).unlist(&topic.name);
+        self.unbind_topic(id, &topic.name);
         self.move_tasks.remove(id);
         self.recurring.remove_topic(&topic.name);
         self.handovers.remove(id);

@@ -45,6 +45,7 @@ pub(crate) fn compare(model: &mut Model, state: &State) -> Verdict {
     }
     allowed!(*state.nodes == model.nodes, "node table {:?}", state.nodes);
     compare_catalog(model, state)?;
+    model.routing.compare(state)?;
     compare_links(model, state)?;
     compare_next_due(model, state)
 }

@@ -579,6 +579,67 @@ fn model_detects_broken_limits() {
     mutants::choose(None);
 }
 
+/// Runs a history in which routes and changes to exchanges come between the other steps.
+fn live_with_routes(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+    let random = &mut Rng::new(seed);
+    let at_once = |op| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops: vec![op] };
+    let routing = |random: &mut Rng| Op::Routing { seed: random.next_u64() };
+
+    let mut history = vec![at_once(routing(random))];
+    let beginning = if random.coin() { Op::priority_beginning(random) } else { vec![Op::RaiseApplyVersion; 2] };
+    history.extend(beginning.into_iter().map(at_once));
+
+    for _ in 0..40 {
+        for step in steps(random.next_u64(), &[random.next_u64()]) {
+            history.extend([step, at_once(routing(random)), at_once(routing(random))]);
+        }
+    }
+
+    // An even seed leaves the shard far below `state_entries_max`.
+    live(seed * 2, &[history])
+}
+
+#[test]
+fn routes_match_the_model() {
+    let first = from_environment("MORTARMQ_SEED", 1);
+    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 100 });
+    let run = |seed| live_with_routes(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
+    let reached: Vec<_> = seeds.map(run).collect();
+
+    let mut missed = vec![
+        "direct",
+        "fanout",
+        "topic",
+        "headers",
+        "alternate",
+        "unroutable",
+        "several copies",
+        "route refused",
+        "route repeated",
+        "key of a route repeated",
+        "session outlives an exchange",
+        "exchange reached twice",
+        "exchange in use",
+        "exchange deleted with its last binding",
+        "deletion of a bound topic",
+        "change of a bound topic",
+        "topic that cannot be bound",
+    ];
+    missed.retain(|case| reached.iter().filter_map(|cases| cases.get(case)).sum::<u64>() < 10);
+    assert!(missed.is_empty(), "hardly reached: {missed:?}");
+}
+
+#[test]
+fn model_detects_broken_routes() {
+    for (mutant, report) in [(Mutant::RoutePartial, "copies for"), (Mutant::RepeatRoutedAgain, "repeat has effects")] {
+        if mutants::choose(Some(mutant)) {
+            let is_detected = |seed| live_with_routes(seed).is_err_and(|text| text.contains(report));
+            assert!((0..100).any(is_detected), "{}", mutant.name());
+        }
+    }
+    mutants::choose(None);
+}
+
 /// Runs a history in which changes to single jobs come between the other steps.
 fn live_with_jobs(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
     let random = &mut Rng::new(seed);

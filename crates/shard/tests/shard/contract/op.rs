@@ -11,6 +11,7 @@ mod queues;
 mod recurring;
 mod retention;
 mod roles;
+mod routing;
 
 use crate::contract::model::{Messages, Model, Stands, Topic};
 use catalog::CatalogOp;
@@ -76,6 +77,7 @@ pub(crate) enum Op {
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
     Catalog(CatalogOp),
     Recurring { seed: u64 },
+    Routing { seed: u64 },
     Link(LinkOp),
     Job(jobs::JobOp),
     Queue(QueueOp),
@@ -506,6 +508,7 @@ impl Op {
             Self::EndRevocation { pick } => exclusive::end_revocation(model, *pick),
             Self::Catalog(op) => op.command(model),
             Self::Recurring { seed } => recurring::command(model, *seed),
+            Self::Routing { seed } => routing::command(model, *seed),
             Self::Link(op) => op.command(model),
             Self::Job(op) => op.command(model),
             Self::Queue(op) => op.command(model),

@@ -74,6 +74,10 @@ impl Model {
         if change.schema.is_some() && self.link_to(change.topic).is_some() {
             reasons.push(LinkError::SchemaOfChild.into());
         }
+        let has_bound_child = self.links_from(change.topic).any(|link| self.is_bound(link.child));
+        if change.schema.is_some() && (self.is_bound(change.topic) || has_bound_child) {
+            reasons.push(LinkError::Bound.into());
+        }
         reasons.extend(profile_refusal(change.profile.as_deref(), topic.profile.version));
         if !reasons.is_empty() {
             self.reach(if stale.is_some() { "schema based on another version" } else { "queue change rejected" });

@@ -38,7 +38,9 @@ impl Model {
     pub(super) fn attach(&mut self, child: TopicIncarnation, link: NewLink, seen: &Seen<'_>) -> Verdict {
         let Some(topic) = self.topics.get(&child) else { return seen.expect(&Outcome::Refused(Refusal::UnknownTopic)) };
         let mut reasons = self.link_refusals(link, &topic.schemas);
+        let has_schema = self.topics.get(&link.parent).is_some_and(|parent| !parent.schemas.is_empty());
         reasons.extend(broken([
+            (self.is_bound(child) && (has_schema || link.delay_ms > 0), LinkError::Bound),
             (child == link.parent, LinkError::SameTopic),
             (topic.holds_dead_letters(), LinkError::DeadLetterTopic),
             (self.link_to(child).is_some(), LinkError::HasParent),
@@ -73,6 +75,7 @@ impl Model {
                 LinkError::SchemaOfChild => "schema change of a child",
                 LinkError::RetentionTooShort { .. } => "retention too short for a delay",
                 LinkError::ParentIsChild | LinkError::ChildIsParent => "chain of links",
+                LinkError::Bound => "change of a bound topic",
                 LinkError::HasParent => "second parent",
                 _ => "other invalid link",
             });
@@ -169,6 +172,6 @@ pub(super) fn retention_refusal(retention_ms: u64, delay_ms: u64) -> Option<Refu
     is_too_short.then_some(LinkError::RetentionTooShort { retention_ms, delay_ms }.into())
 }
 
-fn broken(rules: [(bool, LinkError); 4]) -> impl Iterator<Item = Refusal> {
+fn broken<const N: usize>(rules: [(bool, LinkError); N]) -> impl Iterator<Item = Refusal> {
     rules.into_iter().filter(|(is_broken, _)| *is_broken).map(|(_, error)| error.into())
 }

@@ -15,6 +15,7 @@ mod cluster;
 mod deliver;
 mod effects;
 mod ends;
+mod exchanges;
 mod exclusive;
 mod feed;
 mod groups;
@@ -31,6 +32,7 @@ mod recurring;
 mod redrive;
 mod retention;
 mod roles;
+mod routes;
 mod settle;
 mod take;
 mod time;
@@ -81,6 +83,7 @@ pub(crate) struct Model {
     pub(crate) links: BTreeMap<PathId, Link>,
     /// The final counters of each former child.
     pub(crate) ended_links: BTreeMap<TopicIncarnation, EndedLink>,
+    pub(crate) routing: exchanges::Routing,
     pub(crate) users: BTreeMap<String, StoredUser>,
     pub(crate) nodes: NodeTable,
     /// The request ids of changes to jobs, by group and partition.
@@ -402,6 +405,8 @@ impl Model {
             Command::DeleteTopic { name } => self.delete_topic(name, seen),
             Command::Publish(publish) => self.publish(publish, seen),
             Command::PublishBatch(batch) => self.publish_batch(batch, seen),
+            Command::Route(route) => self.run_route(route, seen),
+            Command::Exchange(command) => self.change_exchange(command, seen),
             Command::JoinGroup(join) => self.join(join, seen),
             Command::EndMember(end) => self.end_member(end, seen),
             Command::Member(command) => self.run_member(command, seen),

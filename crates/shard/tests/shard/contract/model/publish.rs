@@ -277,7 +277,7 @@ impl Model {
                 self.reach("publish under a schema");
             }
             let append = appends.next().ok_or("nothing is appended")?;
-            self.check_append(request, record, answer, append)?;
+            self.check_append(request.topic, record, answer, append)?;
             self.remember(request, record, answer);
             self.remember_key(request, record, answer);
         }
@@ -286,14 +286,14 @@ impl Model {
     }
 
     /// Stores a message and checks that it was appended unchanged.
-    fn check_append(
+    pub(super) fn check_append(
         &mut self,
-        request: &Request<'_>,
+        id: TopicIncarnation,
         record: &PublishRecord,
         answer: &Published,
         append: &AppendEffect,
     ) -> Verdict {
-        let topic = &self.topics[&request.topic];
+        let topic = &self.topics[&id];
         let default_ttl = topic.settings.get(Setting::TtlMs);
         let ttl = if record.times.ttl_ms == 0 { default_ttl } else { record.times.ttl_ms };
         let message = Message {
@@ -305,10 +305,10 @@ impl Model {
             ages_from: self.time + if self.defaults().apply_version >= 2 { record.times.delay_ms } else { 0 },
             bytes: append.record.len() as u64,
         };
-        let seq = self.store(request.topic, answer.partition, message);
+        let seq = self.store(id, answer.partition, message);
         allowed!(answer.seq.get() == seq, "P10: sequence {}, expected {seq}", answer.seq);
         let found = (append.topic, append.partition, append.seq.get(), append.key_hash, append.payload_bytes);
-        let expected = (request.topic, answer.partition, seq, message.key, message.size);
+        let expected = (id, answer.partition, seq, message.key, message.size);
         allowed!(found == expected && append.expires_at_ms == message.expiry, "appended {append:?}");
         Ok(())
     }
@@ -423,7 +423,7 @@ impl Topic {
     }
 
     /// Checks the partition, which is chosen by request, key, idempotency key or round-robin.
-    fn check_place(&mut self, to: Partition, record: &PublishRecord, found: Partition) -> Verdict {
+    pub(super) fn check_place(&mut self, to: Partition, record: &PublishRecord, found: Partition) -> Verdict {
         let partitions = self.partitions.len() as u64;
         let expected = if to != Partition::ANY {
             Some(u64::from(to.get()))

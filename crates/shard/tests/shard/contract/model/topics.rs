@@ -106,6 +106,7 @@ impl Model {
             self.reach("deletion of a topic with a schema");
         }
         self.unlink(id);
+        self.unbind_topic(id);
         for gone in [Some(id), dead_letters].into_iter().flatten() {
             self.remove_topic(gone);
         }

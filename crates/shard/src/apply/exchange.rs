@@ -1,0 +1,76 @@
+//! `Exchange`: creates or deletes an exchange, or adds or removes a binding.
+
+use crate::command::ExchangeCommand;
+use crate::exchange::{Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId};
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+
+pub(super) fn apply(state: &mut State, command: ExchangeCommand) -> Result<Outcome, Refusal> {
+    command.check()?;
+
+    match command {
+        ExchangeCommand::Create(definition) => create(state, definition),
+        ExchangeCommand::Delete { name, owner, if_unused } => {
+            let Some(exchange) = state.catalog.exchanges.get(&name) else {
+                return Ok(Outcome::Exchange { existed: false });
+            };
+            check_owner(state, &Destination::Exchange(name.clone()), owner.as_deref())?;
+            if if_unused && exchange.binding_count() > 0 {
+                return Err(ExchangeError::InUse.into());
+            }
+
+            state.delete_exchanges(vec![name.into()]);
+            Ok(Outcome::Exchange { existed: true })
+        }
+        ExchangeCommand::Bind { source, binding, owner } => {
+            let existed = state.catalog.exchanges.find(&source)?.has_binding(&binding);
+            check_owner(state, &binding.destination, owner.as_deref())?;
+
+            if !existed {
+                state.bind(&source, binding)?;
+            }
+            Ok(Outcome::Exchange { existed })
+        }
+        ExchangeCommand::Unbind { source, binding, owner } => {
+            let existed = state.catalog.exchanges.find(&source)?.has_binding(&binding);
+            check_owner(state, &binding.destination, owner.as_deref())?;
+
+            if existed {
+                state.unbind(&source, &binding);
+            }
+            Ok(Outcome::Exchange { existed })
+        }
+    }
+}
+
+fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, Refusal> {
+    if let Some(existing) = state.catalog.exchanges.get(&definition.name) {
+        existing.definition.settings.check_same(&definition.settings)?;
+        return Ok(Outcome::Exchange { existed: true });
+    }
+
+    let exchange = Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into());
+    state.exchanges_mut().insert(exchange)?;
+    Ok(Outcome::Exchange { existed: false })
+}
+
+/// Rejects a topic or exchange that exists with another owner. The proposer has checked this too, but the name may have been
+/// reused since.
+fn check_owner(state: &State, object: &Destination, owner: Option<&str>) -> Result<(), Refusal> {
+    if owner.is_none() {
+        return Ok(());
+    }
+
+    let catalog = &state.catalog;
+    match object {
+        Destination::Topic(name) if catalog.topic(name).is_some() && catalog.owner(name) != owner => {
+            Err(Refusal::NotOwner)
+        }
+        Destination::Exchange(name)
+            if catalog.exchanges.get(name).is_some_and(|found| found.definition.owner.as_deref() != owner) =>
+        {
+            Err(ExchangeError::NotOwner.into())
+        }
+        Destination::Topic(_) | Destination::Exchange(_) => Ok(()),
+    }
+}

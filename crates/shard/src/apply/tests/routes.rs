@@ -1,0 +1,344 @@
+//! The limits and formats of routing, which the contract model's small histories do not reach.
+
+use bytes::BytesMut;
+use mortarmq_types::{ProducerId, TopicIncarnation};
+
+use super::{Bench, Shard, run, run_to};
+use crate::command::{
+    Batch, BatchBuilder, BatchTime, Command, CreateTopic, ExchangeCommand, NewRoute, PublishRun, PublishRunBuilder,
+    Route, Times,
+};
+use crate::exchange::{
+    Binding, COPIES_MAX, Destination, EXCHANGES_MAX, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeSettings,
+    ExchangeType, MATCH_STEPS_MAX, MatchMode, RouteCounters, RouteResult, Routed,
+};
+use crate::record::NewRecord;
+use crate::settings::{Defaults, Setting, SettingsPatch};
+use crate::{IdempotencyKey, Outcome, Refusal};
+
+impl Bench {
+    /// The exchange `x`, and the topics `a` and `b`.
+    fn with_exchange(kind: ExchangeType, defaults: Defaults) -> Self {
+        let mut bench = Self { shard: Shard::default(), time_ms: 0 };
+        bench.run(&[Command::SetDefaults(defaults.into()), Command::RaiseApplyVersion { version: 3 }]);
+        bench.run(&[exchange("x", kind), topic("a", &[]), topic("b", &[])]);
+        bench
+    }
+
+    fn fanout(defaults: Defaults) -> Self {
+        let mut bench = Self::with_exchange(ExchangeType::Fanout, defaults);
+        bench.run(&[bind("a", ""), bind("b", "")]);
+        bench
+    }
+
+    fn send_route(&mut self, route: NewRoute<'_>) -> Outcome {
+        let mut applied = self.run(&[Command::Route(Route::new(&route).unwrap())]);
+        let outcome = applied.outcomes.remove(0);
+
+        let copies = match outcome {
+            Outcome::Routed(Routed { result, deduplicated: false }) => result.copies(),
+            _ => 0,
+        };
+        assert_eq!(applied.effects.len(), copies as usize, "{outcome:?}");
+        outcome
+    }
+
+    /// The number of targets of a key, and the steps that finding them takes.
+    fn match_cost(&self, key: &str) -> (usize, u32) {
+        let route = Route::new(&NewRoute { keys: &[key.as_bytes()], ..message(0, 0) }).unwrap();
+        let mut steps = MATCH_STEPS_MAX;
+        let targets = self.shard.state().route_targets(&route, &mut steps).unwrap();
+        (targets.len(), MATCH_STEPS_MAX - steps)
+    }
+}
+
+fn exchange(name: &str, kind: ExchangeType) -> Command {
+    let settings = ExchangeSettings { kind, ..Default::default() };
+    let definition = ExchangeDefinition { name: name.into(), settings, ..Default::default() };
+    Command::Exchange(ExchangeCommand::Create(definition).into())
+}
+
+fn topic(name: &str, settings: &[(Setting, u64)]) -> Command {
+    let mut settings = SettingsPatch::of(settings.to_vec());
+    settings.add(Setting::Partitions, 1);
+    Command::CreateTopic(CreateTopic { name: name.into(), settings })
+}
+
+fn bind(topic: &str, key: &str) -> Command {
+    bind_to(Binding::new(Destination::Topic(topic.into()), key))
+}
+
+fn bind_to(binding: Binding) -> Command {
+    Command::Exchange(ExchangeCommand::Bind { source: "x".into(), binding, owner: None }.into())
+}
+
+fn message(producer: u64, number: u64) -> NewRoute<'static> {
+    let producer_id = ProducerId::new(producer);
+    let record = NewRecord { producer_id, producer_seq: number.into(), key: b"", has_headers: false, body: b"v" };
+    NewRoute::new("x", &[b"k"], record, (1, 1))
+}
+
+fn keyed(key: u128) -> NewRoute<'static> {
+    NewRoute { idempotency_key: Some(IdempotencyKey::new(key)), ..message(0, 0) }
+}
+
+const fn first(result: RouteResult) -> Outcome {
+    Outcome::Routed(Routed { result, deduplicated: false })
+}
+
+const fn repeat(result: RouteResult) -> Outcome {
+    Outcome::Routed(Routed { result, deduplicated: true })
+}
+
+fn too_large(what: &'static str, limit: u64) -> Outcome {
+    Outcome::Refused(ExchangeError::TooLarge { what, limit }.into())
+}
+
+fn snapshot(shard: &Shard) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    shard.snapshot().encode(&mut bytes);
+    bytes
+}
+
+const BOTH: RouteResult = RouteResult::Stored { copies: 2 };
+
+#[test]
+fn p3_full_queue_uses_number_but_not_key() {
+    let mut bench = Bench::fanout(Defaults::BUILD);
+    bench.run(&[topic("small", &[(Setting::MaxReady, 1)]), bind("small", "")]);
+    let full = RouteResult::QueueFull { topic: TopicIncarnation::new(3) };
+
+    assert_eq!(bench.send_route(message(9, 1)), first(RouteResult::Stored { copies: 3 }));
+    assert_eq!(bench.send_route(message(9, 2)), first(full));
+    assert_eq!(bench.send_route(keyed(1)), first(full));
+
+    bench.run(&[Command::DeleteTopic { name: "small".into() }]);
+    bench.shard = Shard::from_snapshot(snapshot(&bench.shard).freeze()).unwrap();
+    assert_eq!(bench.send_route(message(9, 2)), repeat(full));
+    assert_eq!(bench.send_route(message(9, 3)), first(BOTH));
+    assert_eq!(bench.send_route(keyed(1)), first(BOTH));
+
+    let counters = RouteCounters { received: 5, routed: 3, unroutable: 0, rejected: 2, copies: 7 };
+    assert_eq!(bench.shard.state().route_counters(ExchangeId(3.into())), counters);
+}
+
+#[test]
+fn p3_session_outlives_its_topic() {
+    let mut bench = Bench::fanout(Defaults::BUILD);
+    let named = |number| NewRoute { exchange: "", unresolved: Some(9), ..message(9, number) };
+    let stored = RouteResult::Stored { copies: 1 };
+
+    assert_eq!(bench.send_route(named(1)), first(RouteResult::Unroutable));
+    bench.run(&[topic("k", &[])]);
+    assert_eq!(bench.send_route(named(2)), first(stored));
+
+    bench.run(&[Command::DeleteTopic { name: "k".into() }, topic("k", &[])]);
+    assert_eq!(bench.send_route(named(1)), repeat(RouteResult::Unroutable));
+    assert_eq!(bench.send_route(named(2)), repeat(stored));
+    assert_eq!(bench.send_route(named(3)), first(stored));
+}
+
+#[test]
+fn sessions_leave_little_state() {
+    let mut bench = Bench::fanout(Defaults::BUILD);
+    for producer in 1..=100 {
+        bench.time_ms += 60_000;
+        for number in 1..=5 {
+            assert_eq!(bench.send_route(NewRoute { unresolved: Some(0), ..message(producer, number) }), first(BOTH));
+        }
+    }
+
+    assert_eq!(bench.shard.state().entries(), 11, "one for each session of the last eleven minutes");
+}
+
+#[test]
+fn full_shard_evicts_only_old_routes() {
+    let mut bench = Bench::fanout(Defaults { state_entries_max: 2, ..Defaults::BUILD });
+    assert_eq!(bench.send_route(message(1, 1)), first(BOTH));
+    assert_eq!(bench.send_route(keyed(1)), first(BOTH));
+
+    bench.time_ms = 59_999;
+    assert_eq!(bench.send_route(message(2, 1)), Outcome::Refused(Refusal::ProducerQuota { limit: 2 }));
+    assert_eq!(bench.send_route(keyed(2)), Outcome::Refused(Refusal::KeyQuota { limit: 2 }));
+    assert_eq!(bench.send_route(keyed(1)), repeat(BOTH));
+
+    bench.time_ms = 600_000;
+    let delayed = NewRoute { times: Times { delay_ms: 5, ttl_ms: 0 }, ..message(0, 0) };
+    assert_eq!(bench.send_route(delayed), Outcome::Refused(Refusal::DelayQuota { limit: 2 }));
+    assert_eq!(bench.send_route(message(1, 1)), repeat(BOTH));
+
+    bench.time_ms = 660_000;
+    assert_eq!(bench.send_route(delayed), first(BOTH));
+}
+
+#[test]
+fn full_schedule_refuses_all_copies() {
+    let mut bench = Bench::fanout(Defaults { max_delayed_per_partition: 1, ..Defaults::BUILD });
+    let delayed = NewRoute { times: Times { delay_ms: 5, ttl_ms: 0 }, ..message(0, 0) };
+    bench.send_route(NewRoute { exchange: "", keys: &[b"b"], ..delayed });
+
+    assert_eq!(bench.send_route(delayed), Outcome::Refused(Refusal::DelayedFull { partition: 0.into(), limit: 1 }));
+}
+
+#[test]
+fn other_bindings_take_no_steps() {
+    for (kind, suffix) in [(ExchangeType::Direct, "eu"), (ExchangeType::Topic, "*"), (ExchangeType::Topic, "#")] {
+        let mut bench = Bench::with_exchange(kind, Defaults::BUILD);
+        let bindings: Vec<_> = (0..1000).map(|index| bind("a", &format!("orders.{index}.{suffix}"))).collect();
+
+        bench.run(&bindings[..10]);
+        let (_, steps) = bench.match_cost("orders.7.eu");
+        bench.run(&bindings[10..]);
+        assert_eq!(bench.match_cost("orders.7.eu"), (1, steps), "{suffix}");
+    }
+}
+
+#[test]
+fn wildcards_take_bounded_steps() {
+    let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD);
+    bench.run(&[bind("a", &["#"; 128].join(".")), bind("b", &("#.a.".repeat(63) + "b"))]);
+    let key = ["a"; 128].join(".");
+
+    let (targets, steps) = bench.match_cost(&key);
+    assert_eq!(targets, 1);
+    assert!(steps <= 128 * 128, "{steps} steps");
+
+    let many_keys = NewRoute { keys: &[key.as_bytes(); 64], ..message(0, 0) };
+    assert_eq!(bench.send_route(many_keys), too_large("matching steps", 65_536));
+}
+
+#[test]
+fn copies_are_limited() {
+    let mut bench = Bench::fanout(Defaults::BUILD);
+    let sized = |bytes| NewRoute { sizes: (bytes, 1), ..message(0, 0) };
+    assert_eq!(bench.send_route(sized(128 << 20)), first(BOTH));
+    assert_eq!(bench.send_route(sized((128 << 20) + 1)), too_large("bytes of copies", 256 << 20));
+
+    let bound_topic = |index: usize| [topic(&index.to_string(), &[]), bind(&index.to_string(), "")];
+    let mut commands = Vec::new();
+    for indexes in [2..COPIES_MAX, 0..1] {
+        commands.extend(indexes.flat_map(bound_topic));
+        commands.push(Command::Route(Route::new(&message(0, 0)).unwrap()));
+    }
+
+    let outcomes = bench.run(&commands).outcomes;
+    assert!(outcomes.contains(&first(RouteResult::Stored { copies: 4096 })));
+    assert_eq!(outcomes.last(), Some(&too_large("copies", 4096)));
+}
+
+#[test]
+fn table_is_limited() {
+    let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD);
+    let mut large = Binding::new(Destination::Topic("a".into()), "");
+    large.header_match.headers = (0..255).map(|index| (format!("{index:255}"), Some("v".repeat(255)))).collect();
+
+    let mut commands = vec![bind("a", &"k".repeat(255)), bind("a", &"k".repeat(256))];
+    commands.extend((0..236).map(|key| bind_to(Binding { key: key.to_string(), ..large.clone() })));
+    commands.extend((0..EXCHANGES_MAX).map(|name| exchange(&name.to_string(), ExchangeType::Direct)));
+
+    let mut outcomes = bench.run(&commands).outcomes;
+    outcomes.retain(|outcome| *outcome != Outcome::Exchange { existed: false });
+    let refusals = [
+        ExchangeError::TooLong { what: "bytes in a binding key", found: 256, limit: 255 }.into(),
+        Refusal::CatalogQuota { what: "bytes of bindings and exchanges", limit: 32 << 20 },
+        Refusal::CatalogQuota { what: "exchanges", limit: 16_384 },
+    ];
+    assert_eq!(outcomes, refusals.map(Outcome::Refused));
+}
+
+#[test]
+fn run_holds_only_valid_routes() {
+    let mut builder = PublishRunBuilder::default();
+    assert!(builder.add_route(&NewRoute { keys: &[&[0; 256]], ..message(9, 1) }).is_err());
+    assert!(builder.add_route(&NewRoute { keys: &[&b"k"[..]; 65], ..message(9, 1) }).is_err());
+    builder.add_route(&NewRoute { keys: &[b"a", b"b"], schema_versions: &[0, 7], ..message(9, 1) }).unwrap();
+
+    let routes = builder.take().unwrap();
+    assert_eq!(routes.check(), Ok(true));
+    assert_eq!(routes.routes().map(|route| route.schema_version("b")).collect::<Vec<_>>(), [7]);
+
+    // Admission would take this run for publishes, and not check the apply version.
+    let publish = run_to(TopicIncarnation::ZERO, 1..2, b"", b"v").take().unwrap();
+    let mixed = PublishRun { count: 2, commands: [publish.commands, routes.commands].concat().into(), ..routes };
+    assert!(mixed.check().is_err());
+}
+
+#[test]
+fn golden_commands() {
+    let settings = ExchangeSettings {
+        kind: ExchangeType::Headers,
+        alternate: Some("y".into()),
+        internal: true,
+        auto_delete: false,
+        delay_header: Some("d".into()),
+    };
+    let attributes = [("n".into(), "v".into())].into();
+    let create = ExchangeCommand::Create(ExchangeDefinition { name: "x".into(), owner: None, settings, attributes });
+    let delete = ExchangeCommand::Delete { name: "x".into(), owner: Some("o".into()), if_unused: true };
+
+    let mut binding = Binding::new(Destination::Exchange("y".into()), "");
+    binding.header_match.mode = MatchMode::Any;
+    binding.header_match.headers = [("g".into(), None), ("h".into(), Some("v".into()))].into();
+    let unbind = ExchangeCommand::Unbind { source: "x".into(), binding, owner: None };
+
+    // The record follows as in a publish, after its length, kind, topic, partition and producer.
+    let route = NewRoute { schema_versions: &[7], priority: 5, unresolved: Some(3), sizes: (10, 10), ..message(9, 1) };
+    let publish = run(1..2, b"", b"v").take().unwrap().commands;
+    let route_bytes = [b"\x34\x01x\x01\x01k\0\0\0\x07\x05\0\0\0\0\0\0\0\x09\x01\0\x03", &publish[23..]].concat();
+
+    let cases: [(_, &[u8]); 5] = [
+        (Command::Exchange(create.into()), b"\x33\0\0\x01x\0\x03\x01\0\x01y\x01\0\x01\0\x01d\0\x01\0\x01n\0\x01v"),
+        (Command::Exchange(delete.into()), b"\x33\x01\0\x01x\x01\0\x01o\x01"),
+        (bind("a", "k"), b"\x33\x02\0\x01x\0\0\x01a\0\x01k\0\0\0\0"),
+        (Command::Exchange(unbind.into()), b"\x33\x03\0\x01x\x01\0\x01y\0\0\x01\0\x02\0\x01g\0\0\x01h\x01\0\x01v\0"),
+        (Command::Route(Route::new(&route).unwrap()), &route_bytes),
+    ];
+    for (command, golden) in cases {
+        let mut builder = BatchBuilder::default();
+        let header_bytes = builder.len();
+        builder.add(&command);
+        let batch = builder.close(BatchTime::default());
+        assert_eq!(&batch[header_bytes + 4..], golden);
+
+        let decode = |end: usize| {
+            let bytes = [&batch[..header_bytes], &(end as u32).to_be_bytes(), &golden[..end]].concat();
+            Batch::open(bytes.into()).unwrap().next_command()
+        };
+        assert_eq!(decode(golden.len()), Ok(Some(command)));
+        assert!((0..golden.len()).all(|end| decode(end).is_err()));
+    }
+}
+
+#[test]
+fn p11_golden_section_is_validated() {
+    let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD);
+    bench.run(&[bind("a", "*")]);
+    bench.send_route(keyed(9));
+
+    let numbers = |numbers: &[u64]| numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<_>>();
+    let golden: [&[u8]; 7] = [
+        b"\x14\0\0\0\0\0\0\0\0\0\0",
+        &numbers(&[177, 1, 3, 0, 11]),
+        b"\0\x01x\0\x02\0\0\0\0\0\0",
+        &numbers(&[1, 10]),
+        b"\0\0\x01a\0\x01*\0\0\0",
+        &numbers(&[1, 3, 1, 0, 0, 1, 0, 1, 0, 9]),
+        b"\0\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\0\0\0",
+    ];
+    let golden = golden.concat();
+    let bytes = snapshot(&bench.shard);
+    let start = bytes.windows(golden.len()).position(|section| section == golden).expect("the section's bytes");
+    let end = start + golden.len();
+
+    // With a matching checksum, a changed section is either refused or safe to use.
+    for bit in start * 8..end * 8 {
+        let mut changed = bytes.clone();
+        changed[bit / 8] ^= 1 << (bit % 8);
+        let checksum = crc32c::crc32c(&changed[start..end]);
+        changed[end..end + 4].copy_from_slice(&checksum.to_be_bytes());
+
+        if let Ok(shard) = Shard::from_snapshot(changed.freeze()) {
+            Bench { shard, time_ms: 0 }.send_route(keyed(9));
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! A binding: the rule by which an exchange passes messages to a topic or to another exchange.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::definition::PAIR_BYTES;
+use super::{ExchangeError, ExchangeType, KEY_BYTES_MAX, check_length};
+use crate::dead_letter::Header;
+
+/// A binding of some exchange. All fields are part of its identity, and it sorts by destination first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub struct Binding {
+    /// The receiver of the matching messages.
+    pub destination: Destination,
+    /// The key for a direct exchange, or the pattern for a topic exchange.
+    pub key: String,
+    /// The condition for a headers exchange.
+    pub header_match: HeaderMatch,
+}
+
+/// The end of a binding, by name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum Destination {
+    /// A topic, which stores a copy.
+    Topic(String),
+    /// An exchange, which routes the message further.
+    Exchange(String),
+}
+
+/// A condition on a record's headers. The default accepts every record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub struct HeaderMatch {
+    /// How many of the headers must match.
+    pub mode: MatchMode,
+    /// The value of each header, or `None` for any value.
+    pub headers: BTreeMap<String, Option<String>>,
+}
+
+/// How many headers of a [`HeaderMatch`] a record must have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum MatchMode {
+    /// All of them.
+    #[default]
+    All,
+    /// At least one.
+    Any,
+}
+
+impl Binding {
+    /// A binding without a header match.
+    #[must_use]
+    pub fn new(destination: Destination, key: &str) -> Self {
+        Self { destination, key: key.to_owned(), header_match: HeaderMatch::default() }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), ExchangeError> {
+        check_length(self.key.len(), KEY_BYTES_MAX, "bytes in a binding key")?;
+        check_length(self.header_match.headers.len(), MATCHED_HEADERS_MAX, "headers in a match")?;
+
+        for (name, value) in &self.header_match.headers {
+            check_length(name.len(), KEY_BYTES_MAX, "bytes in a header name")?;
+            check_length(value.as_ref().map_or(0, String::len), KEY_BYTES_MAX, "bytes in a match value")?;
+        }
+        Ok(())
+    }
+
+    /// The size that counts toward [`TABLE_BYTES_MAX`](super::TABLE_BYTES_MAX), in an exchange of this type.
+    pub(super) fn bytes(&self, kind: ExchangeType) -> usize {
+        let mut bytes = self.destination.name().len() + self.key.len();
+        if kind == ExchangeType::Topic {
+            bytes += WORD_BYTES * self.key.split('.').count();
+        }
+        for (name, value) in &self.header_match.headers {
+            bytes += name.len() + value.as_ref().map_or(0, String::len) + PAIR_BYTES;
+        }
+        bytes
+    }
+}
+
+impl Destination {
+    /// The name of the topic or exchange.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        let (Self::Topic(name) | Self::Exchange(name)) = self;
+        name
+    }
+}
+
+impl HeaderMatch {
+    pub(super) fn accepts(&self, headers: &[Header<'_>]) -> bool {
+        let is_present = |(name, value): (&String, &Option<String>)| {
+            let mut named = headers.iter().filter(|(found, _)| *found == name.as_bytes());
+            named.any(|(_, found)| value.as_ref().is_none_or(|value| value.as_bytes() == *found))
+        };
+
+        match self.mode {
+            MatchMode::All => self.headers.iter().all(is_present),
+            MatchMode::Any => self.headers.iter().any(is_present),
+        }
+    }
+}
+
+/// Several times as many as a record can have, because `any` may list alternatives.
+const MATCHED_HEADERS_MAX: usize = 255;
+/// Each word of a pattern can add a node to the trie, however short it is.
+const WORD_BYTES: usize = 16;

@@ -1,0 +1,164 @@
+//! The index from routing keys to the targets of one exchange's bindings.
+//!
+//! Topic patterns form a trie of words. A direct key is a child of the root, and fanout bindings end at the root. The trie is
+//! flat: a node's id is the 128-bit hash of its path. A change therefore copies only a few nodes of a persistent map, a lookup
+//! compares only integers, and equal bindings give equal indexes whatever their history.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use mortarmq_types::TopicIncarnation;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{ExchangeError, ExchangeType, MATCH_STEPS_MAX};
+
+/// A resolved [`Destination`](super::Destination).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    Topic(TopicIncarnation),
+    Exchange(Arc<str>),
+}
+
+/// Everything in it is counted, and is removed with the last binding that needs it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Index {
+    nodes: OrdMap<NodeId, Node>,
+    /// The number of bindings that end at a node and lead to a target.
+    ends: OrdMap<(NodeId, Target), i32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NodeId(u128);
+
+/// The number of patterns that reach a node, by what follows in them. A match skips the lookups that would find nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Node {
+    literal: i32,
+    one_word: i32,
+    any_words: i32,
+    end: i32,
+}
+
+/// A node whose path matches the words so far.
+#[derive(Clone, Copy)]
+struct Live {
+    id: NodeId,
+    node: Node,
+    /// Whether the path ends in `#`, so that it also matches after the next word.
+    repeats: bool,
+}
+
+impl Index {
+    /// Adds a binding if `change` is 1, or removes one if it is -1.
+    pub(super) fn count(&mut self, kind: ExchangeType, key: &str, target: &Target, change: i32) {
+        let end = match kind {
+            ExchangeType::Direct => NodeId::ROOT.child(key.as_bytes()),
+            ExchangeType::Fanout => NodeId::ROOT,
+            ExchangeType::Topic => self.count_pattern(key.as_bytes(), change),
+            ExchangeType::Headers => return,
+        };
+        update(&mut self.ends, (end, target.clone()), |count| *count += change);
+    }
+
+    fn count_pattern(&mut self, pattern: &[u8], change: i32) -> NodeId {
+        let mut words: Vec<_> = words(pattern).collect();
+        words.dedup_by(|word, previous| *word == ANY_WORDS && *previous == ANY_WORDS);
+
+        let mut id = NodeId::ROOT;
+        for word in words {
+            update(&mut self.nodes, id, |node| match word {
+                ONE_WORD => node.one_word += change,
+                ANY_WORDS => node.any_words += change,
+                _ => node.literal += change,
+            });
+            id = id.child(word);
+        }
+
+        update(&mut self.nodes, id, |node| node.end += change);
+        id
+    }
+
+    /// The targets of the bindings that end at a node.
+    pub(super) fn targets(&self, id: NodeId) -> impl Iterator<Item = &Target> {
+        let ends = self.ends.range((id, Target::Topic(TopicIncarnation::ZERO))..);
+        ends.map_while(move |((end, target), _)| (*end == id).then_some(target))
+    }
+
+    /// The ends of the patterns that match a routing key. Each word takes one step per live node, and is read only once.
+    pub(super) fn matching_patterns(&self, key: &[u8], steps: &mut u32) -> Result<Vec<NodeId>, ExchangeError> {
+        let mut live = Vec::new();
+        let mut next = Vec::new();
+        self.enter(NodeId::ROOT, &mut live);
+
+        for word in words(key) {
+            if live.is_empty() {
+                break;
+            }
+            spend(steps, live.len())?;
+
+            for state in live.drain(..) {
+                if state.repeats {
+                    next.push(state);
+                }
+                if state.node.one_word > 0 {
+                    self.enter(state.id.child(ONE_WORD), &mut next);
+                }
+                if state.node.literal > 0 && !matches!(word, ONE_WORD | ANY_WORDS) {
+                    self.enter(state.id.child(word), &mut next);
+                }
+            }
+
+            next.sort_unstable_by_key(|state| state.id);
+            next.dedup_by_key(|state| state.id);
+            std::mem::swap(&mut live, &mut next);
+        }
+
+        Ok(live.iter().filter(|state| state.node.end > 0).map(|state| state.id).collect())
+    }
+
+    /// Adds a node if it exists, and also the `#` after it, which needs no word. The trie never has two of those in a row.
+    fn enter(&self, id: NodeId, live: &mut Vec<Live>) {
+        let Some(&node) = self.nodes.get(&id) else { return };
+        live.push(Live { id, node, repeats: false });
+
+        if node.any_words > 0 {
+            let id = id.child(ANY_WORDS);
+            live.push(Live { id, node: self.nodes[&id], repeats: true });
+        }
+    }
+}
+
+impl NodeId {
+    pub(super) const ROOT: Self = Self(0);
+
+    pub(super) fn child(self, word: &[u8]) -> Self {
+        Self(xxh3_128([self.0.to_le_bytes(), xxh3_128(word).to_le_bytes()].as_flattened()))
+    }
+}
+
+/// Takes steps from a command's budget.
+pub(super) fn spend(steps: &mut u32, count: usize) -> Result<(), ExchangeError> {
+    let left = u32::try_from(count).ok().and_then(|count| steps.checked_sub(count));
+    *steps = left.ok_or(ExchangeError::TooLarge { what: "matching steps", limit: MATCH_STEPS_MAX.into() })?;
+    Ok(())
+}
+
+/// An empty key has no words, but a longer one can have empty words.
+fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    key.split(|byte| *byte == b'.').skip(usize::from(key.is_empty()))
+}
+
+/// Changes a value of a map that omits default values.
+fn update<K: Clone + Ord, V: Copy + Default + Eq>(map: &mut OrdMap<K, V>, key: K, change: impl FnOnce(&mut V)) {
+    let mut value = map.get(&key).copied().unwrap_or_default();
+    change(&mut value);
+
+    if value == V::default() {
+        map.remove(&key);
+    } else {
+        map.insert(key, value);
+    }
+}
+
+const ONE_WORD: &[u8] = b"*";
+const ANY_WORDS: &[u8] = b"#";

@@ -1,0 +1,130 @@
+//! Finds the topics that a message reaches. Apply and the leader's admission both use it.
+
+use std::collections::BTreeSet;
+
+use mortarmq_types::TopicIncarnation;
+
+use super::index::{NodeId, Target, spend};
+use super::{Exchange, ExchangeError, ExchangeType};
+use crate::command::Route;
+use crate::outcome::Refusal;
+use crate::record;
+use crate::state::State;
+
+impl State {
+    /// The topics that a route reaches, ascending and distinct. The work is taken from `steps`.
+    ///
+    /// # Errors
+    /// If the exchange does not exist, or the steps run out.
+    pub fn route_targets(&self, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, Refusal> {
+        self.targets_from(self.entry_of(route)?, route, steps)
+    }
+
+    /// The exchange at which a route enters; `None` if it names topics.
+    pub(crate) fn entry_of(&self, route: &Route) -> Result<Option<&Exchange>, ExchangeError> {
+        match route.exchange() {
+            "" => Ok(None),
+            name => self.catalog.exchanges.find(name).map(Some),
+        }
+    }
+
+    pub(crate) fn targets_from(
+        &self,
+        entry: Option<&Exchange>,
+        route: &Route,
+        steps: &mut u32,
+    ) -> Result<Vec<TopicIncarnation>, Refusal> {
+        let mut topics = match entry {
+            Some(entry) => self.walk(entry, route, steps)?,
+            None => route.keys().filter_map(|name| Some(self.catalog.topic(str::from_utf8(name).ok()?)?.id)).collect(),
+        };
+
+        topics.sort_unstable();
+        topics.dedup();
+        Ok(topics)
+    }
+
+    /// Visits each exchange that the route reaches once, so that cycles end.
+    fn walk(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, ExchangeError> {
+        let mut walk = Walk { route, steps, topics: Vec::new(), pending: Vec::new() };
+        walk.visit(entry)?;
+
+        let mut visited = BTreeSet::new();
+        while let Some(name) = walk.pending.pop() {
+            if let Some(exchange) = self.catalog.exchanges.get(name)
+                && exchange.id != entry.id
+                && visited.insert(exchange.id)
+            {
+                walk.visit(exchange)?;
+            }
+        }
+        Ok(walk.topics)
+    }
+}
+
+/// One message's way through the exchanges.
+struct Walk<'a> {
+    route: &'a Route,
+    steps: &'a mut u32,
+    topics: Vec<TopicIncarnation>,
+    /// The exchanges that the message has reached, but not visited.
+    pending: Vec<&'a str>,
+}
+
+impl<'a> Walk<'a> {
+    fn visit(&mut self, exchange: &'a Exchange) -> Result<(), ExchangeError> {
+        let route = self.route;
+        let settings = &exchange.definition.settings;
+        let reached = self.topics.len() + self.pending.len();
+        spend(self.steps, route.keys().count().max(1))?;
+
+        match settings.kind {
+            ExchangeType::Direct => {
+                for key in route.keys() {
+                    self.reach_all(exchange, NodeId::ROOT.child(key))?;
+                }
+            }
+            ExchangeType::Fanout => self.reach_all(exchange, NodeId::ROOT)?,
+            ExchangeType::Topic => {
+                for key in route.keys() {
+                    for end in exchange.index.matching_patterns(key, self.steps)? {
+                        self.reach_all(exchange, end)?;
+                    }
+                }
+            }
+            ExchangeType::Headers => self.match_headers(exchange)?,
+        }
+
+        if self.topics.len() + self.pending.len() == reached {
+            self.pending.extend(settings.alternate.as_deref());
+        }
+        Ok(())
+    }
+
+    fn match_headers(&mut self, exchange: &'a Exchange) -> Result<(), ExchangeError> {
+        let headers: Vec<_> = record::headers(&self.route.record.record).collect();
+
+        for (binding, target) in &exchange.bindings {
+            spend(self.steps, binding.header_match.headers.len().max(1))?;
+            if binding.header_match.accepts(&headers) {
+                self.reach(target);
+            }
+        }
+        Ok(())
+    }
+
+    fn reach_all(&mut self, exchange: &'a Exchange, end: NodeId) -> Result<(), ExchangeError> {
+        for target in exchange.index.targets(end) {
+            spend(self.steps, 1)?;
+            self.reach(target);
+        }
+        Ok(())
+    }
+
+    fn reach(&mut self, target: &'a Target) {
+        match target {
+            Target::Topic(topic) => self.topics.push(*topic),
+            Target::Exchange(name) => self.pending.push(name),
+        }
+    }
+}

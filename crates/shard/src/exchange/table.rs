@@ -1,0 +1,271 @@
+//! All exchanges with their bindings. The maps are persistent, because other threads and snapshots share the catalog.
+//!
+//! # Invariants
+//! 1. Both ends of every binding exist. A bound topic has no schema, and is neither a delay child nor a dead-letter topic.
+//! 2. The indexes, `sources` and the totals follow from the bindings, and the totals are within their limits.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use mortarmq_types::{TopicIncarnation, WallTime};
+
+use super::index::{Index, Target};
+use super::{
+    BINDINGS_MAX, Binding, Destination, EXCHANGES_MAX, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeType,
+    HeaderMatch, TABLE_BYTES_MAX,
+};
+use crate::outcome::{LinkError, Refusal};
+use crate::state::State;
+
+/// The exchanges of a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Exchanges {
+    by_name: OrdMap<Arc<str>, Arc<Exchange>>,
+    /// Each target with the exchanges that have a binding to it.
+    sources: OrdSet<(Target, Arc<str>)>,
+    binding_count: usize,
+    bytes: usize,
+}
+
+/// An exchange and the bindings that start at it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exchange {
+    /// Its incarnation.
+    pub id: ExchangeId,
+    /// The wall clock at creation, for display.
+    pub created_at: WallTime,
+    /// Its name, owner and settings.
+    pub definition: Arc<ExchangeDefinition>,
+    pub(super) bindings: OrdMap<Arc<Binding>, Target>,
+    pub(super) index: Index,
+}
+
+impl Exchange {
+    pub(crate) fn new(id: ExchangeId, created_at: WallTime, definition: Arc<ExchangeDefinition>) -> Self {
+        Self { id, created_at, definition, bindings: OrdMap::new(), index: Index::default() }
+    }
+
+    /// Whether it has exactly this binding.
+    #[must_use]
+    pub fn has_binding(&self, binding: &Binding) -> bool {
+        self.bindings.contains_key(binding)
+    }
+
+    /// The number of its bindings.
+    #[must_use]
+    pub fn binding_count(&self) -> usize {
+        self.bindings.len()
+    }
+
+    /// Its bindings in order: all, or those after a given one.
+    pub fn bindings<'a>(&'a self, after: Option<&Binding>) -> impl Iterator<Item = &'a Binding> + use<'a> {
+        let start = after.map_or(Unbounded, Excluded);
+        self.bindings.range::<_, Binding>((start, Unbounded)).map(|(binding, _)| &**binding)
+    }
+
+    fn first_binding_to(&self, destination: &Destination) -> Option<Arc<Binding>> {
+        let lowest = Binding::new(destination.clone(), "");
+        let (first, _) = self.bindings.range::<_, Binding>((Included(&lowest), Unbounded)).next()?;
+        (first.destination == *destination).then(|| Arc::clone(first))
+    }
+}
+
+impl Exchanges {
+    /// The exchange with exactly this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Exchange> {
+        self.by_name.get(name).map(Arc::as_ref)
+    }
+
+    /// Like [`Self::get`].
+    ///
+    /// # Errors
+    /// If there is no such exchange.
+    pub fn find(&self, name: &str) -> Result<&Exchange, ExchangeError> {
+        self.get(name).ok_or_else(|| ExchangeError::Unknown { name: name.to_owned() })
+    }
+
+    /// All exchanges, ordered by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Exchange> {
+        self.by_name.values().map(Arc::as_ref)
+    }
+
+    /// The exchanges whose names sort after `name`, in order.
+    pub fn after<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Exchange> + use<'a> {
+        self.by_name.range::<_, str>((Excluded(name), Unbounded)).map(|(_, exchange)| &**exchange)
+    }
+
+    /// The number of exchanges.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
+    /// Whether there are no exchanges.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
+    /// The number of bindings of all exchanges.
+    #[must_use]
+    pub const fn binding_count(&self) -> usize {
+        self.binding_count
+    }
+
+    /// Whether any binding leads to the topic.
+    #[must_use]
+    pub fn is_bound(&self, topic: TopicIncarnation) -> bool {
+        self.first_source(&Target::Topic(topic)).is_some()
+    }
+
+    /// Adds an exchange without bindings, under a name that is free.
+    pub(crate) fn insert(&mut self, exchange: Exchange) -> Result<(), Refusal> {
+        if self.len() >= EXCHANGES_MAX {
+            return Err(Refusal::CatalogQuota { what: "exchanges", limit: EXCHANGES_MAX });
+        }
+        self.reserve(exchange.definition.bytes())?;
+
+        self.by_name.insert(exchange.definition.name.as_str().into(), Arc::new(exchange));
+        Ok(())
+    }
+
+    fn bind(&mut self, source: &str, binding: Binding, target: Target) -> Result<(), Refusal> {
+        let kind = self.find(source)?.definition.settings.kind;
+        if kind != ExchangeType::Headers && binding.header_match != HeaderMatch::default() {
+            return Err(ExchangeError::Invalid("only a headers exchange takes a match; leave it out").into());
+        }
+        if self.binding_count >= BINDINGS_MAX {
+            return Err(Refusal::CatalogQuota { what: "bindings", limit: BINDINGS_MAX });
+        }
+        self.reserve(binding.bytes(kind))?;
+
+        let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("looked up above"));
+        exchange.index.count(kind, &binding.key, &target, 1);
+        exchange.bindings.insert(Arc::new(binding), target.clone());
+        self.sources.insert((target, source.into()));
+        self.binding_count += 1;
+        Ok(())
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+        if self.bytes + bytes > TABLE_BYTES_MAX {
+            return Err(Refusal::CatalogQuota { what: "bytes of bindings and exchanges", limit: TABLE_BYTES_MAX });
+        }
+
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    /// Removes a binding that exists. Adds its source to `unused` if that must now be deleted.
+    fn unbind(&mut self, source: &str, binding: &Binding, unused: &mut Vec<Arc<str>>) {
+        let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("the caller found the binding"));
+        let target = exchange.bindings.remove(binding).expect("the caller found the binding");
+        let settings = &exchange.definition.settings;
+        exchange.index.count(settings.kind, &binding.key, &target, -1);
+        self.binding_count -= 1;
+        self.bytes -= binding.bytes(settings.kind);
+
+        if exchange.first_binding_to(&binding.destination).is_none() {
+            self.sources.remove(&(target, Arc::from(source)));
+        }
+        if settings.auto_delete && exchange.bindings.is_empty() {
+            unused.push(source.into());
+        }
+    }
+
+    /// Removes every binding that leads to a destination.
+    fn unbind_all(&mut self, destination: &Destination, target: &Target, unused: &mut Vec<Arc<str>>) {
+        while let Some(source) = self.first_source(target) {
+            let binding = self.by_name[&source].first_binding_to(destination).expect("invariant 2: it is a source");
+            self.unbind(&source, &binding, unused);
+        }
+    }
+
+    /// Removes an exchange and the bindings from and to it.
+    fn remove(&mut self, name: Arc<str>, unused: &mut Vec<Arc<str>>) -> Option<ExchangeId> {
+        let exchange = self.by_name.remove(&name)?;
+        self.binding_count -= exchange.bindings.len();
+        self.bytes -= exchange.definition.bytes();
+        for (binding, target) in &exchange.bindings {
+            self.bytes -= binding.bytes(exchange.definition.settings.kind);
+            self.sources.remove(&(target.clone(), Arc::clone(&name)));
+        }
+
+        self.unbind_all(&Destination::Exchange(name.to_string()), &Target::Exchange(name), unused);
+        Some(exchange.id)
+    }
+
+    fn first_source(&self, target: &Target) -> Option<Arc<str>> {
+        let (found, source) = self.sources.range((target.clone(), Arc::<str>::default())..).next()?;
+        (found == target).then(|| Arc::clone(source))
+    }
+}
+
+impl State {
+    pub(crate) fn exchanges_mut(&mut self) -> &mut Exchanges {
+        &mut Arc::make_mut(&mut self.catalog).exchanges
+    }
+
+    /// Adds a binding that its source does not have yet.
+    pub(crate) fn bind(&mut self, source: &str, binding: Binding) -> Result<(), Refusal> {
+        let target = self.resolve(&binding.destination)?;
+        self.exchanges_mut().bind(source, binding, target)
+    }
+
+    /// Removes a binding that exists.
+    pub(crate) fn unbind(&mut self, source: &str, binding: &Binding) {
+        let mut unused = Vec::new();
+        self.exchanges_mut().unbind(source, binding, &mut unused);
+        self.delete_exchanges(unused);
+    }
+
+    /// Removes the bindings of a topic that is being deleted.
+    pub(crate) fn unbind_topic(&mut self, id: TopicIncarnation, name: &str) {
+        let mut unused = Vec::new();
+        self.exchanges_mut().unbind_all(&Destination::Topic(name.to_owned()), &Target::Topic(id), &mut unused);
+        self.delete_exchanges(unused);
+    }
+
+    /// Deletes exchanges, and then those with `auto_delete` that have lost their last binding.
+    pub(crate) fn delete_exchanges(&mut self, mut names: Vec<Arc<str>>) {
+        while let Some(name) = names.pop() {
+            if let Some(id) = self.exchanges_mut().remove(name, &mut names) {
+                self.remove_traffic(id);
+            }
+        }
+    }
+
+    fn resolve(&self, destination: &Destination) -> Result<Target, Refusal> {
+        match destination {
+            Destination::Exchange(name) => {
+                self.catalog.exchanges.find(name)?;
+                Ok(Target::Exchange(name.as_str().into()))
+            }
+            Destination::Topic(name) => {
+                let (id, topic) = self.topic_by_name(name).ok_or(Refusal::UnknownTopic)?;
+                if topic.schema_version != 0 || topic.is_delay_child || topic.holds_dead_letters() {
+                    return Err(LinkError::Unbindable.into());
+                }
+                Ok(Target::Topic(id))
+            }
+        }
+    }
+
+    /// Asserts the invariants, by building the table again.
+    pub(crate) fn check_exchanges(&self) {
+        let mut rebuilt = Exchanges::default();
+        for exchange in self.catalog.exchanges.iter() {
+            let unbound = Exchange::new(exchange.id, exchange.created_at, Arc::clone(&exchange.definition));
+            rebuilt.insert(unbound).expect("exchanges, invariant 2");
+
+            for binding in exchange.bindings(None) {
+                let target = self.resolve(&binding.destination).expect("exchanges, invariant 1");
+                rebuilt.bind(&exchange.definition.name, binding.clone(), target).expect("exchanges, invariant 2");
+            }
+        }
+
+        assert_eq!(self.catalog.exchanges, rebuilt, "exchanges, invariant 2");
+    }
+}

@@ -1,0 +1,189 @@
+//! The state that routes change: each exchange's counters (P9), producer streams and idempotency keys (P3). It is kept out of
+//! the catalog, which a node hands to other threads after every change.
+//!
+//! # Invariants
+//! 1. Only existing exchanges and [`ExchangeId::DEFAULT`] have traffic.
+//! 2. For each: received = routed + unroutable + rejected (P9).
+//! 3. The ages are those of each exchange's oldest stream and key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+use super::{COPIES_MAX, ExchangeId};
+use crate::idempotency::Keys;
+use crate::producer::Producers;
+use crate::state::State;
+use crate::state::timers::Timers;
+
+/// The response to a route that has used up its sequence number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Routed {
+    /// The result of the first attempt.
+    pub result: RouteResult,
+    /// Whether this was a repeat.
+    pub deduplicated: bool,
+}
+
+/// The fate of a routed message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum RouteResult {
+    /// Every target has a copy.
+    Stored {
+        /// The number of targets, at least 1.
+        copies: u32,
+    },
+    /// It had no target.
+    Unroutable,
+    /// A target was full, so none has a copy.
+    QueueFull {
+        /// That target.
+        topic: TopicIncarnation,
+    },
+}
+
+/// The messages that have entered at an exchange, without repeats.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct RouteCounters {
+    /// All of them.
+    pub received: u64,
+    /// Those that were stored.
+    pub routed: u64,
+    /// Those without a target.
+    pub unroutable: u64,
+    /// Those that the exchange, a target or a limit refused.
+    pub rejected: u64,
+    /// The copies of those that were stored.
+    pub copies: u64,
+}
+
+/// The traffic of the exchanges that have had any.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Routing {
+    pub(crate) traffic: BTreeMap<ExchangeId, Arc<Traffic>>,
+    pub(crate) producer_ages: Timers<ExchangeId>,
+    pub(crate) key_ages: Timers<ExchangeId>,
+}
+
+/// The traffic of one exchange. Its streams and keys hold [packed](RouteResult::pack) results.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Traffic {
+    pub(crate) counters: RouteCounters,
+    pub(crate) producers: Producers,
+    pub(crate) keys: Keys,
+}
+
+impl RouteResult {
+    /// The number of copies that were stored.
+    #[must_use]
+    pub const fn copies(self) -> u32 {
+        match self {
+            Self::Stored { copies } => copies,
+            Self::Unroutable | Self::QueueFull { .. } => 0,
+        }
+    }
+
+    /// Encodes the variant and its field as a location, so that routes share the deduplication windows of publishes.
+    pub(crate) fn pack(self) -> (Partition, Seq) {
+        match self {
+            Self::Stored { copies } => (Partition::new(0), Seq::new(copies.into())),
+            Self::Unroutable => (Partition::new(1), Seq::FIRST),
+            Self::QueueFull { topic } => (Partition::new(2), Seq::new(topic.get())),
+        }
+    }
+
+    pub(crate) fn unpack(variant: Partition, field: Seq) -> Self {
+        match variant.get() {
+            0 => Self::Stored { copies: u32::try_from(field.get()).expect("at most COPIES_MAX") },
+            1 => Self::Unroutable,
+            _ => Self::QueueFull { topic: TopicIncarnation::new(field.get()) },
+        }
+    }
+
+    /// The highest packed field of each variant.
+    pub(crate) const fn packed_limits(last_topic: TopicIncarnation) -> [Seq; 3] {
+        [Seq::new(COPIES_MAX as u64), Seq::FIRST, Seq::new(last_topic.get())]
+    }
+}
+
+impl Routing {
+    pub(crate) fn traffic_mut(&mut self, id: ExchangeId) -> &mut Traffic {
+        Arc::make_mut(self.traffic.entry(id).or_default())
+    }
+
+    pub(crate) fn producer_entries(&self) -> u64 {
+        self.traffic.values().map(|traffic| traffic.producers.entries()).sum()
+    }
+
+    pub(crate) fn key_entries(&self) -> u64 {
+        self.traffic.values().map(|traffic| traffic.keys.len()).sum()
+    }
+}
+
+impl State {
+    /// The counters of an exchange.
+    #[must_use]
+    pub fn route_counters(&self, id: ExchangeId) -> RouteCounters {
+        self.routing.traffic.get(&id).map(|traffic| traffic.counters).unwrap_or_default()
+    }
+
+    /// Changes an exchange's producer streams, and accounts for their entries.
+    pub(crate) fn change_route_producers<T>(&mut self, id: ExchangeId, change: impl FnOnce(&mut Producers) -> T) -> T {
+        let producers = &mut self.routing.traffic_mut(id).producers;
+        self.producer_entries -= producers.entries();
+        let result = change(producers);
+        self.producer_entries += producers.entries();
+
+        let oldest = producers.oldest_filed();
+        self.routing.producer_ages.set(id, oldest);
+        result
+    }
+
+    /// Changes an exchange's idempotency keys, and accounts for their entries.
+    pub(crate) fn change_route_keys<T>(&mut self, id: ExchangeId, change: impl FnOnce(&mut Keys) -> T) -> T {
+        let keys = &mut self.routing.traffic_mut(id).keys;
+        self.entries.keys -= keys.len();
+        let result = change(keys);
+        self.entries.keys += keys.len();
+
+        let oldest = keys.oldest();
+        self.routing.key_ages.set(id, oldest);
+        result
+    }
+
+    pub(super) fn remove_traffic(&mut self, id: ExchangeId) {
+        let Some(traffic) = self.routing.traffic.remove(&id) else { return };
+        self.producer_entries -= traffic.producers.entries();
+        self.entries.keys -= traffic.keys.len();
+        self.routing.producer_ages.set(id, None);
+        self.routing.key_ages.set(id, None);
+    }
+
+    /// The ids that can have traffic.
+    pub(crate) fn exchange_ids(&self) -> BTreeSet<ExchangeId> {
+        self.catalog.exchanges.iter().map(|exchange| exchange.id).chain([ExchangeId::DEFAULT]).collect()
+    }
+
+    /// Asserts the invariants.
+    pub(crate) fn check_traffic(&self) {
+        let ids = self.exchange_ids();
+        let mut producer_ages = Timers::default();
+        let mut key_ages = Timers::default();
+
+        for (id, traffic) in &self.routing.traffic {
+            let RouteCounters { received, routed, unroutable, rejected, .. } = traffic.counters;
+            assert!(ids.contains(id), "traffic, invariant 1: {id:?} is deleted");
+            assert_eq!(received, routed + unroutable + rejected, "P9: {id:?}");
+            traffic.producers.check();
+            traffic.keys.check();
+
+            producer_ages.set(*id, traffic.producers.oldest_filed());
+            key_ages.set(*id, traffic.keys.oldest());
+        }
+
+        assert_eq!(self.routing.producer_ages, producer_ages, "traffic, invariant 3");
+        assert_eq!(self.routing.key_ages, key_ages, "traffic, invariant 3");
+    }
+}
