@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_node::views::PeekedMessage;
 use mortarmq_node::{Delivery, JobSummary};
-use mortarmq_service::Contents;
+use mortarmq_service::contents::{Contents, PROPERTIES_HEADER};
 use mortarmq_shard::record::Record;
 use mortarmq_types::{Position, Seq};
 use serde::Serialize;
@@ -163,13 +163,11 @@ enum Payload<'a> {
 impl<'a> Message<'a> {
     /// A message that was read without a lease.
     pub(crate) fn stored(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding) -> Self {
-        Self::with_value(topic, message, &message.value, encoding)
+        Self::with_contents(topic, message, Contents::of(&message.record), encoding)
     }
 
-    fn with_value(topic: &'a str, message: &'a PeekedMessage, value: &'a [u8], encoding: Encoding) -> Self {
+    fn with_contents(topic: &'a str, message: &'a PeekedMessage, contents: Contents<'a>, encoding: Encoding) -> Self {
         let position = Position { epoch: message.epoch.into(), commit_index: message.commit_index.into() };
-        let headers = message.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        let contents = Contents { key: &message.key, value, headers };
         let at = (message.partition, message.sequence.into());
         Self::new(topic, at, message.published_at_ms, position, &message.record, contents, encoding)
     }
@@ -177,14 +175,17 @@ impl<'a> Message<'a> {
     /// As [`Self::stored`], with the exact bytes of the value or of its beginning.
     pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding, preview: Preview) -> Self {
         let timestamp_ms = Some(message.published_at_ms);
+        let mut contents = Contents::of(&message.record);
+
         if let Some(most) = preview.max_payload_bytes {
-            let size = message.value.len();
+            let size = contents.value.len();
             let shown = usize::try_from(most).map_or(size, |most| most.min(size));
-            let cut = Self::with_value(topic, message, &message.value[..shown], Encoding { is_base64: true });
+            contents.value = &contents.value[..shown];
+            let cut = Self::with_contents(topic, message, contents, Encoding { is_base64: true });
             return Self { payload_bytes: Some(size), timestamp_ms, ..cut };
         }
-        let value_base64 = (!encoding.is_base64).then(|| STANDARD.encode(&message.value));
-        Self { value_base64, timestamp_ms, ..Self::stored(topic, message, encoding) }
+        let value_base64 = (!encoding.is_base64).then(|| STANDARD.encode(contents.value));
+        Self { value_base64, timestamp_ms, ..Self::with_contents(topic, message, contents, encoding) }
     }
 
     /// Adds the message's state in a group.
@@ -216,10 +217,6 @@ impl<'a> Message<'a> {
     ) -> Self {
         let (key, key_encoding) = text_or_base64(contents.key);
         let (payload, payload_encoding) = encoding.encode(contents.value);
-        let header = |(name, value)| {
-            let ((name, name_encoding), (value, value_encoding)) = (text_or_base64(name), text_or_base64(value));
-            Header { name, name_encoding, value, value_encoding }
-        };
         Self {
             topic,
             partition,
@@ -238,11 +235,25 @@ impl<'a> Message<'a> {
             epoch: position.epoch.get(),
             producer_id: record.producer_id.get(),
             producer_seq: record.producer_seq.get(),
-            headers: contents.headers.into_iter().map(header).collect(),
+            headers: contents.headers.into_iter().map(Header::new).collect(),
             timestamp_ms: None,
             state: None,
             due_at_ms: None,
         }
+    }
+}
+
+impl<'a> Header<'a> {
+    fn new((name, value): (&'a [u8], &'a [u8])) -> Self {
+        let (name, name_encoding) = text_or_base64(name);
+        // AMQP properties are binary, even where they happen to be valid UTF-8.
+        let (value, value_encoding) = if name == PROPERTIES_HEADER {
+            (STANDARD.encode(value).into(), Some("base64"))
+        } else {
+            text_or_base64(value)
+        };
+
+        Self { name, name_encoding, value, value_encoding }
     }
 }
 

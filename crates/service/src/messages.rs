@@ -10,7 +10,7 @@ use mortarmq_node::{
 };
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::names::check_name;
-use mortarmq_shard::record::{NewRecord, Record};
+use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MIN_MS};
 use mortarmq_shard::{
     IdempotencyKey, LeaseStyle, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, SettleKind, Times,
@@ -68,27 +68,6 @@ impl Message {
     pub fn placement(&self, listing: &Listing) -> Result<Option<Partition>, Failure> {
         partition_for(listing.max_priority, self.priority, self.partition)
             .map_err(|error| Failure::new(ErrorCode::MalformedPayload, error.to_string()))
-    }
-}
-
-/// The parts of a stored message.
-#[derive(Clone, Debug)]
-pub struct Contents<'a> {
-    /// The key; empty for none.
-    pub key: &'a [u8],
-    /// The value.
-    pub value: &'a [u8],
-    /// Names and values of the headers.
-    pub headers: Vec<(&'a [u8], &'a [u8])>,
-}
-
-impl<'a> Contents<'a> {
-    /// Splits a record whose checksum has been verified.
-    #[must_use]
-    pub fn of(record: &'a Record) -> Self {
-        let parsed = RecordBody::parse_stored(record.body(), record.has_headers);
-        let (body, _) = parsed.expect("P11: the body was valid when it was published, and its checksum matches");
-        Self { key: body.key(), value: body.value(), headers: body.headers().into_iter().flatten().collect() }
     }
 }
 

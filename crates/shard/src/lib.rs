@@ -15,6 +15,7 @@ pub mod apply;
 pub mod catalog;
 pub mod command;
 pub mod dead_letter;
+pub mod deaths;
 pub mod defaults;
 pub mod effect;
 pub mod exchange;

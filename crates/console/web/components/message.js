@@ -26,6 +26,13 @@ export function preview({ payload, payload_bytes }) {
   return isValid ? userText(text) : textOrHex(payload, "base64");
 }
 
+/** @type {(header: { name: string, value: string, value_encoding?: string }) => Child} */
+function headerValue({ name, value, value_encoding }) {
+  // The other headers repeat its readable parts.
+  if (name === "mortarmq-amqp" && value_encoding) return muted(`AMQP properties, ${size(atob(value).length)}`);
+  return textOrHex(value, value_encoding);
+}
+
 /** @type {(message: Message) => Child} */
 export function messageCards(message) {
   const { key, key_encoding, headers = [] } = message;
@@ -40,7 +47,7 @@ export function messageCards(message) {
     "Headers",
     [
       { title: "Header", cell: (header) => textOrHex(header.name, header.name_encoding) },
-      { title: "Value", cell: (header) => textOrHex(header.value, header.value_encoding) },
+      { title: "Value", cell: headerValue },
     ],
     headers,
     (header) => header.name,

@@ -6,6 +6,8 @@ mod print;
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use mortarmq_amqp::message::Contents;
 use mortarmq_client::{Client, ClientError, Consumer, ConsumerOptions, Delivery, PullOptions, StartPolicy};
 use tokio::time::Instant;
 
@@ -195,7 +197,11 @@ fn row(delivery: &Delivery) -> MessageRow {
         Cell::Text(delivery.cause.word().to_owned()),
         Cell::Bytes(delivery.key.clone()),
     ];
-    MessageRow { cells, value: delivery.value.clone(), headers: delivery.headers.clone() }
+
+    let stored = delivery.headers.iter().map(|(name, value)| (&**name, &**value));
+    let Contents { value, headers, .. } = Contents::new(&delivery.key, &delivery.value, stored);
+    let headers = headers.iter().map(|(name, value)| (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+    MessageRow { cells, value: delivery.value.slice_ref(value), headers: headers.collect() }
 }
 
 const COLUMNS: &[&str] =

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use mortarmq_amqp::message::PROPERTIES_HEADER;
 use serde_json::Value;
 
 /// One value of a row.
@@ -54,6 +55,9 @@ impl Cell {
             Self::Bytes(bytes) => escaped(bytes, |_| false),
             Self::Headers(headers) => {
                 let pair = |(name, value): &(Bytes, Bytes)| {
+                    if name == PROPERTIES_HEADER {
+                        return format!("{PROPERTIES_HEADER}=({} bytes)", value.len());
+                    }
                     format!("{}={}", escaped(name, |it| matches!(it, '=' | ',')), escaped(value, |it| it == ','))
                 };
                 headers.iter().map(pair).collect::<Vec<_>>().join(",")
@@ -160,6 +164,12 @@ mod tests {
         let headers = Cell::Headers(vec![("a=".into(), "1,2".into()), ("a=".into(), Bytes::from_static(b"\xff"))]);
         assert_eq!(headers.shown(), "a\\x3d=1\\x2c2,a\\x3d=\\xff");
         assert_eq!(headers.json_field("h"), r#""h":[{"name":"a=","value":"1,2"},{"name":"a=","value_base64":"/w=="}]"#);
+    }
+
+    #[test]
+    fn amqp_properties_are_summarized() {
+        let headers = Cell::Headers(vec![("mortarmq-amqp".into(), "\x10\0\x02".into())]);
+        assert_eq!(headers.shown(), "mortarmq-amqp=(3 bytes)");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use mortarmq_service::contents::{ATTRIBUTE_BYTES_HEADER, RESERVED_PREFIX, split_value};
 use mortarmq_service::{Contents, Message};
 use mortarmq_shard::{Forwarded, MOVED_AT_HEADER};
 
@@ -59,13 +60,14 @@ pub(crate) fn write(message: &Outgoing<'_>, envelope: Envelope<'_>, share: impl 
     let attribute_headers = headers.len();
     headers.extend(envelope.sent_at_ms.map(|ms| header(SENT_AT, ms.to_string().into())));
     headers.extend(texts.into_iter().filter_map(|(name, text)| Some(header(name, share(text?.as_bytes())))));
-    let is_plain = |Attribute { name, .. }: &Attribute<'_>| name.len() <= NAME_BYTES_MAX && !name.starts_with(RESERVED);
+    let is_plain =
+        |Attribute { name, .. }: &Attribute<'_>| name.len() <= NAME_BYTES_MAX && !name.starts_with(RESERVED_PREFIX);
     let header_bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let value = if header_bytes <= HEADER_BYTES_MAX && message.attributes.iter().all(is_plain) {
         share(message.body.as_bytes())
     } else {
         let mut value = attribute::encode(&message.attributes);
-        headers.splice(..attribute_headers, [header(ATTRIBUTE_BYTES, value.len().to_string().into())]);
+        headers.splice(..attribute_headers, [header(ATTRIBUTE_BYTES_HEADER, value.len().to_string().into())]);
         value.extend_from_slice(message.body.as_bytes());
         value.into()
     };
@@ -84,10 +86,8 @@ pub(crate) fn read<'a>(contents: &Contents<'a>) -> Stored<'a> {
     let find = |name: &[u8]| headers.iter().rfind(|(key, _)| *key == name).map(|(_, value)| *value);
     let text = |name: &str| as_body(find(name.as_bytes())?);
     let number = |name| text(name)?.parse::<u64>().ok();
-    let prefixed = number(ATTRIBUTE_BYTES).and_then(|length| {
-        let (encoded, value) = contents.value.split_at_checked(usize::try_from(length).ok()?)?;
-        Some((attribute::decode(encoded)?, value))
-    });
+    let (encoded, rest) = split_value(contents.value, find(ATTRIBUTE_BYTES_HEADER.as_bytes()));
+    let prefixed = if encoded.is_empty() { None } else { attribute::decode(encoded).map(|found| (found, rest)) };
     let (mut attributes, value) = prefixed.unwrap_or_else(|| (attributes_in(headers, text(TYPES)), contents.value));
     let body = as_body(value).map(Cow::Borrowed).unwrap_or_else(|| {
         attributes.retain(|attribute| attribute.name != ENCODING);
@@ -111,22 +111,18 @@ fn attributes_in<'a>(headers: &[(&'a [u8], &'a [u8])], types: Option<&str>) -> V
     let mut types: BTreeMap<String, String> =
         types.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
     let attribute = |&(name, value): &(&'a [u8], &'a [u8])| {
-        let name = str::from_utf8(name).ok().filter(|name| !name.starts_with(RESERVED))?;
+        let name = str::from_utf8(name).ok().filter(|name| !name.starts_with(RESERVED_PREFIX))?;
         Attribute::new(name, types.remove(name).map_or("String".into(), Cow::Owned), value.into()).ok()
     };
     headers.iter().filter_map(attribute).take(ATTRIBUTES_MAX).collect()
 }
 
-/// The prefix of the broker's own headers.
-const RESERVED: &str = "mortarmq-";
 /// A JSON object with the type of each attribute that is not a plain `String`.
 const TYPES: &str = "mortarmq-sqs-types";
 const SENDER: &str = mortarmq_service::access::headers::SENDER_HEADER;
 const SENT_AT: &str = "mortarmq-sqs-sent-at";
 const DEDUPLICATION_ID: &str = "mortarmq-sqs-deduplication-id";
 const TRACE: &str = "mortarmq-sqs-trace";
-/// The length of the encoded attributes at the start of the value, in decimal.
-const ATTRIBUTE_BYTES: &str = "mortarmq-sqs-attribute-bytes";
 /// The attribute that marks a value which is not a valid body.
 const ENCODING: &str = "mortarmq.encoding";
 const NAME_BYTES_MAX: usize = 255;

@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, ChildStdin, Command};
 use tokio::sync::watch;
 
+use crate::commands::subscribe::row;
 use crate::output::Cell;
 
 /// The outcome of a command, which determines how its message is settled.
@@ -38,12 +39,13 @@ pub(super) async fn run(
     delivery: &Delivery,
     mut is_stopped: watch::Receiver<bool>,
 ) -> Ending {
-    let mut child = match spawn(command, topic, delivery) {
+    let message = row(delivery);
+    let mut child = match spawn(command, topic, delivery, &Cell::headers_json(&message.headers)) {
         Ok(child) => child,
         Err(error) => return Ending::Unrunnable(error.to_string()),
     };
     let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    let work = finish(&mut child, &delivery.value);
+    let work = finish(&mut child, &message.value);
     tokio::pin!(work);
     let is_lost = tokio::select! {
         ending = &mut work => return ending,
@@ -85,7 +87,7 @@ async fn finish(child: &mut Child, value: &[u8]) -> Ending {
     ending(status, end)
 }
 
-fn spawn(command: &str, topic: &str, delivery: &Delivery) -> std::io::Result<Child> {
+fn spawn(command: &str, topic: &str, delivery: &Delivery, headers: &str) -> std::io::Result<Child> {
     Command::new("sh")
         .arg("-c")
         .arg(command)
@@ -95,7 +97,7 @@ fn spawn(command: &str, topic: &str, delivery: &Delivery) -> std::io::Result<Chi
         // The environment cannot hold a zero byte.
         .env("MORTARMQ_KEY", OsStr::from_bytes(if delivery.key.contains(&0) { &[] } else { &delivery.key }))
         .env("MORTARMQ_KEY_BASE64", STANDARD.encode(&delivery.key))
-        .env("MORTARMQ_HEADERS", Cell::headers_json(&delivery.headers))
+        .env("MORTARMQ_HEADERS", headers)
         .env("MORTARMQ_ATTEMPT", delivery.attempt.to_string())
         .env("MORTARMQ_CAUSE", delivery.cause.word())
         // In a separate process group, SIGTERM reaches the shell's children, and Ctrl-C does not interrupt the command.

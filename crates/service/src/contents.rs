@@ -1,0 +1,62 @@
+//! The parts of a stored message, and the metadata that a protocol keeps before its body if headers cannot hold it.
+
+use mortarmq_shard::dead_letter::Header;
+use mortarmq_shard::deaths::BCC_HEADER;
+use mortarmq_shard::record::Record;
+use mortarmq_wire::RecordBody;
+
+/// A message as consumers outside of AMQP see it.
+#[derive(Clone, Debug)]
+pub struct Contents<'a> {
+    /// The key; empty for none.
+    pub key: &'a [u8],
+    /// The value.
+    pub value: &'a [u8],
+    /// Names and values of the headers.
+    pub headers: Vec<Header<'a>>,
+}
+
+impl<'a> Contents<'a> {
+    /// Splits a record whose checksum has been verified.
+    #[must_use]
+    pub fn of(record: &'a Record) -> Self {
+        let body = stored_body(record);
+        Self::new(body.key(), body.value(), body.headers().into_iter().flatten())
+    }
+
+    /// Removes AMQP properties from the start of a value, and hides the keys of blind copies.
+    pub fn new(key: &'a [u8], value: &'a [u8], stored: impl Iterator<Item = Header<'a>>) -> Self {
+        let mut headers: Vec<_> = stored.collect();
+        let length = headers.iter().rfind(|(name, _)| *name == PROPERTY_BYTES_HEADER.as_bytes());
+        let (_, value) = split_value(value, length.map(|(_, length)| *length));
+
+        headers.retain(|(name, _)| *name != PROPERTY_BYTES_HEADER.as_bytes() && *name != BCC_HEADER.as_bytes());
+        Self { key, value, headers }
+    }
+}
+
+/// The body of a record whose checksum has been verified.
+#[must_use]
+pub fn stored_body(record: &Record) -> RecordBody<'_> {
+    let parsed = RecordBody::parse_stored(record.body(), record.has_headers);
+    parsed.expect("P11: the body was valid when it was published, and its checksum matches").0
+}
+
+/// Splits a value into metadata and body, given the header with the metadata's length. Without a valid one, all of it is the body.
+#[must_use]
+pub fn split_value<'a>(value: &'a [u8], length: Option<&[u8]>) -> (&'a [u8], &'a [u8]) {
+    let parts = length.and_then(|length| value.split_at_checked(str::from_utf8(length).ok()?.parse().ok()?));
+
+    // Metadata has 32-bit lengths and thus a zero byte, which JSON never has. So a forged header cannot cut a value that a schema
+    // has accepted.
+    parts.filter(|(metadata, _)| metadata.contains(&0)).unwrap_or((&[], value))
+}
+
+/// The prefix of the broker's own headers.
+pub const RESERVED_PREFIX: &str = "mortarmq-";
+/// The header with the properties of an AMQP message, as its publisher encoded them.
+pub const PROPERTIES_HEADER: &str = "mortarmq-amqp";
+/// The header with the length of the AMQP properties at the start of the value, in decimal.
+pub const PROPERTY_BYTES_HEADER: &str = "mortarmq-amqp-bytes";
+/// The header with the length of the SQS attributes at the start of the value, in decimal.
+pub const ATTRIBUTE_BYTES_HEADER: &str = "mortarmq-sqs-attribute-bytes";
