@@ -15,7 +15,7 @@ def kill_leader(cluster, spared):
     def other_leader():
         if (leader := cluster.leader()) is not spared:
             return leader
-        spared.cli("cluster", "transfer")
+        spared.cli("leader", "transfer", str((spared.config["node_id"] + 1) % 3))
         return None
 
     until(other_leader).kill()

@@ -1,0 +1,67 @@
+//! Vhosts, and the names that AMQP reserves.
+
+use std::fmt;
+use std::sync::Arc;
+
+use mortarmq_shard::names::{qualified, vhost_prefix};
+
+use crate::Exception;
+
+/// A vhost, which is only a prefix of names. The default is `/`, whose prefix is empty.
+#[derive(Clone, Debug)]
+pub struct Vhost {
+    name: Arc<str>,
+    prefix: Arc<str>,
+}
+
+impl Vhost {
+    /// Creates the vhost that a client names.
+    ///
+    /// # Errors
+    /// If the name is too long.
+    pub fn new(name: &str) -> Result<Self, Exception> {
+        let too_long = || Exception::not_allowed("a vhost has at most 64 characters; an escaped byte counts as three");
+        let prefix = vhost_prefix(name).ok_or_else(too_long)?;
+        Ok(Self { name: name.into(), prefix: prefix.into() })
+    }
+
+    /// The start of its stored names.
+    #[must_use]
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// The stored name of one of its queues or exchanges.
+    #[must_use]
+    pub fn qualify(&self, name: &str) -> String {
+        qualified(&self.prefix, name.as_bytes())
+    }
+
+    /// Names a queue or exchange in a reply text as RabbitMQ does, because some clients search for that.
+    pub(crate) fn describe(&self, kind: &str, name: &str) -> String {
+        format!("{kind} '{}' in vhost '{}'", name.escape_debug(), self.name.escape_debug())
+    }
+}
+
+impl Default for Vhost {
+    fn default() -> Self {
+        Self { name: "/".into(), prefix: Arc::default() }
+    }
+}
+
+impl fmt::Display for Vhost {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.name)
+    }
+}
+
+/// Refuses a name that only the broker may give.
+pub(crate) fn check_unreserved(name: &str) -> Result<(), Exception> {
+    if name.starts_with("amq.") {
+        return Err(Exception::access_refused(format_args!("the reserved prefix 'amq.*' is not allowed in {name:?}")));
+    }
+    Ok(())
+}
+
+/// The pseudo-queue of direct reply-to.
+pub(crate) const REPLY_TO: &str = "amq.rabbitmq.reply-to";

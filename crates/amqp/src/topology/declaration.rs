@@ -1,0 +1,60 @@
+//! The flags and arguments with which a queue or exchange was declared, which a redeclare must repeat.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+use crate::Exception;
+
+/// Flags and arguments by name. They are stored as JSON in one attribute of the object.
+#[derive(Debug, Default)]
+pub(super) struct Declaration(pub(super) Map<String, Value>);
+
+impl Declaration {
+    /// Returns `None` for an object that was created through another interface.
+    pub(super) fn stored_in(attributes: &BTreeMap<String, String>) -> Option<Self> {
+        serde_json::from_str(attributes.get(ATTRIBUTE)?).ok().map(Self)
+    }
+
+    pub(super) fn to_attributes(&self) -> BTreeMap<String, String> {
+        BTreeMap::from([(ATTRIBUTE.to_owned(), Value::from(self.0.clone()).to_string())])
+    }
+
+    pub(super) fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
+        self.0.insert(key.to_owned(), value.into());
+        self
+    }
+
+    pub(super) fn find_difference(&self, current: &Self) -> Option<Difference> {
+        let key = self.0.keys().chain(current.0.keys()).find(|key| self.0.get(*key) != current.0.get(*key))?;
+        Some(Difference::new(key, self.0.get(key), current.0.get(key)))
+    }
+}
+
+/// A flag or argument in which a redeclare differs.
+pub(super) struct Difference {
+    key: String,
+    received: String,
+    current: String,
+}
+
+impl Difference {
+    pub(super) fn new(key: &str, received: Option<&Value>, current: Option<&Value>) -> Self {
+        let show = |value: Option<&Value>| match value {
+            None | Some(Value::Null) => "none".to_owned(),
+            Some(Value::String(text)) => format!("'{}'", text.escape_debug()),
+            Some(other) => format!("'{other}'"),
+        };
+        Self { key: key.escape_debug().to_string(), received: show(received), current: show(current) }
+    }
+
+    pub(super) fn into_exception(self, object: &str) -> Exception {
+        let Self { key, received, current } = self;
+        Exception::precondition_failed(format_args!(
+            "inequivalent arg '{key}' for {object}: received {received} but current is {current}; \
+             declare it with the current value, or delete it first"
+        ))
+    }
+}
+
+const ATTRIBUTE: &str = "amqp";
