@@ -64,7 +64,7 @@ pub struct DeadLetter {
 /// Why and where a message became a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct DeadLetterInfo {
-    /// The cause that ended the last attempt, or `rejected`.
+    /// The cause that ended the last attempt, `rejected`, `ttl` or `overflow`.
     pub reason: String,
     /// The number of attempts.
     pub attempts: u32,
@@ -99,7 +99,7 @@ pub struct DeadLetterRequest {
     /// Only these dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sequences: Option<Vec<u64>>,
-    /// Only dead letters with this reason: `lease_expired`, `nacked`, `consumer_lost` or `rejected`.
+    /// Only dead letters with this reason: `lease_expired`, `nacked`, `consumer_lost`, `rejected`, `ttl` or `overflow`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// At most this many.
@@ -123,7 +123,7 @@ impl DeadLetterRequest {
     /// # Errors
     /// A message that lists the reasons.
     pub fn parse_reason(text: &str) -> Result<String, String> {
-        const REASONS: [&str; 4] = ["lease_expired", "nacked", "consumer_lost", "rejected"];
+        const REASONS: [&str; 6] = ["lease_expired", "nacked", "consumer_lost", "rejected", "ttl", "overflow"];
         let reason = text.trim().to_lowercase().replace('-', "_");
         if REASONS.contains(&reason.as_str()) {
             Ok(reason)

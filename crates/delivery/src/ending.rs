@@ -331,11 +331,12 @@ impl PathPartition {
 
     /// Marks a message as waiting. It becomes ready at once unless an earlier message of its key is unsettled.
     pub(crate) fn wait(&mut self, seq: Seq) {
-        let entry = self.entry_mut(seq);
-        if !entry.is_waiting() {
-            entry.state = State::Waiting { fell_due: ClusterTime::ZERO, requeued: None };
-        }
+        let entry = self.entry(seq);
         let key = entry.key_hash;
+        if !entry.is_waiting() {
+            self.entries.set_state(seq, State::Waiting { fell_due: ClusterTime::ZERO, requeued: None });
+        }
+
         if self.stands_in_queue(key, seq) {
             self.free_head(key);
         } else {

@@ -16,11 +16,40 @@ use crate::tenure::{Granted, Tenures};
 pub(crate) struct Entries {
     by_seq: ChunkedMap<Seq, Entry>,
     tenures: Arc<Tenures>,
+    /// The total size of the waiting entries. Only [`Self::set_state`] may start or end a wait.
+    waiting_bytes: u64,
 }
 
 impl Entries {
     pub(crate) fn new(by_seq: ChunkedMap<Seq, Entry>, tenures: Tenures) -> Self {
-        Self { by_seq, tenures: Arc::new(tenures) }
+        let waiting_bytes = by_seq.values().map(Entry::waiting_bytes).sum();
+        Self { by_seq, tenures: Arc::new(tenures), waiting_bytes }
+    }
+
+    /// Adds the entry of a message that has none.
+    pub(crate) fn insert(&mut self, seq: Seq, entry: Entry) {
+        self.waiting_bytes += entry.waiting_bytes();
+        self.by_seq.insert(seq, entry);
+    }
+
+    pub(crate) fn remove(&mut self, seq: &Seq) -> Option<Entry> {
+        let entry = self.by_seq.remove(seq)?;
+        self.waiting_bytes -= entry.waiting_bytes();
+        Some(entry)
+    }
+
+    /// Changes the state of an existing entry. Returns the entry and its previous state.
+    #[inline]
+    pub(crate) fn set_state(&mut self, seq: Seq, state: State) -> (&mut Entry, State) {
+        let entry = self.by_seq.get_mut(&seq).unwrap_or_else(|| panic!("message {seq} changes state without an entry"));
+        self.waiting_bytes -= entry.waiting_bytes();
+        let previous = std::mem::replace(&mut entry.state, state);
+        self.waiting_bytes += entry.waiting_bytes();
+        (entry, previous)
+    }
+
+    pub(crate) const fn waiting_bytes(&self) -> u64 {
+        self.waiting_bytes
     }
 
     pub(crate) fn tenures(&self) -> &Tenures {

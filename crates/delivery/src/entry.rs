@@ -148,6 +148,10 @@ impl Entry {
         matches!(self.state, State::Waiting { .. })
     }
 
+    pub(crate) const fn waiting_bytes(&self) -> u64 {
+        if self.is_waiting() { self.size_bytes as u64 } else { 0 }
+    }
+
     pub(crate) const fn is_deferred(&self) -> bool {
         matches!(self.state, State::Deferred { .. })
     }

@@ -4,7 +4,7 @@ use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime
 
 use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease, State};
-use crate::message_index::MessageIndex;
+use crate::message_index::{MessageIndex, MessageMeta};
 use crate::ordering::ready::ReadySlot;
 use crate::path_partition::PathPartition;
 use crate::rules::{Grant, Now, Order, PathRules};
@@ -91,6 +91,14 @@ pub struct Dropped {
     pub reason: DropReason,
     /// Its last delivery, 0 if it was never delivered.
     pub previous: DeliveryId,
+    /// The number of its failed attempts.
+    pub attempts: Attempt,
+    /// The hash of its key.
+    pub key_hash: KeyHash,
+    /// Key, headers and value, in bytes.
+    pub size_bytes: u32,
+    /// The dead letter that holds its payload, if it was redriven.
+    pub source: Option<Seq>,
 }
 
 /// The result of a lease call.
@@ -293,7 +301,7 @@ impl PathPartition {
         handed: &mut LeaseOutcome,
     ) -> Result<(), LeaseStop> {
         let entry = self.entry(seq);
-        let (key, previous) = (entry.key_hash, entry.previous);
+        let key = entry.key_hash;
         let size_bytes = entry.size_bytes;
         let mut has_expired = entry.is_expired(call.request.now.cluster);
         mutant!(TtlIgnored, has_expired = false);
@@ -304,9 +312,9 @@ impl PathPartition {
 
         self.leave_ready(ReadySlot::new(seq, entry));
         if has_expired {
-            self.remove(seq);
+            let entry = self.remove(seq);
             self.leave_key(key, seq);
-            self.expire(seq, previous, handed);
+            self.expire(seq, &entry, handed);
         } else {
             self.grant(seq, call, last_delivery_id, handed);
         }
@@ -343,12 +351,17 @@ impl PathPartition {
         let Some(fact) = facts.fact(seq) else { return Err(LeaseStop::FactsMissing { seq }) };
         if fact.has_expired(call.request.now.cluster) {
             self.advance_to(seq.next());
-            self.expire(seq, DeliveryId::ZERO, handed);
+            self.expire(seq, &Entry::new(fact, ClusterTime::ZERO), handed);
             return Ok(None);
         }
 
-        let entry = if seq < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, ClusterTime::ZERO) };
+        let entry = self.next_entry(fact);
         Ok(if self.jobs.is_some() { self.pass_deferred(entry, facts, call.request.now) } else { Some(entry) })
+    }
+
+    /// The entry that the message at the position gets when it is offered.
+    pub(crate) fn next_entry(&self, fact: MessageMeta) -> Entry {
+        if self.position < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, ClusterTime::ZERO) }
     }
 
     /// Leases the message at the position, or passes it over if its key is blocked.
@@ -401,13 +414,18 @@ impl PathPartition {
     }
 
     /// Counts and reports a message dropped because its TTL ended.
-    pub(crate) fn expire(&mut self, seq: Seq, previous: DeliveryId, handed: &mut LeaseOutcome) {
-        self.forget_deferral(seq);
+    pub(crate) fn expire(&mut self, seq: Seq, entry: &Entry, handed: &mut LeaseOutcome) {
+        handed.dropped.push(self.count_drop(seq, entry, DropReason::Ttl));
+    }
 
-        let reason = DropReason::Ttl;
+    /// Counts a message that was removed instead of being delivered.
+    pub(crate) fn count_drop(&mut self, seq: Seq, entry: &Entry, reason: DropReason) -> Dropped {
+        self.forget_deferral(seq);
         self.dropped_by[usize::from(reason.number())] += 1;
         mutant!(DropNotCounted, self.dropped_by[usize::from(reason.number())] -= 1);
-        handed.dropped.push(Dropped { seq, reason, previous });
+
+        let Entry { previous, key_hash, size_bytes, attempt, .. } = *entry;
+        Dropped { seq, reason, previous, attempts: Attempt::new(attempt.get() - 1), key_hash, size_bytes, source: None }
     }
 
     /// Leases a waiting message that is in no ready set.
@@ -420,13 +438,13 @@ impl PathPartition {
         let LeaseRequest { grant, granted_at, is_exempt, .. } = *call.request;
         let (tenure, commit_low) = self.entries.tenures_mut().begin(Granted { member, grant, granted_at, is_exempt });
         let source = self.source_of(seq);
-        let entry = self.entry_mut(seq);
-        assert!(entry.is_waiting(), "P5: message {seq} is leased while it is {:?}", entry.state);
-        assert!(entry.previous < delivery_id, "P10: delivery {delivery_id} of {seq} follows {}", entry.previous);
-        let Entry { key_hash: key, alone, .. } = *entry;
         let is_repeatable = call.request.visibility.is_some_and(|visibility| visibility.is_repeatable);
         let lease = Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low };
-        entry.state = State::Leased(lease);
+
+        let (entry, before) = self.entries.set_state(seq, State::Leased(lease));
+        assert!(matches!(before, State::Waiting { .. }), "P5: message {seq} is leased while it is {before:?}");
+        assert!(entry.previous < delivery_id, "P10: delivery {delivery_id} of {seq} follows {}", entry.previous);
+        let Entry { key_hash: key, alone, .. } = *entry;
         if let Some(visibility) = call.request.visibility.filter(|_| entry.first_received == 0) {
             entry.first_received = visibility.stamp();
         }

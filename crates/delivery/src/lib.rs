@@ -12,7 +12,7 @@
 //!
 //! Start at [`path_partition`] (state and invariants), then [`lease`], [`settle`], [`ending`] and [`visibility`]. Directories:
 //! `admin` (purge, seek, redrive, retention), `ordering` (retries, key order, hot keys, poison messages), `collections` (compact maps and
-//! sets), `jobs` (cancel, reschedule, postpone) and `snapshot` (the checkpoint encoding).
+//! sets), `eviction` (queue limits), `jobs` (cancel, reschedule, postpone) and `snapshot` (the checkpoint encoding).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -27,6 +27,7 @@ pub mod collections;
 pub mod counters;
 pub mod ending;
 pub mod entry;
+pub mod eviction;
 pub mod jobs;
 pub mod lease;
 pub mod message_index;
@@ -43,6 +44,7 @@ pub use collections::chunked::ChunkedMap;
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, Requeued, State};
+pub use eviction::{Front, Reach};
 pub use jobs::{Delay, JobState, JobStatus, Phase};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta};

@@ -28,6 +28,7 @@
 //! 16. An isolated message is on its third or a later attempt; `lone_leases` holds exactly the leases of isolated messages.
 //! 17. A packed message has a key and is in that key's queue, after the key's first entry. It has no entry of its own, but is
 //!     counted like a message that has one (P8, P9).
+//! 18. The sizes of the waiting and packed messages are summed. `backlog_sizes` covers exactly the messages from the position on.
 
 mod check;
 
@@ -42,6 +43,7 @@ use crate::admin::moves::Moving;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
+use crate::eviction::sizes::BacklogSizes;
 use crate::jobs::Jobs;
 use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
@@ -117,6 +119,8 @@ pub struct PathPartition {
     pub(crate) freed: Vec<Seq>,
     /// Cancels, reschedules and postponements.
     pub(crate) jobs: Option<Arc<Jobs>>,
+    /// The sizes of the messages from the position on, if the group has a byte limit.
+    pub(crate) backlog_sizes: Option<Box<BacklogSizes>>,
     /// Recent settles, which a client may repeat.
     pub(crate) runs: Runs,
     /// Messages that were acked.
@@ -172,6 +176,7 @@ impl PathPartition {
             sources: OrdMap::new(),
             freed: Vec::new(),
             jobs: None,
+            backlog_sizes: None,
             runs: Runs::default(),
             delivered: 0,
             dropped_by: [0; DropReason::ALL.len()],

@@ -6,7 +6,7 @@
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | version | 1 | 1, or 2 once a single message was changed (apply version 3) | a layout that this build would misread (P11) |
+//! | version | 1 | 1; from apply version 3 on, 2 once a single message was changed, or 3 with queue limits | a layout that this build would misread (P11) |
 //! | order | 1 | 0 none, 1 by key; 2 and 3 likewise, while changing to that order | spurious or missing key queues (P8) |
 //! | start | 8 | first sequence that the path must deliver, at least 1 | counters that start elsewhere (P9) |
 //! | position | 8 | all sequences below were offered, dropped or skipped | messages skipped or offered again as new (P4, P10) |
@@ -16,7 +16,7 @@
 //! | due_start | 8 | the schedule below is settled or never enqueued; in start..=position | delivering a dropped message (P6) |
 //! | delayed | 8 | messages of due_start..position in the partition's schedule after the due position | as above (P9) |
 //! | delivered | 8 | messages acked | a lost entry: see the balance below (P9) |
-//! | dropped | 7 × 8 | messages dropped by a documented rule, by reason number; 8 × 8 in version 2 | decreasing counters (P10) |
+//! | dropped | 7 × 8 | messages dropped by a documented rule, by reason number; one more in each later version | decreasing counters (P10) |
 //! | dlq | 8 | messages moved to the dead-letter topic | as above |
 //! | again | 8 | messages that were enqueued again | as above |
 //! | retries | 7 × 8 | redeliveries, by cause number; 0 for `first` | decreasing counters (P10) |
@@ -35,7 +35,9 @@
 //! | source count | 8 | number of sources | truncated sources |
 //! | sources | n × 16 | redriven entries and their dead letters, by ascending sequence | a payload deleted while unsettled (P4) |
 //! | kept_from | 8 | retention dropped all below, except leases; ≤ `due_start` | a dropped message enqueued again (P6, P10) |
-//! | jobs | n | version 2 only: see `snapshot/jobs.rs` | a lost cancel or due time (P4, P6) |
+//! | parts | 1 | version 3 only: bit 0 if jobs follow, bit 1 if sizes do | |
+//! | jobs | n | from version 2 on: see `snapshot/jobs.rs` | a lost cancel or due time (P4, P6) |
+//! | sizes | 8 + n × 4 | of the messages from `position` on; bit 31 is set unless it is ready | a byte limit that drifts |
 //!
 //! Balance: delivered + dropped + dlq + entries + packed + delayed = replay_end − start + again − messages still to be replayed.
 //!
@@ -99,6 +101,7 @@ use mortarmq_types::{Cause, ClusterTime, DeliveryId, Seq};
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
 use crate::entries::Entries;
+use crate::eviction::sizes::BacklogSizes;
 use crate::jobs::Jobs;
 use crate::message_index::DuePosition;
 use crate::ordering::hot_keys::Packed;
@@ -107,7 +110,7 @@ use crate::rules::Order;
 use crate::runs::{Kind, Run, Runs};
 
 /// The newest version of the layout.
-pub const SNAPSHOT_VERSION: u8 = 2;
+pub const SNAPSHOT_VERSION: u8 = 3;
 
 /// An error from decoding a `PathPartition`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -161,12 +164,13 @@ pub struct PathPartitionSnapshot {
     sources: OrdMap<Seq, Seq>,
     runs: OrdMap<DeliveryId, Run>,
     jobs: Option<Arc<Jobs>>,
+    backlog_sizes: Option<Box<BacklogSizes>>,
 }
 
 impl PathPartitionSnapshot {
     /// Appends the state's bytes.
     pub fn encode(&self, out: &mut BytesMut) {
-        let version = if self.jobs.is_some() { 2 } else { 1 };
+        let version = self.version();
         out.put_u8(version);
         out.put_u8(match (self.order, self.reordering) {
             (Order::None, None) => 0,
@@ -205,9 +209,27 @@ impl PathPartitionSnapshot {
         }
         sources::put(out, &self.sources);
         out.put_u64(self.kept_from.get());
+
+        if version >= 3 {
+            out.put_u8(u8::from(self.jobs.is_some()) * PART_JOBS + u8::from(self.backlog_sizes.is_some()) * PART_SIZES);
+        }
         if let Some(jobs) = &self.jobs {
             jobs::put(out, jobs);
         }
+        if let Some(sizes) = &self.backlog_sizes {
+            out.put_u64(sizes.slots().len() as u64);
+            for slot in sizes.slots() {
+                out.put_u32(slot);
+            }
+        }
+    }
+
+    /// The oldest layout that can hold this state.
+    fn version(&self) -> u8 {
+        if self.backlog_sizes.is_some() || self.dropped_by[usize::from(DropReason::Overflow.number())] > 0 {
+            return 3;
+        }
+        if self.jobs.is_some() { 2 } else { 1 }
     }
 }
 
@@ -237,6 +259,7 @@ impl PathPartition {
             sources: self.sources.clone(),
             runs: self.runs.shared(),
             jobs: self.jobs.clone(),
+            backlog_sizes: self.backlog_sizes.clone(),
         }
     }
 
@@ -293,9 +316,7 @@ impl PathPartition {
         path.sources = sources::take(fields, &path.entries)?;
         path.kept_from = take_kept_from(fields, &path)?;
 
-        if version >= 2 {
-            path.jobs = Some(Arc::new(jobs::take(fields, due_position)?));
-        }
+        take_parts(fields, version, &mut path)?;
         if let Some(seq) = path.deferral_fault() {
             return Err(SnapshotError::Field { field: "deferral", found: seq.get() });
         }
@@ -305,7 +326,30 @@ impl PathPartition {
 
 /// The number of drop counters in a version of the layout.
 const fn drop_reasons(version: u8) -> usize {
-    if version == 1 { 7 } else { 8 }
+    6 + version as usize
+}
+
+/// Reads the optional parts at the end.
+fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Result<(), SnapshotError> {
+    let parts = match version {
+        1 => 0,
+        2 => PART_JOBS,
+        _ => fields.try_get_u8()?,
+    };
+    if parts > (PART_JOBS | PART_SIZES) {
+        return Err(SnapshotError::Field { field: "parts", found: parts.into() });
+    }
+
+    if parts & PART_JOBS != 0 {
+        path.jobs = Some(Arc::new(jobs::take(fields, path.due_position)?));
+    }
+    if parts & PART_SIZES != 0 {
+        let sizes = path.backlog_sizes.insert(Box::default());
+        for _ in 0..fields.count("sizes", 4)? {
+            sizes.push(fields.try_get_u32()?);
+        }
+    }
+    Ok(())
 }
 
 fn put_run(out: &mut BytesMut, first: DeliveryId, run: &Run) {
@@ -388,10 +432,12 @@ impl Fields for Bytes {}
 /// No counter ever reaches this, so a larger value is corruption. The limit keeps the state's arithmetic from overflowing.
 const NUMBER_MAX: u64 = 1 << 62;
 
+const PART_JOBS: u8 = 1;
+const PART_SIZES: u8 = 2;
 const RUN_BYTES: usize = 8 + 8 + 8 + 1 + 8;
 
-// The layout has seven causes and eight drop reasons. Adding one changes the layout and needs a new version.
-const _: () = assert!(Cause::ALL.len() == 7 && DropReason::ALL.len() == 8);
+// The layout has seven causes and nine drop reasons. Adding one changes the layout and needs a new version.
+const _: () = assert!(Cause::ALL.len() == 7 && DropReason::ALL.len() == 9);
 
 #[cfg(test)]
 mod tests;

@@ -143,7 +143,7 @@ impl PathPartition {
             return self.wait_for_retry(seq, rules);
         }
         let due = now.cluster.after_ms(u64::from(for_ms));
-        self.entry_mut(seq).state = State::Scheduled { due };
+        self.entries.set_state(seq, State::Scheduled { due });
         self.schedule.insert((due, seq));
     }
 

@@ -10,12 +10,13 @@
 //! | `mortarmq-dlq-partition` | the original partition |
 //! | `mortarmq-dlq-sequence` | the original sequence |
 //! | `mortarmq-dlq-attempts` | number of attempts made |
-//! | `mortarmq-dlq-reason` | the cause that ended the last attempt, or `rejected` |
+//! | `mortarmq-dlq-reason` | the cause that ended the last attempt, `rejected`, `ttl` or `overflow` |
 //! | `mortarmq-dlq-error` | the error text from the consumer's last settle; empty if none |
 //! | `mortarmq-dlq-delivery` | id of the final delivery, which a redrive follows as its previous delivery |
 //! | `mortarmq-dlq-path-id` | id of the original path, which no later group of the same name shares |
 //!
-//! `mortarmq-dlq-delivery` is 0 if the record was unreadable when it was dead-lettered; there is then nothing to redrive.
+//! `mortarmq-dlq-delivery` is 0 if the record was unreadable when it was dead-lettered; there is then nothing to redrive. A message
+//! that expired or was evicted before its first delivery has 0 attempts, and an id that no lease had.
 //!
 //! A dead letter that goes to an ordinary topic gets the headers of [`Forwarded`] instead.
 

@@ -66,7 +66,7 @@ pub enum Outcome {
     Fed {
         /// The number of messages.
         copied: u32,
-        /// Whether it stopped at a delayed message that the child cannot schedule yet.
+        /// Whether it stopped at a message that the child cannot take or schedule yet.
         is_blocked: bool,
     },
     /// Deliveries were settled: one code for each.
@@ -150,7 +150,7 @@ pub enum DeadLetterCode {
     Unreadable,
     /// A purge or seek is in progress in the original group or in `default`.
     Moving,
-    /// The original group or `default` is at its limit of unsettled messages.
+    /// The original group or `default` is at its limit of unsettled or ready messages.
     Full,
 }
 

@@ -23,8 +23,10 @@ pub enum QueueSettingError {
     /// The topic has not counted the bytes of its messages.
     #[error("max_ready_bytes can be added only when a topic is created; use max_ready, or create a new topic")]
     LateByteLimit,
-    /// The queue would be positioned among messages whose sizes apply does not know.
-    #[error("with max_ready_bytes, the group default can only seek to latest; unset the limit, or use another group")]
+    /// The queue could return to messages whose sizes apply no longer knows.
+    #[error(
+        "with max_ready_bytes, the group default can seek only to latest, and cannot be deleted; unset the limit first"
+    )]
     PositionUnderByteLimit,
 }
 

@@ -65,6 +65,11 @@ impl Schedule {
         self.order.count_above(after)
     }
 
+    /// The number of messages from a sequence on.
+    pub(crate) fn count_from(&self, first: Seq) -> usize {
+        self.messages.count_above(first) + usize::from(self.messages.contains_key(&first))
+    }
+
     /// All due positions, in due order.
     pub fn places(&self) -> impl Iterator<Item = DuePosition> {
         self.order.iter().map(|(at, ())| *at)

@@ -53,6 +53,8 @@ mutants! {
     ReadAheadKept = "read-ahead-kept";
     /// A low priority passes a higher one whose index entries are not cached.
     UncachedPriorityPassed = "uncached-priority-passed";
+    /// Eviction takes the oldest unsettled message, even if it is leased (P4).
+    EvictionTakesLeased = "eviction-takes-leased";
     /// A new journal file is used before its directory is synced (failure rule 5).
     DirectoryNotSynced = "directory-not-synced";
     /// A message dropped because of its age is not counted as dropped (P9).

@@ -22,6 +22,8 @@ pub enum DropReason {
     Redriven = 6,
     /// The message was canceled by its position.
     Canceled = 7,
+    /// The message was evicted from a full queue.
+    Overflow = 8,
 }
 
 impl DropReason {
@@ -35,6 +37,7 @@ impl DropReason {
         Self::TopicDeleted,
         Self::Redriven,
         Self::Canceled,
+        Self::Overflow,
     ];
 
     /// The number used in files.
@@ -61,6 +64,7 @@ impl DropReason {
             Self::TopicDeleted => "topic_deleted",
             Self::Redriven => "redriven",
             Self::Canceled => "canceled",
+            Self::Overflow => "overflow",
         }
     }
 }

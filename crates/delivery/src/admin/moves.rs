@@ -228,6 +228,9 @@ impl PathPartition {
     /// Advances the position, and `replay_end` with it if needed.
     pub(crate) fn advance_to(&mut self, position: Seq) {
         assert!(position >= self.position, "P10: position {} goes back to {position}", self.position);
+        if let Some(sizes) = &mut self.backlog_sizes {
+            sizes.pop(position.above(self.position));
+        }
         self.position = position;
         self.replay_end = self.replay_end.max(position);
     }

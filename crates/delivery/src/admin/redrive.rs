@@ -115,6 +115,7 @@ impl PathPartition {
         if !self.entries.contains_key(&seq) {
             self.settled_ahead.insert(seq);
             self.ahead += 1;
+            self.count_in_backlog(seq, false);
             for _ in 0..SKIPPED_PER_DROP {
                 if !self.skip_at_position() {
                     break;

@@ -148,7 +148,7 @@ impl PathPartition {
         } else {
             let due = now.cluster.after_ms(delay.ms);
             self.unindex(seq);
-            self.entry_mut(seq).state = State::Scheduled { due };
+            self.entries.set_state(seq, State::Scheduled { due });
             self.schedule.insert((due, seq));
         }
     }
@@ -226,6 +226,8 @@ impl PathPartition {
     }
 
     pub(super) fn set_deferral(&mut self, seq: Seq, deferral: Deferral) {
+        self.count_in_backlog(seq, matches!(deferral.phase, Phase::Ended { .. }));
+
         let jobs = self.jobs_mut();
         jobs.remove(seq);
         jobs.insert(seq, deferral);
@@ -235,15 +237,15 @@ impl PathPartition {
     pub(super) fn defer(&mut self, seq: Seq, due: ClusterTime) {
         if !self.entry(seq).is_deferred() {
             self.unindex(seq);
-            self.entry_mut(seq).state = State::Deferred { later_key: KeyHash::NONE };
+            self.entries.set_state(seq, State::Deferred { later_key: KeyHash::NONE });
         }
         self.set_deferral(seq, Deferral { phase: Phase::Pending { due, joins_late: false }, is_exempt: true });
     }
 
     /// Defers a new entry, which joins its key's queue only when it is due.
     pub(super) fn defer_outside_key(&mut self, seq: Seq, due: ClusterTime) {
-        let entry = self.entry_mut(seq);
-        entry.state = State::Deferred { later_key: std::mem::replace(&mut entry.key_hash, KeyHash::NONE) };
+        let later_key = std::mem::replace(&mut self.entry_mut(seq).key_hash, KeyHash::NONE);
+        self.entries.set_state(seq, State::Deferred { later_key });
         self.defer(seq, due);
     }
 
@@ -251,15 +253,15 @@ impl PathPartition {
         let is_exempt = self.entries.contains_key(&seq);
         self.set_deferral(seq, Deferral { phase: Phase::Ended { at: now.cluster }, is_exempt });
 
-        let Some(entry) = self.entries.get_mut(&seq) else { return };
+        let Some(entry) = self.entries.get(&seq) else { return };
         let State::Deferred { later_key } = entry.state else {
             panic!("jobs invariant 2: message {seq} has a timer but is {:?}", entry.state);
         };
         if entry.cause == Cause::First {
-            entry.state = State::Waiting { fell_due: due.max(ClusterTime::new(1)), requeued: None };
+            self.entries.set_state(seq, State::Waiting { fell_due: due.max(ClusterTime::new(1)), requeued: None });
         }
         if later_key.is_some() {
-            entry.key_hash = later_key;
+            self.entry_mut(seq).key_hash = later_key;
             self.join_key(later_key, seq);
         }
 

@@ -255,7 +255,7 @@ impl PathPartition {
     fn end_backoff(&mut self, seq: Seq) {
         if self.entries.get(&seq).is_some_and(|entry| entry.previous != DeliveryId::ZERO) {
             self.unindex(seq);
-            self.entry_mut(seq).state = State::Waiting { fell_due: ClusterTime::ZERO, requeued: None };
+            self.entries.set_state(seq, State::Waiting { fell_due: ClusterTime::ZERO, requeued: None });
             self.wait(seq);
         }
     }

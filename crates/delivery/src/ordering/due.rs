@@ -1,6 +1,6 @@
 //! The due position: a delayed message becomes visible to a group when this position passes it, in a lease call or a move task.
 
-use mortarmq_types::{DeliveryId, Seq};
+use mortarmq_types::Seq;
 
 use crate::entry::Entry;
 use crate::lease::LeaseOutcome;
@@ -56,13 +56,16 @@ impl PathPartition {
     ) {
         assert!(self.due_position < at, "P10: the due position {:?} does not advance to {at:?}", self.due_position);
         self.due_position = at;
-        if self.forget_withdrawn(at) || !self.has_skipped(at.seq) {
+        if self.forget_withdrawn(at) {
             return;
+        }
+        if !self.has_skipped(at.seq) {
+            return self.count_in_backlog(at.seq, true);
         }
 
         self.delayed = self.delayed.checked_sub(1).expect("invariant 11: skipped delayed messages are counted");
         if fact.has_expired(now.cluster) {
-            return self.expire(at.seq, DeliveryId::ZERO, outcome);
+            return self.expire(at.seq, &Entry::new(fact, at.due), outcome);
         }
 
         self.enqueue(at.seq, Entry::new(fact, at.due), rules);

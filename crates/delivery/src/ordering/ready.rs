@@ -52,14 +52,14 @@ impl PathPartition {
     /// Makes a message wait for its next delivery, once its lease or backoff has ended.
     pub(crate) fn wait_for_retry(&mut self, seq: Seq, rules: &PathRules) {
         let acks = self.delivered as u32;
-        let entry = self.entry_mut(seq);
+        let entry = self.entry(seq);
         if let Some(end) = rules.queue_end
             && !entry.is_waiting()
             && loses_place(entry, rules)
         {
             let distance = NonZeroU32::new(u32::try_from(end.above(seq)).unwrap_or(u32::MAX));
             let requeued = distance.map(|distance| Requeued { distance, acks });
-            entry.state = State::Waiting { fell_due: ClusterTime::ZERO, requeued };
+            self.entries.set_state(seq, State::Waiting { fell_due: ClusterTime::ZERO, requeued });
         }
 
         self.wait(seq);

@@ -27,6 +27,7 @@ impl PathPartition {
         let counters = self.counters(last_seq);
         assert_eq!(counters.difference(), 0, "invariant 7, P9: {counters:?}");
         self.check_deliveries();
+        self.check_sizes(last_seq);
     }
 
     /// Checks invariant 13 against the partition's schedule.

@@ -79,7 +79,8 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::ProducerQuota { .. } => "; use fewer producers, or publish without sequence numbers",
         _ => "",
     };
-    let retry_after_ms = if code == ErrorCode::Backpressure { DELAYED_RETRY_AFTER_MS } else { 0 };
+    let retry_after_ms =
+        if matches!(code, ErrorCode::Backpressure | ErrorCode::QueueFull) { DELAYED_RETRY_AFTER_MS } else { 0 };
     Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{advice}")) }
 }
 
@@ -160,7 +161,7 @@ pub fn settle_code(code: SettleCode) -> Option<ErrorCode> {
 
 const UPGRADE_ADVICE: &str = "; nothing was stored: upgrade every node. If one is lost for good, start the new release \
     with its node_id and an empty data directory, and run mortarmq members readmit ID";
-/// Delayed messages free capacity only once they are due and consumed, so an immediate retry would not help.
+/// Delayed and ready messages free capacity only once they are consumed, so an immediate retry would not help.
 const DELAYED_RETRY_AFTER_MS: u32 = 1000;
 /// Roughly the time to write a few batches.
 const RETRY_AFTER_MS: u32 = 20;

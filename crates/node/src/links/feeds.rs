@@ -261,6 +261,6 @@ const BACKLOG_SHARE: u64 = 4;
 const BATCHES_MAX: usize = 4;
 /// The most index entries that all links together read ahead: 6 MiB (failure rule 9).
 const READ_ENTRIES_MAX: u64 = 1 << 18;
-/// The pause of a link whose child cannot schedule its next delayed message.
+/// The pause of a link whose child is full, or cannot schedule its next delayed message.
 const BLOCKED_RETRY_MS: u64 = 250;
 const READ_RETRY_MS: u64 = 1000;

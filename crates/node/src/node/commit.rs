@@ -3,7 +3,7 @@
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, Effect, Gone, Outcome, State};
-use mortarmq_types::{CommitIndex, Epoch, PathId, Position, WallTime, mutant};
+use mortarmq_types::{CommitIndex, Epoch, PathId, Position, TopicIncarnation, WallTime, mutant};
 
 use crate::admin::operations::operation_applied;
 use crate::api::address::Address;
@@ -121,12 +121,14 @@ impl Node {
                 Effect::Append(AppendEffect { topic, .. }) => {
                     if last_topic.replace(topic) != Some(topic) {
                         self.consumers.wake_consumers(&self.engine.base, topic);
+                        self.tasks.evictions.wake_topic(&self.engine.base, topic);
                     }
                 }
-                Effect::Copy(ref copy) => self.consumers.wake_topic(&self.engine.base, copy.to.topic),
-                Effect::Feed(ref feed) => self.consumers.wake_topic(&self.engine.base, feed.child),
+                Effect::Copy(ref copy) => self.wake_topic(copy.to.topic),
+                Effect::Feed(ref feed) => self.wake_topic(feed.child),
                 Effect::Link(_) | Effect::Ledger(_) | Effect::SegmentBytes(_) => {}
                 Effect::TopicDeleted(topic) => {
+                    self.tasks.evictions.wake_topic(&self.engine.base, topic);
                     self.engine.reads.forget_topic(topic);
                     self.tasks.checkpoints.note_topic_deleted(&self.engine.base);
                 }
@@ -142,8 +144,8 @@ impl Node {
                 }
                 Effect::Notice(path, notice) => self.consumers.notify(&mut self.engine, path, notice),
                 Effect::PathChanged(path) => self.consumers.follow_settings(&self.engine.base, now, path),
-                Effect::PathMoved(path) => self.consumers.wake_path(path),
-                Effect::TopicMoved(topic) => self.consumers.wake_topic(&self.engine.base, topic),
+                Effect::PathMoved(path) => self.wake_path(path),
+                Effect::TopicMoved(topic) => self.wake_topic(topic),
             }
             work.add(effect, self.engine.base.state(), self.engine.reads.recent_mut());
         }
@@ -152,6 +154,16 @@ impl Node {
         if !work.is_empty() {
             self.engine.base.write_segments(work, bytes);
         }
+    }
+
+    fn wake_topic(&mut self, topic: TopicIncarnation) {
+        self.consumers.wake_topic(&self.engine.base, topic);
+        self.tasks.evictions.wake_topic(&self.engine.base, topic);
+    }
+
+    pub(super) fn wake_path(&mut self, path: PathId) {
+        self.consumers.wake_path(path);
+        self.tasks.evictions.wake_path(&self.engine.base, path);
     }
 
     /// Forgets members and paths that were deleted with their topic. Until then they are treated like any missing path.

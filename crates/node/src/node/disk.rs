@@ -40,7 +40,7 @@ impl Node {
         let Some(effect) = self.engine.reads.finish(&mut self.engine.base, ticket, result) else { return };
 
         match effect {
-            ReadEffect::Wake(path) => self.consumers.wake_path(path),
+            ReadEffect::Wake(path) => self.wake_path(path),
             ReadEffect::Repair(range) => self.cluster.repairs.request_repair(&self.engine.base, range, None),
             ReadEffect::Unclaimed(result) if self.consumers.is_reading(ticket) => {
                 for (range, held) in self.consumers.records_read(&mut self.engine, ticket, result) {

@@ -11,6 +11,7 @@ use crate::dead_letters::moves::Movers;
 use crate::links::feeds::Feeds;
 use crate::node::Node;
 use crate::schedules::publisher::Publisher;
+use crate::tasks::eviction::Evictions;
 
 impl Node {
     /// The replica reports a new epoch, leader or role.
@@ -54,6 +55,7 @@ impl Node {
         self.engine.base.role = Role::Ready;
         self.consumers.begin_sessions(&self.engine.base, now);
         self.consumers.begin_retries(&self.engine.base);
+        self.tasks.evictions.begin(&self.engine.base);
         self.calls.router.retry();
     }
 
@@ -74,6 +76,7 @@ impl Node {
         self.engine.base.role = Role::Follower;
         self.engine.writes.end_leadership();
         self.consumers.end_leadership();
+        self.tasks.evictions = Evictions::default();
         self.feeds = Feeds::default();
         self.movers = Movers::default();
         self.publisher = Publisher::default();

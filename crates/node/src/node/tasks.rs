@@ -24,6 +24,7 @@ impl Node {
         self.publisher.add_scheduled_messages(&mut self.engine, now);
         self.feeds.add_feeds(&mut self.engine, now);
         self.consumers.add_delivers(&mut self.engine);
+        self.tasks.evictions.add_evictions(&mut self.engine, now);
     }
 
     /// Runs the periodic tasks that do not need a batch.

@@ -138,7 +138,8 @@ pub(super) fn obstacle(state: &State, stored: &Recurring) -> Option<String> {
         return Some(format!("the message does not match version {version} of the topic's schema; set one that does"));
     }
 
-    stored.definition.check_target(topic).err().map(|refusal| refusal.to_string())
+    let checked = stored.definition.check_target(topic).and_then(|()| state.check_ready_room(topic, 1, 0));
+    checked.err().map(|refusal| refusal.to_string())
 }
 
 /// The calendar steps of one scan. A schedule that is on time takes one, and a late one takes one per day.

@@ -15,7 +15,7 @@ use crate::base::Base;
 use crate::base::clock::STALL_MS;
 use crate::write::journal_queue::JournalQueue;
 use crate::write::open_batch::{BATCH_MAX_BYTES, OpenBatch};
-use crate::write::proposer::{FEED_COMMAND_BYTES, Proposer};
+use crate::write::proposer::{EVICT_COMMAND_BYTES, FEED_COMMAND_BYTES, Proposer};
 use crate::write::waiter::WaiterKind;
 
 /// The state of the write path.
@@ -97,5 +97,5 @@ impl Writes {
     }
 }
 
-/// How far background tasks can grow a full batch: the last command of each task, those of dead letters, and feeds.
-const TASKS_BYTES: usize = (1 << 20) + FEED_COMMAND_BYTES;
+/// How far background tasks can grow a full batch: the last command of each task, those of dead letters, feeds and evictions.
+const TASKS_BYTES: usize = (1 << 20) + FEED_COMMAND_BYTES + EVICT_COMMAND_BYTES;

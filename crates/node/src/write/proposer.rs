@@ -179,6 +179,8 @@ impl Proposer {
 /// How far feeds can grow a batch, apart from the last command. They are added even to a full batch, or links would never be fed
 /// under full load.
 pub(crate) const FEED_COMMAND_BYTES: usize = 256 << 10;
+/// The same for evictions.
+pub(crate) const EVICT_COMMAND_BYTES: usize = 256 << 10;
 /// About 16 MB/s, which is less than a working disk writes. A full batch waits for 256 ms at most.
 const THROTTLED_BYTES_PER_MS: usize = 16 << 10;
 /// A batch of this size does not linger: writing its bytes costs more than the fixed cost that further publishes would share.

@@ -33,6 +33,9 @@ pub(super) fn copy(
     found.facts.push(seq, fact, wanted);
     let after = found.facts.len();
     topic.facts = topic.facts - before as u64 + after as u64;
+    if apply_version >= 3 {
+        topic.note_stored(&mut state.paths, partition, fact, delay_ms != 0);
+    }
     state.entries.count_facts((id, partition), before, after);
     seq
 }

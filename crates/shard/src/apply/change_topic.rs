@@ -6,7 +6,7 @@
 //! step, however many groups there are (see [`crate::state::path_partitions`]). Exclusive groups assign it in the next batch.
 
 use super::create_topic::empty_partition;
-use super::{attach, change_group};
+use super::{attach, change_group, evict};
 use crate::command::ChangeTopic;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
@@ -59,6 +59,7 @@ pub(super) fn change(state: &mut State, change: &ChangeTopic, partitions: usize,
     }
 
     state.touch(change.topic);
+    evict::follow_settings(state, change, effects);
     change_group::follow_topic(state, change.topic, effects);
 }
 

@@ -1,5 +1,6 @@
 //! `CreateTopic`: creates a topic or, if it exists, compares the given settings with its current ones.
 
+use super::{create_group, queue};
 use crate::catalog::Listing;
 use crate::command::CreateTopic;
 use crate::idempotency::Keys;
@@ -8,7 +9,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
-use crate::settings::{Preset, TopicSettings};
+use crate::settings::{Preset, Setting, SettingsPatch, TopicSettings};
 use crate::state::index_window::IndexWindow;
 use crate::state::path_partitions::ChangedPartitions;
 use crate::state::queues::lifetime::Lifetime;
@@ -35,7 +36,17 @@ pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, R
     }
     let settings = state.defaults().new_topic(Preset::Standard, &create.settings);
     settings.check_partitions(&create.settings)?;
+
+    // A byte limit needs the queue to see every message.
+    let has_queue = create.settings.get(Setting::MaxReadyBytes).is_some();
+    if has_queue {
+        create_group::check_room(state, 1, settings.partitions())?;
+    }
+
     let topic = add(state, create.name, settings)?;
+    if has_queue {
+        queue::add_queue(state, topic, SettingsPatch::default()).expect("the group limits were checked");
+    }
     Ok(Outcome::TopicDeclared { topic, partitions: count(&state.topics[&topic]), existed: false })
 }
 
@@ -74,6 +85,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         children: Vec::new(),
         parent: None,
         is_delay_child: false,
+        has_ttl: false,
         producers: Producers::default(),
         keys: Keys::default(),
         round_robin: 0,

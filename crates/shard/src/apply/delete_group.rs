@@ -8,16 +8,20 @@ use super::{delayed, trim};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
+use crate::queue::QueueSettingError;
 use crate::state::{State, topic_of};
 use mortarmq_types::{Partition, PathId, Seq};
 
 pub(super) fn apply(state: &mut State, id: PathId, effects: &mut Vec<Effect>) -> Outcome {
-    let Some(path) = state.paths.get_mut(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    let Some(path) = state.paths.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
     if path.group == DEAD_LETTER_GROUP && state.topics[&path.topic].holds_dead_letters() {
         return Outcome::Refused(Refusal::DeadLetterGroup);
     }
     if let Err(refusal) = state.topics[&path.topic].check_lock(None) {
         return Outcome::Refused(refusal);
+    }
+    if state.has_byte_limit(path) {
+        return Outcome::Refused(QueueSettingError::PositionUnderByteLimit.into());
     }
 
     let left = moves::left_of(state.topics[&path.topic].partitions.len());

@@ -1,6 +1,7 @@
 //! `Deliver`: leases a group's next messages to a consumer, visiting the partitions round-robin, or from the highest priority down.
 
 use super::delayed;
+use super::evict;
 use super::isolation::{self, Share};
 use super::pull_again;
 use super::record::{Happened, record};
@@ -10,10 +11,8 @@ use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
 use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, MemberTerms, Pulled, State, topic_of};
-use mortarmq_delivery::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Visibility};
-use mortarmq_types::{
-    Attempt, DeliveryId, MemberId, Partition, PathId, Position, Seq, TopicIncarnation, mutant, mutants,
-};
+use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Visibility};
+use mortarmq_types::{Partition, Position, Seq, TopicIncarnation, mutant, mutants};
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
     state.refresh_activity(deliver.path);
@@ -77,7 +76,7 @@ pub(super) fn lease_next(
             break;
         }
         let LeaseOutcome { leased, dropped, .. } = lease(state, deliver, number, &mut budget);
-        report_dropped(state, deliver.path, Partition::from_index(number), &dropped, effects);
+        evict::report(state, deliver.path, Partition::from_index(number), &dropped, effects);
         if leased.is_empty() {
             continue;
         }
@@ -300,25 +299,6 @@ fn hold(member: &mut Member, grant: Grant, granted_at: Position, leased: &[Lease
         }
         Grant::Take(_) => unreachable!("a holder is not a member"),
     }
-}
-
-pub(super) fn report_dropped(
-    state: &State,
-    path: PathId,
-    partition: Partition,
-    dropped: &[Dropped],
-    effects: &mut Vec<Effect>,
-) {
-    let happened = dropped.iter().map(|one| Happened {
-        kind: LedgerKind::Dropped(one.reason),
-        seq: one.seq,
-        delivery_id: DeliveryId::ZERO,
-        attempt: Attempt::ZERO,
-        member: MemberId::ZERO,
-        previous: one.previous,
-        detail: "",
-    });
-    record(state, path, partition, happened, effects);
 }
 
 fn report(state: &State, deliver: &Deliver, partition: Partition, leased: Vec<Leased>, effects: &mut Vec<Effect>) {

@@ -116,7 +116,7 @@ fn copy_run(
 }
 
 /// Stores one copy: in the partition `fixed`, else round-robin. Returns `None`, and stores nothing, if the message
-/// is delayed until `due` and the child cannot schedule it.
+/// is delayed until `due` and the child cannot schedule it, or if it is due and the child's queue is full.
 fn store(
     state: &mut State,
     child: TopicIncarnation,
@@ -132,7 +132,10 @@ fn store(
         if is_full || !state.has_room() {
             return None;
         }
+    } else {
+        state.check_ready_room(topic, 1, fact.size_bytes.into()).ok()?;
     }
+
     let partition = Partition::from_index(number);
     if fixed.is_none() {
         topic_of(&mut state.topics, child).expect("looked up above").round_robin = number as u64;

@@ -24,6 +24,7 @@ mod due;
 mod end_member;
 mod ends;
 mod enqueue;
+mod evict;
 mod exchange;
 mod feed;
 mod handover;
@@ -214,6 +215,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::DeleteGroup { path } => delete_group::apply(state, path, effects),
         Command::ResumeMember(resume) => resume_member::apply(state, &resume),
         Command::Trim(trim) => trim::apply(state, trim, effects),
+        Command::Evict(evict) => evict::apply(state, &evict, copy_bytes_left, effects).unwrap_or_else(Outcome::Refused),
         Command::Redrive(redrive) => redrive::apply(state, &redrive, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
         Command::ChangeJob(change) => change_job::apply(state, &change, effects).unwrap_or_else(Outcome::Refused),

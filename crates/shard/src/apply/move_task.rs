@@ -1,7 +1,7 @@
 //! `StartMove`, `MoveMessages` and `EndMove`: the commands of [move tasks](crate::move_task).
 
 use super::record::record;
-use super::{delayed, deliver, drop_dead, publish, queue};
+use super::{delayed, drop_dead, evict, publish, queue};
 use crate::command::{EndMove, MoveMessages, MovedMessage, Publish, PublishRecord, STEPS_MAX, StartMove, Times};
 use crate::effect::Effect;
 use crate::move_task::{MoveFault, MoveStatus, MoveTask, RUNNING_MAX};
@@ -127,7 +127,7 @@ fn offer_due(state: &mut State, id: PathId, partition: Partition, end: Seq, effe
 
     delayed::forget_passed(state, topic, partition.index());
     state.retime(id, partition);
-    deliver::report_dropped(state, id, partition, &outcome.dropped, effects);
+    evict::report(state, id, partition, &outcome.dropped, effects);
     lowest
 }
 
@@ -171,6 +171,7 @@ fn move_one(
     let stored = match publish::apply(state, as_publish(message, priority), effects) {
         Outcome::Published(stored) => stored,
         Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveFault::DestinationGone),
+        Outcome::Refused(Refusal::QueueFull { .. }) => return Step::Blocked { at: seq },
         _ => return Step::Failed(MoveFault::Rejected),
     };
     mutant!(MoveKeepsSource, return Step::Moved);

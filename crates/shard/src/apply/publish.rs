@@ -12,6 +12,8 @@ use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
 use crate::state::marks::MarkSteps;
 use crate::state::path_partitions::PartitionSet;
+use crate::state::paths::Paths;
+use crate::state::ready::Volume;
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
 use mortarmq_delivery::{DuePosition, MessageMeta};
@@ -178,6 +180,7 @@ struct Admission<'a> {
     delayed: &'a mut u64,
     delays: &'a mut ByTopic<Partition>,
     entries: &'a mut Entries,
+    paths: &'a mut Paths,
     incarnation: TopicIncarnation,
     requested: Partition,
     producer_id: ProducerId,
@@ -207,6 +210,7 @@ impl<'a> Admission<'a> {
             delayed: &mut state.delayed,
             delays: &mut state.delays,
             entries: &mut state.entries,
+            paths: &mut state.paths,
             incarnation,
             requested,
             producer_id,
@@ -303,6 +307,10 @@ impl<'a> Admission<'a> {
     /// Checks capacity for the records that will be stored, in order: for their idempotency keys and, if delayed, in their
     /// partitions' schedules. Due messages have already left the schedule or are waiting for a group.
     fn check_room(&self, records: &[PublishRecord]) -> Result<(), Refusal> {
+        if self.topic.limits_ready() {
+            self.check_ready_room(records)?;
+        }
+
         let is_plain = |record: &PublishRecord| record.times.delay_ms == 0 && record.idempotency_key.is_none();
         if records.iter().all(is_plain) {
             return Ok(());
@@ -334,6 +342,21 @@ impl<'a> Admission<'a> {
         }
         let is_full = delayed > 0 && kept + keys.len() as u64 + delayed > limit;
         if is_full { Err(Refusal::DelayQuota { limit }) } else { Ok(()) }
+    }
+
+    /// Checks the limits of the queue. Like any refusal, this leaves the sequence numbers unused, so the client reassigns them.
+    #[cold]
+    fn check_ready_room(&self, records: &[PublishRecord]) -> Result<(), Refusal> {
+        let mut keys = BTreeSet::new();
+        let mut added = Volume::default();
+        for record in records {
+            let is_new = self.first_use(record).is_none() && record.idempotency_key.is_none_or(|key| keys.insert(key));
+            if is_new && record.times.delay_ms == 0 {
+                added.messages += 1;
+                added.bytes += u64::from(record.payload_bytes);
+            }
+        }
+        self.topic.check_ready_room(self.paths, self.now.after_ms(*self.missed_ms), added)
     }
 
     /// Stores a record, or returns the original result if its idempotency key was used within the window. Either way, the
@@ -382,6 +405,9 @@ impl<'a> Admission<'a> {
             self.topic.delayed += 1;
         }
         self.topic.facts = self.topic.facts - facts_before as u64 + facts as u64;
+        if self.limits.apply_version >= 3 {
+            self.topic.note_stored(self.paths, partition, fact, is_delayed);
+        }
         self.remember(&record, partition, seq);
         self.remember_key(&record, partition, seq);
         effects.push(Effect::Append(AppendEffect {

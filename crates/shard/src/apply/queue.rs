@@ -37,6 +37,8 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
     settings.check_partitions(&given)?;
     settings.check_group_type(&queue)?;
 
+    // A byte limit needs the queue to see every message.
+    let omits_queue = omits_queue && given.get(Setting::MaxReadyBytes).is_none();
     let queues = usize::from(!omits_queue);
     let groups = queues + usize::from(link.is_some());
     create_group::check_room(state, groups, queues * settings.partitions() + link_partitions.unwrap_or(0))?;

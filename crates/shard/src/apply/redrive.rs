@@ -12,6 +12,7 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::names::source_name;
 use crate::outcome::{DeadLetterCode, Outcome, Refusal};
+use crate::queue::QUEUE_GROUP;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DropReason, Redriven, Refused};
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, TopicIncarnation};
@@ -111,9 +112,11 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
         return DeadLetterCode::Unreadable;
     }
     let facts = state.topics[&book.source].partitions[number].facts();
+    let has_room = || state.check_ready_room(&state.topics[&book.source], 1, letter.size_bytes.into()).is_ok();
     match path.partitions[number].check_redrive(&redriven(letter), &path.settings.rules(), &facts) {
         // The dead letter already backs a redriven message, so its envelope must have changed.
         Ok(()) if found.is_pinned(letter.seq) => DeadLetterCode::Unreadable,
+        Ok(()) if path.group == QUEUE_GROUP && !has_room() => DeadLetterCode::Full,
         Ok(()) => DeadLetterCode::Done,
         // The message cannot have failed in that group, so the envelope is corrupt.
         Err(Refused::Unknown) => DeadLetterCode::Unreadable,

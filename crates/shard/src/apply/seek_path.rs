@@ -4,12 +4,17 @@ use super::moves;
 use crate::command::SeekTarget;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
+use crate::queue::QueueSettingError;
 use crate::state::State;
 use mortarmq_types::{Partition, PathId, Seq};
 use std::collections::BTreeMap;
 
 pub(super) fn apply(state: &mut State, id: PathId, target: &SeekTarget, effects: &mut Vec<Effect>) -> Outcome {
     let Some(path) = state.paths.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    if state.has_byte_limit(path) && !matches!(target, SeekTarget::Latest) {
+        return Outcome::Refused(QueueSettingError::PositionUnderByteLimit.into());
+    }
+
     let count = state.topics[&path.topic].partitions.len();
     let all = |seq: Seq| (0..count).map(|number| (Partition::from_index(number), seq)).collect();
     // If a partition is listed twice, the last sequence wins.

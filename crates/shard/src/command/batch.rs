@@ -59,6 +59,7 @@ pub(super) const KIND_END_REVOCATION: u8 = 35;
 pub(super) const KIND_SET_CLUSTER_ID: u8 = 36;
 pub(super) const KIND_OWNER: u8 = 40;
 pub(super) const KIND_CHANGE_JOB: u8 = 41;
+pub(super) const KIND_EVICT: u8 = 57;
 pub(super) const KIND_SET_PAUSED: u8 = 44;
 pub(super) const KIND_RECURRING: u8 = 46;
 pub(super) const KIND_AUTO_RESUME: u8 = 50;

@@ -4,14 +4,15 @@ use super::batch::{
     KIND_ATTACH, KIND_AUTO_RESUME, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_JOB, KIND_CHANGE_QUEUE,
     KIND_CHANGE_TOPIC, KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
     KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER,
-    KIND_END_MOVE, KIND_END_REVOCATION, KIND_EXCHANGE, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_OWNER,
-    KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_RECURRING, KIND_REDRIVE,
-    KIND_RESTORED, KIND_RESUME_MEMBER, KIND_ROUTE, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS,
-    KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command,
-    open_command,
+    KIND_END_MOVE, KIND_END_REVOCATION, KIND_EVICT, KIND_EXCHANGE, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES,
+    KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_RECURRING,
+    KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_ROUTE, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID,
+    KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM,
+    close_command, open_command,
 };
 use super::batch::{KIND_MEMBER, KIND_QUEUE};
 use super::deliver::{get_deliver, put_deliver};
+use super::evict::Evict;
 use super::job::ChangeJob;
 use super::members::{MemberCommand, QueueCommand};
 use super::pause::SetPaused;
@@ -101,6 +102,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         }),
         Command::Member(command) => framed(out, KIND_MEMBER, |out| command.encode(out)),
         Command::Queue(command) => framed(out, KIND_QUEUE, |out| command.encode(out)),
+        Command::Evict(evict) => framed(out, KIND_EVICT, |out| evict.encode(out)),
         Command::SetPaused(command) => framed(out, KIND_SET_PAUSED, |out| command.encode(out)),
         Command::ChangeDefaults(patch) => framed(out, KIND_CHANGE_DEFAULTS, |out| put_defaults_patch(out, patch)),
         Command::RaiseApplyVersion { version } => framed(out, KIND_RAISE_APPLY_VERSION, |out| out.put_u32(*version)),
@@ -204,6 +206,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         }
         KIND_MEMBER => Command::Member(MemberCommand::decode(&mut fields)?),
         KIND_QUEUE => Command::Queue(QueueCommand::decode(&mut fields)?),
+        KIND_EVICT => Command::Evict(Evict::decode(&mut fields)?),
         KIND_SET_PAUSED => Command::SetPaused(SetPaused::decode(&mut fields)?),
         KIND_CHANGE_DEFAULTS => Command::ChangeDefaults(get_defaults_patch(&mut fields)?),
         KIND_RAISE_APPLY_VERSION => Command::RaiseApplyVersion { version: fields.u32()? },

@@ -9,6 +9,7 @@ mod catalog;
 pub mod codec;
 pub mod dead_letters;
 mod deliver;
+mod evict;
 mod exchange;
 mod job;
 mod links;
@@ -36,6 +37,7 @@ pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
+pub use evict::Evict;
 pub use exchange::ExchangeCommand;
 pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
@@ -109,6 +111,8 @@ pub enum Command {
     ResumeMember(ResumeMember),
     /// Removes the oldest messages of a partition.
     Trim(Trim),
+    /// Removes the expired and excess messages from the front of a topic's queue.
+    Evict(Evict),
     /// Returns dead letters to the groups in which they failed.
     Redrive(Redrive),
     /// Drops individual dead letters.
@@ -224,7 +228,7 @@ impl Command {
             Self::SetClusterId(_) | Self::SetPaused(_) | Self::Recurring(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
             Self::PublishBatch(batch) if batch.records.iter().any(|record| record.alternate_key.is_some()) => 3,
-            Self::ChangeJob(_) | Self::ResumeMember(ResumeMember { subscribed_at: Some(_), .. }) => 3,
+            Self::Evict(_) | Self::ChangeJob(_) | Self::ResumeMember(ResumeMember { subscribed_at: Some(_), .. }) => 3,
             Self::Settle(settle)
                 if settle.items.iter().any(|item| matches!(item.kind, SettleKind::Postpone { .. })) =>
             {
@@ -271,7 +275,9 @@ impl Command {
             | Self::StartMove(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
-            Self::CreateQueue(_) | Self::ChangeQueue(_) | Self::Member(_) | Self::Queue(_) => 3 * all + 5,
+            Self::CreateQueue(_) | Self::ChangeQueue(_) | Self::Evict(_) | Self::Member(_) | Self::Queue(_) => {
+                3 * all + 5
+            }
             Self::Publish(_) | Self::Route(_) | Self::Recurring(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
             Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,

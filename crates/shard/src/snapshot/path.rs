@@ -230,6 +230,11 @@ pub(super) fn take_partition(
     if partition.kept_from() < found.kept.first_seq || partition.kept_from() > found.last_seq.next() {
         return Err(body.wrong("kept_from", partition.kept_from().get()));
     }
+    if let Some(end) = partition.sizes_end()
+        && head.layout_version() < 3
+    {
+        return Err(body.wrong("sizes", end.get()));
+    }
     if partition.latest_delivery() > head.last_delivery {
         return Err(body.wrong("delivery_id", partition.latest_delivery().get()));
     }

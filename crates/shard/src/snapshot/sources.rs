@@ -9,7 +9,8 @@
 //! | paths | n × 23 | lists, by ascending id | a group that disagrees with its topic |
 //!
 //! Bits 0 and 1 of the flags are the preset. Bit 2 says that the partitions are priorities, and bit 3 that queue settings follow:
-//! for each of [`Setting::OF_QUEUE`] its value (8; all ones if unset), and then its text if it has one.
+//! for each of [`Setting::OF_QUEUE`] its value (8; all ones if unset), and then its text if it has one. Bit 4 says that the topic
+//! has stored a message with a TTL.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
     for topic in snapshot.topics.values() {
         let priorities = if topic.has_priorities() { FLAG_PRIORITIES } else { 0 };
         let queue = if topic.settings.1.is_some() { FLAG_QUEUE } else { 0 };
-        out.put_u8(topic.settings.preset() as u8 | priorities | queue);
+        let ttl = if topic.has_ttl { FLAG_TTL } else { 0 };
+        out.put_u8(topic.settings.preset() as u8 | priorities | queue | ttl);
         put_list(out, &topic.settings.0);
         if let Some(queue) = &topic.settings.1 {
             put_queue(out, queue);
@@ -47,11 +49,12 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
 
     for topic in state.topics.values_mut() {
         let flags = body.u8()?;
-        let preset = u64::from(flags & !(FLAG_PRIORITIES | FLAG_QUEUE));
+        let preset = u64::from(flags & !(FLAG_PRIORITIES | FLAG_QUEUE | FLAG_TTL));
         if !Setting::Preset.accepts(preset) {
             return Err(body.wrong("preset", preset));
         }
 
+        Arc::make_mut(topic).has_ttl = flags & FLAG_TTL != 0;
         let values = &mut Arc::make_mut(topic).settings.0;
         values.set(Setting::Preset, preset, Source::Stored);
         take_list(body, values, &SOURCES[..Source::Group as usize])?;
@@ -74,6 +77,10 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
             }
             Arc::make_mut(topic).settings.change_queue(&queue);
         }
+    }
+
+    if let Some((id, _)) = state.topics.iter().find(|(_, topic)| !state.has_valid_sizes(topic)) {
+        return Err(body.wrong("sizes", id.get()));
     }
 
     for id in state.paths.keys().copied().collect::<Vec<_>>() {
@@ -134,4 +141,5 @@ fn take_queue(body: &mut Body) -> Result<SettingsPatch, SnapshotError> {
 
 const FLAG_PRIORITIES: u8 = 4;
 const FLAG_QUEUE: u8 = 8;
+const FLAG_TTL: u8 = 16;
 const SOURCES: [Source; 5] = [Source::Stored, Source::Preset, Source::Cluster, Source::Topic, Source::Group];

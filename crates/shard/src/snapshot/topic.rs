@@ -94,6 +94,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         children: Vec::new(),
         parent: None,
         is_delay_child: false,
+        has_ttl: false,
         producers: Producers::default(),
         keys: Keys::default(),
         round_robin: body.u64_in("round_robin", 0, u64::from(partitions) - 1)?,

@@ -23,6 +23,7 @@ impl State {
             assert_eq!(self.names.get(&topic.name.to_ascii_lowercase()), Some(incarnation), "invariant 1");
             assert!(topic.paths.iter().all(|(_, path)| self.paths[path].topic == *incarnation), "invariant 1");
             topic.producers.check();
+            assert!(self.has_valid_sizes(topic), "the sizes of the messages in {incarnation}");
             for (number, partition) in topic.partitions.iter().enumerate() {
                 partition.facts.check(partition.last_seq);
                 partition.schedule.check(partition.last_seq);

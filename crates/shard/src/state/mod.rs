@@ -173,6 +173,8 @@ pub struct Topic {
     pub parent: Option<PathId>,
     /// Whether that link has a delay, which every publish checks.
     pub(crate) is_delay_child: bool,
+    /// Whether it has ever stored a message with a TTL, from apply version 3 on.
+    pub has_ttl: bool,
     pub(crate) producers: Producers,
     pub(crate) keys: Keys,
     pub(crate) round_robin: u64,
@@ -361,6 +363,12 @@ impl PartitionState {
     fn delayed_after(&self, path: &PathPartition, after: DuePosition) -> u64 {
         if self.schedule.lowest().is_none_or(|lowest| path.due_start() <= lowest) {
             return self.schedule.count_after(after) as u64 - path.withdrawn_after(after) + path.deferred();
+        }
+
+        // The group has dropped some of the schedule. A queue limit counts for every publish, so avoid visiting each message.
+        if path.withdrawn_after(after) == 0 && self.schedule.len() <= 2 * self.schedule.count_after(after) {
+            let due = self.schedule.places().take_while(|at| *at <= after).filter(|at| at.seq >= path.due_start());
+            return (self.schedule.count_from(path.due_start()) - due.count()) as u64 + path.deferred();
         }
         self.schedule.places_after(after).filter(|at| path.is_delayed(at.due, at.seq)).count() as u64 + path.deferred()
     }

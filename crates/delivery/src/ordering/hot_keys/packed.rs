@@ -22,6 +22,8 @@ pub(crate) struct Packed {
     /// The chunks, indexed by key and base.
     chunks: OrdMap<(KeyHash, Seq), Arc<Chunk>>,
     seqs: SeqSet,
+    /// The total size of the messages.
+    bytes: u64,
 }
 
 /// A message that waits for its key and was never delivered.
@@ -56,6 +58,10 @@ const CHUNK: usize = 256;
 impl Packed {
     pub(crate) const fn len(&self) -> u64 {
         self.seqs.len()
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     pub(crate) fn contains(&self, seq: Seq) -> bool {
@@ -119,6 +125,7 @@ impl Packed {
         let base = self.chunk_for(waiting.fact.key_hash, waiting.seq);
         let chunk = self.chunks.get_mut(&(waiting.fact.key_hash, base)).expect("found or created above");
         Arc::make_mut(chunk).insert(base, waiting);
+        self.bytes += u64::from(waiting.fact.size_bytes);
         true
     }
 
@@ -147,6 +154,7 @@ impl Packed {
         } else {
             Arc::make_mut(chunk).remove(place);
         }
+        self.bytes -= u64::from(waiting.fact.size_bytes);
         let was_there = self.seqs.remove(seq);
         assert!(was_there, "invariant 3: packed message {seq} is not in the sequence set");
         Some(waiting)

@@ -611,7 +611,18 @@ impl Model {
         let message = self.message_mut(seq);
         message.status = Status::Dropped;
         let previous = DeliveryId::new(message.deliveries.last().map_or(0, |delivery| delivery.id));
-        handed.dropped.push(Dropped { seq: Seq::new(seq), reason: DropReason::Ttl, previous });
+        let MessageMeta { key_hash, size_bytes, .. } = message.fact;
+        let attempts = Attempt::new(message.attempt - 1);
+        let seq = Seq::new(seq);
+        handed.dropped.push(Dropped {
+            seq,
+            reason: DropReason::Ttl,
+            previous,
+            attempts,
+            key_hash,
+            size_bytes,
+            source: None,
+        });
     }
 
     fn grant(&mut self, seq: u64, id: u64, request: &LeaseRequest, rules: &PathRules) -> Leased {

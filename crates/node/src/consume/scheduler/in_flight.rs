@@ -95,7 +95,7 @@ impl Consumers {
 }
 
 /// The number of partitions in which the state lacks the index entry at the path's position.
-fn lagging_partitions(base: &Base, id: PathId) -> usize {
+pub(super) fn lagging_partitions(base: &Base, id: PathId) -> usize {
     let state = base.state();
     let Some(path) = state.paths.get(&id) else { return 0 };
     let topic = &state.topics[&path.topic];

@@ -118,7 +118,9 @@ impl Consumers {
 
         if published == 0 && !has_supply(engine, id) {
             self.dispatch_mut().pulls.mark_checked(id);
-            engine.reads.forget_path(id);
+            if !is_evicting_backlog(&engine.base, id) {
+                engine.reads.forget_path(id);
+            }
             return 0;
         }
         if !has_members && !self.dispatch().takes.has_queued(id) {
@@ -317,6 +319,12 @@ impl Consumers {
         path.members.len() > MEMBERS_CHECKED_MAX
             || sessions.any(|(member, session)| push_receiver(engine, path, member, session, freed).is_some())
     }
+}
+
+/// Whether evictions may need the index entries that were read for a group, even if it can lease nothing.
+fn is_evicting_backlog(base: &Base, id: PathId) -> bool {
+    let state = base.state();
+    state.topics[&state.paths[&id].topic].needs_eviction() && in_flight::lagging_partitions(base, id) > 0
 }
 
 /// The number of receivers that a shared group has messages for.

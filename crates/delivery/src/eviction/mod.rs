@@ -1,0 +1,169 @@
+//! Eviction: removes ready messages from the front of a group, without a consumer. A message is ready if it is unsettled, due,
+//! readable and not leased, even if it waits for its key or a limit.
+//!
+//! The caller knows the limits, which span partitions. It alternates between [`PathPartition::front`], which changes nothing, and
+//! [`PathPartition::clear_front`] or [`PathPartition::evict`], each of which is one step.
+
+pub(crate) mod sizes;
+
+use mortarmq_types::{Mutant, Seq};
+
+use crate::admin::drop_reason::DropReason;
+use crate::lease::{Dropped, LeaseOutcome};
+use crate::message_index::{Delayed, MessageIndex};
+use crate::path_partition::PathPartition;
+use crate::rules::{Now, PathRules};
+
+/// The front of a group in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Front {
+    /// No message is ready.
+    Empty,
+    /// A purge, seek or change of order must end first.
+    Moving,
+    /// The group must first take in a message that has become due, or pass one that is not ready.
+    Obstructed,
+    /// The index entry of the message at the position is not available.
+    Unknown(Seq),
+    /// The first ready message.
+    Ready {
+        /// Its sequence.
+        seq: Seq,
+        /// When its TTL ends; 0 for never, or if it is packed.
+        expires_at_ms: u64,
+    },
+}
+
+/// The ready messages that can be the front.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// Those that are not known to wait for their key. Finding the first takes constant time.
+    Unblocked,
+    /// All of them. The search may visit each lease and retry from this sequence on, below which no offered message is ready.
+    AllFrom(Seq),
+}
+
+impl PathPartition {
+    /// Finds the first ready message.
+    #[must_use]
+    pub fn front(&self, reach: Reach, last_seq: Seq, rules: &PathRules, index: &dyn MessageIndex, now: Now) -> Front {
+        if self.is_moving() {
+            return Front::Moving;
+        }
+        let due = self.first_due(index, now);
+        if due.is_some_and(|due| self.has_room_for_due(due, rules, now)) {
+            return Front::Obstructed;
+        }
+
+        if let Some(seq) = self.first_offered(reach).filter(|seq| *seq < self.position) {
+            let expires_at_ms = self.entries.get(&seq).map_or(0, |entry| entry.expires_at_ms);
+            return Front::Ready { seq, expires_at_ms };
+        }
+        if let Some(Delayed { at, fact }) = due {
+            return Front::Ready { seq: at.seq, expires_at_ms: fact.expires_at_ms };
+        }
+
+        let seq = self.position;
+        if seq > last_seq {
+            return Front::Empty;
+        }
+        let is_skipped = self.ahead > 0 && (self.is_passed(seq) || self.settled_ahead.contains(&seq));
+        if is_skipped || self.is_next_delayed(index) {
+            return Front::Obstructed;
+        }
+        match index.fact(seq) {
+            None => Front::Unknown(seq),
+            Some(_) if self.delayed_until(seq, index.due_of(seq), now).is_some() => Front::Obstructed,
+            Some(fact) => Front::Ready { seq, expires_at_ms: fact.expires_at_ms },
+        }
+    }
+
+    /// Takes one step at a front that is [obstructed](Front::Obstructed). A due message that has expired is dropped.
+    pub fn clear_front(&mut self, rules: &PathRules, index: &dyn MessageIndex, now: Now, outcome: &mut LeaseOutcome) {
+        // A partition adopts the group's order when it is first used.
+        self.follow_order(rules.order, &mut 0);
+        if self.is_moving() {
+            return;
+        }
+
+        if let Some(due) = self.first_due(index, now) {
+            self.advance_due(due, rules, now, outcome);
+        } else if self.is_next_delayed(index) {
+            self.advance_to(self.position.next());
+            self.delayed += 1;
+        } else if !self.skip_at_position()
+            && let Some(fact) = index.fact(self.position)
+        {
+            self.pass_deferred(self.next_entry(fact), index, now);
+        }
+    }
+
+    /// Drops the message that is [ready](Front::Ready) at the front.
+    ///
+    /// # Panics
+    /// If it is another one.
+    /// # Source
+    /// P4, P9.
+    pub fn evict(
+        &mut self,
+        seq: Seq,
+        reason: DropReason,
+        rules: &PathRules,
+        index: &dyn MessageIndex,
+        now: Now,
+    ) -> Dropped {
+        if seq == self.position {
+            let entry = self.next_entry(index.fact(seq).expect("the front has an index entry"));
+            self.advance_to(seq.next());
+            return self.count_drop(seq, &entry, reason);
+        }
+        if !self.is_passed(seq) {
+            // It had no entry because of `max_passed_over`, and needs one only for a moment.
+            let due = self.first_due(index, now).expect("the front is offered, due or at the position");
+            self.advance_due(due, rules, now, &mut LeaseOutcome::default());
+        }
+
+        self.unpack(seq);
+        if Mutant::EvictionTakesLeased.is_on()
+            && let Some(lease) = self.entry(seq).lease().copied()
+        {
+            self.forget_lease(seq, &lease);
+            self.wait(seq);
+        }
+
+        let source = self.source_of(seq);
+        let entry = self.remove_unleased(seq);
+        Dropped { source, ..self.count_drop(seq, &entry, reason) }
+    }
+
+    /// Counts a message that the current command has dropped as a dead letter instead (P9).
+    pub fn count_as_dead(&mut self, dropped: &Dropped) {
+        self.dropped_by[usize::from(dropped.reason.number())] -= 1;
+        self.dlq += 1;
+    }
+
+    fn first_due(&self, index: &dyn MessageIndex, now: Now) -> Option<Delayed> {
+        index.next_delayed(self.due_position).filter(|next| next.at.due <= now.delay)
+    }
+
+    fn is_next_delayed(&self, index: &dyn MessageIndex) -> bool {
+        index.due_of(self.position).is_some_and(|due| self.is_delayed(due, self.position))
+    }
+
+    /// The first ready message that was offered.
+    fn first_offered(&self, reach: Reach) -> Option<Seq> {
+        if Mutant::EvictionTakesLeased.is_on() && reach != Reach::Unblocked && self.in_flight() > 0 {
+            return self.deadlines.first().map(|(_, seq)| seq);
+        }
+
+        let not_ready = self.in_flight() + self.scheduled() + self.unreadable() + self.deferred_entries();
+        if let Reach::AllFrom(from) = reach
+            && self.all_passed() > not_ready + self.ready_messages()
+        {
+            let entry = self.entries.range(from..Seq::MAX).find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq);
+            return entry.into_iter().chain(self.packed.first(from..Seq::MAX)).min();
+        }
+
+        self.longest_ready(Seq::ZERO).map(|(seq, _)| seq).min()
+    }
+}

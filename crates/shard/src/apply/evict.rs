@@ -1,0 +1,248 @@
+//! `Evict`: removes messages from the front of a topic's queue, first the expired ones and then those over a limit (P4).
+//!
+//! Each message that it removes or passes costs one step. The leader proposes another command while work is left.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_delivery::{
+    Death, DropReason, Dropped, End, Ended, Front, Grant, LeaseOutcome, PathPartition, PathRules, Reach,
+};
+use mortarmq_types::{DeliveryId, MemberId, Partition, PathId, Seq};
+
+use super::record::record;
+use super::{COPY_OVERHEAD_BYTES, delayed, deliver, drop_dead, ends, queue};
+use crate::command::{ChangeTopic, Evict, STEPS_MAX};
+use crate::effect::Effect;
+use crate::outcome::{Outcome, Refusal};
+use crate::queue::QUEUE_GROUP;
+use crate::settings::{Setting, SettingsPatch, UNSET};
+use crate::state::index_window::IndexView;
+use crate::state::{PartitionState, State, Topic};
+
+pub(super) fn apply(
+    state: &mut State,
+    command: &Evict,
+    copy_bytes_left: &mut u64,
+    effects: &mut Vec<Effect>,
+) -> Result<Outcome, Refusal> {
+    let topic = state.topics.get(&command.topic).ok_or(Refusal::UnknownTopic)?;
+    if topic.needs_queue() && !topic.paths.contains_key(QUEUE_GROUP) {
+        queue::add_queue(state, command.topic, SettingsPatch::default())?;
+        effects.push(Effect::TopicMoved(command.topic));
+    }
+    let id = *state.topics[&command.topic].paths.get(QUEUE_GROUP).ok_or(Refusal::UnknownGroup)?;
+    state.refresh_activity(id);
+
+    let mut walk = Walk {
+        command,
+        id,
+        rules: state.paths[&id].settings.rules(),
+        steps_left: STEPS_MAX,
+        copy_bytes_left: keeps_dropped(state, id).then_some(copy_bytes_left),
+        changed: BTreeMap::new(),
+    };
+    for number in state.paths[&id].pending_partitions(&state.topics[&command.topic]).numbers() {
+        walk.live_front(state, number, Reach::Unblocked);
+    }
+    walk.remove_overflow(state);
+
+    for (&number, outcome) in &walk.changed {
+        deliver::forget_facts(state, command.topic, number);
+        delayed::forget_passed(state, command.topic, number);
+        state.retime(id, Partition::from_index(number));
+        report(state, id, Partition::from_index(number), &outcome.dropped, effects);
+    }
+    if !walk.changed.is_empty() {
+        effects.push(Effect::PathMoved(id));
+    }
+    Ok(Outcome::Done)
+}
+
+/// Records the expired or evicted messages of any command. In a queue with a dead-letter exchange, they become dead letters.
+pub(super) fn report(
+    state: &mut State,
+    id: PathId,
+    partition: Partition,
+    dropped: &[Dropped],
+    effects: &mut Vec<Effect>,
+) {
+    if dropped.is_empty() {
+        return;
+    }
+    if !keeps_dropped(state, id) {
+        let happened = dropped.iter().map(|one| drop_dead::happened(one.seq, one.previous, one.reason, ""));
+        return record(state, id, partition, happened, effects);
+    }
+
+    let own = state.paths.get_mut(&id).expect("looked up above").partitions.make(partition.index());
+    let mut ended = Vec::with_capacity(dropped.len());
+    for one in dropped {
+        own.count_as_dead(one);
+
+        // A redrive follows the delivery that its dead letter names (P7), so a message that has had none gets an id.
+        let mut delivery_id = one.previous;
+        if delivery_id == DeliveryId::ZERO {
+            state.last_delivery = state.last_delivery.next();
+            delivery_id = state.last_delivery;
+        }
+        ended.push(death(one, delivery_id));
+    }
+    ends::book(state, id, partition, &ended, "", effects);
+}
+
+/// Puts a change of a topic's limits into effect.
+pub(super) fn follow_settings(state: &mut State, change: &ChangeTopic, effects: &mut Vec<Effect>) {
+    let topic = &state.topics[&change.topic];
+    if topic.needs_eviction() && change.settings.values.iter().any(|(setting, _)| setting.is_of_queue()) {
+        effects.push(Effect::TopicMoved(change.topic));
+    }
+
+    if change.settings.entry(Setting::MaxReadyBytes) == Some(UNSET)
+        && let Some(queue) = topic.paths.get(QUEUE_GROUP).and_then(|id| state.paths.get_mut(id))
+    {
+        for number in 0..topic.partitions.len() {
+            if let Some(own) = queue.partitions.get_mut(number) {
+                own.forget_sizes();
+            }
+        }
+    }
+}
+
+/// One command's progress through the queue.
+struct Walk<'a> {
+    command: &'a Evict,
+    id: PathId,
+    rules: PathRules,
+    steps_left: u32,
+    /// The batch's budget for copies, if removed messages become dead letters. The last one may exceed it.
+    copy_bytes_left: Option<&'a mut u64>,
+    /// The partitions in which it has taken a step.
+    changed: BTreeMap<usize, LeaseOutcome>,
+}
+
+impl<'a> Walk<'a> {
+    /// Removes and passes messages until a live one is at the front of a partition, as far as the steps allow.
+    fn live_front(&mut self, state: &mut State, number: usize, mut reach: Reach) -> Front {
+        let now = state.now();
+        loop {
+            let stored = &state.topics[&self.command.topic].partitions[number];
+            let own = &state.paths[&self.id].partitions[number];
+            let front = own.front(reach, stored.last_seq, &self.rules, &self.index(stored, number), now);
+
+            match front {
+                _ if self.steps_left == 0 => return front,
+                Front::Obstructed => {
+                    let (own, index) = self.step(state, number);
+                    own.clear_front(&self.rules, &index, now, self.changed.entry(number).or_default());
+                    if let Reach::AllFrom(from) = &mut reach {
+                        // A due message can have any sequence.
+                        *from = Seq::ZERO;
+                    }
+                }
+                Front::Ready { seq, expires_at_ms } if (1..=now.cluster.get()).contains(&expires_at_ms) => {
+                    self.remove(state, number, seq, DropReason::Ttl);
+                }
+                Front::Ready { .. } | Front::Empty | Front::Moving | Front::Unknown(_) => return front,
+            }
+        }
+    }
+
+    /// Removes the oldest messages while the queue is over a limit. It stops if it cannot tell which one is next.
+    fn remove_overflow(&mut self, state: &mut State) {
+        let topic = self.command.topic;
+        let mut excess = state.overflow(&state.topics[&topic]);
+        if excess.is_zero() {
+            return;
+        }
+
+        let mut fronts = BTreeSet::new();
+        let mut unknown: Vec<_> =
+            (0..state.topics[&topic].partitions.len()).map(|number| (number, Seq::ZERO)).collect();
+        loop {
+            let steps_before = self.steps_left;
+            for (number, from) in unknown.drain(..) {
+                let (seq, is_ready) = match self.live_front(state, number, Reach::AllFrom(from)) {
+                    Front::Ready { seq, .. } => (seq, true),
+                    Front::Unknown(seq) => (seq, false),
+                    Front::Empty => continue,
+                    Front::Moving | Front::Obstructed => return,
+                };
+                fronts.insert((age_rank(&state.topics[&topic], number, seq), number, seq, is_ready));
+            }
+            if self.steps_left != steps_before {
+                excess = state.overflow(&state.topics[&topic]);
+            }
+            if excess.is_zero() || self.steps_left == 0 {
+                return;
+            }
+
+            let Some((_, number, seq, true)) = fronts.pop_first() else { return };
+            let bytes_before = state.paths[&self.id].partitions[number].ready_bytes();
+            self.remove(state, number, seq, DropReason::Overflow);
+
+            let freed = bytes_before - state.paths[&self.id].partitions[number].ready_bytes();
+            excess.messages = excess.messages.saturating_sub(1);
+            excess.bytes = excess.bytes.saturating_sub(freed);
+            unknown.push((number, seq));
+        }
+    }
+
+    fn remove(&mut self, state: &mut State, number: usize, seq: Seq, reason: DropReason) {
+        let now = state.now();
+        let (own, index) = self.step(state, number);
+        let dropped = own.evict(seq, reason, &self.rules, &index, now);
+        self.changed.entry(number).or_default().dropped.push(dropped);
+
+        if let Some(left) = &mut self.copy_bytes_left {
+            **left = left.saturating_sub(u64::from(dropped.size_bytes) + COPY_OVERHEAD_BYTES);
+            if **left == 0 {
+                self.steps_left = 0;
+            }
+        }
+    }
+
+    /// Spends a step, and returns the queue's state in a partition with that partition's index.
+    fn step<'b>(&mut self, state: &'b mut State, number: usize) -> (&'b mut PathPartition, IndexView<'b>)
+    where
+        'a: 'b,
+    {
+        self.steps_left -= 1;
+        let index = self.index(&state.topics[&self.command.topic].partitions[number], number);
+        (state.paths.get_mut(&self.id).expect("looked up by the caller").partitions.make(number), index)
+    }
+
+    fn index<'b>(&self, stored: &'b PartitionState, number: usize) -> IndexView<'b>
+    where
+        'a: 'b,
+    {
+        let ranges = &self.command.ranges;
+        let found = ranges.binary_search_by_key(&number, |range| range.partition.index());
+        IndexView { range: found.ok().map(|place| &ranges[place]), ..stored.facts() }
+    }
+}
+
+/// Sorts the fronts of partitions by priority, or else by age. Apply knows no time of a message, so the oldest is the one with the
+/// most successors in its partition. That is exact for messages that were placed round-robin.
+fn age_rank(topic: &Topic, number: usize, seq: Seq) -> (Reverse<u64>, usize) {
+    if topic.has_priorities() {
+        return (Reverse(0), number);
+    }
+
+    let count = topic.partitions.len();
+    let turns_until_next = (number + count - 1 - topic.round_robin as usize % count) % count;
+    (Reverse(topic.partitions[number].last_seq.above(seq)), turns_until_next)
+}
+
+/// Whether a group's expired and evicted messages become dead letters.
+fn keeps_dropped(state: &State, id: PathId) -> bool {
+    let path = &state.paths[&id];
+    state.topics[&path.topic].settings.dead_letter_exchange().is_some() && path.group == QUEUE_GROUP
+}
+
+/// The death of a message that no member holds.
+fn death(dropped: &Dropped, delivery_id: DeliveryId) -> Ended {
+    let Dropped { seq, reason, attempts: attempt, key_hash, size_bytes, source, .. } = *dropped;
+    let end = End::Dead(if reason == DropReason::Ttl { Death::Expired } else { Death::Overflow });
+    Ended { seq, delivery_id, attempt, member: MemberId::ZERO, grant: Grant::Pull, key_hash, size_bytes, end, source }
+}
