@@ -44,7 +44,7 @@ export interface PeekOptions {
 export interface Selection {
   partition?: number;
   sequences?: number[];
-  reason?: "nacked" | "lease_expired" | "consumer_lost" | "rejected";
+  reason?: "nacked" | "lease_expired" | "consumer_lost" | "rejected" | "ttl" | "overflow";
   limit?: number;
   /** Dead letters per second. */
   rate?: number;

@@ -183,7 +183,7 @@ export interface DeadLetter {
   partition: number;
   /** The sequence of the original, for a trace. */
   sequence: number;
-  /** `nacked`, `lease_expired`, `consumer_lost` or `rejected`. */
+  /** `nacked`, `lease_expired`, `consumer_lost`, `rejected`, `ttl` or `overflow`. */
   reason: string;
   error: string;
   attempts: number;

@@ -295,6 +295,7 @@ const PROXY_LIMIT_REMEDY =
 const REMEDY_BY_CODE: Record<string, string> = {
   UNKNOWN_JOB: "Check the topic and the position. A group has no jobs from before its start.",
   UNKNOWN_SCHEDULE: "Check the name. `schedules` lists them.",
+  QUEUE_FULL: "Add consumers, or raise the topic's `max_ready` or `max_ready_bytes`.",
   UPGRADE_REQUIRED: "Finish upgrading every node.",
 };
 const BY_STATUS: Record<number, typeof RefusedError> = {

@@ -8,7 +8,7 @@ import type { Topic } from "./views.js";
 
 /** Throws if a topic has another preset or other priorities, and warns of other differences. */
 export function checkExisting(topic: Topic, wanted: Record<string, unknown>): void {
-  const actual: Record<string, unknown> = { max_priority: 0, preset: null, schema: null, ...topic, ...topic.settings };
+  const actual: Record<string, unknown> = { ...UNLISTED, ...topic, ...topic.settings };
 
   for (const [name, value] of Object.entries(wanted)) {
     if (!(name in actual) || !differs(value, actual[name])) continue;
@@ -33,6 +33,18 @@ function differs(wanted: unknown, actual: unknown): boolean {
   }
   return !isDeepStrictEqual(wanted, actual);
 }
+
+/** A topic does not list these unless it has them. */
+const UNLISTED = {
+  max_priority: 0,
+  preset: null,
+  schema: null,
+  max_ready: null,
+  max_ready_bytes: null,
+  dead_letter_exchange: null,
+  dead_letter_routing_key: null,
+  dead_letter_retention_ms: null,
+};
 
 const UNITS: Record<string, number> = {
   "": 1,

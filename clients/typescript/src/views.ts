@@ -1,6 +1,6 @@
 /** The main fields of the broker's responses, under the names that the HTTP API gives them. */
 
-export type Preset = "standard" | "simple";
+export type Preset = "standard" | "simple" | "amqp";
 
 /** Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset. */
 export type Source = "group" | "topic" | "cluster" | "preset" | "stored";

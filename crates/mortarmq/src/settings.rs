@@ -35,7 +35,9 @@ pub(crate) fn parse(text: &str) -> Result<Setting, String> {
     if value.eq_ignore_ascii_case("unset") {
         return Ok(Setting { key: key.to_owned(), value: Value::Null });
     }
-    let value = serde_json::from_str(value).unwrap_or_else(|_| Value::from(value));
+
+    let parsed = serde_json::from_str(value).ok().filter(|parsed: &Value| parsed.is_string() || !is_text(key));
+    let value = parsed.unwrap_or_else(|| Value::from(value));
     Ok(Setting { key: key.to_owned(), value: normalize(key, value)? })
 }
 
@@ -45,17 +47,25 @@ pub(crate) fn parse_change(text: &str) -> Result<Setting, String> {
 }
 
 /// Converts a value to the form that the broker takes: a size, duration or quoted number becomes a number, and a name
-/// lower case.
+/// lower case. An exchange or a routing key stays as it is.
 ///
 /// # Errors
 /// A message for the user if the key names a unit and the text is no such quantity.
 pub(crate) fn normalize(key: &str, value: Value) -> Result<Value, String> {
+    if is_text(key) {
+        return Ok(value);
+    }
+
     let Value::String(text) = value else { return Ok(value) };
     let name = text.to_lowercase();
     match mortarmq_text::units::parser_of(key) {
         Some(parser) => parser(&text).map(Value::from),
         None => Ok(serde_json::from_str(&name).unwrap_or(Value::String(name))),
     }
+}
+
+fn is_text(key: &str) -> bool {
+    mortarmq_server::Setting::named(key).is_some_and(mortarmq_server::Setting::is_text)
 }
 
 /// The settings as JSON text, or an empty string if there are none.
@@ -150,6 +160,9 @@ pub(crate) fn print(
     let mut rows = Rows::listed(&["setting", "value"], args);
     for (key, value) in settings.iter().filter(|(key, _)| given.iter().any(|setting| setting.key == **key)) {
         rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;
+    }
+    for setting in given.iter().filter(|setting| setting.value.is_null() && !settings.contains_key(&setting.key)) {
+        rows.push(vec![Cell::Text(setting.key.clone()), Cell::json(&setting.value)])?;
     }
     rows.finish()
 }

@@ -233,6 +233,7 @@ _PROXY_LIMIT_REMEDY = (
 _REMEDY_BY_CODE = {
     "UNKNOWN_JOB": "Check the topic and the position. A group has no jobs from before its start.",
     "UNKNOWN_SCHEDULE": "Check the name. `schedules` lists them.",
+    "QUEUE_FULL": "Add consumers, or raise the topic's `max_ready` or `max_ready_bytes`.",
     "UPGRADE_REQUIRED": "Finish upgrading every node.",
 }
 _BY_STATUS: dict[int, type[errors.RefusedError]] = {

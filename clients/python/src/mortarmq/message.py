@@ -124,7 +124,7 @@ class DeadLetter:
     sequence: int
     """The sequence of the original, for a trace."""
     reason: str
-    """`nacked`, `lease_expired`, `consumer_lost` or `rejected`."""
+    """`nacked`, `lease_expired`, `consumer_lost`, `rejected`, `ttl` or `overflow`."""
     error: str
     attempts: int
 

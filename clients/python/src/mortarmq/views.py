@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-Preset = Literal["standard", "simple"]
+Preset = Literal["standard", "simple", "amqp"]
 Source = Literal["group", "topic", "cluster", "preset", "stored"]
 """Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset."""
 

@@ -266,7 +266,10 @@ impl ProducerStream {
         if code == Some(ErrorCode::StaleOwner) && !is_open {
             self.entries[at].handle_lost_lease(now);
         }
-        if (is_retried || error.retry_helps()) && !self.is_time_up(now) {
+
+        // A queue may stay full for good, and its limit exists so that producers can shed load.
+        let is_transient = error.retry_helps() && code != Some(ErrorCode::QueueFull);
+        if (is_retried || is_transient) && !self.is_time_up(now) {
             if is_open {
                 self.entries[at].record(self.scribe.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
             }

@@ -20,7 +20,7 @@ export const newGroupButton = (topic, isOwner) =>
 /** @returns {void} */
 function newTopicDialog() {
   const name = nameInput();
-  const preset = select({ standard: "standard", simple: "simple" });
+  const preset = select({ standard: "standard", simple: "simple", amqp: "amqp" });
   const partitions = h("input", { type: "number", min: 1, max: 1024, placeholder: "Default" });
   const priority = h("input", { type: "number", min: 0, max: 255, placeholder: "No priorities" });
   const attempts = h("input", { type: "number", min: 0, max: 1000, placeholder: "Default" });
@@ -30,7 +30,7 @@ function newTopicDialog() {
     field(
       "Preset",
       preset,
-      "Standard has order by key, five attempts and backoff. Simple has no order, attempt limit or backoff.",
+      "Standard has order by key, five attempts and backoff. Simple has no order, attempt limit or backoff. AMQP is like a RabbitMQ queue.",
     ),
     field("Partitions", partitions, "You can add more later."),
     field(

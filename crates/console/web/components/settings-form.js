@@ -17,6 +17,11 @@ import { badge, button, field, muted } from "./widgets.js";
 /** The settings that are changed most often come first, and the others follow by name. */
 const FIRST = /^(partitions|retention_.*|lease_ms|max_attempts|order|retry_.*|rate_.*|max_leases)$/;
 
+/** The queue settings that a topic can gain, but does not list while they are unset. */
+const OPTIONAL = /^(max_ready|dead_letter_.*)$/;
+/** Stands for an empty text, because an empty field means "unset". */
+const EMPTY = '""';
+
 /** @type {Record<string, string>} */
 const SOURCES = {
   group: "set on the group",
@@ -54,7 +59,7 @@ export async function loadSchemas(reader) {
  */
 export function settingsForm({ signal, path, level, initial, schema, forbidden, actions }) {
   const rows = Object.entries(schema)
-    .filter(([key]) => key in initial.settings)
+    .filter(([key]) => key in initial.settings || (OPTIONAL.test(key) && "overflow" in initial.settings))
     .sort(([one], [other]) => Number(FIRST.test(other)) - Number(FIRST.test(one)))
     .map(([key, property]) => new Row(key, property, { level, disabled: Boolean(forbidden) }));
 
@@ -123,6 +128,7 @@ class Row {
     this.element = field(key, this.control, [
       this.#meaning,
       description.replaceAll("`", "").replace(/ Accepts .*/, ""),
+      type === "string" && !names && ` Enter ${EMPTY} for an empty one.`,
     ]);
     this.control.after(h("div", { class: "row small source" }, this.#source, this.#unset));
   }
@@ -136,7 +142,8 @@ class Row {
     this.#showSource(SOURCES[source] ?? source, isOwn ? "info" : "plain");
     this.#unset.hidden = !source || !isOwn || this.control.disabled || this.control.required;
 
-    const text = String(current.settings[this.key]);
+    const value = current.settings[this.key];
+    const text = value === "" ? EMPTY : String(value ?? "");
     if (this.control.value !== text) this.control.value = text;
     this.#meaning.textContent = inUnits(this.key, Number(text));
   }
@@ -145,6 +152,7 @@ class Row {
   parse() {
     const text = this.control.value.trim();
     if (!text) return null;
+    if (text === EMPTY) return "";
     if (this.type !== "integer") return this.type === "boolean" ? text === "true" : text;
     if (/^\d{1,15}$/.test(text)) return Number(text);
     if (/_(ms|bytes)$/.test(this.key)) return text;
@@ -157,8 +165,8 @@ class Row {
   }
 
   /** @type {(current: Configured) => boolean} */
-  #isOwn({ sources }) {
-    return [this.level, "stored", undefined].includes(sources?.[this.key]);
+  #isOwn({ settings, sources }) {
+    return this.key in settings && [this.level, "stored", undefined].includes(sources?.[this.key]);
   }
 
   /** @returns {void} */
@@ -183,6 +191,12 @@ function warning(key, to, { settings, sources }) {
     return `The number of partitions grows from ${from} to ${Number(to)}, and can never be lowered. Keys may move to other partitions, so their order is not kept across the change.`;
   }
 
+  const evicts = settings.overflow === "evict" && key.startsWith("max_ready") && to !== null && !(Number(to) >= from);
+  if (evicts || (key === "overflow" && to === "evict"))
+    return "The oldest ready messages beyond the limit will be removed.";
+  if (key === "max_ready_bytes" && to === null) return "max_ready_bytes can never be set again on this topic.";
+  if (key === "auto_delete" && to) return "The topic and its messages will be deleted when its last consumer ends.";
+
   const limit = typeof to === "number" ? (key.endsWith("_ms") ? duration : size)(to) : readable(String(to));
   /** @type {Record<string, string>} */
   const effects = {
@@ -190,6 +204,8 @@ function warning(key, to, { settings, sources }) {
     retention_ms: `Messages and dead letters older than ${limit} will be deleted, even if unsettled.`,
     retention_bytes: `The oldest messages and dead letters beyond ${limit} per partition will be deleted, even if unsettled.`,
     ttl_ms: `New messages without their own TTL will be dropped if they are not consumed within ${limit}.`,
+    dead_letter_retention_ms: `Dead letters older than ${limit} will be deleted, even if unsettled.`,
+    delete_idle_ms: `The topic and its messages will be deleted after ${limit} without a consumer.`,
     expire_idle_ms: `A group with this setting will be deleted after ${limit} without a consumer, and its unsettled messages dropped.`,
   };
   const effect = effects[key];
@@ -199,7 +215,7 @@ function warning(key, to, { settings, sources }) {
 
   // For all limits, 0 means none. A default may spare unsettled messages, so even a higher limit can delete some.
   const isDefault = ["preset", "cluster"].includes(sources?.[key] ?? "");
-  const mayDelete = typeof to === "string" ? /[1-9]/.test(to) : to > 0 && (from === 0 || to < from || isDefault);
+  const mayDelete = typeof to === "string" ? /[1-9]/.test(to) : to > 0 && (!from || to < from || isDefault);
   return mayDelete ? effect : undefined;
 }
 

@@ -16,6 +16,8 @@ use std::path::PathBuf;
 
 use mortarmq_wire::ErrorCode;
 
+use mortarmq_server::Setting;
+
 use self::model::{Settings, Topology};
 use self::plan::Change;
 use crate::admin::{Admin, AdminArgs, BothArgs};
@@ -123,11 +125,9 @@ fn compare(args: &FileArgs, admin: &Admin) -> Result<Comparison, Failure> {
     let invalid = |cause| Failure::arguments(format!("{name}: {cause}"), "see the format: mortarmq topology export");
     let wanted = Topology::parse(&text).map_err(invalid)?;
     let defaults = fetch::defaults(admin)?;
-    wanted
-        .check_keys(
-            &defaults.keys().cloned().chain(["partitions", "max_priority"].map(str::to_owned)).collect::<Vec<_>>(),
-        )
-        .map_err(invalid)?;
+    let of_topics = [Setting::Partitions, Setting::MaxPriority].iter().chain(Setting::OF_QUEUE);
+    let known: Vec<_> = defaults.keys().cloned().chain(of_topics.map(|setting| setting.key().to_owned())).collect();
+    wanted.check_keys(&known).map_err(invalid)?;
 
     let mut found = fetch::topology(admin)?;
     found.remove_automatic(&defaults, &wanted);

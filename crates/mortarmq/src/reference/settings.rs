@@ -25,22 +25,23 @@ A setting is either set or unset. The first source that sets it decides:
 | `group` | `groups set`, or the options with which the group was created |
 | `topic` | `topics create --set` or `topics set`; existing groups follow a change |
 | `cluster` | `defaults set` or the configuration, as they were when the topic was created or the setting was unset |
-| `preset` | the topic's preset, `standard` or `simple`, which is fixed at creation |
+| `preset` | the topic's preset, `standard`, `simple` or `amqp`, which is fixed at creation |
 
 `topics describe`, `groups describe` and the HTTP API show each value with its source. A value from version 0.2.0 or earlier has the
 source `stored`, and counts as set on its topic or group.
 
 The command line, topology files, the wire protocol, the console and the clients create `standard` topics. `POST /v1/topics` and
-[SQS](sqs.md#queues) create `simple` ones. To choose, pass `--preset` or the key `preset`. A consumer's protocol changes no setting.
-The presets differ only here:
+[SQS](sqs.md#queues) create `simple` ones, and AMQP clients `amqp` ones. To choose, pass `--preset` or the key `preset`.
+A consumer's protocol changes no setting. The presets differ only here:
 
-| key | `standard` | `simple` |
-|---|---|---|
+| key | `standard` | `simple` | `amqp` |
+|---|---|---|---|
 ";
 
 const EXCEPTIONS: &str = "
-- With `simple`, setting one backoff key gives the other its `standard` value, and a cluster default for `max_attempts` brings the
+- With `simple` or `amqp`, setting one backoff key gives the other its `standard` value, and a cluster default for `max_attempts` brings the
   `standard` backoff with it.
+- With `amqp`, the cluster default for the number of partitions does not apply.
 - The group `default` does not inherit `expire_idle_ms`.
 
 The tables below show the defaults of `standard`.
@@ -60,6 +61,7 @@ A change applies all of its keys or none, as soon as it commits. Existing leases
 - Retention limits and `keep_settled` also apply to stored messages; `ttl_ms` and `max_message_bytes` only to new ones.
 - `lease_ms` applies to new leases and renewals, `max_attempts` and the backoff at a message's next failure, and the
   limits at the next delivery.
+- A lower `max_ready` or `max_ready_bytes` evicts stored messages at once if `overflow` is `evict`.
 - `order`: delivery in a partition pauses until its unsettled messages are reordered.
 - `credit_count` and `credit_bytes` apply at once to consumers that have not set their own credit.
 - `session_ms` applies at once, and any change to a group restarts its session timeouts. Do not set it below a value
@@ -69,6 +71,7 @@ A change applies all of its keys or none, as soon as it commits. Existing leases
 fn shown(setting: Setting, value: u64) -> String {
     match setting.range().show(value) {
         serde_json::Value::String(word) => word,
+        serde_json::Value::Null => "unset".to_owned(),
         other => other.to_string(),
     }
 }
@@ -76,24 +79,38 @@ fn shown(setting: Setting, value: u64) -> String {
 /// The table rows of the settings in which the presets differ.
 fn preset_rows() -> String {
     let defaults = Defaults { apply_version: APPLY_VERSION_MAX, ..Defaults::BUILD };
-    let topic = defaults.new_topic(Preset::Simple, &SettingsPatch::default());
-    let queue = defaults.new_group(&topic, QUEUE_GROUP, &SettingsPatch::default());
+    let cell = |preset, setting: Setting| {
+        let topic = defaults.new_topic(preset, &SettingsPatch::default());
+        let queue = defaults.new_group(&topic, QUEUE_GROUP, &SettingsPatch::default());
+        if setting.scope() == Scope::Group && queue.get(setting) != topic.get(setting) {
+            return format!("`{}`, only in the group `default`", shown(setting, queue.get(setting)));
+        }
+        format!("`{}`", shown(setting, topic.get(setting)))
+    };
 
     let mut rows = String::new();
-    for &setting in Setting::ALL.iter().filter(|setting| queue.get(**setting) != setting.default_value()) {
-        let [standard, simple] = [setting.default_value(), queue.get(setting)].map(|value| shown(setting, value));
-        let scope = if queue.get(setting) == topic.get(setting) { "" } else { ", only in the group `default`" };
-        let _ = writeln!(rows, "| `{}` | `{standard}` | `{simple}`{scope} |", setting.key());
+    for &setting in Setting::ALL.iter().chain(Setting::OF_QUEUE) {
+        let cells = [Preset::Standard, Preset::Simple, Preset::Amqp].map(|preset| cell(preset, setting));
+        if cells.iter().any(|cell| *cell != cells[0]) {
+            let _ = writeln!(rows, "| `{}` | {} |", setting.key(), cells.join(" | "));
+        }
     }
     rows
 }
 
 #[test]
 fn every_setting_is_on_the_page_and_nothing_else() {
+    let all = [Setting::ALL, &[Setting::MaxPriority]].concat();
+    let (of_topics, of_groups): (Vec<_>, Vec<_>) = all.into_iter().partition(|setting| setting.scope() == Scope::Topic);
+    let queue_title =
+        "Queue settings\n\nThese topic settings govern the group `default`. They have no cluster default.";
+
     let mut page = format!("{HEAD}{}{EXCEPTIONS}", preset_rows());
-    for (scope, title) in [(Scope::Topic, "Topic settings"), (Scope::Group, "Group settings")] {
+    for (title, settings) in
+        [("Topic settings", &of_topics[..]), (queue_title, Setting::OF_QUEUE), ("Group settings", &of_groups[..])]
+    {
         let _ = write!(page, "\n## {title}\n\n| key | default | values | meaning |\n|---|---|---|---|\n");
-        for setting in Setting::ALL.iter().chain([&Setting::MaxPriority]).filter(|setting| setting.scope() == scope) {
+        for setting in settings {
             let (key, takes) = (setting.key(), super::cell(&setting.range().accepted()));
             let _ = writeln!(
                 page,

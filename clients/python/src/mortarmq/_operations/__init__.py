@@ -34,7 +34,7 @@ class Selection(TypedDict, total=False):
 
     partition: int
     sequences: Sequence[int]
-    reason: Literal["nacked", "lease_expired", "consumer_lost", "rejected"]
+    reason: Literal["nacked", "lease_expired", "consumer_lost", "rejected", "ttl", "overflow"]
     limit: int
     rate: int
     wait_ms: int | timedelta

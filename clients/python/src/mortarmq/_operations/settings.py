@@ -9,6 +9,16 @@ from .._durations import milliseconds
 from ..errors import ConflictError
 from ..message import log
 
+# A topic does not list these unless it has them.
+_OPTIONAL = (
+    "preset",
+    "schema",
+    "max_ready",
+    "max_ready_bytes",
+    "dead_letter_exchange",
+    "dead_letter_routing_key",
+    "dead_letter_retention_ms",
+)
 _UNITS = {
     "": 1,
     "ms": 1,
@@ -34,7 +44,7 @@ def encode_settings(settings: Mapping[str, object]) -> dict[str, object]:
 
 def check_existing(topic: Mapping[str, Any], wanted: Mapping[str, object]) -> None:
     """Raises if a topic has another preset or other priorities, and warns of other differences."""
-    actual = {"max_priority": 0, "preset": None, "schema": None, **topic, **topic.get("settings", {})}
+    actual = {"max_priority": 0, **dict.fromkeys(_OPTIONAL), **topic, **topic.get("settings", {})}
 
     for name, value in wanted.items():
         if value is None or name not in actual or not _differs(value, actual[name]):

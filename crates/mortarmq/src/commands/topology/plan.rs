@@ -1,7 +1,7 @@
 //! Compares the topology of a file with that of a broker.
 
 use mortarmq_admin_api::SqsConfig;
-use mortarmq_server::{schema, sqs_config};
+use mortarmq_server::{QueueSettingError, schema, sqs_config};
 use serde_json::{Value, json};
 
 use super::model::{Settings, Topic, Topology};
@@ -135,7 +135,7 @@ fn compare(new: &Settings, old: Option<&Settings>, inherited: &[String]) -> Opti
     let mut changed = new.clone();
     changed.retain(|key, value| old.get(key) != Some(value) || inherited.contains(key));
     let describe = |(key, value): (&String, &Value)| match old.get(key).unwrap_or(&Value::Null) {
-        before if before == value => format!("{key}: unset -> {value}"),
+        before if before == value || before.is_null() => format!("{key}: unset -> {value}"),
         before => format!("{key}: {before} -> {value}"),
     };
     let detail = changed.iter().map(describe).collect::<Vec<_>>().join(", ");
@@ -148,7 +148,7 @@ fn settings(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
         settings.remove("retention_ms");
     }
 
-    if let Some(detail) = priority_conflict(topic, old) {
+    if let Some(detail) = priority_conflict(topic, old).or_else(|| queue_conflict(topic, old)) {
         return Some((Action::Conflict, Subject::Topic(settings), detail));
     }
     // A broker reports no `max_priority` of 0.
@@ -193,6 +193,18 @@ fn priority_conflict(topic: &Topic, old: Option<&Topic>) -> Option<String> {
 
     let (name, _) = topic.groups.iter().find(|(_, group)| group.get("type").is_some_and(|kind| kind == "exclusive"))?;
     Some(format!("with max_priority, group {name} cannot be exclusive"))
+}
+
+/// Describes a setting of the queue that the broker would refuse.
+fn queue_conflict(topic: &Topic, old: Option<&Topic>) -> Option<String> {
+    let is_wanted = |key| topic.settings.contains_key(key);
+    let is_set = |key| old.is_some_and(|old| old.settings.contains_key(key));
+
+    if is_wanted("max_ready_bytes") && old.is_some() && !is_set("max_ready_bytes") {
+        return Some(QueueSettingError::LateByteLimit.to_string());
+    }
+    let has_exchange = is_wanted("dead_letter_exchange") || is_set("dead_letter_exchange");
+    (is_wanted("dead_letter_routing_key") && !has_exchange).then(|| QueueSettingError::KeyWithoutExchange.to_string())
 }
 
 fn schema(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
@@ -250,8 +262,12 @@ fn flatten(config: &SqsConfig) -> Settings {
 
 fn groups(topic: &Topic, old: Option<&Topic>) -> Vec<Difference> {
     let wanted = topic.groups.iter().filter_map(|(name, settings)| {
+        // A topic with a byte limit is created with its queue.
+        let has_queue = old.is_none() && name == "default" && topic.settings.contains_key("max_ready_bytes");
+        let created = has_queue.then(|| Settings::from_iter([("type".to_owned(), "shared".into())]));
         let inherited = old.and_then(|old| old.inherited_by_groups.get(name)).map(Vec::as_slice).unwrap_or_default();
-        let (action, changed, detail) = compare(settings, old.and_then(|old| old.groups.get(name)), inherited)?;
+        let (action, changed, detail) =
+            compare(settings, old.and_then(|old| old.groups.get(name)).or(created.as_ref()), inherited)?;
         if action == Action::Update && changed.contains_key("type") {
             return Some((
                 Action::Conflict,
