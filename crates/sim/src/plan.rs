@@ -70,6 +70,8 @@ settings! {
     partitions = 3;
     /// Whether the partitions of declared topics are priorities.
     priorities = 0;
+    /// The ready messages above which a topic's queue evicts; 0 for no limit.
+    max_ready = 0;
     /// Groups per topic.
     groups = 2;
     /// Consumers per group.

@@ -2,6 +2,7 @@
 
 mod calls;
 mod cluster;
+mod eviction;
 mod jobs;
 mod limits;
 mod links;
@@ -24,6 +25,7 @@ pub fn draw(seed: u64) -> Plan {
     let mut plan = draw_without_calls(seed);
     calls::add(&mut plan.settings, &mut plan.steps);
     links::add(&mut plan);
+    eviction::add(&mut plan.settings);
     jobs::add(&mut plan.settings);
     losses::add(&mut plan);
     visibility::add(&mut plan);

@@ -225,6 +225,7 @@ pub const RARE_STATES: &[&str] = &[
     "copy traced and compared",
     "feed with an index range",
     "retention stopped at a link",
+    "message evicted from a full queue",
     "unfinished work outlasted the default retention",
     "link resumed by a new leader",
     "link lagged on a full disk",

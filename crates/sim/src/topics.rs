@@ -193,10 +193,13 @@ impl TopicPlan {
         let partitions = u16::try_from(settings.partitions.clamp(1, 64)).expect("few");
         let has_priorities = settings.priorities > 0 && partitions > 1;
         let priorities = has_priorities.then(|| format!("\"max_priority\":{}", partitions - 1));
+        let max_ready = (has_queue && settings.max_ready > 0)
+            .then(|| format!("\"max_ready\":{},\"overflow\":\"evict\"", settings.max_ready));
         let options: Vec<String> = keep
             .into_iter()
             .chain(limit)
             .chain(priorities)
+            .chain(max_ready)
             .chain(queue.as_ref().map(|queue| queue.options.clone()))
             .collect();
         let options = if options.is_empty() { String::new() } else { format!("{{{}}}", options.join(",")) };

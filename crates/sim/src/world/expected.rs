@@ -1,6 +1,7 @@
 //! Checks that neither a history nor a module's own invariants cover: expectations that follow from the simulator's own plan, and
 //! invariants that span two parts of the state.
 
+mod eviction;
 pub(super) mod limits;
 pub(super) mod pipelines;
 pub(super) mod placement;

@@ -407,6 +407,7 @@ impl World {
         }
         check_letters(state);
         self.expect_work_retained(node);
+        self.expect_only_ready_evicted(node);
         self.tally.checks += 1;
     }
 }

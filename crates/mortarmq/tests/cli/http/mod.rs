@@ -15,6 +15,7 @@ mod narad;
 mod overload;
 mod priorities;
 mod produce;
+mod queue_limits;
 mod schemas;
 mod summary;
 mod topics;

@@ -2,6 +2,7 @@
 
 mod cost;
 mod delay;
+mod eviction;
 mod hot_keys;
 mod isolation;
 mod reasons;

@@ -3,8 +3,7 @@
 //! A run is far shorter than that retention, so the check lets a month pass on a copy of a node's state, and trims the copy.
 
 use mortarmq_delivery::DropReason;
-use mortarmq_shard::names::source_name;
-use mortarmq_shard::{BatchBuilder, BatchTime, Command, Path, State, Topic, Trim};
+use mortarmq_shard::{BatchBuilder, BatchTime, Command, Path, Trim};
 use mortarmq_types::{Partition, Seq};
 
 use crate::plan::{Change, Deed, Plan};
@@ -20,7 +19,7 @@ impl World {
         }
 
         let mut batch = BatchBuilder::default();
-        for (id, topic) in state.topics.iter().filter(|(_, topic)| has_default_retention(state, topic)) {
+        for (id, topic) in state.topics.iter().filter(|(_, topic)| state.has_default_retention(topic)) {
             for partition in (0..topic.partitions.len()).map(Partition::from_index) {
                 batch.add(&Command::Trim(Trim { topic: *id, partition, below: Seq::MAX }));
             }
@@ -33,7 +32,7 @@ impl World {
             let topic = &state.topics[&path.topic];
             let counters = state.counters(path);
             let is_protected = topic.holds_dead_letters() || !path.members.is_empty() || counters.delivered > 0;
-            if !is_protected || counters.depth == 0 || !has_default_retention(state, topic) {
+            if !is_protected || counters.depth == 0 || !state.has_default_retention(topic) {
                 continue;
             }
 
@@ -55,11 +54,6 @@ pub(in crate::world) fn has_limits(plan: &Plan) -> bool {
     let sets_limit =
         |deed| matches!(deed, Deed::Publish { ttl_ms: 1.., .. } | Deed::Change { change: Change::ChangeTopic, .. });
     plan.settings.retention_bytes > 0 || plan.steps.iter().any(|step| sets_limit(step.what))
-}
-
-fn has_default_retention(state: &State, topic: &Topic) -> bool {
-    let source = state.topic_by_name(source_name(&topic.name).unwrap_or(&topic.name));
-    source.is_some_and(|(_, source)| source.settings.has_default_retention())
 }
 
 fn dropped(path: &Path) -> u64 {

@@ -1,0 +1,364 @@
+//! Model of the limits on a queue, in random histories. It recounts the ready messages one by one, from their sizes at the publish
+//! and the status of each job, which the main model covers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::BytesMut;
+use mortarmq_delivery::{Death, DropReason, Front, JobState, MessageMeta};
+use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Settle};
+use mortarmq_shard::ledger::LedgerKind;
+use mortarmq_shard::record::NewRecord;
+use mortarmq_shard::{
+    Applied, BatchBuilder, BatchTime, ChangeJob, ChangeTopic, Command, CreateGroup, DeadLetter, Defaults, Effect,
+    Grant, IndexRange, JobAction, Outcome, PublishRunBuilder, Redrive, Refusal, SeekTarget, Setting, SettingsPatch,
+    SettleItem, SettleKind, Shard, StartPolicy, Take, Times, Topic, Trim,
+};
+use mortarmq_types::{
+    ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
+    WallTime,
+};
+use mortarmq_util::Rng;
+
+const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
+const QUEUE: PathId = PathId::new(1);
+
+type Messages = BTreeMap<(Partition, Seq), MessageMeta>;
+
+struct History {
+    shard: Shard,
+    rng: Rng,
+    now: ClusterTime,
+    stored: Messages,
+    leases: Vec<(Partition, Seq, DeliveryId)>,
+    redrives: Vec<Redrive>,
+    reached: BTreeSet<&'static str>,
+}
+
+#[test]
+fn p4_limits_hold_in_random_histories() {
+    let mut reached = BTreeSet::new();
+    for seed in 0..200 {
+        println!("seed {seed}");
+        let mut history = History::new(seed);
+        for _ in 0..40 {
+            history.publish();
+            for _ in 0..history.rng.below(4) {
+                let command = history.any_command();
+                history.run(&command);
+            }
+            history.now = history.now.after_ms(*history.rng.pick(&[0, 1, 100, 400]));
+            history.evict();
+        }
+
+        let mut bytes = BytesMut::new();
+        history.shard.snapshot().encode(&mut bytes);
+        assert_eq!(Shard::from_snapshot(bytes.freeze()).unwrap().state(), history.shard.state());
+        reached.append(&mut history.reached);
+    }
+
+    for case in ["full", "dead letter", "redriven", "overflow", "ttl", "retention", "canceled", "seek"] {
+        assert!(reached.contains(case), "no history reached {case}");
+    }
+}
+
+impl History {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        let mut settings = SettingsPatch::default();
+        settings.add(*rng.pick(&[Setting::Partitions, Setting::MaxPriority]), rng.between(1, 2));
+        settings.add(Setting::Overflow, u64::from(!rng.one_in(3)));
+        settings.add(Setting::MaxReady, *rng.pick(&[0, 3, 8, 100]));
+        settings.add(Setting::Order, rng.below(2));
+        settings.add(Setting::MaxPassedOver, *rng.pick(&[2, 6, 1000]));
+        settings.add(Setting::RetentionBytes, *rng.pick(&[0, 300]));
+        settings.add(Setting::RetryBackoffBaseMs, *rng.pick(&[0, 300]));
+        settings.add(Setting::LeaseMs, 1000);
+        if rng.coin() {
+            settings.add(Setting::MaxReadyBytes, *rng.pick(&[0, 60, 200]));
+        }
+        if rng.coin() {
+            settings.add_text(Setting::DeadLetterExchange, "Failed");
+        }
+
+        let (shard, stored, leases, redrives, reached) = Default::default();
+        let mut history = Self { shard, rng, now: ClusterTime::new(1), stored, leases, redrives, reached };
+        history.run(&Command::SetDefaults(Box::new(Defaults { apply_version: 3, ..Defaults::BUILD })));
+        history.run(&Command::CreateTopic(CreateTopic { name: "jobs".to_owned(), settings }));
+        history.run(&Command::CreateGroup(CreateGroup {
+            topic: TOPIC,
+            group: "default".to_owned(),
+            settings: SettingsPatch::default(),
+            start: StartPolicy::Earliest,
+        }));
+        history
+    }
+
+    /// Publishes a few messages. Exactly those that would exceed a rejecting limit are refused.
+    fn publish(&mut self) {
+        for _ in 0..self.rng.below(4) {
+            let key = *self.rng.pick(&[&b""[..], b"a", b"a", b"b"]);
+            let record = NewRecord {
+                producer_id: ProducerId::ZERO,
+                producer_seq: ProducerSeq::ZERO,
+                key,
+                has_headers: false,
+                body: b"body",
+            };
+            let size = self.rng.below(40) as u32 + 1;
+            let times =
+                Times { delay_ms: *self.rng.pick(&[0, 0, 0, 150, 900]), ttl_ms: *self.rng.pick(&[0, 0, 1, 700]) };
+            let mut run = PublishRunBuilder::default();
+            run.add_timed(TOPIC, self.any_partition(), (size, 1), &record, times);
+
+            let ready = self.ready();
+            let is_counted = self.has_passed_due();
+            let is_over = self.is_over(ready.len() + 1, bytes_of(&ready) + u64::from(size));
+            let mut batch = BatchBuilder::default();
+            batch.add_run(&run.take().unwrap());
+
+            let is_refused = matches!(self.apply(batch).outcomes[0], Outcome::Refused(Refusal::QueueFull { .. }));
+            let must_refuse = is_over && times.delay_ms == 0 && !self.topic().evicts_overflow();
+            assert!(is_refused == must_refuse || (must_refuse && !is_counted), "refused: {is_refused} at {ready:?}");
+            if is_refused {
+                self.reached.insert("full");
+            }
+        }
+    }
+
+    fn any_command(&mut self) -> Command {
+        let partition = self.any_partition();
+        let last_seq = self.topic().partitions[partition.index()].last_seq;
+        let recent = Seq::new(last_seq.get().saturating_sub(self.rng.below(5)).max(1));
+
+        match self.rng.below(30) {
+            0 if self.rng.coin() => Command::PurgePath { path: QUEUE },
+            0 | 1 => Command::SeekPath {
+                path: QUEUE,
+                target: self.rng.pick(&[SeekTarget::Latest, SeekTarget::Earliest]).clone(),
+            },
+            2 => {
+                let settings = SettingsPatch::of(vec![
+                    (Setting::Order, self.rng.below(2)),
+                    (Setting::MaxReady, self.rng.below(20)),
+                ]);
+                Command::ChangeTopic(ChangeTopic { topic: TOPIC, settings })
+            }
+            3 | 4 => Command::Trim(Trim { topic: TOPIC, partition, below: Seq::MAX }),
+            5..10 => {
+                let delay_ms = *self.rng.pick(&[0, 300]);
+                let action = *self.rng.pick(&[JobAction::Cancel, JobAction::Reschedule { delay_ms }]);
+                Command::ChangeJob(ChangeJob {
+                    topic: TOPIC,
+                    group: "default".to_owned(),
+                    partition,
+                    seq: recent,
+                    action,
+                    request_id: 0,
+                })
+            }
+            10..13 if let Some(redrive) = self.redrives.pop() => Command::Redrive(redrive),
+            13..22 if let Some((partition, first_seq, first_delivery)) = self.leases.pop() => {
+                let kinds = [
+                    SettleKind::Ack,
+                    SettleKind::Release,
+                    SettleKind::Nack { delay_ms: 0, error: String::new() },
+                    SettleKind::Hold { error: String::new() },
+                    SettleKind::Postpone { delay_ms: 200 },
+                    SettleKind::Hide { for_ms: 200 },
+                ];
+                let kind = self.rng.pick(&kinds).clone();
+                Command::Settle(Settle {
+                    path: QUEUE,
+                    items: vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind }],
+                })
+            }
+            _ => Command::Deliver(Deliver {
+                path: QUEUE,
+                member: MemberId::new(self.shard.state().commit_index.get()),
+                grant: Grant::Take(Take::default()),
+                max_messages: 2,
+                range: Some(self.range(partition)),
+            }),
+        }
+    }
+
+    /// Evicts, and checks that exactly the right messages have gone.
+    fn evict(&mut self) {
+        self.apply(BatchBuilder::default());
+        let before = self.ready();
+        let had_delays = !self.has_passed_due();
+        let ranges =
+            (0..self.topic().partitions.len()).map(|number| self.range(Partition::from_index(number))).collect();
+        let applied = self.run(&Command::Evict(Evict { topic: TOPIC, ranges }));
+        let after = self.ready();
+
+        let removed = removals(&applied);
+        let gone = before.keys().filter(|at| !after.contains_key(at));
+        assert!(gone.eq(removed.keys()), "P4: {removed:?} are not the ready messages that have gone");
+
+        let mut evicted = Messages::new();
+        for (at, kind) in removed {
+            if matches!(kind, LedgerKind::Dropped(DropReason::Ttl) | LedgerKind::Dead(Death::Expired)) {
+                assert!(before[&at].has_expired(self.now), "P4: {at:?} has not expired");
+            } else {
+                evicted.insert(at, before[&at]);
+            }
+        }
+        self.check_counts(&after);
+        if !applied.effects.contains(&Effect::PathMoved(QUEUE)) {
+            self.check_idle();
+        }
+        if evicted.is_empty() {
+            return;
+        }
+
+        let expired: Messages = before
+            .iter()
+            .filter(|(at, _)| !after.contains_key(at) && !evicted.contains_key(at))
+            .map(|(at, fact)| (*at, *fact))
+            .collect();
+        let largest = evicted.values().map(|fact| u64::from(fact.size_bytes)).max().unwrap();
+        let was_needed = self.is_over(after.len() + expired.len() + 1, bytes_of(&after) + bytes_of(&expired) + largest);
+        assert!(was_needed && self.topic().evicts_overflow(), "P4: {evicted:?} were within the limits");
+
+        // Delayed and requeued messages have other places than their sequences.
+        let has_place = |&(partition, seq): &(Partition, Seq)| {
+            let entry = self.shard.state().paths[&QUEUE].partitions[partition.index()].lease_of(seq);
+            !had_delays && entry.is_none_or(|entry| entry.requeued().is_none() && entry.fell_due() == ClusterTime::ZERO)
+        };
+        for (gone, kept) in evicted.keys().flat_map(|gone| after.keys().map(move |kept| (gone, kept))) {
+            let is_ordered = if gone.0 == kept.0 { has_place(kept) } else { self.topic().has_priorities() };
+            assert!(gone < kept || !is_ordered, "{gone:?} was evicted before {kept:?}");
+        }
+    }
+
+    fn check_counts(&self, ready: &Messages) {
+        let state = self.shard.state();
+        assert_eq!(state.ready_messages(self.topic()), ready.len() as u64, "{ready:?}");
+        assert!(state.overflow(self.topic()).is_zero(), "{ready:?}");
+        if self.has_passed_due() {
+            assert!(state.ready_bytes(self.topic()).is_none_or(|bytes| bytes == bytes_of(ready)), "{ready:?}");
+            assert!(!self.topic().evicts_overflow() || !self.is_over(ready.len(), bytes_of(ready)), "{ready:?}");
+        }
+    }
+
+    /// Checks that the leader would propose no further command.
+    fn check_idle(&self) {
+        let state = self.shard.state();
+        for (_, front) in state.fronts(&state.paths[&QUEUE]) {
+            let has_expired = matches!(front, Front::Ready { expires_at_ms: at @ 1.., .. } if at <= self.now.get());
+            assert!(front != Front::Obstructed && !has_expired, "{front:?}");
+        }
+    }
+
+    fn ready(&self) -> Messages {
+        let mut ready = self.stored.clone();
+        ready.retain(|(partition, seq), _| {
+            self.shard.state().job(TOPIC, "default", *partition, *seq, self.now).unwrap().state == JobState::Ready
+        });
+        ready
+    }
+
+    /// Whether no due message waits for an entry. Its bytes count only afterward.
+    fn has_passed_due(&self) -> bool {
+        let mut partitions = self.shard.state().paths[&QUEUE].partitions_of(self.topic());
+        partitions.all(|(own, stored)| {
+            stored.schedule.next_after(own.due_position()).is_none_or(|next| next.at.due > self.now)
+        })
+    }
+
+    fn is_over(&self, messages: usize, bytes: u64) -> bool {
+        let settings = &self.topic().settings;
+        messages as u64 > settings.get(Setting::MaxReady) || bytes > settings.get(Setting::MaxReadyBytes)
+    }
+
+    fn run(&mut self, command: &Command) -> Applied {
+        let mut batch = BatchBuilder::default();
+        batch.add(command);
+        let applied = self.apply(batch);
+        if matches!(command, Command::Trim(_)) {
+            return applied;
+        }
+
+        for (at, kind) in removals(&applied) {
+            let is_its_copy = |effect: &Effect| matches!(effect, Effect::Copy(copy) if (copy.envelope.partition, copy.envelope.seq) == at);
+            let has_exchange = self.topic().settings.dead_letter_exchange().is_some();
+            assert_eq!(matches!(kind, LedgerKind::Dead(_)), has_exchange, "P4: {at:?} is {kind:?}");
+            assert_eq!(applied.effects.iter().any(is_its_copy), has_exchange, "P4: the dead letter of {at:?}");
+        }
+        applied
+    }
+
+    fn apply(&mut self, mut batch: BatchBuilder) -> Applied {
+        let stamp = BatchTime { time: self.now, gap_ms: 0, wall: WallTime::new(1) };
+        let applied = self.shard.apply(batch.close(stamp), Epoch::new(1)).unwrap();
+        self.shard.check();
+
+        for effect in &applied.effects {
+            self.observe(effect);
+        }
+        applied
+    }
+
+    fn observe(&mut self, effect: &Effect) {
+        if let Effect::Append(append) = effect {
+            let fact = MessageMeta {
+                key_hash: append.key_hash,
+                size_bytes: append.payload_bytes,
+                expires_at_ms: append.expires_at_ms,
+            };
+            self.stored.insert((append.partition, append.seq), fact);
+        } else if let Effect::Deliver(deliver) = effect {
+            self.leases.extend(deliver.leases.iter().map(|lease| (deliver.partition, lease.seq, lease.delivery_id)));
+        } else if let Effect::Copy(copy) = effect {
+            let MessageMeta { key_hash, size_bytes, .. } = self.stored[&(copy.to.partition, copy.envelope.seq)];
+            let letter = DeadLetter {
+                seq: copy.to.seq,
+                path: QUEUE,
+                origin: copy.envelope.seq,
+                delivery: copy.envelope.delivery,
+                key_hash,
+                size_bytes,
+            };
+            self.redrives.push(Redrive { topic: copy.to.topic, partition: copy.to.partition, letters: vec![letter] });
+            self.reached.insert("dead letter");
+        } else if let Effect::Ledger(ledger) = effect
+            && let LedgerKind::Dropped(reason) = ledger.event.kind
+        {
+            self.reached.insert(reason.word());
+        }
+    }
+
+    fn range(&self, partition: Partition) -> IndexRange {
+        let facts = self.stored.range((partition, Seq::ZERO)..(partition, Seq::MAX)).map(|(_, fact)| *fact).collect();
+        IndexRange { partition, first: Seq::FIRST, facts }
+    }
+
+    fn any_partition(&mut self) -> Partition {
+        let count = self.topic().partitions.len() as u64;
+        Partition::from_index(self.rng.below(count) as usize)
+    }
+
+    fn topic(&self) -> &Topic {
+        &self.shard.state().topics[&TOPIC]
+    }
+}
+
+/// The messages that have expired or were evicted.
+fn removals(applied: &Applied) -> BTreeMap<(Partition, Seq), LedgerKind> {
+    let mut removed = BTreeMap::new();
+    for effect in &applied.effects {
+        if let Effect::Ledger(ledger) = effect
+            && let kind @ (LedgerKind::Dropped(DropReason::Ttl | DropReason::Overflow)
+            | LedgerKind::Dead(Death::Expired | Death::Overflow)) = ledger.event.kind
+        {
+            let seqs = (0..ledger.event.count).map(|offset| ledger.event.first_seq.plus(offset.into()));
+            removed.extend(seqs.map(|seq| ((ledger.partition, seq), kind)));
+        }
+    }
+    removed
+}
+
+fn bytes_of(messages: &Messages) -> u64 {
+    messages.values().map(|fact| u64::from(fact.size_bytes)).sum()
+}
