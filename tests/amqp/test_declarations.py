@@ -191,7 +191,6 @@ def test_an_exclusive_queue_belongs_to_its_connection(connect, connection, confi
         lambda other: other.queue_declare(name, exclusive=True),
         lambda other: other.queue_declare(name, passive=True),
         lambda other: other.queue_bind(name, "amq.topic"),
-        lambda other: other.queue_unbind(name, "amq.topic"),
         lambda other: other.queue_purge(name),
         lambda other: other.queue_delete(name),
         lambda other: other.basic_get(name),

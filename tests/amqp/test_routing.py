@@ -94,6 +94,9 @@ def test_a_delayed_exchange(confirming, queue):
     get(confirming, queue)
     assert time.monotonic() - sent_at > 0.95
 
+    with refused(406, "delay"):
+        confirming.exchange_bind(queue, "amq.topic")
+
 
 def test_priorities(confirming):
     queue = declare(confirming, max_priority=3)

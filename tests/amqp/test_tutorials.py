@@ -43,3 +43,12 @@ def test_perftest(node, name, flags):
     )
 
     assert node.balance(name) == {"produced": 4000, "delivered": 4000}
+
+
+def test_the_example_of_the_guide(url):
+    guide = (Path(__file__).parents[2] / "docs/guides/amqp.md").read_text()
+    example = guide.split("```python")[1].split("```")[0]
+    default_url = "amqp://guest:guest@127.0.0.1:5672"
+    assert default_url in example
+
+    assert subprocess.check_output([sys.executable, "-c", example.replace(default_url, url)]) == b"b'order 1'\n"

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import pika
+
 from harness.nodes import Node, request
 from mortarmq import Client
 
@@ -82,9 +84,21 @@ def sqs(node: Node, name: str, settings: Settings) -> None:
         node.http("PATCH", f"/v1/topics/{name}", settings)
 
 
+def amqp(node: Node, name: str, settings: Settings) -> None:
+    """As with SQS, the settings are changed afterward."""
+    with connect_amqp(node) as connection:
+        connection.channel().queue_declare(name)
+    if settings:
+        node.http("PATCH", f"/v1/topics/{name}", settings)
+
+
 def dead_letters(node: Node, name: str, settings: Settings) -> None:
     """Creates the source of `$dlq.SOURCE`, the only kind of topic that the broker creates by itself."""
     http(node, name.removeprefix("$dlq."), settings)
+
+
+def connect_amqp(node: Node) -> Any:
+    return pika.BlockingConnection(pika.URLParameters(f"{node.amqp_url}?socket_timeout=120&stack_timeout=120"))
 
 
 def call_sqs(node: Node, action: str, **parameters: object) -> Any:

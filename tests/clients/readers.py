@@ -9,11 +9,13 @@ import subprocess
 import sys
 import textwrap
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from typing import Any
 
-from creators import NODE_JS, TYPESCRIPT, call_sqs
+from creators import NODE_JS, TYPESCRIPT, call_sqs, connect_amqp
 from harness.nodes import Node
 
 LAST_ATTEMPT = 6
@@ -55,6 +57,30 @@ def sqs(node: Node, topics: list[str]) -> AbstractContextManager[None]:
             yield message["Body"]
 
     return _polling(poll, topics)
+
+
+@contextmanager
+def amqp(node: Node, topics: list[str]) -> Iterator[None]:
+    """One connection serves all topics. It counts attempts itself, because AMQP reports them only under a limit."""
+    attempts: Counter[tuple[str, bytes]] = Counter()
+
+    def receive(channel: Any, method: Any, _properties: Any, body: bytes) -> None:
+        attempts[method.consumer_tag, body] += 1
+        settle = channel.basic_nack if _fails(body.decode(), attempts[method.consumer_tag, body]) else channel.basic_ack
+        settle(method.delivery_tag)
+
+    with connect_amqp(node) as connection, ThreadPoolExecutor(1) as pool:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=1)
+        for topic in topics:
+            channel.basic_consume(topic, receive)
+
+        consuming = pool.submit(channel.start_consuming)
+        try:
+            yield
+        finally:
+            connection.add_callback_threadsafe(channel.stop_consuming)
+            consuming.result()
 
 
 def python(node: Node, topics: list[str]) -> AbstractContextManager[None]:

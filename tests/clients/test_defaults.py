@@ -40,9 +40,12 @@ CREATORS = {
     "console": (creators.console, STANDARD),
     "sqs": (creators.sqs, SIMPLE),
     "sqs_fifo": (creators.sqs, SIMPLE | {"order": "key"}),
+    "amqp": (creators.amqp, SIMPLE),
     "automatic": (creators.dead_letters, STANDARD | {"max_attempts": 0}),
 }
-READERS = {it.__name__: it for it in (readers.cli, readers.http, readers.python, readers.typescript, readers.sqs)}
+READERS = {
+    it.__name__: it for it in (readers.cli, readers.http, readers.python, readers.typescript, readers.sqs, readers.amqp)
+}
 # The operator's defaults, and the topic's settings. Explicit values count although they equal those of a preset.
 VARIANTS = {
     "plain": ({}, {}),
@@ -68,8 +71,8 @@ class Case(NamedTuple):
         # This variant only combines two others, so the cheapest readers suffice.
         if self.variant == "overridden" and self.reader not in ("cli", "http"):
             return False
-        # Nobody passes settings to a dead-letter topic, and SQS cannot name one.
-        return self.creator != "automatic" or (self.variant == "plain" and self.reader != "sqs")
+        # Nobody passes settings to a dead-letter topic, and SQS and AMQP cannot name one.
+        return self.creator != "automatic" or (self.variant == "plain" and self.reader not in ("sqs", "amqp"))
 
     @property
     def settings(self):
@@ -93,7 +96,7 @@ CASES = [case for case in itertools.starmap(Case, itertools.product(VARIANTS, CR
 
 
 def test_every_creator_with_every_reader(tmp_path):
-    nodes = {variant: Node(tmp_path / variant) for variant in VARIANTS}
+    nodes = {variant: Node(tmp_path / variant, amqp=True) for variant in VARIANTS}
 
     with running(*nodes.values()), ThreadPoolExecutor(len(VARIANTS) * len(READERS)) as pool:
         runs = []
