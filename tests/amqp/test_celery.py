@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-CELERY = [sys.executable, "-m", "celery", "--app", "support.tasks"]
+CELERY = [sys.executable, "-m", "celery", "--app", "tasks"]
 PRODUCER = """
-from support.tasks import *
+from tasks import *
 
 results = [add.delay(number, 1) for number in range(20)]
 assert [result.get(90) for result in results] == list(range(1, 21))
@@ -27,7 +27,7 @@ assert flaky.delay().get(30) == 2
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
 def test_results_countdown_retry_and_ping(url, name, queue_type):
     variables = {"CELERY_BROKER_URL": url, "CELERY_RESULT_BACKEND": "rpc://", "QUEUE_TYPE": queue_type}
-    context = {"env": os.environ | variables, "cwd": Path(__file__).parent}
+    context = {"env": os.environ | variables, "cwd": Path(__file__).parent / "programs"}
     ping = [*CELERY, "inspect", "ping", "--timeout=30", f"--destination=celery@{name}"]
 
     with subprocess.Popen([*CELERY, "worker", "--concurrency=1", f"--hostname=celery@{name}"], **context) as worker:

@@ -43,6 +43,7 @@ impl Topology {
         arguments: &FieldTable,
     ) -> Result<(), Exception> {
         let binding = self.binding(source, destination, key, arguments).await?;
+        self.check_destination(destination).await?;
 
         let source = self.config.vhost.qualify(source);
         self.retry(|| self.queue.bind(&self.caller, &source, binding.clone())).await?;
@@ -66,7 +67,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Converts a binding, if both of its ends exist and this connection may use them.
+    /// Converts a binding, if its source exists.
     async fn binding(
         &self,
         source: &str,
@@ -80,10 +81,21 @@ impl Topology {
         }
 
         match destination {
-            Destination::Queue(name) => binding.topic = Some(self.find_queue(name).await?.name),
-            Destination::Exchange(name) => binding.exchange = Some(self.existing_exchange(name).await?.name),
+            Destination::Queue(name) => binding.topic = Some(self.config.vhost.qualify(name)),
+            Destination::Exchange(name) => binding.exchange = Some(self.config.vhost.qualify(name)),
         }
         Ok(binding)
+    }
+
+    async fn check_destination(&self, destination: Destination<'_>) -> Result<(), Exception> {
+        match destination {
+            Destination::Queue(name) => self.find_queue(name).await.map(drop),
+            // RabbitMQ would delay the messages there, but a delay applies only where a message enters.
+            Destination::Exchange(name) if self.existing_exchange(name).await?.delay_header.is_some() => {
+                Err(Exception::precondition_failed("a binding to a delayed exchange is not supported; publish to it"))
+            }
+            Destination::Exchange(_) => Ok(()),
+        }
     }
 }
 
