@@ -181,7 +181,10 @@ impl PathPartition {
     }
 
     /// Responds to a settle whose delivery is not live, using the remembered settles.
-    pub(crate) fn answer_settled(
+    ///
+    /// # Errors
+    /// As [`Self::settle`].
+    pub fn answer_settled(
         &self,
         seq: Seq,
         delivery_id: DeliveryId,

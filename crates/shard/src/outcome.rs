@@ -22,6 +22,8 @@ pub enum Outcome {
     PublishedBatch(Vec<Published>),
     /// A message was routed.
     Routed(Routed),
+    /// A `Commit` has taken effect, now or earlier: one result for each route.
+    Committed(Vec<Routed>),
     /// An exchange or a binding was created or removed, unless that was already so.
     Exchange {
         /// Whether it existed before.

@@ -228,6 +228,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Restored => restored::apply(state, effects),
         Command::SetClusterId(id) => set_cluster_id::apply(state, id),
         Command::Transaction(both) => transaction::apply(state, *both, effects).unwrap_or_else(Outcome::Refused),
+        Command::Commit(commit) => transaction::commit(state, *commit, effects).unwrap_or_else(Outcome::Refused),
         Command::EndRevocation(end) => handover::end_revocation(state, end, effects),
     }
 }

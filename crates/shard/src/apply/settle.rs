@@ -94,6 +94,15 @@ fn apply_item(
     }
 }
 
+/// Whether an item's first delivery is remembered to have ended with the item's action.
+pub(super) fn was_applied(state: &State, id: PathId, item: &SettleItem) -> bool {
+    let path = &state.paths[&id];
+    let Some(partition) = path.partitions.get(item.partition.index()) else { return false };
+
+    let how = action(&item.kind, Action::Ack, state.topics[&path.topic].holds_dead_letters(), 0);
+    partition.answer_settled(item.first_seq, item.first_delivery, how, state.now()).is_ok()
+}
+
 /// Records in the ledger that these deliveries have a new deadline.
 pub(super) fn record_extended(
     state: &State,

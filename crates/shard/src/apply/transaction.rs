@@ -1,11 +1,15 @@
-//! `Transaction`: acks deliveries and stores messages under one commit index. Everything is checked before anything changes.
+//! `Transaction` and `Commit`: settle deliveries and store messages under one commit index. Everything is checked before anything
+//! changes.
 
-use super::{publish, settle};
-use crate::command::{Settle, Transaction};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::{publish, route, settle};
+use crate::command::{Commit, Settle, SettleItem, Transaction};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::state::State;
-use mortarmq_delivery::Settle as Action;
+use mortarmq_delivery::{Order, Settle as Action};
 use mortarmq_types::{DeliveryId, Mutant, Partition, Seq};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -28,11 +32,52 @@ pub(super) fn apply(state: &mut State, both: Transaction, effects: &mut Vec<Effe
     Ok(Outcome::PublishedBatch(publish::store_all(state, batch, effects)))
 }
 
+pub(super) fn commit(state: &mut State, commit: Commit, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
+    let Commit { settles, routes } = commit;
+    if let Some(results) = route::find_whole(state, &routes)? {
+        return Ok(Outcome::Committed(results));
+    }
+
+    let mut singles: Vec<Settle> = settles.iter().flat_map(split).collect();
+    let mut named = BTreeSet::new();
+    let is_valid = |single: &Settle| {
+        // Without routes, nothing can be stored twice, and only the settles show that the command is a repeat.
+        let is_repeat = || routes.is_empty() && settle::was_applied(state, single.path, &single.items[0]);
+        !state.paths.contains_key(&single.path)
+            || (named.insert(single.items[0].first_delivery) && (check_leases(state, single).is_ok() || is_repeat()))
+    };
+    if let Some(item) = singles.iter().map(is_valid).position(|is_valid| !is_valid) {
+        return Err(Refusal::LeaseGone { item, are_all_acked: false, is_committed: None });
+    }
+    let plans = route::check_all(state, &routes)?;
+
+    // A failure also ends the later leases of its key, so those are settled first.
+    singles.retain(|single| state.paths.contains_key(&single.path));
+    singles.sort_by_cached_key(|single| {
+        let keeps_order = state.paths[&single.path].settings.rules().order == Order::Key;
+        keeps_order.then_some(Reverse(single.items[0].first_seq))
+    });
+    for single in singles {
+        settle::apply_with_ack(state, single, Action::Commit, effects);
+    }
+    Ok(Outcome::Committed(route::store_all(state, routes, plans, effects)))
+}
+
+/// Returns one settle for each delivery.
+fn split(settle: &Settle) -> impl Iterator<Item = Settle> {
+    settle.items.iter().flat_map(|item| {
+        deliveries_of(item).map(|(_, first_seq, first_delivery)| Settle {
+            path: settle.path,
+            items: vec![SettleItem { first_seq, first_delivery, count: 1, ..item.clone() }],
+        })
+    })
+}
+
 /// Checks that each item names a live lease of its own. An acked delivery fails too, or its output would be stored twice.
 fn check_leases(state: &State, acks: &Settle) -> Result<(), Refusal> {
     let (now, path) = (state.now(), state.paths.get(&acks.path));
     let partition = |number: Partition| path?.partitions.get(number.index());
-    let mut named = std::collections::BTreeSet::new();
+    let mut named = BTreeSet::new();
     let is_single = matches!(&acks.items[..], [item] if item.count == 1);
     let is_gone = |(number, seq, id)| {
         !partition(number).is_some_and(|found| found.is_live(seq, id, now)) || !(is_single || named.insert(id))
@@ -48,11 +93,13 @@ fn check_leases(state: &State, acks: &Settle) -> Result<(), Refusal> {
 }
 
 fn deliveries(acks: &Settle) -> impl Iterator<Item = (Partition, Seq, DeliveryId)> {
-    acks.items.iter().flat_map(|item| {
-        (0..u64::from(item.count)).map(|place| {
-            let seq = Seq::new(item.first_seq.get().wrapping_add(place));
-            (item.partition, seq, DeliveryId::new(item.first_delivery.get().wrapping_add(place)))
-        })
+    acks.items.iter().flat_map(deliveries_of)
+}
+
+fn deliveries_of(item: &SettleItem) -> impl Iterator<Item = (Partition, Seq, DeliveryId)> {
+    (0..u64::from(item.count)).map(|place| {
+        let seq = Seq::new(item.first_seq.get().wrapping_add(place));
+        (item.partition, seq, DeliveryId::new(item.first_delivery.get().wrapping_add(place)))
     })
 }
 

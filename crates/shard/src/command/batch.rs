@@ -65,6 +65,7 @@ pub(super) const KIND_RECURRING: u8 = 46;
 pub(super) const KIND_AUTO_RESUME: u8 = 50;
 pub(super) const KIND_EXCHANGE: u8 = 51;
 pub(super) const KIND_ROUTE: u8 = 52;
+pub(super) const KIND_COMMIT: u8 = 55;
 pub(super) const KIND_MEMBER: u8 = 61;
 pub(super) const KIND_QUEUE: u8 = 62;
 

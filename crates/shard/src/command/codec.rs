@@ -66,6 +66,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             panic!("publishes are encoded by the connection and added as a run")
         }
         Command::Route(route) => route.encode(out),
+        Command::Commit(commit) => framed(out, super::batch::KIND_COMMIT, |out| commit.encode(out)),
         Command::Exchange(command) => framed(out, KIND_EXCHANGE, |out| command.encode(out)),
         Command::SetDefaults(defaults) => framed(out, KIND_SET_DEFAULTS, |out| put_defaults(out, defaults)),
         Command::CreateTopic(create) => framed(out, KIND_CREATE_TOPIC, |out| {
@@ -229,6 +230,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         }
         KIND_RESTORED => Command::Restored,
         KIND_SET_CLUSTER_ID => Command::SetClusterId(fields.u128()?.to_be_bytes()),
+        super::batch::KIND_COMMIT => Command::Commit(super::Commit::decode(&mut fields)?.into()),
         KIND_TRANSACTION => Command::Transaction(Box::new(get_transaction(&mut fields)?)),
         KIND_END_REVOCATION => Command::EndRevocation(get_end_revocation(&mut fields)?),
         found => return Err(CommandError::UnknownKind { found }),

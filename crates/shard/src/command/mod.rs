@@ -48,7 +48,7 @@ pub use publish::{PublishRun, PublishRunBuilder};
 pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
 pub use route::{NewRoute, Route};
 pub use settle::{Settle, SettleItem, SettleKind};
-pub use transaction::Transaction;
+pub use transaction::{Commit, Transaction};
 
 /// The maximum number of items in a settle, and of records in a batch publish.
 pub const ITEMS_MAX: usize = 1024;
@@ -179,6 +179,8 @@ pub enum Command {
     SetClusterId([u8; 16]),
     /// Acks deliveries and stores messages atomically. Needs apply version 2.
     Transaction(Box<Transaction>),
+    /// Settles deliveries and routes messages atomically. Needs apply version 3.
+    Commit(Box<Commit>),
     /// Ends the revocation of a partition before its deadline. Needs apply version 2.
     EndRevocation(EndRevocation),
 }
@@ -223,7 +225,7 @@ impl Command {
             | Self::Transaction(_)
             | Self::EndRevocation(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
-            Self::Route(_) | Self::Exchange(_) => crate::exchange::APPLY_VERSION,
+            Self::Route(_) | Self::Exchange(_) | Self::Commit(_) => crate::exchange::APPLY_VERSION,
             Self::Owner(_) => OwnerCommand::APPLY_VERSION,
             Self::SetClusterId(_) | Self::SetPaused(_) | Self::Recurring(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
@@ -289,6 +291,7 @@ impl Command {
             }
             // Per item: a timer, the remembered settle and a dead letter's index entry.
             Self::Settle(settle) => 3 * settle.items.len() + 3,
+            Self::Commit(commit) => OF_A_MESSAGE.max(6) * commit.item_count(),
             Self::Transaction(both) => 3 * both.acks.items.len() + 3 + OF_A_MESSAGE * both.batch.records.len(),
             Self::Redrive(_) | Self::DropDead(_) | Self::PurgePath { .. } | Self::SeekPath { .. } => all,
             Self::SetDefaults(_)

@@ -36,6 +36,26 @@ impl PublishRun {
         self.commands.get(size_of::<u32>()) == Some(&KIND_ROUTE)
     }
 
+    /// Keeps the first `count` commands, and returns the others, if there are any.
+    ///
+    /// # Panics
+    /// If the run is [malformed](Self::check).
+    pub fn split_off(&mut self, count: u32) -> Option<Self> {
+        if count >= self.count {
+            return None;
+        }
+
+        let mut fields = Fields::new(self.commands.clone());
+        for _ in 0..count {
+            fields.long_bytes().expect("a run has as many commands as it counts");
+        }
+        let rest = Self { topic: self.topic, count: self.count - count, commands: fields.take_rest() };
+
+        self.count = count;
+        self.commands.truncate(self.commands.len() - rest.commands.len());
+        Some(rest)
+    }
+
     /// Decodes the routes. A run of publishes has none.
     pub fn routes(&self) -> impl Iterator<Item = Route> + use<> {
         let mut fields = Fields::new(self.commands.clone());

@@ -454,6 +454,7 @@ impl Model {
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),
+            Command::Commit(commit) => self.commit(commit, seen),
             Command::Transaction(both) => self.transact(both, seen),
             Command::EndRevocation(end) => self.end_revocation(end, seen),
         }

@@ -214,7 +214,7 @@ impl Model {
         self.routing.traffic.get(holder)?.streams.get(&producer)
     }
 
-    fn traffic(&mut self, exchange: &str) -> &mut Traffic {
+    pub(super) fn traffic(&mut self, exchange: &str) -> &mut Traffic {
         self.routing.traffic.entry(exchange.to_owned()).or_default()
     }
 }
