@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mortarmq_admin_api::{DeadLetterAction, TopicOrder};
+use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::{ChangeUser, EndMove, NewLink, NextSchema, Profile, SeekTarget, StartMove};
 use mortarmq_types::{NodeId, Partition, Seq, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,11 @@ pub enum Query {
     Summary(TopicSelection),
     /// A page of schedules. Needs apply version 3.
     Schedules(crate::ScheduleSelection),
+    /// Exchanges with their counters. Needs apply version 3.
+    Exchanges {
+        /// Their names. Those that do not exist are left out.
+        names: Vec<String>,
+    },
     /// All topics.
     Topics,
     /// One topic with its settings and partitions.
@@ -119,7 +125,9 @@ impl Query {
             | Self::DeadLetters { topic: name, .. }
             | Self::DeadLetterProgress { topic: name }
             | Self::Trace { topic: name, .. } => Some(name),
-            Self::Summary(_) | Self::Topics | Self::Leader | Self::Nodes | Self::Defaults => None,
+            Self::Summary(_) | Self::Topics | Self::Exchanges { .. } | Self::Leader | Self::Nodes | Self::Defaults => {
+                None
+            }
         }
     }
 }
@@ -325,6 +333,8 @@ pub enum CatalogChange {
         /// The child.
         child: TopicIncarnation,
     },
+    /// Creates or deletes an exchange or a binding. Needs apply version 3.
+    Exchange(Box<ExchangeCommand>),
     /// Creates, changes or deletes a user.
     User(ChangeUser),
     /// Changes a schedule. Needs apply version 3.

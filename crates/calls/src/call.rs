@@ -1,7 +1,7 @@
 //! Calls: requests that belong to no connection. Any node accepts them and routes them to the leader.
 
 use mortarmq_admin_api::WorkerName;
-use mortarmq_shard::{LeaseStyle, PublishRun, Published, SettleKind};
+use mortarmq_shard::{LeaseStyle, PublishRun, Published, Routed, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::{AdminOperation, Delivery, Failure, Query, QueryResponse};
 /// A request with exactly one reply.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum Call {
-    /// Stores the messages of one publish command, atomically.
+    /// Stores the messages of one publish or route command, atomically.
     Publish(PublishRun),
     /// Leases messages, waiting for the first one if necessary.
     Receive(Receive),
@@ -110,6 +110,8 @@ pub struct CallReply {
 pub enum CallResponse {
     /// For [`Call::Publish`] and [`Call::Transaction`]: the location of each message.
     Published(Vec<Published>),
+    /// For a [`Call::Publish`] of a route.
+    Routed(Routed),
     /// For [`Call::Receive`]. The driver must send the messages or make the call that [`Received::release`] returns.
     Received(Received),
     /// For [`Call::Settle`]: one result per item.

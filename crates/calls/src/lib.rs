@@ -30,7 +30,7 @@ pub use jobs::{JobAddress, JobChange, JobResponse, JobSummary};
 pub use nodes::{NodeChange, NodeEdit, SizeRule};
 pub use reply::{Failure, QueryResponse};
 pub use request::members::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};
-pub use request::{Request, Source, Subscribe, Unsent};
+pub use request::{GroupSettles, Request, Source, Subscribe, Unsent};
 pub use response::{CreditGranted, MetadataView, Reply, Response, TopicMetadata};
 pub use resume::Resume;
 pub use schedules::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};

@@ -1,8 +1,8 @@
 //! Failures, and the responses to queries and admin operations.
 
 use mortarmq_admin_api::{
-    BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, GroupView, GroupsView,
-    LeaderView, Moved, Objection, StatsView, SummaryView, TopicView, TraceView,
+    BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, ExchangeView,
+    GroupView, GroupsView, LeaderView, Moved, Objection, StatsView, SummaryView, TopicView, TraceView,
 };
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,13 @@ pub enum QueryResponse {
         /// The schedule after the change.
         status: crate::ScheduleStatus,
         /// Whether it existed before.
+        existed: bool,
+    },
+    /// For [`crate::Query::Exchanges`].
+    Exchanges(Vec<ExchangeView>),
+    /// For [`crate::CatalogChange::Exchange`].
+    ExchangeChanged {
+        /// Whether the exchange or binding existed before.
         existed: bool,
     },
     /// For [`crate::Query::Topics`].

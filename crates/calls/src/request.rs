@@ -6,7 +6,7 @@ use mortarmq_shard::{NoticeKind, PublishRun, SettleItem, StartPolicy};
 use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
-use crate::Failure;
+use crate::{Failure, GroupName};
 
 /// One request of a connection. Each takes a slot in the connection's reply order, except [`Request::Pull`].
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -52,7 +52,7 @@ pub enum Request {
         /// The topics' names; empty for all topics.
         names: Vec<String>,
     },
-    /// Publishes messages. Each command of the run takes its own reply slot.
+    /// Publishes or routes messages. Each command of the run takes its own reply slot.
     Publish(PublishRun),
     /// Joins a group.
     Subscribe(Subscribe),
@@ -107,6 +107,13 @@ pub enum Request {
         /// One batch publish.
         run: PublishRun,
     },
+    /// Settles deliveries of any groups and routes messages, atomically. Needs apply version 3.
+    Commit {
+        /// The settles; there may be none.
+        settles: Vec<GroupSettles>,
+        /// The routes.
+        run: Option<PublishRun>,
+    },
     /// Confirms a notice of an exclusive group.
     ConfirmNotice {
         /// The subscription.
@@ -125,6 +132,16 @@ pub enum Request {
     },
 }
 
+/// The part of a [`Request::Commit`] that settles deliveries of one group. It names no subscription, so that it can be repeated
+/// after that has ended.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct GroupSettles {
+    /// The group.
+    pub group: GroupName,
+    /// The items, as for [`Request::Settle`].
+    pub items: Vec<SettleItem>,
+}
+
 /// How a request names a group.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub enum Source {
@@ -141,6 +158,23 @@ impl Request {
         if let Self::Publish(run) = self { u64::from(run.count) } else { 1 }
     }
 
+    /// The messages that it stores, if any.
+    #[must_use]
+    pub const fn run(&self) -> Option<&PublishRun> {
+        match self {
+            Self::Publish(run) | Self::Transaction { run, .. } | Self::Commit { run: Some(run), .. } => Some(run),
+            _ => None,
+        }
+    }
+
+    /// As [`Self::run`].
+    pub const fn run_mut(&mut self) -> Option<&mut PublishRun> {
+        match self {
+            Self::Publish(run) | Self::Transaction { run, .. } | Self::Commit { run: Some(run), .. } => Some(run),
+            _ => None,
+        }
+    }
+
     /// Its memory footprint in bytes.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
@@ -148,6 +182,10 @@ impl Request {
             Self::Publish(run) => run.commands.len(),
             Self::Settle { items, .. } | Self::SettleGroup { items, .. } => items.len() * size_of::<SettleItem>(),
             Self::Transaction { acks, run, .. } => acks.len() * size_of::<SettleItem>() + run.commands.len(),
+            Self::Commit { settles, run } => {
+                let items: usize = settles.iter().map(|settle| settle.items.len()).sum();
+                items * size_of::<SettleItem>() + run.as_ref().map_or(0, |run| run.commands.len())
+            }
             Self::Declare { options, .. } | Self::DeclareOwned { options, .. } => options.len(),
             Self::Subscribe(subscribe) => subscribe.options.len(),
             Self::Resume(resume) => (resume.held.len() + resume.ownerships.len()) * size_of::<u64>(),

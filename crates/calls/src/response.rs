@@ -1,6 +1,6 @@
 //! The replies to the requests of client connections.
 
-use mortarmq_shard::{Published, SettleCode};
+use mortarmq_shard::{Published, Routed, SettleCode};
 use mortarmq_types::{DeliveryId, Epoch, MemberId, NodeId, Position, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +42,10 @@ pub enum Response {
     Published(Published),
     /// Several messages are stored.
     PublishedBatch(Vec<Published>),
+    /// A route has used its sequence number, whether or not it stored the message.
+    Routed(Routed),
+    /// A [`crate::Request::Commit`] has taken effect: one result for each route.
+    Committed(Vec<Routed>),
     /// A group was joined.
     Subscribed {
         /// The handle that the edge chose.

@@ -187,6 +187,7 @@ fn write_response(
         }
         Response::AlreadyAcked { .. } => unreachable!("only a call gets this response"),
         Response::Joined { .. } | Response::Ready(_) => unreachable!("the wire protocol has no roles"),
+        Response::Routed(_) | Response::Committed(_) => unreachable!("the wire protocol has no routes"),
         Response::Heartbeat if op == Op::ControlAck.number() => ControlAckOk { position }.encode(out),
         Response::Heartbeat => HeartbeatOk { position }.encode(out),
     }

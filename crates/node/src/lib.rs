@@ -56,7 +56,7 @@ pub use api::error::NodeError;
 pub use api::fold::{SingleSettle, fold};
 pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd};
 pub use api::peer_frame::{PeerFrame, PeerFrameError};
-pub use api::refusal::{settle_code, upgrade_required};
+pub use api::refusal::{failure, settle_code, upgrade_required};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::views;
 pub use base::disk::DiskState;
@@ -68,8 +68,8 @@ pub use mortarmq_calls::{
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NodeChange, NodeEdit, PinnedBackup,
     Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
 };
+pub use mortarmq_calls::{GroupSettles, Request, Source, StreamInput, Subscribe, Unsent};
 pub use mortarmq_calls::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};
-pub use mortarmq_calls::{Request, Source, StreamInput, Subscribe, Unsent};
 pub use mortarmq_calls::{Resume, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};

@@ -12,6 +12,7 @@ pub(crate) mod login;
 pub(crate) mod ownership;
 mod passwords;
 mod read;
+mod routing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -253,6 +254,11 @@ impl Rights {
     pub(crate) fn of_stored(name: &str, user: &StoredUser) -> Self {
         let (grants, secret) = (stored_grants(&user.grants), Secret::PasswordHash(user.hash.clone()));
         Self { holder: Some(Arc::new(Holder { name: name.to_owned(), grants, secret })) }
+    }
+
+    /// Whether both have the same name, secret and grants.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.holder == other.holder
     }
 
     /// The password hash, if these are the rights of a user.

@@ -68,13 +68,16 @@ impl Queue {
         let is_visible = |link: &LinkBalance| [&link.parent, &link.child].iter().any(|end| caller.rights.may_see(end));
         match &mut reply.result {
             Ok(QueryResponse::Schedules(list)) => hide_messages(caller, &mut list.schedules),
+            Ok(QueryResponse::Exchanges(views)) => views.retain(|view| caller.rights.may_see(&view.name)),
             Ok(QueryResponse::Stats(view)) => {
                 view.topics.retain(|topic| caller.rights.may_see(&topic.topic));
                 view.links.retain(is_visible);
+                view.exchanges.retain(|row| caller.rights.may_see(&row.exchange));
             }
             Ok(QueryResponse::Balance(view)) => {
                 view.paths.retain(|path| caller.rights.may_see(&path.topic));
                 view.links.retain(is_visible);
+                view.exchanges.retain(|row| caller.rights.may_see(&row.exchange));
                 view.without_group.retain(|topic| caller.rights.may_see(&topic.topic));
             }
             Ok(QueryResponse::Groups(view)) if hides_workers => {
@@ -97,9 +100,12 @@ impl Queue {
     pub async fn admin(
         &self,
         caller: &Caller,
-        operation: AdminOperation,
+        mut operation: AdminOperation,
     ) -> Result<(Position, QueryResponse), Failure> {
         let _slot = self.authorize(caller, operation.topic()).await?;
+        if let AdminOperation::ChangeTopic { topic, settings } = &mut operation {
+            self.authorize_dead_letter_change(caller, topic, settings).await?;
+        }
 
         let audit = Audit::from_operation(&caller.rights, &operation);
         self.run_operation(operation, audit).await

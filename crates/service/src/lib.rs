@@ -4,14 +4,15 @@
 //! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_node::Call`], which the node routes
 //! to the leader. A protocol with connections uses a [`Pipeline`] instead, under the same rules.
 //!
-//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links` and `users`.
-//! `access::ownership` decides who may manage a topic.
+//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links`,
+//! `exchanges` and `users`. `access::ownership` decides who may manage a topic.
 
 pub mod access;
 mod admin;
 mod backend;
 pub mod connection;
 pub mod contents;
+mod exchanges;
 mod limits;
 mod links;
 mod messages;
@@ -28,9 +29,10 @@ mod warnings;
 pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
 pub use contents::Contents;
+pub use exchanges::{Copies, CreatedExchange, Page};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
-pub use messages::{Contents, Message, Messages, Publish, Receive, Visibility, random_id};
+pub use messages::{Message, Messages, Publish, Receive, Visibility, random_id};
 pub use messages::{Message, Messages, Publish, Receive, Visibility};
 pub use mortarmq_schema as schema;
 pub use pipeline::Pipeline;

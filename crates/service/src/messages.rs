@@ -362,17 +362,23 @@ fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_ver
         let partition = message.placement(listing).expect("the caller has checked it");
         let has_headers = !message.headers.is_empty();
         let (parsed, _) = RecordBody::parse(body, has_headers).expect("it was encoded within the same limits");
-        let narrow = |bytes: usize| u32::try_from(bytes).expect("a body is limited to 16 MiB");
+        let (payload_bytes, value_bytes) = sizes(&parsed);
         // A sequence that wraps around is rejected when it is applied.
         let producer_seq = publish.producer.map_or(0, |_| first.get().wrapping_add(index as u64)).into();
         let record = NewRecord { producer_id, producer_seq, key, has_headers, body };
         let extras = PublishExtras { times, idempotency_key, alternate_key, partition, schema_version };
-        ((narrow(parsed.payload_len()), message.size_bytes.unwrap_or(narrow(parsed.value().len()))), record, extras)
+        ((payload_bytes, message.size_bytes.unwrap_or(value_bytes)), record, extras)
     });
     let mut run = PublishRunBuilder::default();
     run.reserve(bodies.len() + 1, bodies.iter().map(Bytes::len).sum());
     run.add_asked_batch(listing.id, Partition::ANY, producer_id, records);
     run.take().expect("one command was added")
+}
+
+/// Bytes of key, headers and value, and of the value alone.
+pub(crate) fn sizes(body: &RecordBody<'_>) -> (u32, u32) {
+    let narrow = |bytes: usize| u32::try_from(bytes).expect("a record fits a frame of 16 MiB");
+    (narrow(body.payload_len()), narrow(body.value().len()))
 }
 
 pub(crate) fn check_times(times: Times) -> Result<(), Failure> {

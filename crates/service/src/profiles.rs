@@ -80,7 +80,9 @@ impl Queue {
                 QueueEdit { settings: Settings::new(), queue: Settings::new(), profile: (*listing.profile).clone() };
             edit(&catalog, &mut next)?;
 
-            let QueueEdit { settings, queue, profile } = next;
+            let QueueEdit { mut settings, queue, profile } = next;
+            self.authorize_dead_letter_change(caller, name, &mut settings).await?;
+
             let details = json!({
                 "settings": settings,
                 "queue": queue,

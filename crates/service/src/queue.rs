@@ -87,15 +87,21 @@ impl Queue {
             // Without a leader each sync takes its whole timeout, so waiting for the others has a limit too.
             let _turn = tokio::time::timeout(SYNC_TURN_MAX, self.syncing.lock()).await;
             if !is_fresh() {
-                let began_at = Instant::now();
-                let CallResponse::Synced = self.call(Call::Sync, Outcome::Refused).await.result? else {
-                    return Err(mismatch());
-                };
-                let mut synced_at = lock(&self.synced_at);
-                *synced_at = (*synced_at).max(Some(began_at));
+                self.sync().await?;
             }
         }
         Ok(self.catalog())
+    }
+
+    /// Waits until the catalog has every change that was committed before this call. Returns the position that it has reached.
+    pub(crate) async fn sync(&self) -> Result<Position, Failure> {
+        let began_at = Instant::now();
+        let reply = self.call(Call::Sync, Outcome::Refused).await;
+        let CallResponse::Synced = reply.result? else { return Err(mismatch()) };
+
+        let mut synced_at = lock(&self.synced_at);
+        *synced_at = (*synced_at).max(Some(began_at));
+        Ok(reply.position)
     }
 
     /// Returns a catalog that has every change that was committed before this call.
@@ -162,6 +168,14 @@ fn may_be_outdated(failure: &Failure) -> bool {
 
 pub(crate) fn unknown_topic(name: &str) -> Failure {
     Failure::new(ErrorCode::UnknownTopic, format!("topic not found: {name:?} does not exist; create it first"))
+}
+
+/// The error for a request that cannot rely on a stale response.
+pub(crate) fn no_majority() -> Failure {
+    Failure::new(
+        ErrorCode::InSyncReplicasNotEnough,
+        "no majority of the nodes is reachable; nothing was changed: retry",
+    )
 }
 
 /// The error of a node that is shutting down.

@@ -59,6 +59,7 @@ impl Queue {
     pub async fn create_topic(&self, caller: &Caller, topic: NewTopic) -> Result<(Position, TopicView), Failure> {
         let NewTopic { name, settings, queue, omits_queue, schema, parent, profile } = topic;
         caller.require(Action::Create, &name)?;
+        caller.require_dead_letter_route(&name, &settings)?;
         if let Some(document) = schema.clone() {
             self.check_schema(document).await?;
         }
@@ -101,7 +102,7 @@ impl Queue {
         name: &str,
         change: TopicChange,
     ) -> Result<(Position, TopicView), Failure> {
-        let TopicChange { settings, queue, schema, schema_base_version, schema_force } = change;
+        let TopicChange { mut settings, queue, schema, schema_base_version, schema_force } = change;
         if schema_force {
             caller.require_admin()?;
         }
@@ -112,6 +113,7 @@ impl Queue {
             );
         }
         let listing = self.managed_listing(caller, name).await?;
+        self.authorize_dead_letter_change(caller, name, &mut settings).await?;
         if let Some(base) = schema_base_version.filter(|base| *base != u64::from(listing.schema_version())) {
             let found = u32::try_from(base).unwrap_or(u32::MAX);
             let conflict = Refusal::SchemaVersion { found, current: listing.schema_version() };

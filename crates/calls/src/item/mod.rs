@@ -112,7 +112,9 @@ impl Item for ToFollower {
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         match bytes {
             [packed::DELIVERIES, rest @ ..] => packed::decode_deliveries(rest).map_err(DecodeError::InvalidDataRead),
-            [packed::PUBLISHED, rest @ ..] => packed::decode_published(rest).map_err(DecodeError::InvalidDataRead),
+            [kind @ (packed::PUBLISHED | packed::ROUTED), rest @ ..] => {
+                packed::decode_replies(*kind, rest).map_err(DecodeError::InvalidDataRead)
+            }
             [PAIR, ..] => rmp_serde::from_slice(bytes).map(|(id, reply)| Self::Reply(id, reply)),
             _ => rmp_serde::from_slice(bytes),
         }

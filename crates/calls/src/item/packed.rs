@@ -1,12 +1,12 @@
-//! Fixed layouts for the two outputs that a stream has once per message: deliveries, and the replies to single publishes.
+//! Fixed layouts for the outputs that a stream has once per message: deliveries, and the replies to single publishes and routes.
 //!
 //! An item is a kind byte, the connection and a list that fills the rest. Integers are big-endian.
 
 use std::io;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use mortarmq_shard::Published;
 use mortarmq_shard::record::Record;
+use mortarmq_shard::{Published, RouteResult, Routed};
 use mortarmq_types::{
     Attempt, Cause, CommitIndex, ConnectionId, DeliveryId, Epoch, MonotonicTime, Partition, Position, ProducerId,
     ProducerSeq, Seq, TopicIncarnation, WallTime,
@@ -17,6 +17,7 @@ use crate::{Delivery, Reply, Response, StreamOutput, ToFollower};
 /// The kinds. As MessagePack they would be integers, which no item is.
 pub(super) const DELIVERIES: u8 = 1;
 pub(super) const PUBLISHED: u8 = 2;
+pub(super) const ROUTED: u8 = 3;
 
 /// Appends an output if it has a fixed layout. Returns whether it did.
 pub(super) fn encode(connection: ConnectionId, output: &StreamOutput, out: &mut BytesMut) -> bool {
@@ -33,25 +34,37 @@ pub(super) fn encode(connection: ConnectionId, output: &StreamOutput, out: &mut 
             }
             true
         }
-        StreamOutput::Replies(replies) => {
-            let start = out.len();
-            out.put_u8(PUBLISHED);
-            out.put_u64(connection.get());
-
-            for reply in replies {
-                let Ok(Response::Published(published)) = &reply.result else {
-                    out.truncate(start);
-                    return false;
-                };
-                put_position(out, reply.position);
-                out.put_u16(published.partition.get());
-                out.put_u64(published.seq.get());
-                out.put_u8(published.deduplicated.into());
-            }
-            true
-        }
+        StreamOutput::Replies(replies) => encode_replies(connection, replies, out),
         StreamOutput::Notice { .. } | StreamOutput::PullEnded { .. } => false,
     }
+}
+
+/// Appends replies if all are for stored publishes, or all for stored routes.
+fn encode_replies(connection: ConnectionId, replies: &[Reply], out: &mut BytesMut) -> bool {
+    let are_routed = matches!(replies, [Reply { result: Ok(Response::Routed(_)), .. }, ..]);
+    let start = out.len();
+    out.put_u8(if are_routed { ROUTED } else { PUBLISHED });
+    out.put_u64(connection.get());
+
+    for reply in replies {
+        put_position(out, reply.position);
+        match reply.result {
+            Ok(Response::Published(Published { partition, seq, deduplicated })) if !are_routed => {
+                out.put_u16(partition.get());
+                out.put_u64(seq.get());
+                out.put_u8(deduplicated.into());
+            }
+            Ok(Response::Routed(Routed { result: RouteResult::Stored { copies }, deduplicated })) if are_routed => {
+                out.put_u32(copies);
+                out.put_u8(deduplicated.into());
+            }
+            _ => {
+                out.truncate(start);
+                return false;
+            }
+        }
+    }
+    true
 }
 
 pub(super) fn decode_deliveries(bytes: &[u8]) -> io::Result<ToFollower> {
@@ -69,18 +82,23 @@ pub(super) fn decode_deliveries(bytes: &[u8]) -> io::Result<ToFollower> {
     Ok(ToFollower::Stream(connection, StreamOutput::Deliveries { subscription, ownership_epoch, messages }))
 }
 
-pub(super) fn decode_published(mut input: &[u8]) -> io::Result<ToFollower> {
+pub(super) fn decode_replies(kind: u8, mut input: &[u8]) -> io::Result<ToFollower> {
     let connection = ConnectionId::new(input.try_get_u64()?);
 
     let mut replies = Vec::new();
     while input.has_remaining() {
         let position = get_position(&mut input)?;
-        let published = Published {
-            partition: Partition::new(input.try_get_u16()?),
-            seq: Seq::new(input.try_get_u64()?),
-            deduplicated: input.try_get_u8()? != 0,
+        let response = if kind == ROUTED {
+            let result = RouteResult::Stored { copies: input.try_get_u32()? };
+            Response::Routed(Routed { result, deduplicated: input.try_get_u8()? != 0 })
+        } else {
+            Response::Published(Published {
+                partition: Partition::new(input.try_get_u16()?),
+                seq: Seq::new(input.try_get_u64()?),
+                deduplicated: input.try_get_u8()? != 0,
+            })
         };
-        replies.push(Reply { position, result: Ok(Response::Published(published)) });
+        replies.push(Reply { position, result: Ok(response) });
     }
     Ok(ToFollower::Stream(connection, StreamOutput::Replies(replies)))
 }

@@ -206,11 +206,13 @@ impl FakeNode {
             | Query::Nodes
             | Query::Summary(_)
             | Query::Schedules(_)
+            | Query::Exchanges { .. }
             | Query::Defaults => {}
         }
         Ok(match question {
             Query::Stats { .. } => QueryResponse::Stats(stats()),
             Query::Schedules(_) => QueryResponse::Schedules(mortarmq_node::ScheduleList::default()),
+            Query::Exchanges { .. } => QueryResponse::Exchanges(Vec::new()),
             Query::Balance { .. } => QueryResponse::Balance(balance()),
             Query::Topics => {
                 let topics = ["orders", "audit", "zoo"].map(summary).into();

@@ -50,6 +50,10 @@ pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
             (Command::Attach { child, link }, Change::Topic { topic: link.parent })
         }
         CatalogChange::Detach { parent, child } => (Command::Detach { parent, child }, Change::Other),
+        CatalogChange::Exchange(command) => {
+            command.check().map_err(|refusal| failure(&refusal))?;
+            (Command::Exchange(command), Change::Other)
+        }
         CatalogChange::User(change) => (Command::ChangeUser(change), Change::Other),
         CatalogChange::Schedule { topic, name, change } => schedule_change(base, topic, name, change)?,
     })

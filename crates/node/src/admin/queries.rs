@@ -12,7 +12,7 @@ use crate::admin::Admin;
 use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::check_partition;
-use crate::api::views::{dead_letters, links, stats};
+use crate::api::views::{dead_letters, exchanges, links, stats};
 use crate::base::Freshness;
 use crate::cluster::peers::quorum_state;
 use crate::consume::Consumers;
@@ -112,7 +112,7 @@ impl Admin {
             groups_expired: engine.base.state().groups_expired,
             topics: shown.into_iter().map(row).collect(),
             links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), engine.base.time()),
-            exchanges: Vec::new(),
+            exchanges: if only.is_none() { exchanges::balances(state) } else { Vec::new() },
         }
     }
 

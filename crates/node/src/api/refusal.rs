@@ -7,7 +7,8 @@ use mortarmq_types::{NodeId, Partition};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 /// The client error for a rejected command.
-pub(crate) fn failure(refusal: &Refusal) -> Failure {
+#[must_use]
+pub fn failure(refusal: &Refusal) -> Failure {
     let code = match refusal {
         Refusal::UnknownTopic => ErrorCode::UnknownTopic,
         Refusal::UnknownPartition { .. } => ErrorCode::UnknownPartition,

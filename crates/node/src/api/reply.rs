@@ -23,6 +23,8 @@ pub(crate) fn common_response(outcome: Outcome, state: &State) -> Result<Respons
     match outcome {
         Outcome::Published(published) => Ok(Response::Published(published)),
         Outcome::PublishedBatch(published) => Ok(Response::PublishedBatch(published)),
+        Outcome::Routed(routed) => Ok(Response::Routed(routed)),
+        Outcome::Committed(results) => Ok(Response::Committed(results)),
         Outcome::TopicDeclared { topic, partitions, existed } => {
             // The name is empty if the same batch also deleted the topic.
             let name = state.topics.get(&topic).map_or_else(String::new, |topic| topic.name.clone());
@@ -34,6 +36,7 @@ pub(crate) fn common_response(outcome: Outcome, state: &State) -> Result<Respons
         // Apart from the commands above, a connection only waits for the end of its own member or of a revocation.
         Outcome::Done
         | Outcome::GroupDeclared { .. }
+        | Outcome::Exchange { .. }
         | Outcome::RecurringSet { .. }
         | Outcome::Joined { .. }
         | Outcome::Delivered { .. }

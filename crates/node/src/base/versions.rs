@@ -27,7 +27,7 @@ impl Base {
         self.require_version(command.apply_version())
     }
 
-    fn require_version(&self, needed: u32) -> Result<(), Failure> {
+    pub(crate) fn require_version(&self, needed: u32) -> Result<(), Failure> {
         let active = self.state().defaults().apply_version;
         if needed > active { Err(upgrade_required(needed, active)) } else { Ok(()) }
     }

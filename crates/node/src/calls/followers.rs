@@ -371,6 +371,7 @@ fn is_well_formed(item: &ToLeader) -> bool {
     input.requests().iter().all(|request| match request {
         Request::Publish(run) => run.count > 0 && run.check().is_ok(),
         Request::Transaction { run, .. } => run.is_one_batch() && run.check().is_ok(),
+        Request::Commit { run: Some(run), .. } => run.is_routes() && run.check().is_ok(),
         _ => true,
     })
 }

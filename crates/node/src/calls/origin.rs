@@ -371,7 +371,7 @@ impl Router {
 
 /// Whether an older leader could not decode a call.
 fn needs_version_3(call: &Call) -> bool {
-    use CatalogChange::{CreateGroup, CreateTopic, Schedule, SetOwner};
+    use CatalogChange::{CreateGroup, CreateTopic, Exchange, Schedule, SetOwner};
 
     match call {
         Call::Admin(AdminOperation::Catalog(change)) => {
@@ -380,11 +380,15 @@ fn needs_version_3(call: &Call) -> bool {
                 CatalogChange::Queue { .. }
                     | SetOwner { .. }
                     | CreateGroup { .. }
+                    | Exchange(_)
                     | Schedule { .. }
                     | CreateTopic { omits_queue: true, .. }
             )
         }
-        Call::Admin(AdminOperation::SetPaused { .. }) | Call::Query(Query::Schedules(_)) => true,
+        Call::Admin(AdminOperation::SetPaused { .. }) | Call::Query(Query::Schedules(_) | Query::Exchanges { .. }) => {
+            true
+        }
+        Call::Publish(run) => run.is_routes(),
         _ => is_job_call(call),
     }
 }

@@ -231,6 +231,7 @@ impl ServedCalls {
         let result = match (result, self.slots.get(&slot).map(|serving| &serving.kind)) {
             (Ok(Response::Published(published)), _) => Ok(CallResponse::Published(vec![published])),
             (Ok(Response::PublishedBatch(published)), _) => Ok(CallResponse::Published(published)),
+            (Ok(Response::Routed(routed)), _) => Ok(CallResponse::Routed(routed)),
             (Ok(Response::Settled(codes)), kind) => {
                 let mut results: Vec<_> = codes.into_iter().map(settlement).collect();
                 if let Some(Kind::Settle { foreign, .. }) = kind {

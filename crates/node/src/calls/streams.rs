@@ -217,6 +217,7 @@ impl Router {
                         Request::Publish(run) | Request::Transaction { run, .. } => {
                             ToLeader::Shed { connection, slots: run.count }
                         }
+                        Request::Commit { run: Some(_), .. } => ToLeader::Shed { connection, slots: 1 },
                         _ => ToLeader::Stream(connection, StreamInput::Requests(vec![request])),
                     };
                     self.send(view, &item);

@@ -56,7 +56,7 @@ impl Engine {
         if !is_local && let Some(failure) = self.refusal_to_serve() {
             return Some(failure);
         }
-        let (Request::Publish(run) | Request::Transaction { run, .. }) = request else { return None };
+        let run = request.run()?;
         if let Some(failure) = self.base.refusal_for_space() {
             return Some(failure);
         }
@@ -65,6 +65,10 @@ impl Engine {
             self.writes.back_pressure += u64::from(run.count);
             return Some(back_pressure("too many writes are waiting for the journal; nothing was stored: retry"));
         }
+        self.refusal_for_lag(run)
+    }
+
+    pub(super) fn refusal_for_lag(&mut self, run: &PublishRun) -> Option<Failure> {
         if self.base.segments.unwritten_bytes() > self.base.config.unwritten_bytes_max {
             self.writes.back_pressure += u64::from(run.count);
             return Some(back_pressure("the segment writer is lagging; nothing was stored: retry"));

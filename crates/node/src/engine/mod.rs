@@ -1,6 +1,7 @@
 //! The four lowest layers of a node, which the subsystems above them borrow together.
 
 mod admission;
+mod routes;
 pub(crate) mod settles;
 
 use mortarmq_calls::{CallReply, Failure};

@@ -2,7 +2,7 @@
 
 use mortarmq_calls::{Failure, Request};
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand};
-use mortarmq_shard::{Command, SettleKind};
+use mortarmq_shard::{Command, SettleItem, SettleKind};
 use mortarmq_types::Mutant;
 use mortarmq_wire::ErrorCode;
 
@@ -28,7 +28,7 @@ impl Node {
             return;
         }
         let slots = request.reply_slots();
-        let publishes = matches!(request, Request::Publish(_) | Request::Transaction { .. });
+        let publishes = request.run().is_some();
         let Some(to) = self.engine.connections.take_slots(address, slots, publishes) else { return };
         let request = self.engine.downgrade(request);
         self.admit_at(now, to, request);
@@ -82,8 +82,10 @@ impl Node {
         match request {
             Request::Ping => engine.respond(to, Ok(Response::Pong)),
             Request::Refused(failure) => return Err(failure),
+            Request::Publish(run) if run.is_routes() => engine.add_routes(now.monotonic, to, run)?,
             Request::Publish(run) => engine.add_publish(to, &run)?,
             Request::Transaction { source, acks, run } => engine.add_transaction(to, source, acks, &run)?,
+            Request::Commit { settles, run } => engine.add_commit(to, settles, run.as_ref())?,
             Request::Declare { name, partitions, options } => {
                 engine.add_declare(to, name, options::topic(&options, partitions)?)?;
             }
@@ -126,17 +128,19 @@ impl Node {
 
 /// Rejects settles whose command could not be decoded from the log (P11).
 fn check_settles(request: &Request) -> Result<(), Failure> {
-    let malformed = |text: &str| Err(Failure::new(ErrorCode::MalformedPayload, text));
-    let items = match request {
+    match request {
         Request::Transaction { acks, .. } if acks.is_empty() || acks.iter().any(|ack| ack.kind != SettleKind::Ack) => {
-            return malformed("a transaction has at least one ack, and no other settle");
+            malformed("a transaction has at least one ack, and no other settle")
         }
         Request::Settle { items, .. }
         | Request::SettleGroup { items, .. }
-        | Request::Transaction { acks: items, .. } => items,
-        _ => return Ok(()),
-    };
+        | Request::Transaction { acks: items, .. } => check_items(items),
+        Request::Commit { settles, .. } => settles.iter().try_for_each(|settle| check_items(&settle.items)),
+        _ => Ok(()),
+    }
+}
 
+fn check_items(items: &[SettleItem]) -> Result<(), Failure> {
     if delivery_count(items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX {
         return malformed(&format!("a settle request may contain at most {ITEMS_MAX} deliveries"));
     }
@@ -144,4 +148,8 @@ fn check_settles(request: &Request) -> Result<(), Failure> {
         return malformed(LEASE_TOO_LONG);
     }
     Ok(())
+}
+
+fn malformed(text: &str) -> Result<(), Failure> {
+    Err(Failure::new(ErrorCode::MalformedPayload, text))
 }

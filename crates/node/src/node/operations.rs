@@ -83,6 +83,7 @@ impl Node {
             (outcome, Change::CreateGroup { settings }) => {
                 self.admin.group_created(&self.engine, &self.consumers, &outcome, settings)
             }
+            (Outcome::Exchange { existed }, _) => Ok(QueryResponse::ExchangeChanged { existed }),
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),

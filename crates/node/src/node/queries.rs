@@ -10,7 +10,7 @@ use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::refusal::unknown_topic;
 use crate::api::reply::Response;
-use crate::api::views::{balance, defaults, links, metadata, queue, topics};
+use crate::api::views::{balance, defaults, exchanges, links, metadata, queue, topics};
 use crate::base::Freshness;
 use crate::cluster::peers::leader_view;
 use crate::node::Node;
@@ -131,6 +131,7 @@ impl Node {
             Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), base.time())),
             Query::Summary(selection) => QueryResponse::Summary(summary::view(engine, consumers, selection)),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
+            Query::Exchanges { names } => QueryResponse::Exchanges(exchanges::describe(state, names)),
             Query::Schedules(selection) => QueryResponse::Schedules(publisher.list_schedules(base, selection)),
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
             Query::Groups { .. } => {

@@ -157,6 +157,7 @@ fn is_write(request: &Request) -> bool {
         | Request::Subscribe(_)
         | Request::Settle { .. }
         | Request::SettleGroup { .. }
+        | Request::Commit { .. }
         | Request::Transaction { .. } => true,
         Request::Member(request) => !matches!(request.action, MemberAction::CountReady),
         Request::Heartbeat { leave, .. } => *leave,

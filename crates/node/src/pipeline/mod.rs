@@ -371,7 +371,7 @@ impl Pending {
     /// Keeps a request, but its payload only if the budget has room.
     fn within(budget: &ResendBudget, request: Request) -> Self {
         let mut pending = Self::new(request);
-        if let Request::Publish(run) | Request::Transaction { run, .. } = &mut pending.request {
+        if let Some(run) = pending.request.run_mut() {
             pending.reservation = budget.reserve(run.commands.len());
             if pending.reservation.is_none() {
                 run.commands = Bytes::new();
@@ -382,7 +382,7 @@ impl Pending {
 
     /// Returns an unsent request, or its refusals if it has lost its payload.
     fn into_sendable(self) -> Vec<Self> {
-        if self.reservation.is_some() || !matches!(self.request, Request::Publish(_) | Request::Transaction { .. }) {
+        if self.reservation.is_some() || self.request.run().is_none() {
             return vec![self];
         }
         self.errors(&overloaded())

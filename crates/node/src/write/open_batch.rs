@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_shard::command::Settle;
+use mortarmq_shard::command::{Commit, Settle};
 use mortarmq_shard::{BatchBuilder, Command, PublishRun, SettleItem, SettleKind};
 use mortarmq_types::{MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
 
@@ -41,6 +41,8 @@ pub(crate) struct SettledRun {
 pub(crate) struct OpenBatch {
     builder: BatchBuilder,
     waiters: Vec<Waiter>,
+    /// The work of its routes beyond their own bytes. It counts as part of the batch's size.
+    charged_bytes: usize,
     /// The number of its publishes, by topic. Those of a parent also count for each child that this batch feeds.
     published: BTreeMap<TopicIncarnation, u64>,
     /// The number of publishes in it.
@@ -79,13 +81,35 @@ impl OpenBatch {
     /// Adds publishes.
     pub(crate) fn add_run(&mut self, run: &PublishRun, kind: WaiterKind) {
         self.builder.add_run(run);
+        self.expect_copies(run.topic, run.count.into());
         self.count_publishes(run, kind);
+    }
+
+    /// Adds routes. The caller reports their targets.
+    pub(crate) fn add_routes(&mut self, run: &PublishRun, kind: WaiterKind) {
+        self.builder.add_run(run);
+        self.count_publishes(run, kind);
+    }
+
+    /// Adds a transaction with routes. The caller reports their targets.
+    pub(crate) fn add_commit(&mut self, commit: Commit, kind: WaiterKind) {
+        for settle in &commit.settles {
+            self.count_settles(settle);
+        }
+        self.publishes += commit.routes.len() as u64;
+        self.add(&Command::Commit(Box::new(commit)), kind);
+    }
+
+    /// Counts work that the size of a command does not show.
+    pub(crate) const fn charge(&mut self, bytes: usize) {
+        self.charged_bytes += bytes;
     }
 
     /// Adds a transaction.
     pub(crate) fn add_transaction(&mut self, acks: &Settle, run: &PublishRun, kind: WaiterKind) {
         self.builder.add_transaction(acks, run);
         self.count_settles(acks);
+        self.expect_copies(run.topic, run.count.into());
         self.count_publishes(run, kind);
     }
 
@@ -109,19 +133,18 @@ impl OpenBatch {
             self.first_runs.push(run.clone());
         }
 
-        *self.published.entry(run.topic).or_default() += u64::from(run.count);
         self.publishes += u64::from(run.count);
         self.waiters.push(Waiter { commands: run.count, kind });
     }
 
-    /// Records that a `Feed` copies this many of its publishes into a child.
-    pub(super) fn expect_copies(&mut self, child: TopicIncarnation, count: u64) {
-        *self.published.entry(child).or_default() += count;
+    /// Records that it stores this many more messages in a topic, by a publish, a route or a `Feed`.
+    pub(super) fn expect_copies(&mut self, topic: TopicIncarnation, count: u64) {
+        *self.published.entry(topic).or_default() += count;
     }
 
     /// Whether the batch has reached its size limit.
     pub(crate) fn is_full(&self) -> bool {
-        self.builder.len() >= BATCH_MAX_BYTES
+        self.len() >= BATCH_MAX_BYTES
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -144,9 +167,9 @@ impl OpenBatch {
         self.published.get(&topic).copied().unwrap_or(0)
     }
 
-    /// Those of its first publishes that go to one topic.
+    /// Those of its first publishes that may go to one topic.
     pub(crate) fn first_runs(&self, topic: TopicIncarnation) -> impl Iterator<Item = &PublishRun> {
-        self.first_runs.iter().filter(move |run| run.topic == topic)
+        self.first_runs.iter().filter(move |run| run.topic == topic || run.is_routes())
     }
 
     /// The number of publishes in it.
@@ -159,15 +182,16 @@ impl OpenBatch {
         &self.settled
     }
 
-    /// The current size in bytes.
+    /// The current size in bytes, with its charges.
     pub(crate) fn len(&self) -> usize {
-        self.builder.len()
+        self.builder.len() + self.charged_bytes
     }
 
     /// Timestamps and closes the batch. Returns its bytes and its waiters.
     pub(super) fn close(&mut self, timestamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
         let awaited: u32 = self.waiters.iter().map(|waiter| waiter.commands).sum();
         assert_eq!(awaited, self.builder.count(), "invariant 1: every command has one waiter");
+        self.charged_bytes = 0;
         self.published.clear();
         self.publishes = 0;
         self.first_runs.clear();

@@ -90,6 +90,12 @@ impl Proposer {
         self.overflow.push_back(Parked { to, request, bytes, since });
     }
 
+    /// Queues the rest of a request whose beginning has filled the open batch.
+    pub(crate) fn park_first(&mut self, since: MonotonicTime, to: ReplySlot, request: Request) {
+        self.park(since, to, request);
+        self.overflow.rotate_right(1);
+    }
+
     /// Takes the oldest parked request, if it satisfies a condition.
     pub(crate) fn unpark_if(&mut self, condition: impl FnOnce(&mut Parked) -> bool) -> Option<Parked> {
         let parked = self.overflow.pop_front_if(condition)?;

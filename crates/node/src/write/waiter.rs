@@ -82,7 +82,7 @@ pub(crate) enum Change {
     Schedule { topic: String, name: String },
     /// Creates a topic.
     Create,
-    /// A change of a link, a user or a move task, whose response describes nothing.
+    /// A change of a link, an exchange, a user or a move task, whose response describes nothing.
     Other,
 }
 

@@ -115,5 +115,5 @@ impl Event {
 }
 
 const fn is_publish(request: &Request) -> bool {
-    matches!(request, Request::Publish(_) | Request::Transaction { .. })
+    request.run().is_some()
 }

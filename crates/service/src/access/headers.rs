@@ -3,6 +3,7 @@
 //! They are removed instead of rejected, so that a consumer can republish a message with all the headers that it received.
 
 use mortarmq_shard::dead_letter::Header;
+use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
 use mortarmq_shard::{Forwarded, MOVED_AT_HEADER};
 
 use crate::access::Rights;
@@ -21,10 +22,13 @@ pub fn strip_reserved<'a>(
     let has_origin = headers.clone().any(|(name, _)| name == Forwarded::ORIGIN_HEADER.as_bytes());
     let is_reserved = |&(name, value): &Header<'_>| {
         (has_origin && name.starts_with(b"mortarmq-dlq-"))
-            || name == MOVED_AT_HEADER.as_bytes()
+            || BROKER_HEADERS.iter().any(|reserved| name == reserved.as_bytes())
             || (name == SENDER_HEADER.as_bytes() && Some(value) != rights.name().map(str::as_bytes))
     };
 
     headers.clone().find(is_reserved)?;
     Some(headers.filter(|header| !is_reserved(header)).collect())
 }
+
+/// The headers that record where a message has been.
+const BROKER_HEADERS: [&str; 4] = [MOVED_AT_HEADER, EXCHANGE_HEADER, ROUTING_KEY_HEADER, "mortarmq-deaths"];

@@ -61,6 +61,13 @@ impl Queue {
         Ok(Caller { rights, address: caller.address })
     }
 
+    /// Whether the caller's token or user has been removed or changed, as far as this node knows.
+    #[must_use]
+    pub fn is_revoked(&self, caller: &Caller) -> bool {
+        let is_current_user = |name| self.account(name).is_some_and(|account| account.is_same(&caller.rights));
+        self.access.is_revoked(&caller.rights) && !caller.rights.name().is_some_and(is_current_user)
+    }
+
     /// Returns the rights of a user, if the password is correct.
     ///
     /// Until the password has proved correct, known and unknown names take the same steps, so that neither the response nor

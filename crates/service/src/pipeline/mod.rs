@@ -1,11 +1,12 @@
 //! [`Pipeline`]: the ordered requests and the subscriptions of one client connection, for any protocol.
 //!
 //! This module checks grants, ownership, limits and schemas. [`mortarmq_node::Pipeline`] then follows the leader. Both run in the
-//! adapter's task. The requests are in `topics`, `publish` and `consume`.
+//! adapter's task. The requests are in `topics`, `publish`, `route` and `consume`.
 
 pub mod channel;
 mod consume;
 mod publish;
+mod route;
 mod topics;
 mod validation;
 
@@ -95,10 +96,10 @@ impl Pipeline {
         Some(&self.caller)
     }
 
-    /// Whether the caller's token has been removed or changed. The adapter must then close the connection.
+    /// Whether the caller's token or user has been removed or changed. The adapter must then close the connection.
     #[must_use]
     pub fn is_revoked(&self) -> bool {
-        self.queue.access.is_revoked(&self.caller.rights)
+        self.queue.is_revoked(&self.caller)
     }
 
     /// Whether the adapter may add a request (failure rule 9).

@@ -14,7 +14,7 @@ use super::Pipeline;
 use super::validation::Validation;
 use crate::access::headers::strip_reserved;
 use crate::access::{Action, Rights};
-use crate::messages::check_times;
+use crate::messages::{check_times, sizes};
 
 /// The destination and the producer of a publish.
 #[derive(Clone, Copy, Debug)]
@@ -147,15 +147,19 @@ impl Pipeline {
             self.require(Action::Produce, topic)?;
         }
 
-        let has_schemas = *self.has_schemas.get_or_insert_with(|| self.queue.catalog().has_schemas());
-        if !has_schemas && matches!(self.validation, Validation::Idle) {
+        if !self.needs_validation() {
             return Poll::Ready(Ok(0));
         }
         self.validation.check(&self.queue, (topic, &self.topics[&topic].name), values)
     }
 
+    pub(super) fn needs_validation(&mut self) -> bool {
+        let has_schemas = *self.has_schemas.get_or_insert_with(|| self.queue.catalog().has_schemas());
+        has_schemas || !matches!(self.validation, Validation::Idle)
+    }
+
     /// A run holds one topic, so a run for another topic is closed first.
-    fn run_for(&mut self, topic: TopicIncarnation) -> &mut PublishRunBuilder {
+    pub(super) fn run_for(&mut self, topic: TopicIncarnation) -> &mut PublishRunBuilder {
         if self.run.topic() != Some(topic) {
             self.close_run();
         }
@@ -198,14 +202,8 @@ fn parse_stripped(bytes: &[u8]) -> RecordBody<'_> {
     RecordBody::parse(bytes, true).expect("it was encoded within the same limits").0
 }
 
-/// Bytes of key, headers and value, and of the value alone.
-fn sizes(body: &RecordBody<'_>) -> (u32, u32) {
-    let narrow = |bytes: usize| u32::try_from(bytes).expect("a record fits a frame of 16 MiB");
-    (narrow(body.payload_len()), narrow(body.value().len()))
-}
-
 /// Allows for the delay, TTL and idempotency key of a record.
-const RECORD_OVERHEAD_BYTES: usize = 32;
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 32;
 
 #[cfg(test)]
 mod tests {

@@ -42,6 +42,9 @@ impl Pipeline {
 
         let name = topic.to_owned();
         let options = options_text(options)?;
+        // The node reports options that do not parse.
+        self.caller.require_dead_letter_route(topic, &serde_json::from_str(&options).unwrap_or_default())?;
+
         let request = match self.caller.rights.name() {
             Some(owner) => Request::DeclareOwned { name, partitions, options, owner: owner.to_owned() },
             None => Request::Declare { name, partitions, options },

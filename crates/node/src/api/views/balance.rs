@@ -33,7 +33,7 @@ pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> Bala
         epoch: state.epoch.get(),
         paths,
         links,
-        exchanges: Vec::new(),
+        exchanges: if topic.is_none() { super::exchanges::balances(state) } else { Vec::new() },
         without_group,
         stale: false,
     }

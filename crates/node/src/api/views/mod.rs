@@ -3,6 +3,7 @@
 pub(crate) mod balance;
 pub(crate) mod dead_letters;
 pub(crate) mod defaults;
+pub(crate) mod exchanges;
 pub(crate) mod links;
 pub(crate) mod metadata;
 pub(crate) mod queue;
@@ -10,6 +11,7 @@ pub(crate) mod stats;
 pub(crate) mod topics;
 pub(crate) mod trace;
 
+pub use exchanges::exchange_view;
 pub use metadata::{MetadataView, TopicMetadata};
 pub use mortarmq_calls::{
     DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicSelection, TopicsView,
