@@ -15,7 +15,7 @@
 //! - `engine`: those four together, which the subsystems that follow borrow.
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
 //! - `links`: copying a parent's messages into its children.
-//! - `dead_letters`: redrives, purges and move tasks.
+//! - `dead_letters`: redrives, purges, move tasks and the forwarder.
 //! - `schedules`: publishing a message at each occurrence of a schedule.
 //! - `waiting`: the reasons why a group delivers nothing.
 //! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.

@@ -19,6 +19,7 @@ pub mod deaths;
 pub mod defaults;
 pub mod effect;
 pub mod exchange;
+pub mod forwarding;
 pub mod idempotency;
 pub mod ledger;
 pub mod lineage;

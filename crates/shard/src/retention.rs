@@ -2,7 +2,7 @@
 //!
 //! A topic keeps each message for `retention_ms`, and the newest `retention_bytes` of each partition. A `Trim` removes messages
 //! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every path has settled. A
-//! dead-letter topic uses the retention of its source. No limit removes a message that a link has not copied. From apply
+//! dead-letter topic uses the retention of its source. No limit removes a message that a link or the forwarder still needs. From apply
 //! version 2 on, a delayed message ages from its due time, and from version 3 on only if somebody can receive it (`delays`).
 //! A `retention_ms` that nobody has set keeps unfinished work (`unfinished`).
 //!
@@ -273,6 +273,7 @@ impl State {
         let beyond = self.age_target(found, number, now).max(retention.beyond_bytes(state));
         let settled = (!retention.keep_settled).then(|| self.settled_target(found, number, now, pace)).flatten();
         let uncopied = self.links_from(found).map(|link| link.partitions[number].position);
+        let uncopied = uncopied.chain(self.forwarding.get(&(topic, partition)).copied());
         beyond.max(settled).map(|below| uncopied.fold(below, Seq::min)).filter(|below| *below > state.kept.first_seq)
     }
 

@@ -34,6 +34,7 @@
 pub mod assignment;
 pub mod catalog;
 pub mod exchanges;
+pub mod forwarding;
 pub mod head;
 pub mod limits;
 pub mod lineage;
@@ -50,6 +51,7 @@ use crate::apply::Shard;
 use crate::catalog::{Catalog, Listing};
 use crate::exchange::ExchangeId;
 use crate::exchange::traffic::{Routing, Traffic};
+use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
 use crate::recurring::RecurringMessages;
 use crate::state::links::Links;
@@ -82,6 +84,7 @@ pub struct StateSnapshot {
     catalog: Arc<Catalog>,
     traffic: BTreeMap<ExchangeId, Arc<Traffic>>,
     links: Links,
+    forwarding: Forwarding,
     move_tasks: MoveTasks,
     recurring: RecurringMessages,
 }
@@ -156,6 +159,7 @@ impl StateSnapshot {
         }
         if version >= 3 {
             section::put(out, Section::Sources, |out| sources::put(out, self));
+            forwarding::put(out, &self.forwarding);
             limits::put(out, self);
             exchanges::put(out, self);
             recurring::put(out, &self.recurring);
@@ -183,6 +187,7 @@ impl Shard {
             catalog: Arc::clone(&state.catalog),
             traffic: state.routing.traffic.clone(),
             links: state.links.clone(),
+            forwarding: state.forwarding.clone(),
             move_tasks: state.move_tasks.clone(),
             recurring: state.recurring.clone(),
         }
@@ -226,6 +231,7 @@ impl Shard {
             let mut body = reader.section(Section::Sources)?;
             sources::take(&mut body, &mut state)?;
             body.finish()?;
+            forwarding::take(&mut reader, &mut state)?;
             limits::take(&mut reader, &mut state)?;
             exchanges::take(&mut reader, &mut state)?;
             recurring::take(&mut reader, &mut state)?;
@@ -427,6 +433,7 @@ impl Loading {
             catalog: Arc::new(self.catalog),
             paths: self.paths,
             links: Links::default(),
+            forwarding: Forwarding::default(),
             move_tasks: MoveTasks::default(),
             recurring: RecurringMessages::default(),
             nodes: head.nodes,

@@ -253,6 +253,8 @@ mutants! {
     OldHandleHides = "old-handle-hides";
     /// A move task stores a message in its destination, and also leaves it in its source (P4).
     MoveKeepsSource = "move-keeps-source";
+    /// The forwarder routes a dead letter without passing it, and so routes it again (P4).
+    ForwardedTwice = "forwarded-twice";
     /// A nack ends its lease with the cause `lease_expired` (P7).
     NackRecordedAsExpiry = "nack-recorded-as-expiry";
     /// An extend is confirmed, but the deadline does not move (P5).

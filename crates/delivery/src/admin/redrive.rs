@@ -126,6 +126,28 @@ impl PathPartition {
         self.remove_unleased(seq).previous
     }
 
+    /// Once marks pile up behind messages that nobody consumes, offers a few of those, so that the position can skip the marks.
+    pub fn drain_marks(&mut self, rules: &PathRules, facts: &dyn MessageIndex) {
+        if self.settled_ahead.len() < MARKS_TOLERATED || self.is_moving() {
+            return;
+        }
+
+        for _ in 0..SKIPPED_PER_DROP {
+            let seq = self.position;
+            if self.skip_at_position() {
+                continue;
+            }
+
+            let is_plain = seq >= self.replay_end && facts.due_of(seq).is_none() && self.deferral(seq).is_none();
+            if !is_plain || !self.has_room(rules) {
+                return;
+            }
+            let Some(fact) = facts.fact(seq) else { return };
+            self.advance_to(seq.next());
+            self.enqueue(seq, Entry::new(fact, ClusterTime::ZERO), rules);
+        }
+    }
+
     /// Removes an offered message that is not leased, and unblocks its key. The caller counts it.
     pub(crate) fn remove_unleased(&mut self, seq: Seq) -> Entry {
         self.unindex(seq);
@@ -213,6 +235,9 @@ impl PathPartition {
 
 /// Approximate limit on messages settled ahead of the position, per group and partition. Each mark adds to the state.
 pub const MARKS_MAX: usize = 1 << 20;
+
+/// Fewer marks than this cost less than the entries that would replace them.
+const MARKS_TOLERATED: usize = 64;
 
 /// Marks that one drop may skip: more than the one it adds, so that they drain, but few enough for one step.
 const SKIPPED_PER_DROP: usize = 16;

@@ -64,7 +64,7 @@ pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminO
     };
     match prepared.and_then(|prepared| engine.base.check_apply_version(&prepared.0).map(|()| prepared)) {
         Ok((command, change)) => {
-            engine.writes.add_command(&command, WaiterKind::Change { query, change: Box::new(change) });
+            engine.writes.add_change(&engine.base, command, WaiterKind::Change { query, change: Box::new(change) });
         }
         Err(failure) => engine.base.reply(query, Err(failure)),
     }

@@ -1,6 +1,9 @@
-//! Dead letters: redrives, purges and move tasks.
+//! Dead letters: redrives, purges, move tasks and the forwarder.
 
 mod capacity;
+pub(crate) mod forwarder;
+mod hop;
 pub(crate) mod moves;
+mod page;
 pub(crate) mod redrives;
 mod run;

@@ -4,7 +4,6 @@
 //! outcome: a task takes its next step when its position has changed, or repeats the last one if that takes too long.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::command::ITEMS_MAX;
@@ -18,9 +17,10 @@ use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::{RecordBody, write_body};
 
+use super::page::Page;
 use crate::api::config::Now;
 use crate::api::envelope::encode_record;
-use crate::api::output::{ReadJob, ReadResult};
+use crate::api::output::ReadResult;
 use crate::engine::Engine;
 use crate::links::feeds::may_copy;
 use crate::write::waiter::WaiterKind;
@@ -56,13 +56,6 @@ enum Step {
     },
 }
 
-/// The result of reading a range. A record that is missing from it is corrupt, or was trimmed.
-#[derive(Debug)]
-struct Page {
-    range: Range<Seq>,
-    records: BTreeMap<Seq, Bytes>,
-}
-
 impl Movers {
     /// The earliest time at which a rate limit allows a read.
     pub(crate) fn next_wake(&self, after: MonotonicTime) -> Option<MonotonicTime> {
@@ -89,7 +82,7 @@ impl Movers {
             }
             mover.step = match mover.step {
                 Step::Idle if mover.next_at <= now.monotonic => read_page(engine, now, source, &task),
-                Step::Read(page) if has_space_for(engine, &page) => {
+                Step::Read(page) if page.fits(engine, MESSAGE_OVERHEAD_BYTES) => {
                     let (command, damage) = next_command(engine.base.state(), source, &task, &page, now.wall);
                     damaged.extend(damage);
                     if let (Command::MoveMessages(next), Some(rate)) = (&command, task.rate) {
@@ -114,11 +107,7 @@ impl Movers {
             if ticket != finished {
                 continue;
             }
-            // A read stops at its byte limit, and at a corrupt record. If it fails, that is the first one.
-            let (found, end) =
-                if let ReadResult::Records(found) = result { (&found[..], end) } else { (&[][..], from.next()) };
-            let records = found.iter().map(|stored| (stored.seq, stored.record.clone())).collect();
-            mover.step = Step::Read(Page { range: from..found.last().map_or(end, |last| last.seq.next()), records });
+            mover.step = Step::Read(Page::new(from..end, result));
             return true;
         }
         false
@@ -147,9 +136,7 @@ fn read_page(engine: &mut Engine, now: Now, topic: TopicIncarnation, task: &Move
     };
     let count = task.rate.map_or(u64::MAX, |rate| u64::from(rate).div_ceil(STEPS_PER_SECOND));
     let end = from.plus(count.min(ITEMS_MAX as u64)).min(range.end);
-    let job = ReadJob::Records { topic, partition, from, to: end, max_bytes: PAGE_BYTES };
-    // The newest records are readable only after the segment writer has written them.
-    Step::Reading { ticket: engine.read(engine.base.segments.last_ticket(), job), from, end }
+    Step::Reading { ticket: Page::read(engine, topic, partition, from..end), from, end }
 }
 
 /// The command that moves a page, up to the first message that cannot be moved. If that one is next, the task fails. Also
@@ -165,7 +152,7 @@ fn next_command(
     let (mut messages, mut end) = (Vec::new(), page.range.end);
     for seq in (page.range.start.get()..end.get()).map(Seq::new).filter(|seq| is_visible(state, topic, partition, *seq))
     {
-        let found = page.records.get(&seq).and_then(|record| moved(seq, record, wall)).ok_or(MoveFault::Unreadable);
+        let found = page.records.get(&seq).and_then(|it| moved(seq, &it.record, wall)).ok_or(MoveFault::Unreadable);
         match found.and_then(|(from, it)| Ok(MovedMessage { to: destination(state, topic, task, from)?, ..it })) {
             Ok(message) => messages.push(message),
             Err(fault) if messages.is_empty() => {
@@ -181,12 +168,6 @@ fn next_command(
         }
     }
     (Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages }), None)
-}
-
-/// Whether the open batch and the log can take a command with this page.
-fn has_space_for(engine: &Engine, page: &Page) -> bool {
-    let bytes = page.records.values().map(|record| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
-    !engine.writes.batch().is_full() && engine.writes.log_has_capacity(&engine.base, bytes)
 }
 
 fn is_visible(state: &State, source: TopicIncarnation, partition: Partition, seq: Seq) -> bool {
@@ -236,8 +217,6 @@ fn moved(seq: Seq, record: &Bytes, wall: WallTime) -> Option<(Option<Forwarded>,
 
 /// The most messages that one step examines in order to find a visible one.
 const SCAN_MAX: u64 = 4096;
-/// The approximate size of one read.
-const PAGE_BYTES: u64 = 1 << 20;
 /// What a command needs for a message in addition to its old record: its fields, and the new header.
 const MESSAGE_OVERHEAD_BYTES: usize = 96;
 /// A rate-limited task spreads its messages over this many commands.

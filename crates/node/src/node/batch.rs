@@ -78,6 +78,7 @@ impl Node {
         if is_transferring {
             // If the transfer fails, this leader must still deliver the batch's messages.
             self.consumers.wake_batch_paths(&self.engine);
+            self.engine.writes.release_deletions(self.engine.base.state(), MonotonicTime::MAX);
         } else {
             self.add_leader_commands(now);
         }
@@ -132,6 +133,7 @@ impl Node {
         while let Some(batch) = self.engine.writes.proposer_mut().pop_proposed(u64::MAX) {
             self.forget_waiters(batch.waiters);
         }
+        self.engine.writes.release_deletions(self.engine.base.state(), MonotonicTime::MAX);
         let waiters = self.engine.writes.proposer_mut().open.abandon();
         self.refuse_waiters(waiters);
         while let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|_| true) {
@@ -172,6 +174,7 @@ impl Node {
                     let message = if failure.outcome == Outcome::Unknown { text } else { &failure.message };
                     self.engine.base.reply(query, Err(Failure { message: message.to_owned(), ..failure.clone() }));
                 }
+                WaiterKind::Forward(key) => self.forwarder.end_turn(&self.engine.base, key),
                 WaiterKind::Redrive { query } => {
                     let text = "the last batch of dead letters may or may not have been processed; retry";
                     let message = if failure.outcome == Outcome::Unknown { text } else { &failure.message };

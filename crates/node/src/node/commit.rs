@@ -94,6 +94,7 @@ impl Node {
                     WaiterKind::Feed(feed) => {
                         self.feeds.feed_applied(&mut self.engine, now, *feed, &outcome, position.commit_index)
                     }
+                    WaiterKind::Forward(key) => self.forwarder.end_turn(&self.engine.base, *key),
                     WaiterKind::Redrive { query } => {
                         self.redrives.command_applied(&mut self.engine.base, *query, outcome, position)
                     }
@@ -124,7 +125,10 @@ impl Node {
                         self.tasks.evictions.wake_topic(&self.engine.base, topic);
                     }
                 }
-                Effect::Copy(ref copy) => self.wake_topic(copy.to.topic),
+                Effect::Copy(ref copy) => {
+                    self.wake_topic(copy.to.topic);
+                    self.forwarder.wake(&self.engine.base, (copy.to.topic, copy.to.partition));
+                }
                 Effect::Feed(ref feed) => self.wake_topic(feed.child),
                 Effect::Link(_) | Effect::Ledger(_) | Effect::SegmentBytes(_) => {}
                 Effect::TopicDeleted(topic) => {

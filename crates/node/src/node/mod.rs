@@ -34,6 +34,7 @@ use crate::cluster::Cluster;
 use crate::cluster::peers::note_timestamps;
 use crate::compat::Compat;
 use crate::consume::Consumers;
+use crate::dead_letters::forwarder::Forwarder;
 use crate::dead_letters::moves::Movers;
 use crate::dead_letters::redrives::Redrives;
 use crate::engine::Engine;
@@ -58,6 +59,7 @@ pub struct Node {
     // These are empty unless this node leads.
     feeds: Feeds,
     redrives: Redrives,
+    forwarder: Forwarder,
     movers: Movers,
     publisher: Publisher,
     backups: Backups,
@@ -75,6 +77,7 @@ impl Node {
             tasks: Tasks { checkpoints, ..Tasks::default() },
             feeds: Feeds::default(),
             redrives: Redrives::default(),
+            forwarder: Forwarder::default(),
             movers: Movers::default(),
             publisher: Publisher::default(),
             backups: Backups::default(),
@@ -105,9 +108,12 @@ impl Node {
             .next_due(&self.engine.base)
             .map(|time| self.engine.base.clock.monotonic(time));
         // Work that needs a batch has to wait for the journal anyway.
+        let forwards = self.forwarder.next_wake(self.engine.base.clock.last_turn());
         let moves = self.movers.next_wake(self.engine.base.clock.last_turn());
-        let batch =
-            [due, self.consumers.next_session_deadline(), self.redrives.next_wake(), moves].into_iter().flatten().min();
+        let batch = [due, self.consumers.next_session_deadline(), self.redrives.next_wake(), forwards, moves]
+            .into_iter()
+            .flatten()
+            .min();
         let batch = self.throttled_until().or(batch).filter(|_| self.engine.writes.can_propose(&self.engine.base));
         [remains, batch, self.consumers.next_pull_deadline(), self.consumers.next_rate_timer(&self.engine.base)]
             .into_iter()

@@ -7,6 +7,7 @@ use crate::api::output::Output;
 use crate::api::refusal::not_leader;
 use crate::base::{Leadership, Role};
 use crate::cluster::drain::Drain;
+use crate::dead_letters::forwarder::Forwarder;
 use crate::dead_letters::moves::Movers;
 use crate::links::feeds::Feeds;
 use crate::node::Node;
@@ -54,6 +55,7 @@ impl Node {
     pub(super) fn become_ready(&mut self, now: Now) {
         self.engine.base.role = Role::Ready;
         self.consumers.begin_sessions(&self.engine.base, now);
+        self.forwarder.wake_all(&self.engine.base);
         self.consumers.begin_retries(&self.engine.base);
         self.tasks.evictions.begin(&self.engine.base);
         self.calls.router.retry();
@@ -78,6 +80,7 @@ impl Node {
         self.consumers.end_leadership();
         self.tasks.evictions = Evictions::default();
         self.feeds = Feeds::default();
+        self.forwarder = Forwarder::default();
         self.movers = Movers::default();
         self.publisher = Publisher::default();
         let redrives = std::mem::take(&mut self.redrives);

@@ -1,5 +1,6 @@
 //! The write path: batching, the journal, and the segment work of applied batches.
 
+mod deletions;
 pub(crate) mod journal_queue;
 pub(crate) mod open_batch;
 pub(crate) mod proposer;

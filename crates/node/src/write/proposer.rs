@@ -9,6 +9,7 @@ use mortarmq_types::{ClusterTime, Epoch, MonotonicTime};
 use crate::api::address::ReplySlot;
 use crate::api::config::Now;
 use crate::base::Base;
+use crate::write::deletions::HeldDeletion;
 use crate::write::open_batch::{BATCH_MAX_BYTES, OpenBatch, orphan};
 use crate::write::waiter::Waiter;
 
@@ -19,6 +20,7 @@ pub(crate) struct Proposer {
     /// Requests that did not fit into the open batch.
     overflow: VecDeque<Parked>,
     overflow_bytes: u64,
+    pub(super) deletions: Vec<HeldDeletion>,
     /// Batches that are proposed and not applied yet, oldest first.
     proposed: VecDeque<ProposedBatch>,
     last_proposed_at: MonotonicTime,

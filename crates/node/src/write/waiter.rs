@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mortarmq_shard::forwarding::ForwardKey;
 use mortarmq_shard::{JobAction, SettingsPatch};
 use mortarmq_types::{DeliveryId, Partition, PathId, Seq, TopicIncarnation};
 
@@ -34,6 +35,8 @@ pub(crate) enum WaiterKind {
     Admin { query: u64 },
     /// Continue a redrive or purge of dead letters.
     Redrive { query: u64 },
+    /// End the forwarder's turn in a partition.
+    Forward(ForwardKey),
     /// Respond to an admin request with the result of its change.
     Change { query: u64, change: Box<Change> },
     /// Update a parked pull with the result of its `Deliver`.

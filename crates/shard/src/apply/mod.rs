@@ -27,6 +27,7 @@ mod enqueue;
 mod evict;
 mod exchange;
 mod feed;
+mod forward;
 mod handover;
 mod isolation;
 mod join_group;
@@ -201,6 +202,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Attach { child, link } => attach::apply(state, child, link).unwrap_or_else(Outcome::Refused),
         Command::Detach { parent, child } => detach::apply(state, parent, child, effects),
         Command::Feed(feed) => feed::apply(state, &feed, copy_bytes_left, effects),
+        Command::Forward(next) => forward::apply(state, *next, effects).unwrap_or_else(Outcome::Refused),
         Command::StartMove(start) => move_task::start(state, start).unwrap_or_else(Outcome::Refused),
         Command::MoveMessages(next) => move_task::messages(state, next, effects).unwrap_or_else(Outcome::Refused),
         Command::EndMove(end) => move_task::end(state, end).unwrap_or_else(Outcome::Refused),

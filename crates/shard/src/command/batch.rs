@@ -52,6 +52,7 @@ pub(super) const KIND_FEED: u8 = 28;
 pub(super) const KIND_START_MOVE: u8 = 29;
 pub(super) const KIND_MOVE_MESSAGES: u8 = 30;
 pub(super) const KIND_END_MOVE: u8 = 31;
+pub(super) const KIND_FORWARD: u8 = 59;
 pub(super) const KIND_SET_NODES: u8 = 32;
 pub(super) const KIND_RESTORED: u8 = 33;
 pub(super) const KIND_TRANSACTION: u8 = 34;

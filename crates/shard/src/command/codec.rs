@@ -4,9 +4,9 @@ use super::batch::{
     KIND_ATTACH, KIND_AUTO_RESUME, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_JOB, KIND_CHANGE_QUEUE,
     KIND_CHANGE_TOPIC, KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
     KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER,
-    KIND_END_MOVE, KIND_END_REVOCATION, KIND_EVICT, KIND_EXCHANGE, KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES,
-    KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_RECURRING,
-    KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_ROUTE, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID,
+    KIND_END_MOVE, KIND_END_REVOCATION, KIND_EVICT, KIND_EXCHANGE, KIND_FEED, KIND_FORWARD, KIND_JOIN_GROUP,
+    KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION,
+    KIND_RECURRING, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_ROUTE, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID,
     KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM,
     close_command, open_command,
 };
@@ -126,6 +126,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::StartMove(start) => framed(out, KIND_START_MOVE, |out| move_tasks::put_start(out, start)),
         Command::MoveMessages(next) => framed(out, KIND_MOVE_MESSAGES, |out| move_tasks::put_messages(out, next)),
         Command::EndMove(end) => framed(out, KIND_END_MOVE, |out| move_tasks::put_end(out, end)),
+        Command::Forward(next) => framed(out, KIND_FORWARD, |out| super::forward::put(out, next)),
         Command::Recurring(command) => framed(out, KIND_RECURRING, |out| command.encode(out)),
         Command::SetNodes(table) => framed(out, KIND_SET_NODES, |out| table.encode(out)),
         Command::Restored => framed(out, KIND_RESTORED, |_| ()),
@@ -223,6 +224,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_START_MOVE => Command::StartMove(move_tasks::get_start(&mut fields)?),
         KIND_MOVE_MESSAGES => Command::MoveMessages(move_tasks::get_messages(&mut fields)?),
         KIND_END_MOVE => Command::EndMove(move_tasks::get_end(&mut fields)?),
+        KIND_FORWARD => Command::Forward(Box::new(super::forward::get(&mut fields)?)),
         KIND_RECURRING => Command::Recurring(super::RecurringCommand::decode(&mut fields)?.into()),
         KIND_SET_NODES => {
             let table = NodeTable::decode(&fields.take_rest());

@@ -11,6 +11,7 @@ pub mod dead_letters;
 mod deliver;
 mod evict;
 mod exchange;
+mod forward;
 mod job;
 mod links;
 pub mod members;
@@ -39,6 +40,7 @@ pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
 pub use evict::Evict;
 pub use exchange::ExchangeCommand;
+pub use forward::{Forward, Hop};
 pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
@@ -169,6 +171,8 @@ pub enum Command {
     MoveMessages(MoveMessages),
     /// Cancels a move task, or marks it as failed. Needs apply version 2.
     EndMove(EndMove),
+    /// Routes a dead letter to its dead-letter exchange.
+    Forward(Box<Forward>),
     /// Sets or deletes a schedule, or publishes its message. Needs apply version 3.
     Recurring(Box<RecurringCommand>),
     /// Replaces the node table. The version is that of the table to be replaced. Needs apply version 2.
@@ -229,6 +233,7 @@ impl Command {
             Self::Owner(_) => OwnerCommand::APPLY_VERSION,
             Self::SetClusterId(_) | Self::SetPaused(_) | Self::Recurring(_) => 3,
             Self::Publish(publish) if publish.record.alternate_key.is_some() => 3,
+            Self::Forward(_) => 3,
             Self::PublishBatch(batch) if batch.records.iter().any(|record| record.alternate_key.is_some()) => 3,
             Self::Evict(_) | Self::ChangeJob(_) | Self::ResumeMember(ResumeMember { subscribed_at: Some(_), .. }) => 3,
             Self::Settle(settle)
@@ -283,6 +288,7 @@ impl Command {
             Self::Publish(_) | Self::Route(_) | Self::Recurring(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
             Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,
+            Self::Forward(_) => OF_A_MESSAGE * crate::exchange::COPIES_MAX + all,
             Self::Feed(feed) => OF_A_MESSAGE * (feed.max_messages as usize).min(all),
             // Per message: the group's partition state, its timer and the entry. A lease that expires at once also costs a settle.
             Self::Deliver(deliver) => {

@@ -34,6 +34,8 @@ pub enum Section {
     Recurring,
     /// The presets, and the sources of settings.
     Sources,
+    /// The positions of the dead-letter forwarder.
+    Forwarding,
     /// Pauses and rate windows.
     Limits,
     /// The clusters that have held the data.
@@ -56,6 +58,7 @@ impl std::fmt::Display for Section {
             Self::Lifetimes => write!(formatter, "the lifetimes of temporary topics"),
             Self::Recurring => write!(formatter, "the schedules"),
             Self::Sources => write!(formatter, "the sources of settings"),
+            Self::Forwarding => write!(formatter, "the positions of the forwarder"),
             Self::Limits => write!(formatter, "the limits of groups"),
             Self::Lineage => write!(formatter, "the lineage"),
         }
@@ -175,6 +178,7 @@ impl Section {
             Self::Lifetimes => (23, 0, 0),
             Self::Recurring => (15, 0, 0),
             Self::Sources => (12, 0, 0),
+            Self::Forwarding => (22, 0, 0),
             Self::Limits => (14, 0, 0),
             Self::Lineage => (10, 0, 0),
         };

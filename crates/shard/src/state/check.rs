@@ -15,6 +15,7 @@ impl State {
         assert_eq!(self.names.len(), self.topics.len(), "invariant 1");
         assert_eq!(self.catalog.topics().len(), self.topics.len(), "catalog invariant 1");
         self.catalog.check();
+        self.check_forwarding();
         self.move_tasks.check(|source| self.topics.contains_key(&source));
         self.recurring.check(|topic| self.topic_by_name(topic).is_some());
         for (incarnation, topic) in &self.topics {

@@ -42,6 +42,7 @@ pub mod timers;
 use crate::catalog::{Catalog, Listing};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::exchange::traffic::Routing;
+use crate::forwarding::Forwarding;
 use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, source_name};
@@ -114,6 +115,8 @@ pub struct State {
     pub links: Links,
     /// The tasks that move messages between queues.
     pub move_tasks: MoveTasks,
+    /// The positions of the dead-letter forwarder.
+    pub forwarding: Forwarding,
     /// The schedules that publish a message at each occurrence.
     pub recurring: RecurringMessages,
     /// The wanted nodes. The pointer changes whenever the table does.

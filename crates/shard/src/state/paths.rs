@@ -151,6 +151,7 @@ impl State {
         self.names.remove(&topic.name.to_ascii_lowercase());
         Arc::make_mut(&mut self.catalog).unlist(&topic.name);
         self.unbind_topic(id, &topic.name);
+        self.end_forwarding(id);
         self.move_tasks.remove(id);
         self.recurring.remove_topic(&topic.name);
         self.handovers.remove(id);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use mortarmq_shard::Command;
 use mortarmq_shard::command::members::{QueueAction, QueueCommand};
+use mortarmq_shard::forwarding::DELETE_WAIT_MS;
 use mortarmq_types::{LeaseTime, PathId, TopicIncarnation};
 
 use crate::base::Base;
@@ -67,7 +68,7 @@ impl Consumers {
             return Some(QueueAction::Touch);
         }
 
-        let awaits_forwarder = now < state.deletion_due(topic)?;
+        let awaits_forwarder = state.is_forwarding(id) && now < state.deletion_due(topic)?.after_ms(DELETE_WAIT_MS);
         (!awaits_forwarder).then_some(QueueAction::Expire)
     }
 }

@@ -421,7 +421,9 @@ impl Model {
             Command::DropDead(drop) => self.drop_dead(drop, seen),
             Command::ChangeJob(change) => self.change_job(change, seen),
             Command::Trim(trim) => self.trim(trim, seen),
-            Command::Evict(_) => unreachable!("`contract::eviction` has the histories with queue limits"),
+            Command::Evict(_) | Command::Forward(_) => {
+                unreachable!("`contract::eviction` has the histories with queue limits")
+            }
             Command::ChangeTopic(change) => self.change_topic(change, seen),
             Command::ChangeGroup(change) => self.change_group(change, seen),
             Command::SetPaused(command) => self.set_paused(command, seen),

@@ -1,0 +1,64 @@
+//! The positions of the forwarder, which routes dead letters to their topic's dead-letter exchange.
+//!
+//! Apply cannot read a record, so a dead letter is first stored in its dead-letter topic. The leader reads it there and proposes
+//! [`Forward`](crate::command::Forward). A partition has a position only while dead letters wait, so idle topics cost nothing.
+//!
+//! # Invariants
+//! 1. Each position is a retained message of a dead-letter topic.
+
+use imbl::OrdMap;
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+
+use crate::names::source_name;
+use crate::state::{State, Topic};
+
+/// A partition of a dead-letter topic.
+pub type ForwardKey = (TopicIncarnation, Partition);
+
+/// The next dead letter to forward in each partition. The map is persistent, so a snapshot shares it.
+pub type Forwarding = OrdMap<ForwardKey, Seq>;
+
+impl State {
+    /// Whether dead letters of this topic wait for the forwarder.
+    #[must_use]
+    pub fn is_forwarding(&self, source: TopicIncarnation) -> bool {
+        !self.forwarding.is_empty()
+            && self.dead_letters_of(source).is_some_and(|id| self.first_forwarding(id).is_some())
+    }
+
+    /// The topic whose dead letters this one holds.
+    #[must_use]
+    pub fn source_of(&self, dead_letters: TopicIncarnation) -> Option<&Topic> {
+        Some(self.topic_by_name(source_name(&self.topics.get(&dead_letters)?.name)?)?.1)
+    }
+
+    /// Forgets the positions in a deleted topic.
+    pub(crate) fn end_forwarding(&mut self, dead_letters: TopicIncarnation) {
+        while let Some(key) = self.first_forwarding(dead_letters) {
+            self.forwarding.remove(&key);
+        }
+    }
+
+    /// Whether a position would satisfy invariant 1.
+    pub(crate) fn can_forward_from(&self, (topic, partition): ForwardKey, seq: Seq) -> bool {
+        let topic = self.topics.get(&topic).filter(|topic| topic.holds_dead_letters());
+        let found = topic.and_then(|topic| topic.partitions.get(partition.index()));
+
+        found.is_some_and(|found| (found.kept.first_seq..=found.last_seq).contains(&seq))
+    }
+
+    /// Asserts invariant 1.
+    pub(crate) fn check_forwarding(&self) {
+        for (key, seq) in &self.forwarding {
+            assert!(self.can_forward_from(*key, *seq), "invariant 1, P4: the forwarder cannot read {seq} of {key:?}");
+        }
+    }
+
+    fn first_forwarding(&self, topic: TopicIncarnation) -> Option<ForwardKey> {
+        let (key, _) = self.forwarding.get_next(&(topic, Partition::ZERO))?;
+        (key.0 == topic).then_some(*key)
+    }
+}
+
+/// The longest time for which the deletion of a topic waits for the forwarder.
+pub const DELETE_WAIT_MS: u64 = 5000;
