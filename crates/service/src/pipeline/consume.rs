@@ -93,6 +93,7 @@ impl Pipeline {
         }
 
         if let MemberAction::Lock(queue) = &mut request.action {
+            self.caller.require_dead_letter_route(&request.topic, &queue.settings)?;
             queue.owner = self.caller.rights.name().map(str::to_owned);
             let topic = request.topic.clone();
             self.push_audited(Request::Member(Box::new(request)), "create topic", &topic);
