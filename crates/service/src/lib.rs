@@ -33,7 +33,6 @@ pub use exchanges::{Copies, CreatedExchange, Page};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Message, Messages, Publish, Receive, Visibility, random_id};
-pub use messages::{Message, Messages, Publish, Receive, Visibility};
 pub use mortarmq_schema as schema;
 pub use pipeline::Pipeline;
 pub use profiles::QueueEdit;
