@@ -137,20 +137,17 @@ fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) 
     })
 }
 
-/// Reads the isolation flag and the time of the first receive. The cause and attempt determine the flag, except after a release or
-/// a visibility timeout.
+/// Reads the isolation flag and the time of the first receive. The cause and attempt can rule the flag out, but never require it,
+/// because the last lease may have been exempt.
 fn take_flags(fields: &mut Bytes, attempt: Attempt, cause: Cause) -> Result<(bool, u32), SnapshotError> {
-    let may_be = Entry::may_be_alone(attempt);
-    let (least, most) = match cause {
-        Cause::LeaseExpired | Cause::ConsumerLost => (may_be, may_be),
-        Cause::Released => (false, may_be),
-        Cause::First | Cause::Nacked | Cause::Redriven | Cause::Replayed => (false, false),
-    };
+    let may_be_alone =
+        Entry::may_be_alone(attempt) && matches!(cause, Cause::LeaseExpired | Cause::ConsumerLost | Cause::Released);
+
     let flags = fields.try_get_u8()?;
     let is_received = flags & FLAG_RECEIVED != 0;
     let alone = match flags & !FLAG_RECEIVED {
-        0 if !least || is_received => false,
-        1 if most => true,
+        0 => false,
+        1 if may_be_alone => true,
         _ => return Err(SnapshotError::Field { field: "alone", found: u64::from(flags) }),
     };
     match if is_received { fields.try_get_u32()? } else { 0 } {
