@@ -48,6 +48,9 @@ impl Profile {
     }
 }
 
+/// The attribute that holds a queue's AMQP declaration. All others belong to SQS.
+pub const AMQP_ATTRIBUTE: &str = "amqp";
+
 /// The most bytes of one profile.
 pub const PROFILE_BYTES_MAX: usize = 128 << 10;
 /// The most bytes of all profiles. Every checkpoint contains all of them.

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{SqsConfig, SqsView};
 use mortarmq_node::{Query, QueryResponse, QueueView};
+use mortarmq_shard::profile::AMQP_ATTRIBUTE;
 
 use crate::body::JsonBody;
 use crate::intake::Context;
@@ -16,10 +17,12 @@ use crate::response::{RouteResult, ask};
     responses((status = 200, description = "The stored attributes, tags and redrive target.", body = SqsView)),
 )]
 pub(crate) async fn describe(node: Context, Segments(topic): Segments<String>) -> RouteResult {
-    let (mark, QueryResponse::Queue(QueueView { profile, .. })) = ask(&node, Query::Queue { topic }).await? else {
+    let (mark, QueryResponse::Queue(QueueView { mut profile, .. })) = ask(&node, Query::Queue { topic }).await? else {
         return Err(Refusal::other_answer());
     };
 
+    // An AMQP declare stores the first version, and only SQS stores later ones.
+    let amqp_versions = u64::from(profile.attributes.remove(AMQP_ATTRIBUTE).is_some());
     let config = SqsConfig {
         dead_letter_queue: Some(profile.dead_letter_topic.unwrap_or_default()),
         strict_deduplication: Some(profile.has_strict_keys),
@@ -27,7 +30,7 @@ pub(crate) async fn describe(node: Context, Segments(topic): Segments<String>) -
         attributes: profile.attributes,
         tags: profile.tags,
     };
-    mark.json(&SqsView { sqs: (profile.version > 0).then_some(config) })
+    mark.json(&SqsView { sqs: (profile.version > amqp_versions).then_some(config) })
 }
 
 /// Change a topic's SQS configuration

@@ -32,6 +32,9 @@ pub(crate) fn queue_status(state: &State, id: TopicIncarnation) -> Result<QueryR
 
     let of_queue = state.queue_settings(topic);
     let mut settings = super::topics::settings(state, topic);
+    for setting in [Setting::Preset, Setting::MaxPriority] {
+        settings.insert(setting.key().to_owned(), setting.show(topic.settings.get(setting)));
+    }
     for setting in Setting::ALL.iter().filter(|setting| setting.scope() == Scope::Group) {
         settings.insert(setting.key().to_owned(), setting.show(of_queue.get(*setting)));
     }

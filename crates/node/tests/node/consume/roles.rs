@@ -180,6 +180,18 @@ fn lock_refuses_every_protocol() {
 }
 
 #[test]
+fn status_has_all_settings() {
+    let (mut rig, _) = queue(r#","single_active":true,"max_ready":5"#);
+    let operation = QueueOperation::Status("orders".to_owned());
+    let reply = rig.admin(AdminOperation::Catalog(CatalogChange::Queue { secret: 1, operation })).unwrap();
+    let Ok(QueryResponse::QueueStatus(status)) = reply.result else { panic!("{reply:?}") };
+
+    for (key, value) in [("preset", "\"amqp\""), ("max_priority", "0"), ("single_active", "true"), ("max_ready", "5")] {
+        assert_eq!(status.settings[key].to_string(), value, "{key}");
+    }
+}
+
+#[test]
 fn views_show_only_consumers() {
     let mut rig = start();
     lock(&mut rig);
