@@ -5,6 +5,8 @@ use std::fmt::Display;
 use amq_protocol::types::ShortString;
 use mortarmq_node::{ErrorCode, Failure, Outcome};
 
+use crate::message::MessageError;
+
 /// The reason in a `channel.close` or `connection.close` from the broker.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
@@ -83,6 +85,15 @@ impl From<Failure> for Exception {
             | ErrorCode::InSyncReplicasNotEnough
             | ErrorCode::DivergentCommitted => Self::connection_forced(message),
             _ => Self::precondition_failed(message),
+        }
+    }
+}
+
+impl From<MessageError> for Exception {
+    fn from(error: MessageError) -> Self {
+        match error {
+            MessageError::Malformed(_) => Self::frame_error(error),
+            MessageError::Invalid(_) => Self::precondition_failed(error),
         }
     }
 }

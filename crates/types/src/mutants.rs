@@ -301,6 +301,10 @@ mutants! {
     LeaseCountsFromArrival = "lease-counts-from-arrival";
     /// A write whose reply was lost with its stream is reported as refused (P2).
     SentWriteRefused = "sent-write-refused";
+    /// An AMQP publish with an unknown outcome gets `basic.nack` (P2).
+    UnknownPublishNacked = "unknown-publish-nacked";
+    /// An AMQP `close-ok` is sent before the acks that precede it are committed (P6).
+    CloseBeforeAck = "close-before-ack";
     /// A learner's acknowledgment counts toward the quorum (P1).
     LearnerCounts = "learner-counts";
     /// The leader makes two changes of the voters at once, so that two majorities may not overlap (P1, P10).

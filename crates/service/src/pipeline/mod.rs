@@ -176,6 +176,18 @@ impl Pipeline {
         }
     }
 
+    /// Polls for the next event although the client is not reading, so that replies pass its deliveries. These count as waiting
+    /// here until the next [`Self::poll_event`].
+    pub fn poll_event_early(&mut self, context: &Context<'_>) -> Poll<PipelineEvent> {
+        loop {
+            if let Some(event) = self.take_event() {
+                return Poll::Ready(event);
+            }
+            let output = ready!(self.receiver.poll_early(context, true));
+            self.handle_output(output);
+        }
+    }
+
     /// Replaces a broken stream, so that heartbeats and acks still reach the leader. An adapter that cannot take events calls
     /// this instead of [`Self::poll_event`].
     pub fn follow_leader(&mut self, context: &Context<'_>) {

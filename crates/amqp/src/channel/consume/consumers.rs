@@ -1,0 +1,149 @@
+//! `basic.consume`, `basic.cancel` and `basic.qos`.
+
+use amq_protocol::protocol::AMQPClass;
+use amq_protocol::protocol::basic::{self, AMQPMethod};
+use amq_protocol::types::ShortString;
+use mortarmq_node::MemberAction;
+use mortarmq_shard::Role;
+
+use super::member::{Consumer, Member, Purpose};
+use super::members::Request;
+use crate::Exception;
+use crate::channel::methods::{Lookup, Step};
+use crate::channel::{Channel, FoundQueue, Frames, TopologyRequest, Upstream};
+use crate::names::REPLY_TO;
+use crate::topology::Arguments;
+
+/// A `basic.consume` that waits for its queue.
+pub(in crate::channel) struct NewConsumer {
+    consumer: Consumer,
+    role: Role,
+    timeout_ms: Option<u64>,
+    wants_reply: bool,
+}
+
+impl<U: Upstream> Channel<U> {
+    pub(in crate::channel) fn consume(&mut self, mut method: basic::Consume) -> Result<(), Exception> {
+        self.default_queue(&mut method.queue)?;
+
+        let mut tag = method.consumer_tag;
+        if tag.is_empty() {
+            tag = format!("amq.ctag-{:016x}", self.upstream.random_id()?).into();
+        }
+        let consumer = Consumer { tag, is_no_ack: method.no_ack, is_direct_reply: method.queue.as_str() == REPLY_TO };
+        self.check_consumer(&consumer)?;
+
+        let new = NewConsumer {
+            consumer,
+            role: if method.exclusive { Role::Sole } else { Role::Consumer },
+            timeout_ms: Arguments::from(&method.arguments).consumer_timeout_ms(&self.config.ignored_arguments)?,
+            wants_reply: !method.nowait,
+        };
+        if new.consumer.is_direct_reply {
+            self.request(TopologyRequest::ReplyQueue, Lookup::ReplyQueue(new));
+        } else {
+            self.find_queue(method.queue.into(), new);
+        }
+        Ok(())
+    }
+
+    pub(in crate::channel) fn find_queue(&mut self, name: String, new: NewConsumer) {
+        self.request(TopologyRequest::FindQueue(name.clone()), Lookup::Consume(name, new));
+    }
+
+    pub(in crate::channel) fn join_consumer(
+        &mut self,
+        name: String,
+        new: NewConsumer,
+        mut queue: FoundQueue,
+    ) -> Result<(), Exception> {
+        let NewConsumer { consumer, role, timeout_ms, wants_reply } = new;
+        let credit = if consumer.is_no_ack { CREDIT_MAX } else { self.credit() };
+        queue.consumer_timeout_ms = timeout_ms.or(queue.consumer_timeout_ms);
+        let member = Member::new(self.upstream.random_id()?, name, queue, Purpose::Consumer(consumer));
+
+        self.step = Some(Step::Consume { wants_reply });
+        self.join(member, role, credit)
+    }
+
+    pub(in crate::channel) fn cancel(&mut self, method: basic::Cancel) {
+        let subscription = self.find_consumer(&method.consumer_tag);
+        let reply = AMQPClass::Basic(AMQPMethod::CancelOk(basic::CancelOk { consumer_tag: method.consumer_tag }));
+        let Some(subscription) = subscription else {
+            self.step = (!method.nowait).then_some(Step::Reply(reply));
+            return;
+        };
+
+        self.members.request(subscription, MemberAction::Cancel.into());
+        if method.nowait {
+            // The client has already forgotten the consumer.
+            self.retire(subscription);
+        } else {
+            self.step = Some(Step::Cancel { subscription, reply });
+        }
+    }
+
+    pub(in crate::channel) fn finish_cancel(&mut self, subscription: u16, reply: AMQPClass, frames: &mut Frames<'_>) {
+        self.write_deliveries(frames);
+        self.retire(subscription);
+        self.step = Some(Step::Reply(reply));
+    }
+
+    pub(in crate::channel) fn set_qos(&mut self, qos: basic::Qos) -> Result<(), Exception> {
+        self.qos = qos;
+        let running: Vec<u16> = self.limited_consumers().collect();
+        self.check_global_limit(running.len())?;
+
+        if self.qos.global || self.config.updates_running_consumers {
+            for subscription in running {
+                self.members.request(subscription, Request::Credit(self.credit()));
+            }
+        }
+        self.step = Some(Step::Reply(AMQPClass::Basic(AMQPMethod::QosOk(basic::QosOk {}))));
+        Ok(())
+    }
+
+    fn retire(&mut self, subscription: u16) {
+        self.members.retire(subscription);
+        self.deliveries.release_unwanted(&mut self.members);
+    }
+
+    fn check_consumer(&self, consumer: &Consumer) -> Result<(), Exception> {
+        if self.find_consumer(&consumer.tag).is_some() {
+            return Err(Exception::not_allowed(format_args!("attempt to reuse consumer tag '{}'", consumer.tag)));
+        }
+        if consumer.is_direct_reply && !consumer.is_no_ack {
+            return Err(Exception::precondition_failed("reply consumer cannot acknowledge; consume with no-ack"));
+        }
+        if consumer.is_direct_reply && self.members.reply_queue().is_some() {
+            return Err(Exception::precondition_failed(
+                "reply consumer already set; cancel it, or use another channel",
+            ));
+        }
+        self.check_global_limit(self.limited_consumers().count() + usize::from(!consumer.is_no_ack))
+    }
+
+    fn check_global_limit(&self, consumers: usize) -> Result<(), Exception> {
+        if self.qos.global && self.qos.prefetch_count > 0 && consumers > 1 {
+            let text = "a global prefetch limit with several consumers; set global=false, or use a channel for each";
+            return Err(Exception::not_implemented(text));
+        }
+        Ok(())
+    }
+
+    fn find_consumer(&self, tag: &ShortString) -> Option<u16> {
+        self.members.consumers().find(|(_, consumer)| consumer.tag == *tag).map(|(subscription, _)| subscription)
+    }
+
+    /// The consumers to which a prefetch limit applies.
+    fn limited_consumers(&self) -> impl Iterator<Item = u16> {
+        self.members.consumers().filter(|(_, consumer)| !consumer.is_no_ack).map(|(subscription, _)| subscription)
+    }
+
+    fn credit(&self) -> u16 {
+        if self.qos.prefetch_count == 0 { CREDIT_MAX } else { self.qos.prefetch_count.min(CREDIT_MAX) }
+    }
+}
+
+/// The highest value would select the group's setting.
+const CREDIT_MAX: u16 = u16::MAX - 1;
