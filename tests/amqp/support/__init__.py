@@ -1,5 +1,6 @@
 """Shorthands for pika."""
 
+import socket
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -38,6 +39,33 @@ def get(channel: Any, queue: str, auto_ack: bool = False) -> Any:
 def drain(channel: Any, queue: str) -> list[bytes]:
     """Takes the bodies of all ready messages."""
     return [body for _, _, body in iter(lambda: channel.basic_get(queue, auto_ack=True), (None, None, None))]
+
+
+class Consumer:
+    """Collects the method, properties and body of each delivery."""
+
+    def __init__(self, channel: Any, queue: str, **options: object) -> None:
+        self.connection = channel.connection
+        self.messages: list[Any] = []
+        self.tag = channel.basic_consume(queue, lambda _, *message: self.messages.append(message), **options)
+
+    def take(self, count: int) -> list[Any]:
+        """Waits for exactly this many further messages."""
+        until(lambda: self.connection.sleep(0.05) or len(self.messages) >= count)
+        assert len(self.messages) == count
+
+        taken = self.messages
+        self.messages = []
+        return taken
+
+
+def receive(channel: Any, queue: str, count: int) -> list[Any]:
+    return Consumer(channel, queue).take(count)
+
+
+def lose_socket(connection: Any) -> None:
+    """Ends a connection without `connection.close`."""
+    connection._impl._transport._sock.shutdown(socket.SHUT_RDWR)
 
 
 @contextmanager
