@@ -17,8 +17,8 @@ COPY --from=build /usr/local/bin/mortarmq /usr/local/bin/mortarmq
 COPY --from=build --chown=65532:65532 /data /var/lib/mortarmq
 ENV MORTARMQ_DATA_DIR=/var/lib/mortarmq
 VOLUME /var/lib/mortarmq
-# Clients, peers, admin API, HTTP API.
-EXPOSE 7188 7189 7190 7191
+# Clients, peers, admin API, HTTP API, AMQP (with listen_amqp).
+EXPOSE 7188 7189 7190 7191 5672
 USER 65532:65532
 # On SIGTERM, a leader transfers leadership before it exits.
 STOPSIGNAL SIGTERM

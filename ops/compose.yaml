@@ -20,6 +20,7 @@ x-environment: &environment
   MORTARMQ_TOKENS: ${MORTARMQ_TOKENS:?set the access tokens, see the top of this file}
   MORTARMQ_LISTEN_CLIENT: "0.0.0.0:7188"
   MORTARMQ_LISTEN_HTTP: "0.0.0.0:7191"
+  MORTARMQ_LISTEN_AMQP: "0.0.0.0:5672"
   MORTARMQ_LISTEN_PEER: "0.0.0.0:7189"
   # The admin API requires a token, except for health checks. The ports below are published on loopback only.
   MORTARMQ_LISTEN_ADMIN: "0.0.0.0:7190"
@@ -48,17 +49,17 @@ services:
     <<: *node
     environment: { <<: *environment, MORTARMQ_NODE_ID: "0" }
     volumes: ["data0:/var/lib/mortarmq"]
-    ports: ["127.0.0.1:7188:7188", "127.0.0.1:7190:7190", "127.0.0.1:7191:7191"]
+    ports: ["127.0.0.1:7188:7188", "127.0.0.1:7190:7190", "127.0.0.1:7191:7191", "127.0.0.1:7172:5672"]
   node1:
     <<: *node
     environment: { <<: *environment, MORTARMQ_NODE_ID: "1" }
     volumes: ["data1:/var/lib/mortarmq"]
-    ports: ["127.0.0.1:7288:7188", "127.0.0.1:7290:7190", "127.0.0.1:7291:7191"]
+    ports: ["127.0.0.1:7288:7188", "127.0.0.1:7290:7190", "127.0.0.1:7291:7191", "127.0.0.1:7272:5672"]
   node2:
     <<: *node
     environment: { <<: *environment, MORTARMQ_NODE_ID: "2" }
     volumes: ["data2:/var/lib/mortarmq"]
-    ports: ["127.0.0.1:7388:7188", "127.0.0.1:7390:7190", "127.0.0.1:7391:7191"]
+    ports: ["127.0.0.1:7388:7188", "127.0.0.1:7390:7190", "127.0.0.1:7391:7191", "127.0.0.1:7372:5672"]
 
 volumes:
   data0:

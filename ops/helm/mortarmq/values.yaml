@@ -43,6 +43,10 @@ peerTls:
 sqs:
   enabled: false
 
+# AMQP 0-9-1 for RabbitMQ clients, on port 5672, or 5671 with TLS.
+amqp:
+  enabled: false
+
 clusterDomain: cluster.local
 
 persistence:
@@ -92,7 +96,7 @@ serviceAccount:
 
 networkPolicy:
   # Restricts the peer port to the nodes, and the others to the listed sources. An empty list allows any source.
-  # clientsFrom covers the wire protocol, HTTP and SQS. operatorsFrom covers the admin port, which has the console.
+  # clientsFrom covers the wire protocol, HTTP, SQS and AMQP. operatorsFrom covers the admin port, which has the console.
   # The HTTP port serves the admin API too, so only grants keep clients away from it.
   enabled: false
   clientsFrom: []

@@ -24,14 +24,23 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{ if .Values.tls.existingSecret }}HTTPS{{ else }}HTTP{{ end }}
 {{- end }}
 
-{{/* The port of the SQS listener, or nothing if it is off. As for every key, config overrides the chart. */}}
-{{- define "mortarmq.sqsPort" -}}
-{{- $address := (.Values.config).listen_sqs -}}
-{{- if not (kindIs "invalid" $address) -}}
-  {{- toString $address | regexFind "[0-9]+$" -}}
-{{- else if (.Values.sqs).enabled -}}
-  9324
+{{/* The port of an optional listener, or nothing if it is off. As for every key, config overrides the chart. */}}
+{{- define "mortarmq.optionalPort" -}}
+{{- if not (kindIs "invalid" .address) -}}
+  {{- toString .address | regexFind "[0-9]+$" -}}
+{{- else if .enabled -}}
+  {{- .port -}}
 {{- end -}}
+{{- end }}
+
+{{- define "mortarmq.sqsPort" -}}
+{{- include "mortarmq.optionalPort" (dict "address" (.Values.config).listen_sqs "enabled" (.Values.sqs).enabled "port" 9324) -}}
+{{- end }}
+
+{{/* An amqps:// URL implies port 5671. */}}
+{{- define "mortarmq.amqpPort" -}}
+{{- $port := empty .Values.tls.existingSecret | ternary 5672 5671 -}}
+{{- include "mortarmq.optionalPort" (dict "address" (.Values.config).listen_amqp "enabled" (.Values.amqp).enabled "port" $port) -}}
 {{- end }}
 
 {{/* The image has no sleep command, and the sleep action of a hook needs Kubernetes 1.30. */}}

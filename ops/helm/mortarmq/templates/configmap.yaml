@@ -6,6 +6,9 @@
     {{- with include "mortarmq.sqsPort" . }}
     listen_sqs = "0.0.0.0:{{ . }}"
     {{- end }}
+    {{- with include "mortarmq.amqpPort" . }}
+    listen_amqp = "0.0.0.0:{{ . }}"
+    {{- end }}
     data_dir = "/var/lib/mortarmq"
     {{- if .Values.tls.existingSecret }}
     tls_cert = "/etc/mortarmq/tls/tls.crt"

@@ -33,3 +33,6 @@ spec:
     {{- with include "mortarmq.sqsPort" . }}
     - { name: sqs, port: {{ . }}, targetPort: sqs }
     {{- end }}
+    {{- with include "mortarmq.amqpPort" . }}
+    - { name: amqp, port: {{ . }}, targetPort: amqp }
+    {{- end }}
