@@ -70,7 +70,7 @@ fn temporary_node(data_dir: &Path) -> Result<Node, StartError> {
 
     let mut node = Node::new(&binary()?, data_dir, listen);
     node.grace_period = GRACE_PERIOD;
-    node.add_flags(&["--dev", "--listen-sqs", "127.0.0.1:0"]);
+    node.add_flags(&["--dev", "--listen-sqs", "127.0.0.1:0", "--listen-amqp", "off"]);
     // `bench` has thousands of waiting consumers, all with one identity.
     node.add_flags(&["--max-consumes-per-identity", "4096"]);
     // The directory is temporary and may be in memory, so do not reserve disk space.

@@ -5,6 +5,7 @@
 //! nearest valid key as a hint.
 
 mod addresses;
+mod amqp;
 mod error;
 mod file;
 mod keys;
@@ -14,7 +15,7 @@ mod sqs;
 mod tls;
 mod value;
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use mortarmq_native::Origins;
@@ -26,6 +27,7 @@ use mortarmq_types::NodeId;
 
 use self::addresses::BindScope;
 
+pub use amqp::AMQP_PORT;
 pub use error::ConfigError;
 pub use keys::{KEYS, Key, Kind, Status};
 pub(crate) use peers::host_of;
@@ -63,6 +65,12 @@ pub struct Config {
     pub is_listen_sqs_set: bool,
     /// The options of the SQS API.
     pub sqs: mortarmq_sqs::Options,
+    /// The address for AMQP clients, if enabled. Port 0 picks a free port.
+    pub listen_amqp: Option<SocketAddr>,
+    /// Whether `listen_amqp` was set explicitly. If not, the node starts even if the address is in use.
+    pub is_listen_amqp_set: bool,
+    /// The options of AMQP.
+    pub amqp: mortarmq_amqp::Options,
     /// The hosts that the HTTP API accepts besides loopback when no credentials are required.
     pub http_allowed_hosts: Vec<String>,
     /// Whether the node requires no credentials and still serves any address and any host.
@@ -291,6 +299,22 @@ impl Settings {
         Ok((config, origins))
     }
 
+    fn sqs_options(&self) -> mortarmq_sqs::Options {
+        mortarmq_sqs::Options {
+            public_url: self.value("sqs_public_url").text(),
+            region: self.value("sqs_region").text().expect("a region cannot be none"),
+            secret: self.value("sqs_secret").secret().map(|secret| mortarmq_sqs::KeySecret::new(secret.expose())),
+        }
+    }
+
+    fn amqp_options(&self) -> mortarmq_amqp::Options {
+        mortarmq_amqp::Options {
+            consumer_timeout_ms: self.value("amqp_consumer_timeout_ms").number(),
+            publish_timeout_ms: self.value("publish_timeout_ms").number(),
+            ignored_arguments: self.value("amqp_ignored_arguments").names().into(),
+        }
+    }
+
     fn config(&self) -> Result<Config, ConfigError> {
         let (find, value) = (|name| self.find(name), |name| self.value(name));
         let (tokens, users) = (value("tokens").tokens(), with_root(value("users").users(), value("admin_password")));
@@ -322,12 +346,11 @@ impl Settings {
             },
             listen_sqs: optional("listen_sqs")?,
             is_listen_sqs_set: find("listen_sqs").is_some(),
-            sqs: mortarmq_sqs::Options {
-                public_url: value("sqs_public_url").text(),
-                region: value("sqs_region").text().expect("a region cannot be none"),
-                secret: value("sqs_secret").secret().map(|secret| mortarmq_sqs::KeySecret::new(secret.expose())),
-            },
-            http_allowed_hosts: value("http_allowed_hosts").hosts(),
+            sqs: self.sqs_options(),
+            listen_amqp: optional("listen_amqp")?,
+            is_listen_amqp_set: find("listen_amqp").is_some(),
+            amqp: self.amqp_options(),
+            http_allowed_hosts: value("http_allowed_hosts").names(),
             allow_anonymous,
             limits: mortarmq_service::Limits {
                 produces_per_identity: count("max_produces_per_identity"),
@@ -374,7 +397,16 @@ impl Config {
     /// The number of listeners that share the file descriptors for clients.
     #[must_use]
     pub fn client_listeners(&self) -> u32 {
-        [self.listen_ws, self.listen_http, self.listen_sqs].iter().flatten().fold(1, |count, _| count + 1)
+        [self.listen_ws, self.listen_http, self.listen_sqs, self.listen_amqp]
+            .iter()
+            .flatten()
+            .fold(1, |count, _| count + 1)
+    }
+
+    /// The address of a listener that development mode turns on.
+    fn offered_address(&self, port: u16) -> SocketAddr {
+        let ip = if self.allow_anonymous { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        (ip, port).into()
     }
 
     /// The effective value as text. An address is shown as it will be bound.

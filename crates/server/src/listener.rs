@@ -2,6 +2,7 @@
 //!
 //! The peer listener uses only [`accept`]. It has no limit to reject at, because that would let strangers keep a node out.
 
+pub(crate) mod amqp;
 pub(crate) mod clients;
 mod reject;
 mod response;
@@ -39,6 +40,7 @@ pub(crate) enum ListenerKind {
     Admin,
     Http,
     Sqs,
+    Amqp,
 }
 
 /// A connection within the limit. Its TLS handshake runs on the first read.
@@ -121,6 +123,7 @@ impl ListenerKind {
             Self::Admin => "admin",
             Self::Http => "http",
             Self::Sqs => "sqs",
+            Self::Amqp => "amqp",
         }
     }
 }

@@ -57,6 +57,8 @@ pub struct Addresses {
     pub http: Option<SocketAddr>,
     /// The SQS API, if enabled.
     pub sqs: Option<SocketAddr>,
+    /// AMQP, if enabled.
+    pub amqp: Option<SocketAddr>,
     /// Links from other nodes, in a cluster.
     pub peer: Option<SocketAddr>,
 }

@@ -122,7 +122,7 @@ impl<A: Account> Connection<A> {
     }
 
     /// The settings of its channels.
-    pub fn config(&self) -> &ChannelConfig {
+    pub const fn config(&self) -> &Arc<ChannelConfig> {
         &self.config
     }
 

@@ -41,14 +41,8 @@ impl Client {
         self.caller.rights.name().is_some_and(|name| !self.queue.access().defines(name))
     }
 
-    pub(super) fn topology(&self, config: &ChannelConfig) -> Topology {
-        Topology {
-            queue: Arc::clone(&self.queue),
-            caller: self.caller.clone(),
-            vhost: config.vhost.clone(),
-            ignored_arguments: Arc::clone(&config.ignored_arguments),
-            secret: config.secret,
-        }
+    pub(super) fn topology(&self, config: &Arc<ChannelConfig>) -> Topology {
+        Topology { queue: Arc::clone(&self.queue), caller: self.caller.clone(), config: Arc::clone(config) }
     }
 }
 

@@ -81,7 +81,7 @@ fn invalid_sqs_settings_fail_the_start() {
 }
 
 #[test]
-fn dev_offers_sqs_at_the_customary_port_and_only_warns_if_it_is_in_use() {
+fn dev_offers_sqs_and_amqp_if_their_ports_are_free() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("empty.toml");
     std::fs::write(&file, "").unwrap();
@@ -91,6 +91,9 @@ fn dev_offers_sqs_at_the_customary_port_and_only_warns_if_it_is_in_use() {
     for broker in [&first, &second] {
         let has_warned = broker.log_since_start().contains("cannot listen on 127.0.0.1:9324 (listen_sqs)");
         assert_eq!(broker.sqs_addr, if has_warned { "" } else { "http://127.0.0.1:9324" });
+
+        let has_warned = broker.log_since_start().contains("cannot listen on 127.0.0.1:5672 (listen_amqp)");
+        assert_eq!(broker.process().banner_value("amqp"), if has_warned { "" } else { "amqp://127.0.0.1:5672" });
     }
     assert!(first.sqs_addr.is_empty() || second.sqs_addr.is_empty());
 }

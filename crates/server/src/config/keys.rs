@@ -32,6 +32,8 @@ pub enum Kind {
     Origins,
     /// A list of host names or IP addresses.
     Hosts,
+    /// A list of names of AMQP arguments.
+    Arguments,
     /// A directory.
     Path,
     /// A file, or `none`.
@@ -163,6 +165,24 @@ pub const KEYS: &[Key] = &[
         "Secret of at least 32 bytes from which SQS access keys are derived, the same on every node; required with \
          `listen_sqs` and credentials",
     ),
+    ready(
+        "listen_amqp",
+        Kind::AddressOrOff,
+        "off",
+        "Address for AMQP 0-9-1 (RabbitMQ) clients; `serve --dev` uses 127.0.0.1:5672 if that is free",
+    ),
+    ready(
+        "amqp_consumer_timeout_ms",
+        Kind::Number(0, 31_536_000_000),
+        "1800000",
+        "Time after which an unacked AMQP delivery closes its channel, unless `x-consumer-timeout` is set; 0 means no limit",
+    ),
+    ready(
+        "amqp_ignored_arguments",
+        Kind::Arguments,
+        "[]",
+        "Unknown `x-` arguments of AMQP declares and consumers that are accepted without effect, instead of refused",
+    ),
     ready("listen_ws", Kind::AddressOrOff, "off", "Address for the wire protocol over WebSocket"),
     ready(
         "ws_origins",
@@ -235,7 +255,7 @@ pub const KEYS: &[Key] = &[
         "receive_budget_bytes",
         Kind::Bytes(32 << 20, 1 << 38),
         "256MiB",
-        "Memory shared by all partially received frames and SQS requests larger than 64 KiB",
+        "Memory shared by all partially received frames, AMQP messages and SQS requests larger than 64 KiB",
     ),
     ready(
         "tls_cert",

@@ -1,7 +1,5 @@
 //! The settings of the SQS API.
 
-use std::net::{IpAddr, Ipv4Addr};
-
 use axum::http::Uri;
 
 use super::{Config, ConfigError};
@@ -11,8 +9,8 @@ impl Config {
     /// in use.
     pub fn offer_sqs(&mut self) {
         if !self.lacks_sqs_secret() {
-            let address: IpAddr = if self.allow_anonymous { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST }.into();
-            (self.listen_sqs, self.is_listen_sqs_set) = (Some((address, SQS_PORT).into()), false);
+            self.listen_sqs = Some(self.offered_address(SQS_PORT));
+            self.is_listen_sqs_set = false;
         }
     }
 

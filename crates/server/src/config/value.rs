@@ -11,7 +11,7 @@ use mortarmq_text::units;
 
 use super::keys::{Key, Kind};
 use super::peers::{self, PeerAddress};
-use super::{ConfigError, Source, sqs};
+use super::{ConfigError, Source, amqp, sqs};
 use crate::admin::hosts;
 use crate::cluster::peers::Secret;
 
@@ -26,8 +26,8 @@ pub enum Value {
     OptionalAddress(Option<SocketAddr>),
     /// Browser origins.
     Origins(Origins),
-    /// Host names or IP addresses.
-    Hosts(Vec<String>),
+    /// Names of hosts or arguments.
+    Names(Vec<String>),
     /// A directory.
     Path(PathBuf),
     /// A file, or none.
@@ -110,7 +110,8 @@ impl Value {
             Kind::AddressOrOff if text.eq_ignore_ascii_case(OFF) => Some(Self::OptionalAddress(None)),
             Kind::AddressOrOff => socket(text).map(|found| Self::OptionalAddress(Some(found))),
             Kind::Origins => Origins::read(text).map(Self::Origins),
-            Kind::Hosts => hosts::read(text).map(Self::Hosts),
+            Kind::Hosts => hosts::read(text).map(Self::Names),
+            Kind::Arguments => amqp::read_arguments(text).map(Self::Names),
             Kind::Path => path(text).map(Self::Path),
             Kind::File if text == NO_FILE => Some(Self::File(None)),
             Kind::File => path(text).filter(|_| !is_pem(text)).map(|file| Self::File(Some(file))),
@@ -149,9 +150,9 @@ impl Value {
         origins.clone()
     }
 
-    pub(super) fn hosts(&self) -> Vec<String> {
-        let Self::Hosts(hosts) = self else { panic!("expected hosts, found {self:?}") };
-        hosts.clone()
+    pub(super) fn names(&self) -> Vec<String> {
+        let Self::Names(names) = self else { panic!("expected names, found {self:?}") };
+        names.clone()
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -208,7 +209,7 @@ impl std::fmt::Display for Value {
             Self::OptionalAddress(Some(address)) => address.fmt(formatter),
             Self::OptionalAddress(None) => formatter.write_str(OFF),
             Self::Origins(origins) => origins.fmt(formatter),
-            Self::Hosts(hosts) => write!(formatter, "{hosts:?}"),
+            Self::Names(names) => write!(formatter, "{names:?}"),
             Self::Path(path) => path.display().fmt(formatter),
             Self::File(Some(path)) => path.display().fmt(formatter),
             Self::File(None) => formatter.write_str(NO_FILE),
@@ -246,6 +247,7 @@ impl Kind {
             Self::AddressOrOff => format!("expected an IP address and a port, such as 127.0.0.1:7192, or {OFF}"),
             Self::Origins => "expected a list of origins such as [\"https://shop.example\", \"loopback\"]".to_owned(),
             Self::Hosts => "expected a list of hosts without ports, such as [\"queue.example\"]".to_owned(),
+            Self::Arguments => "expected a list of names that start with x-, such as [\"x-team\"]".to_owned(),
             Self::Path => "expected a directory".to_owned(),
             Self::File => format!("expected the path of a file, or {NO_FILE}"),
             Self::Flag => "expected true or false".to_owned(),

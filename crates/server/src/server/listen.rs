@@ -45,6 +45,12 @@ impl Listeners<'_> {
         let (http_listener, http) = self.bind_optional("listen_http", config.listen_http, fallback)?.unzip();
         let fallback = (!config.is_listen_sqs_set).then_some("the SQS API is off; choose an address with --listen-sqs");
         let (sqs_listener, sqs) = self.bind_optional("listen_sqs", config.listen_sqs, fallback)?.unzip();
+        let fallback = (!config.is_listen_amqp_set).then_some("AMQP is off; choose an address with --listen-amqp");
+        let (amqp_listener, amqp) = self.bind_optional("listen_amqp", config.listen_amqp, fallback)?.unzip();
+
+        if let Some(listener) = amqp_listener {
+            self.serve_amqp(listener, alive.clone());
+        }
 
         let handler = self.client_handler(client, &alive);
         if let Some(listener) = ws_listener {
@@ -61,7 +67,7 @@ impl Listeners<'_> {
         }
         self.serve_http(admin_listener, http_listener);
 
-        Ok(Addresses { client, ws, admin, http, sqs, peer: None })
+        Ok(Addresses { client, ws, admin, http, sqs, amqp, peer: None })
     }
 
     fn client_handler(&self, client_address: SocketAddr, alive: &mpsc::Sender<()>) -> ClientHandler {
@@ -125,6 +131,14 @@ impl Listeners<'_> {
             stopping: shared.stop.subscribe(),
         };
         self.serve(server, listener, ListenerKind::Sqs);
+    }
+
+    fn serve_amqp(&self, socket: TcpListener, alive: mpsc::Sender<()>) {
+        let Self { process: Process { shared, runtime, .. }, config, .. } = *self;
+        let queue = Arc::clone(&shared.queue);
+        let api = mortarmq_amqp::Api::new(Arc::clone(&queue), Arc::clone(&shared.receive_budget), config.amqp.clone());
+
+        runtime.spawn(listener::amqp::listen(self.listener(socket, ListenerKind::Amqp), api, queue, alive));
     }
 
     fn hosts(&self) -> HostCheck {

@@ -34,7 +34,7 @@ fn banner(config: &Config, running: &Running) -> String {
     } else {
         format!("recovered {} messages in {:.1} s", grouped(recovery.messages), recovery.seconds)
     };
-    let Addresses { client, http, sqs, ws, admin, peer } = running.addresses();
+    let Addresses { client, http, sqs, amqp, ws, admin, peer } = running.addresses();
     let port = client.port();
     let server = match client.ip() {
         _ if port == session::DEFAULT_CLIENT_PORT => String::new(),
@@ -59,12 +59,15 @@ fn banner(config: &Config, running: &Running) -> String {
     let http = http.map_or_else(String::new, |address| format!("http    {scheme}://{address}\n"));
     let aws = sqs.map_or_else(String::new, |address| aws_environment(config, scheme, address));
     let sqs = sqs.map_or_else(String::new, |address| format!("sqs     {scheme}://{address}\n"));
+    let amqp_scheme = if config.tls.is_some() { "amqps" } else { "amqp" };
+    let amqp = amqp.map_or_else(String::new, |address| format!("amqp    {amqp_scheme}://{address}\n"));
     format!(
         "mortarmq {version}, node {node}\n\
          data    {data} ({found})\n\
          client  {client}\n\
          {http}\
          {sqs}\
+         {amqp}\
          {ws}\
          {peer}\
          admin   {scheme}://{admin}\n\

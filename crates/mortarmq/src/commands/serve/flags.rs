@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{Arg, ArgMatches, Command};
-use mortarmq_server::config::{Config, KEYS, Key, Kind, SQS_PORT, Status};
+use mortarmq_server::config::{AMQP_PORT, KEYS, Key, Kind, SQS_PORT, Source, Status};
 use mortarmq_text::address::socket;
 
 /// The flags that were given, as key and value.
@@ -29,19 +29,26 @@ impl Flags {
         self.set_loopback("listen_client", "127.0.0.1:7188");
         self.set_loopback("listen_admin", "127.0.0.1:7190");
         self.set_loopback("listen_ws", "off");
+
         // Override these keys only if they are set: a node starts without a default address that is in use.
-        // The other key is turned off for each test, because it may still have an address that fails the load.
-        let is_set = |other: &str, is_set: fn(&Config) -> bool| {
-            let flags = self.given.iter().cloned().chain([(other.to_owned(), "off".to_owned())]).collect();
-            super::try_load(file, flags).map_or(true, |(config, _)| is_set(&config))
-        };
-        let is_http_set = is_set("listen_sqs", |config| config.is_listen_http_set);
-        if is_set("listen_http", |config| config.is_listen_sqs_set) {
-            self.set_loopback("listen_sqs", &format!("127.0.0.1:{SQS_PORT}"));
+        for (key, port) in OPTIONAL_LISTENERS {
+            if self.is_set(key, file) {
+                self.set_loopback(key, &format!("127.0.0.1:{port}"));
+            }
         }
-        if is_http_set {
-            self.set_loopback("listen_http", "127.0.0.1:7191");
+    }
+
+    /// Whether any source sets one of the optional listeners. The others are turned off, because their addresses may fail the load.
+    fn is_set(&self, key: &str, file: Option<&Path>) -> bool {
+        let mut flags = self.given.clone();
+        for (other, _) in OPTIONAL_LISTENERS {
+            if other != key {
+                flags.push((other.to_owned(), "off".to_owned()));
+            }
         }
+
+        let Ok((_, origins)) = super::try_load(file, flags) else { return true };
+        origins.iter().any(|origin| origin.key == key && origin.source != Source::Default)
     }
 
     /// Sets an address, unless it was given, or the environment turns it off or keeps it on loopback.
@@ -114,6 +121,7 @@ fn accepted(kind: Kind) -> String {
         | Kind::AddressOrOff
         | Kind::Origins
         | Kind::Hosts
+        | Kind::Arguments
         | Kind::Path
         | Kind::File
         | Kind::Flag
@@ -138,6 +146,9 @@ const fn value_name(kind: Kind) -> &'static str {
         Kind::Choice(..) | Kind::Region => "NAME",
         Kind::Url => "URL",
         Kind::Secret(_) | Kind::Password => "SECRET",
-        Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Peers => "JSON",
+        Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Arguments | Kind::Peers => "JSON",
     }
 }
+
+const OPTIONAL_LISTENERS: [(&str, u16); 3] =
+    [("listen_http", 7191), ("listen_sqs", SQS_PORT), ("listen_amqp", AMQP_PORT)];

@@ -69,9 +69,11 @@ impl Broker {
         // `--dev` would override settings in the config file, and turn security off.
         if !flags.contains(&"--config") && !self.environment.contains_key("MORTARMQ_ADMIN_PASSWORD") {
             self.add_flags(&["--dev"]);
-            // Otherwise the tests would compete for the customary port.
-            if !flags.contains(&"--listen-sqs") {
-                self.add_flags(&["--listen-sqs", "off"]);
+            // Otherwise the tests would compete for the customary ports.
+            for listener in ["--listen-sqs", "--listen-amqp"] {
+                if !flags.contains(&listener) {
+                    self.add_flags(&[listener, "off"]);
+                }
             }
         }
     }
