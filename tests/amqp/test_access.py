@@ -1,0 +1,191 @@
+"""Logins, vhosts, grants and revoked credentials."""
+
+import json
+import os
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pika
+import pytest
+from pika.spec import Connection
+
+from harness.nodes import Node, running, token, token_entry
+from support import drain, exists, ready, refused
+from support.frames import Peer
+
+pytestmark = pytest.mark.skipif("AMQP_URL" in os.environ, reason="specific to MortarMQ")
+
+LogIn = Callable[..., Any]
+PASSWORD = "a password for tests"
+TOKENS = [
+    token_entry("admin", admin=[]),
+    token_entry("shop", create=["@shop:*"], produce=["@shop:*"], consume=["@shop:*"]),
+    token_entry("tenants", consume=["@tenant*"]),
+    token_entry("writer", produce=["events"]),
+    token_entry("reader", consume=["orders"]),
+    token_entry("builder", create=["own*"], consume=["own*"]),
+]
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    node = Node(tmp_path_factory.mktemp("secured"), amqp=True, tokens=[*TOKENS, token_entry("former", admin=[])])
+    with running(node):
+        yield node
+
+
+@pytest.fixture(scope="module")
+def url(secured: Node) -> str:
+    return f"amqp://admin:{token('admin')}@{secured.address('amqp')}"
+
+
+@pytest.fixture
+def log_in(secured: Node, connect: Callable[..., Any]) -> LogIn:
+    def log_in(user: str, vhost: str = "/", password: str = "") -> Any:
+        return connect(f"amqp://{user}:{quote(password or token(user))}@{secured.address('amqp')}/{quote(vhost, '')}")
+
+    return log_in
+
+
+@pytest.fixture
+def orders(channel: Any) -> None:
+    """The exchange `events`, which leads to the queue `orders`. The admin owns both."""
+    channel.exchange_declare("events", "fanout")
+    channel.queue_declare("orders")
+    channel.queue_bind("orders", "events")
+
+
+def plain(user: str, password: str) -> tuple[str, bytes]:
+    return "PLAIN", f"\0{user}\0{password}".encode()
+
+
+def amqplain(user: str, password: str) -> tuple[str, bytes]:
+    pieces: list[bytes] = []
+    pika.data.encode_table(pieces, {"LOGIN": user, "PASSWORD": password})
+    return "AMQPLAIN", b"".join(pieces)[4:]
+
+
+@pytest.mark.parametrize("login", [plain("shop", token("shop")), amqplain("shop", token("shop"))])
+def test_login_with_a_token(url: str, login: tuple[str, bytes]) -> None:
+    with Peer(url) as peer:
+        assert isinstance(peer.log_in(*login), Connection.Tune)
+
+
+@pytest.mark.parametrize(
+    "login",
+    [
+        plain("guest", "guest"),
+        plain("admin", token("shop")),
+        amqplain("shop", "wrong"),
+        ("PLAIN", b""),
+        ("AMQPLAIN", b"\xff"),
+        ("EXTERNAL", b""),
+    ],
+)
+def test_failed_login(url: str, login: tuple[str, bytes]) -> None:
+    with Peer(url) as peer:
+        assert peer.log_in(*login).reply_code == 403
+
+
+def test_open_node_accepts_any_login(node: Node) -> None:
+    with Peer(node.amqp_url) as peer:
+        assert isinstance(peer.log_in(*plain("anybody", "anything")), Connection.Tune)
+
+
+def test_open_node_stays_on_loopback(tmp_path: Path) -> None:
+    done = Node(tmp_path).cli("serve", "--listen-amqp", "0.0.0.0:0")
+    assert done.returncode == 2
+    assert "listen_amqp 0.0.0.0:0 without credentials" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("user", "vhost"),
+    [("shop", "/"), ("shop", "sho"), ("shop", "shop:a"), ("reader", "shop"), ("tenants", "ten"), ("admin", "v" * 65)],
+)
+def test_refused_vhost(log_in: LogIn, user: str, vhost: str) -> None:
+    with pytest.raises(pika.exceptions.AMQPConnectionError, match=r"530.*NOT_ALLOWED"):
+        log_in(user, vhost)
+
+
+def test_vhosts_are_separate(secured: Node, log_in: LogIn, connection: Any, name: str) -> None:
+    shop = log_in("shop", "shop").channel()
+    shop.queue_declare(name)
+    shop.basic_publish("", name, b"a")
+    assert ready(shop, name) == secured.balance(f"@shop:{name}")["depth"] == 1
+
+    assert not exists(log_in("tenants", "tenant1"), name)
+    assert not exists(connection, name)
+    assert not exists(connection, f"@shop:{name}")
+
+
+def test_least_grants(log_in: LogIn, orders: None) -> None:
+    writer = log_in("writer").channel()
+    writer.confirm_delivery()
+    writer.exchange_declare("events", "fanout")
+    writer.basic_publish("events", "", b"a")
+
+    reader = log_in("reader").channel()
+    reader.queue_declare("orders")
+    assert drain(reader, "orders") == [b"a"]
+
+
+FORBIDDEN: dict[str, tuple[str, Callable[[Any], object]]] = {
+    "create": ("reader", lambda it: it.queue_declare("other")),
+    "generated_name": ("builder", lambda it: it.queue_declare("", exclusive=True)),
+    "create_exchange": ("writer", lambda it: it.exchange_declare("other")),
+    "inspect": ("writer", lambda it: it.queue_declare("orders", passive=True)),
+    "publish": ("reader", lambda it: it.basic_publish("events", "", b"")),
+    "publish_to_queue": ("reader", lambda it: it.basic_publish("", "orders", b"")),
+    "get": ("writer", lambda it: it.basic_get("orders")),
+    "consume": ("writer", lambda it: it.basic_consume("orders", print)),
+    "purge": ("reader", lambda it: it.queue_purge("orders")),
+    "delete": ("reader", lambda it: it.queue_delete("orders")),
+    "delete_exchange": ("writer", lambda it: it.exchange_delete("events")),
+    "bind": ("builder", lambda it: it.queue_bind(it.queue_declare("own").method.queue, "events")),
+    "unbind": ("reader", lambda it: it.queue_unbind("orders", "events")),
+    "alternate": ("builder", lambda it: it.exchange_declare("own1", arguments={"alternate-exchange": "events"})),
+    "dead_letters": ("builder", lambda it: it.queue_declare("own2", arguments={"x-dead-letter-exchange": "events"})),
+    "exclusive_dead_letters": (
+        "builder",
+        lambda it: it.queue_declare("own3", exclusive=True, arguments={"x-dead-letter-exchange": ""}),
+    ),
+}
+
+
+@pytest.mark.parametrize("case", FORBIDDEN)
+def test_missing_grant(log_in: LogIn, orders: None, case: str) -> None:
+    user, attempt = FORBIDDEN[case]
+    channel = log_in(user).channel()
+    channel.confirm_delivery()
+
+    with refused(403):
+        attempt(channel)
+
+
+def test_removed_token(secured: Node, log_in: LogIn, channel: Any) -> None:
+    former = log_in("former")
+    secured.config_file.write_text(json.dumps(secured.config | {"tokens": TOKENS}))
+    secured.send_signal(signal.SIGHUP)
+
+    with refused(320, "credentials"):
+        former.sleep(30)
+    channel.basic_qos()
+
+
+@pytest.mark.parametrize(
+    ("verb", "route", "change"),
+    [("DELETE", "", None), ("PUT", "/password", {"new_password": PASSWORD * 2}), ("PUT", "/grants", {"grants": []})],
+)
+def test_changed_user(secured: Node, log_in: LogIn, name: str, verb: str, route: str, change: Any) -> None:
+    grants = [{"action": "consume", "patterns": ["*"]}]
+    secured.http("POST", "/v1/users", {"username": name, "password": PASSWORD, "grants": grants})
+    connection = log_in(name, password=PASSWORD)
+    # The connection becomes idle, and must still notice.
+    connection.sleep(1.1)
+
+    secured.http(verb, f"/v1/users/{name}{route}", change)
+    with refused(320, "credentials"):
+        connection.sleep(20)

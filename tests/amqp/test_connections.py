@@ -1,0 +1,354 @@
+"""The handshake, framing, heartbeats, limits and the end of a connection."""
+
+import os
+import select
+import signal
+import ssl
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pika
+import pytest
+from pika.spec import Basic, Channel, Confirm, Connection, Queue
+
+from harness import until
+from harness.nodes import Node, request, running
+from support import declare, drain, exists, get, ready, refused
+from support.frames import PROTOCOL_HEADER, Peer, announce, body, frame, header, method, publish
+
+MIB = 1 << 20
+HEARTBEAT = frame(8, 0, b"")
+CLOSE = Connection.Close(200, "", 0, 0)
+PUBLISH = method(1, Basic.Publish())
+
+
+@pytest.fixture
+def peer(url: str) -> Iterator[Peer]:
+    with Peer(url) as peer:
+        yield peer
+
+
+def nested_table(depth: int) -> bytes:
+    return b"".join((7 * level).to_bytes(4) + b"\1aF" for level in range(depth, 0, -1)) + bytes(4)
+
+
+def metrics(node: Node) -> str:
+    return request(node.ports["admin"], "GET", "/metrics").body.decode()
+
+
+def resident_bytes(node: Node) -> int:
+    assert node.process
+    return int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(node.process.pid)])) * 1024
+
+
+def test_offer(peer: Peer) -> None:
+    assert peer.log_in() == Connection.Tune(2047, 131_072, 60)
+
+
+@pytest.mark.parametrize("greeting", [b"AMQP\0\1\0\0", b"AMQP\1\1\x08\0", b"GET / HTTP/1.1\r\n\r\n", b"\x16\3\1"])
+def test_other_protocol(node: Node, peer: Peer, greeting: bytes) -> None:
+    peer.send(greeting)
+    assert peer.input.read() == PROTOCOL_HEADER
+
+
+def test_command_line_names_the_wrong_port(node: Node) -> None:
+    assert "this port speaks AMQP" in node.cli("pub", "orders", "x", "--server", node.address("amqp")).stderr
+
+
+@pytest.mark.parametrize(("channels", "frame_max"), [(2048, 8192), (0, 8192), (1, 131_073), (1, 0), (1, 4095)])
+def test_tuning_outside_the_offer(node: Node, peer: Peer, channels: int, frame_max: int) -> None:
+    peer.log_in()
+    assert peer.call(0, Connection.TuneOk(channels, frame_max, 0), Connection.Close).reply_code == 530
+
+
+def test_large_frame_before_login(node: Node, peer: Peer) -> None:
+    peer.send(PROTOCOL_HEADER, frame(1, 0, bytes(8193))[:7])
+    assert peer.expect(Connection.Start).server_properties["product"] == "MortarMQ"
+    assert peer.expect(Connection.Close).reply_code == 501
+
+
+def test_handshake_in_one_write(peer: Peer) -> None:
+    steps = [Connection.StartOk({}, "PLAIN", "\0guest\0guest"), Connection.TuneOk(1, 8192, 0), Connection.Open(), CLOSE]
+    peer.send(PROTOCOL_HEADER, *(method(0, step) for step in steps))
+
+    for reply in Connection.Start, Connection.Tune, Connection.OpenOk, Connection.CloseOk:
+        peer.expect(reply)
+
+
+@pytest.mark.long
+def test_handshake_timeout(url: str) -> None:
+    start = time.monotonic()
+    with Peer(url) as peer:
+        peer.log_in()
+        assert peer.input.read() == b""
+    assert time.monotonic() - start > 9.9
+
+
+BAD_INPUT = {
+    "frame_type": (501, frame(9, 1, b"")),
+    "frame_end": (501, HEARTBEAT[:-1] + b"\0"),
+    "frame_size": (501, b"\3\0\1\xff\xff\xff\xff"),
+    "truncated_method": (501, frame(1, 1, b"\0\x32\0\x0a\0")),
+    "binary_name": (501, method(1, Queue.Declare(queue=b"\xff"))),
+    "truncated_header": (501, PUBLISH + frame(2, 1, b"\0\x3c")),
+    "closed_channel": (504, method(2, Basic.Qos())),
+    "content_on_closed_channel": (505, body(2, b"a")),
+    "second_open": (504, method(1, Channel.Open())),
+    "method_on_zero": (504, method(0, Basic.Qos())),
+    "second_connection_open": (504, method(0, Connection.Open())),
+    "close_on_channel": (503, method(1, CLOSE)),
+    "heartbeat_on_channel": (505, frame(8, 1, b"")),
+    "content_on_zero": (505, body(0, b"a")),
+    "stray_header": (505, header(1, 0)),
+    "stray_body": (505, body(1, b"a")),
+    "missing_header": (505, PUBLISH + body(1, b"a")),
+    "missing_body": (505, announce(1, "", 1) + PUBLISH),
+    "immediate": (540, method(1, Basic.Publish(immediate=True)) + header(1, 0)),
+    "prefetch_size": (540, method(1, Basic.Qos(prefetch_size=1))),
+}
+# RabbitMQ accepts these, or has no specific code for them.
+STRICTER = {
+    "unknown_method": (501, frame(1, 1, b"\0\x3c\x03\xe7")),
+    "long_body": (501, announce(1, "", 1) + body(1, b"ab")),
+    "nested_arguments": (501, frame(1, 1, b"\0\x32\0\x0a\0\0\0\4" + nested_table(18_000))),
+    "nested_headers": (501, PUBLISH + header(1, 0, b"\x20\0" + nested_table(18_000))),
+    "high_channel": (504, method(2048, Channel.Open())),
+    "update_secret": (540, method(0, Connection.UpdateSecret("new", "why"))),
+}
+
+
+@pytest.mark.parametrize("case", BAD_INPUT | STRICTER)
+def test_bad_input_closes_only_its_connection(peer: Peer, channel: Any, case: str) -> None:
+    if case in STRICTER and "AMQP_URL" in os.environ:
+        pytest.skip("specific to MortarMQ")
+
+    code, data = (BAD_INPUT | STRICTER)[case]
+    peer.open().send(data)
+    assert peer.expect(Connection.Close).reply_code == code
+    channel.basic_qos()
+
+
+def test_p6_no_close_ok_after_an_error(node: Node, peer: Peer) -> None:
+    peer.open().send(body(1, b"a"), method(0, CLOSE))
+    peer.expect(Connection.Close)
+    assert peer.input.read() == b""
+
+
+def test_oversized_message_closes_its_channel(peer: Peer) -> None:
+    peer.open().send(publish(1, "", bytes(17 * MIB)))
+    assert peer.expect(Channel.Close).reply_code == 406
+
+    peer.send(method(1, Channel.CloseOk()), method(1, Channel.Open()))
+    peer.expect(Channel.OpenOk)
+
+
+def test_interleaved_publishes_byte_by_byte(peer: Peer, channel: Any, queue: str) -> None:
+    peer.open(channels=2)
+    frames = [announce(1, queue, 4), body(1, b"ab"), publish(2, queue, b""), HEARTBEAT, body(1, b"cd")]
+    for byte in b"".join(frames):
+        peer.send(bytes([byte]))
+        time.sleep(0.001)
+
+    until(lambda: ready(channel, queue) == 2)
+    assert sorted(drain(channel, queue)) == [b"", b"abcd"]
+
+
+def test_body_is_split_at_frame_max(peer: Peer, confirming: Any, queue: str) -> None:
+    data = os.urandom(8184 * 300)
+    confirming.basic_publish("", queue, data)
+
+    peer.open(frame_max=8192).call(1, Basic.Get(queue=queue), Basic.GetOk)
+    assert peer.receive().body_size == len(data)
+    assert b"".join(peer.receive().fragment for _ in range(300)) == data
+
+
+def test_nul_in_names(channel: Any, name: str) -> None:
+    name += "\0"
+    assert channel.queue_declare(name, durable=True).method.queue == name
+    channel.basic_publish("", name, b"")
+    assert get(channel, name)[0].routing_key == name
+
+
+def test_every_channel_can_be_open(peer: Peer) -> None:
+    peer.open(channels=2047).call(0, CLOSE, Connection.CloseOk)
+
+
+def test_heartbeats(peer: Peer, connection: Any, name: str) -> None:
+    peer.open(heartbeat=1).send(method(1, Queue.Declare(queue=name, exclusive=True, nowait=True)))
+    for _ in range(6):
+        peer.expect(pika.frame.Heartbeat)
+        silent_since = time.monotonic()
+        peer.send(HEARTBEAT)
+    assert exists(connection, name)
+
+    until(lambda: not exists(connection, name))
+    assert time.monotonic() - silent_since > 1.99
+
+
+def test_publishes_outlive_their_socket(url: str, channel: Any, queue: str) -> None:
+    with Peer(url) as peer:
+        peer.open().send(publish(1, queue, b"a") * 5000)
+    until(lambda: ready(channel, queue) == 5000)
+
+
+def test_client_that_writes_before_it_reads(peer: Peer, confirming: Any, queue: str) -> None:
+    for _ in range(30):
+        confirming.basic_publish("", queue, bytes(MIB))
+    results = declare(confirming)
+
+    peer.open().call(1, Basic.Consume(queue=queue), Basic.ConsumeOk)
+    peer.send(publish(1, results, bytes(MIB)) * 30)
+    until(lambda: ready(confirming, results) == 30)
+    until(lambda: getattr(peer.receive(), "delivery_tag", 0) == 30, interval_s=0)
+
+
+def test_node_settings(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
+    node = Node(tmp_path, amqp=True, amqp_consumer_timeout_ms="1s", amqp_ignored_arguments=["x-team"])
+    assert "start with x-" in node.cli("serve", "--amqp-ignored-arguments", '["team"]').stderr
+
+    with running(node):
+        channel = connect(node.amqp_url).channel()
+        queue = declare(channel, team="billing")
+        channel.basic_publish("", queue, b"")
+        channel.basic_consume(queue, lambda *_: None)
+        with refused(406, "1000"):
+            channel.start_consuming()
+
+
+def test_connection_limit(node: Node, tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True, max_connections=4)
+    with running(node), ExitStack() as peers:
+        for _ in range(4):
+            peers.enter_context(Peer(node.amqp_url)).open()
+
+        assert "max_connections" in peers.enter_context(Peer(node.amqp_url)).expect(Connection.Close).reply_text
+        assert 'mortarmq_listener_connections{listener="amqp"} 4\n' in metrics(node)
+
+        peers.close()
+        until(lambda: 'mortarmq_listener_connections{listener="amqp"} 0\n' in metrics(node))
+
+
+def test_idle_connection_memory(node: Node, tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True)
+    with running(node), ExitStack() as peers:
+        before = resident_bytes(node)
+        for _ in range(800):
+            peers.enter_context(Peer(node.amqp_url)).open()
+
+        until(lambda: resident_bytes(node) - before < 800 * 64 * 1024)
+
+
+def test_receive_budget(node: Node, tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True, receive_budget_bytes="32MiB")
+    with running(node), Peer(node.amqp_url) as greedy, Peer(node.amqp_url) as other:
+        greedy.open(channels=3).send(*(announce(it, "", 15 * MIB) + body(it, bytes(11 * MIB)) for it in (1, 2, 3)))
+        assert greedy.expect(Connection.Close).reply_code == 506
+
+        other.open().call(1, Confirm.Select(), Confirm.SelectOk)
+        for _ in range(3):
+            other.send(publish(1, "", bytes(15 * MIB)))
+            other.expect(Basic.Ack)
+
+
+@pytest.mark.long
+def test_stalled_publisher_yields_the_budget(node: Node, tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True, receive_budget_bytes="32MiB")
+    with running(node), ExitStack() as peers:
+        *stalled, waiting = (peers.enter_context(Peer(node.amqp_url)).open() for _ in range(3))
+        for peer in stalled:
+            peer.send(announce(1, "", 15 * MIB))
+            peer.call(2, Channel.Open(), Channel.OpenOk)
+
+        waiting.call(1, Confirm.Select(), Confirm.SelectOk)
+        waiting.send(publish(1, "", bytes(15 * MIB)))
+        waiting.expect(Basic.Ack)
+
+        closed = [peer for peer in stalled if select.select([peer.socket], [], [], 0)[0]]
+        assert "too slowly" in closed[0].expect(Connection.Close).reply_text
+
+
+def test_tls(node: Node, tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True, tls_cert="mortarmq-cert.pem", tls_key="mortarmq-key.pem")
+    assert node.cli("init").returncode == 0
+    options = pika.SSLOptions(ssl.create_default_context(cafile=tmp_path / "mortarmq-ca.pem"), "localhost")
+
+    with ExitStack() as stack:
+        node.start()
+        stack.callback(node.kill)
+        until(lambda: f"amqp    amqps://{node.address('amqp')}" in (tmp_path / "log").read_text())
+
+        parameters = pika.ConnectionParameters("127.0.0.1", node.ports["amqp"], ssl_options=options)
+        channel = stack.enter_context(pika.BlockingConnection(parameters)).channel()
+        queue = declare(channel)
+        data = os.urandom(8 * MIB)
+        channel.basic_publish("", queue, data)
+        assert get(channel, queue)[2] == data
+
+        plain = stack.enter_context(Peer(node.amqp_url))
+        plain.send(PROTOCOL_HEADER)
+        assert "amqps://" in plain.expect(Connection.Close).reply_text
+
+
+def test_shutdown_confirms_what_it_stores(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
+    node = Node(tmp_path, amqp=True)
+    with running(node), Peer(node.amqp_url) as peer:
+        peer.open().call(1, Queue.Declare(queue="kept"), Queue.DeclareOk)
+        peer.call(1, Queue.Declare(queue="temporary", exclusive=True), Queue.DeclareOk)
+        peer.call(1, Confirm.Select(), Confirm.SelectOk)
+        peer.send(publish(1, "kept", b"a") * 3000)
+        confirmed = peer.expect(Basic.Ack).delivery_tag
+
+        node.send_signal(signal.SIGTERM)
+        while isinstance(reply := peer.receive(), Basic.Ack):
+            confirmed = reply.delivery_tag
+        assert reply.reply_code == 320
+        assert node.process
+        assert node.process.wait(30) == 0
+
+        node.start()
+        until(node.is_ready)
+        assert node.balance("kept")["depth"] == confirmed
+        assert not exists(connect(node.amqp_url), "temporary")
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=160m", "tmpfs", disk]).returncode:
+        assert os.environ.get("CI", "false") == "false", "cannot mount a tmpfs"
+        pytest.skip("needs root")
+
+    yield disk
+    subprocess.run(["umount", disk], check=True)
+
+
+def test_full_disk_blocks_publishes_but_not_acks(node: Node, tmp_path: Path, small_disk: Path) -> None:
+    sizes: dict[str, Any] = {"journal_file_bytes": "4MiB", "disk_reserve_bytes": "24MiB"}
+    node = Node(tmp_path, amqp=True, data_dir=str(small_disk / "data"), **sizes)
+    with running(node), Peer(node.amqp_url) as peer:
+        peer.open().call(1, Queue.Declare(queue="jobs"), Queue.DeclareOk)
+        peer.send(publish(1, "jobs", b""))
+        peer.call(1, Basic.Get(queue="jobs"), Basic.GetOk)
+        peer.expect(pika.frame.Header)
+        peer.call(1, Confirm.Select(), Confirm.SelectOk)
+
+        with pytest.raises(OSError, match="No space"):
+            (small_disk / "filler").write_bytes(bytes(160 * MIB))
+
+        def is_blocked() -> bool:
+            peer.send(publish(1, "jobs", bytes(10_000)))
+            return isinstance(peer.receive(), Connection.Blocked)
+
+        until(is_blocked)
+        peer.send(method(1, Basic.Ack(1)))
+        until(lambda: node.balance("jobs").get("delivered") == 1)
+
+        (small_disk / "filler").unlink()
+        replies = {type(reply): reply for reply in (peer.receive(), peer.receive())}
+        assert replies.keys() == {Basic.Ack, Connection.Unblocked}
+        assert node.balance("jobs")["depth"] == replies[Basic.Ack].delivery_tag
