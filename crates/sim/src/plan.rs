@@ -165,6 +165,8 @@ settings! {
     visibility_percent = 0;
     /// Whether a client uses a named dead-letter topic and move tasks, on three queues of its own.
     move_tasks = 0;
+    /// Whether a client routes through exchanges, to four queues of its own. Needs apply version 3.
+    routing = 0;
     /// Additional machines, up to a total of seven. If there are any, an operator keeps adding and removing nodes.
     spare_nodes = 0;
     /// Typical time between two of that operator's requests, in milliseconds.

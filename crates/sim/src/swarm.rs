@@ -10,6 +10,7 @@ mod losses;
 mod operations;
 mod priorities;
 mod probes;
+mod routing;
 mod schedules;
 mod transactions;
 mod visibility;
@@ -33,6 +34,7 @@ pub fn draw(seed: u64) -> Plan {
     limits::add(&mut plan);
     transactions::add(&mut plan);
     priorities::add(&mut plan);
+    routing::add(&mut plan);
     schedules::add(&mut plan);
     probes::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);

@@ -7,7 +7,9 @@ pub(crate) mod jobs;
 pub(crate) mod mover;
 pub(crate) mod operator;
 pub(crate) mod producer;
+pub(crate) mod router;
 pub(crate) mod schedules;
+mod stored;
 pub(crate) mod value;
 
 use mortarmq_node::{ErrorCode, Failure, Outcome};

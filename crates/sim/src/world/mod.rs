@@ -43,6 +43,7 @@ use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
+use crate::clients::router::Router;
 use crate::history::Histories;
 use crate::plan::Settings;
 use crate::tally::Tally;
@@ -67,6 +68,7 @@ pub(crate) struct World {
     pub(crate) jobs: Jobs,
     pub(crate) operator: Operator,
     pub(crate) mover: Mover,
+    pub(crate) router: Router,
     resizer: resize::Resizer,
     backups: backup::Backups,
     pub(crate) topics: Topics,

@@ -21,6 +21,7 @@ use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
+use crate::clients::router::Router;
 use crate::history::Histories;
 use crate::plan::{Anchor, Fault, FaultKind, Plan, Settings, Way};
 use crate::tally::Tally;
@@ -63,6 +64,7 @@ impl World {
             jobs: Jobs::new(plan, topics.len()),
             operator: Operator::default(),
             mover: Mover::new(Rng::stream(seed, 81)),
+            router: Router::new(Rng::stream(seed, 200)),
             resizer: Resizer::new(Rng::stream(seed, 91)),
             backups: Backups::new(Rng::stream(seed, 92)),
             topics,
@@ -117,6 +119,9 @@ impl World {
         }
         if self.settings.move_tasks > 0 {
             self.at(5000, Event::Mover);
+        }
+        if self.settings.routing > 0 {
+            self.at(5000, Event::Router);
         }
         if self.settings.spare_nodes > 0 {
             self.at(50_000, Event::Resize);
@@ -214,6 +219,7 @@ impl World {
                 self.look_resumed(connection, era, member, &owed);
             }
             Event::Mover => self.mover_acts(),
+            Event::Router => self.router_acts(),
             Event::Resize => self.resize(),
             Event::Backup => self.back_up(),
             Event::EndOfWork => self.end_work(),
@@ -327,6 +333,7 @@ impl World {
                     self.expect_readable_children(node);
                     self.compare_copies(node);
                     self.check_moves(node);
+                    self.check_routes(node);
                 }
                 let Some(process) = &self.nodes[self.next_in_use(0)].process else { return };
                 let lost = self.topics.end_missing(|id| process.node.shard().state().topics.contains_key(&id));
@@ -365,6 +372,7 @@ impl World {
             open.push("an admin operation is pending".to_owned());
         }
         open.extend(self.open_moves());
+        open.extend(self.router.open_routes());
         open.extend(self.open_schedule());
         open.extend(self.resizer.is_changing.then(|| self.describe_change()));
         open.extend(self.look_equal());

@@ -8,13 +8,13 @@ use mortarmq_delivery::DropReason;
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::move_task::HISTORY_MAX;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::record::open_record;
+use mortarmq_shard::record::Record;
 use mortarmq_shard::{Forwarded, MOVED_AT_HEADER, MessageLocation, MoveFault, MoveStatus, MoveTask, State};
 use mortarmq_storage::SegmentReader;
-use mortarmq_types::{Partition, Seq};
 use mortarmq_wire::RecordBody;
 
 use super::{DEAD, DESTINATION, Mover, QUEUES, SOURCE, job_of};
+use crate::clients::stored::{StoredRecord, read_queues};
 use crate::world::World;
 
 /// One stored record of a message.
@@ -126,28 +126,18 @@ impl Mover {
 /// Reads every record of the queues, by message.
 fn read_all(reader: &SegmentReader, state: &State) -> Result<BTreeMap<u64, Vec<Stored>>, String> {
     let mut all: BTreeMap<u64, Vec<Stored>> = BTreeMap::new();
-    for (queue, name) in QUEUES.into_iter().enumerate() {
-        let Some((topic, found)) = state.topic_by_name(name) else { continue };
-        for (number, of) in found.partitions.iter().enumerate() {
-            for seq in (1..=of.last_seq.get()).map(Seq::new) {
-                let at = MessageLocation { topic, partition: Partition::from_index(number), seq };
-                let read = reader.read_records(topic, at.partition, seq, seq.next(), 0);
-                let record = read.map_err(|error| format!("P4: cannot read {at:?}: {error}"))?.pop();
-                let parsed = record.and_then(|found| parse(queue, at, &found.record));
-                let (message, stored) =
-                    parsed.ok_or_else(|| format!("P4: {at:?} is missing, or has the wrong key or value"))?;
-                all.entry(message).or_default().push(stored);
-            }
-        }
+    for StoredRecord { queue, at, record } in read_queues(reader, state, &QUEUES)? {
+        let (message, stored) =
+            parse(queue, at, &record).ok_or_else(|| format!("P4: {at:?} has the wrong key or value"))?;
+        all.entry(message).or_default().push(stored);
     }
     Ok(all)
 }
 
-fn parse(queue: usize, at: MessageLocation, record: &bytes::Bytes) -> Option<(u64, Stored)> {
-    let record = open_record(record).ok()?;
+fn parse(queue: usize, at: MessageLocation, record: &Record) -> Option<(u64, Stored)> {
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
     let headers: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
     let origin = Forwarded::split(&headers).1.map(|forwarded| forwarded.origin);
     let is_moved = headers.iter().any(|(name, _)| *name == MOVED_AT_HEADER.as_bytes());
-    Some((job_of(&record)?, Stored { queue, at, origin, is_moved }))
+    Some((job_of(record)?, Stored { queue, at, origin, is_moved }))
 }

@@ -14,6 +14,7 @@ use super::event::{Client, Event, Input};
 use crate::clients::inspector::Inspection;
 use crate::clients::mover::MoverCall;
 use crate::clients::operator::limits::PauseCall;
+use crate::clients::router::RouterCall;
 use checks::Available;
 
 /// The calls in flight.
@@ -45,6 +46,7 @@ pub(crate) enum Caller {
         change: usize,
     },
     Mover(MoverCall),
+    Router(RouterCall),
     Pause(PauseCall),
     Inspector(Inspection),
     /// Only the checks of every call look at the reply.
@@ -246,6 +248,7 @@ impl World {
             Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Pause(call) => self.pause_replied(call, &replied.reply),
+            Caller::Router(call) => self.router_replied(call, replied),
             Caller::Mover(call) => self.mover_replied(call, replied.reply.result),
             Caller::Client(Client::Script) | Caller::Nobody => {}
         }

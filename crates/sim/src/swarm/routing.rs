@@ -1,0 +1,17 @@
+//! Plan generation for exchanges, queue limits and dead-letter routing.
+
+use crate::plan::{FaultKind, Part, Plan};
+
+/// Adds them to two plans in seven, if their apply version has them. The first twenty are left as the tests of mutants know them.
+pub(super) fn add(plan: &mut Plan) {
+    let settings = &mut plan.settings;
+    if settings.seed <= 20 || !matches!(settings.seed % 7, 2 | 3) || settings.apply_version < 3 {
+        return;
+    }
+    settings.routing = 1;
+
+    // The checks read every record, and a single node cannot repair one.
+    if settings.nodes == 1 {
+        plan.faults.retain(|fault| !matches!(fault.kind, FaultKind::Rot { part: Part::Segment | Part::Index, .. }));
+    }
+}
