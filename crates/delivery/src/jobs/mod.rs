@@ -209,6 +209,18 @@ impl PathPartition {
         self.jobs.as_ref().map_or(0, |jobs| jobs.withdrawn.count_above(after) as u64)
     }
 
+    /// The number of those that a replay will defer to their original due time once it reaches them.
+    #[must_use]
+    pub fn withdrawn_to_replay(&self, after: DuePosition) -> u64 {
+        let Some(jobs) = &self.jobs else { return 0 };
+        if self.position == self.replay_end {
+            return 0;
+        }
+
+        let is_replayed = |seq| self.owes(seq, None) && !self.is_passed(seq) && self.deferral(seq).is_none();
+        jobs.withdrawn.keys().filter(|at| **at > after && is_replayed(at.seq)).count() as u64
+    }
+
     /// Forgets a message that leaves the schedule, and returns whether it was withdrawn.
     pub fn forget_withdrawn(&mut self, at: DuePosition) -> bool {
         self.has_withdrawn(at) && self.jobs_mut().withdrawn.remove(&at).is_some()

@@ -142,6 +142,9 @@ impl<'a> Walk<'a> {
                 }
                 Front::Ready { seq, expires_at_ms } if (1..=now.cluster.get()).contains(&expires_at_ms) => {
                     self.remove(state, number, seq, DropReason::Ttl);
+                    if let Reach::AllFrom(from) = &mut reach {
+                        *from = seq;
+                    }
                 }
                 Front::Ready { .. } | Front::Empty | Front::Moving | Front::Unknown(_) => return front,
             }

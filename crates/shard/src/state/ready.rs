@@ -111,7 +111,8 @@ impl Topic {
         for (own, stored) in paths[id].partitions_of(self) {
             let depth = own.counters(stored.last_seq).depth;
             if depth > 0 {
-                let others = own.in_flight() + own.scheduled() + own.unreadable() + stored.delayed_after(own, due);
+                let delayed = stored.delayed_after(own, due) + own.withdrawn_to_replay(due);
+                let others = own.in_flight() + own.scheduled() + own.unreadable() + delayed;
                 ready.messages += depth.saturating_sub(others);
                 ready.bytes += own.ready_bytes();
             }
