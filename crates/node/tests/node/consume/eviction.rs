@@ -2,10 +2,9 @@
 
 use std::ops::Range;
 
+use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_delivery::{Counters, DropReason};
-use mortarmq_node::{
-    AdminOperation, CatalogChange, DeadLetterAction, DeadLetterOperation, ErrorCode, QueryResponse, Request, TICK_MS,
-};
+use mortarmq_node::{AdminOperation, CatalogChange, DeadLetterOperation, ErrorCode, QueryResponse, Request, TICK_MS};
 use mortarmq_shard::{Path, SeekTarget, SettleKind, StartMove, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::TopicIncarnation;
