@@ -97,7 +97,7 @@ impl Queue {
 #[test]
 fn p4_overflow_keeps_the_newest() {
     for partitions in [1, 4] {
-        let mut queue = Queue::new(json!({"max_ready": 3, "partitions": partitions}));
+        let mut queue = Queue::new(json!({"max_ready": 3, "partitions": partitions, "keep_settled": true}));
         queue.publish(0..3001, 0);
         queue.publish(3001..3002, 0);
         queue.assert_idle_for(3000);

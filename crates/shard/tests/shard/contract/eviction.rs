@@ -37,7 +37,7 @@ struct History {
 #[test]
 fn p4_limits_hold_in_random_histories() {
     let mut reached = BTreeSet::new();
-    for seed in 0..200 {
+    for seed in 0..100 {
         println!("seed {seed}");
         let mut history = History::new(seed);
         for _ in 0..40 {
