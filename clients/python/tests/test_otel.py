@@ -91,3 +91,12 @@ def test_failures_are_errors(client, topic, drain, spans):
     drain(topic, handle, handler_timeout=1)
     results = [(span.status.is_ok, span.attributes.get("error.type")) for span in spans(f"process {topic}")]
     assert results == [(True, None), (False, "ValueError"), (False, "HandlerTimeoutError"), (True, None)]
+
+
+def test_trace_follows_a_route(client, topic, spans):
+    client.create_exchange(topic, "fanout")
+    client.bind(topic, topic=topic)
+    client.route(topic, 1)
+
+    (send,) = spans(f"send {topic}")
+    assert f"{send.context.span_id:016x}" in client.peek(topic)[0].traceparent

@@ -1,9 +1,11 @@
-/** The client: publishing, and the calls on topics, groups, jobs, schedules and dead letters. */
+/** The client: publishing, and the calls on topics, groups, jobs, schedules, exchanges and dead letters. */
 
 import { randomUUID } from "node:crypto";
 
 import { checkJson, checkNames, checkNoOptions, warn, warnOfOptions } from "./checks.js";
 import { ConflictError, InvalidRequestError, JobConflictError, OutcomeUnknownError } from "./errors.js";
+import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
+import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
 import { jobRequest, scheduleRequest, type JobOptions, type Position, type ScheduleOptions } from "./jobs.js";
 import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS, wholeMs } from "./message.js";
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
@@ -12,8 +14,11 @@ import { path, send, transaction, type Request } from "./request.js";
 import { checkExisting } from "./settings.js";
 import type {
   Balance,
+  Binding,
   DeadLetterCounts,
   Dropped,
+  Exchange,
+  ExchangeType,
   Group,
   Job,
   Moved,
@@ -190,14 +195,7 @@ export class Client {
 
   /** All topics on which the credentials have a grant. */
   async listTopics(): Promise<TopicSummary[]> {
-    const topics: TopicSummary[] = [];
-    for (let token: string | undefined; token !== "";) {
-      const request: Request = { method: "GET", path: "/topics", query: { limit: PAGE_MAX, page_token: token } };
-      const page = await this.#send<{ topics: TopicSummary[]; next_page_token: string }>(request);
-      topics.push(...page.topics);
-      token = page.next_page_token;
-    }
-    return topics;
+    return this.#allPages({ method: "GET", path: "/topics" }, "topics");
   }
 
   /**
@@ -294,7 +292,7 @@ export class Client {
     return this.#send({ method: "GET", path: path(topic, "trace"), query: { partition, sequence } });
   }
 
-  /** The counters of every group and link, or those of one topic, from one snapshot. */
+  /** The counters of every group, link and exchange, or those of one topic, from one snapshot. */
   async balance(topic?: string): Promise<Balance> {
     return this.#send({ method: "GET", path: "/balance", query: { topic } });
   }
@@ -360,14 +358,7 @@ export class Client {
   /** The schedules of a topic, or of all topics on which the credentials have a grant. */
   async schedules(topic?: string): Promise<Schedule[]> {
     const route = topic === undefined ? "/schedules" : path(topic, "schedules");
-    const found: Schedule[] = [];
-    for (let token: string | undefined; token !== "";) {
-      const request: Request = { method: "GET", path: route, query: { page_token: token }, isNewRoute: true };
-      const page = await this.#send<{ schedules: Schedule[]; next_page_token: string }>(request);
-      found.push(...page.schedules);
-      token = page.next_page_token;
-    }
-    return found;
+    return this.#allPages({ method: "GET", path: route, isNewRoute: true }, "schedules");
   }
 
   /** Deletes a schedule. The messages that it has published stay. */
@@ -376,8 +367,73 @@ export class Client {
     await this.#send({ method: "DELETE", path: path(topic, "schedules", name), isRepeatable: false, isNewRoute: true });
   }
 
+  /**
+   * Publishes to an exchange, which stores a copy in every matching topic, or in none. Otherwise like `publish`.
+   *
+   * @throws {ConflictError} With the code `NO_ROUTE`, no topic matches.
+   */
+  async route(exchange: string, value: unknown, options: RouteOptions = {}): Promise<Routed> {
+    checkNoOptions(arguments[3]);
+    checkNames(options, ["routingKey", "mandatory", ...PUBLISH_OPTIONS]);
+    const idempotencyKey = options.idempotencyKey ?? randomUUID();
+    return this.#storeOnce(routeRequest(exchange, value, { ...options, idempotencyKey }), idempotencyKey);
+  }
+
+  /**
+   * Creates an exchange, or returns an identical one.
+   *
+   * @throws {ConflictError} It exists with another type or other options.
+   */
+  async createExchange(name: string, type: ExchangeType, options: ExchangeOptions = {}): Promise<Exchange> {
+    return this.#send(createRequest(name, type, options));
+  }
+
+  /** An exchange with its options and counters. */
+  async getExchange(name: string): Promise<Exchange> {
+    return this.#send(exchangeRequest("GET", name));
+  }
+
+  /** All exchanges on which the credentials have a grant. */
+  async listExchanges(): Promise<Exchange[]> {
+    return this.#allPages(exchangeRequest("GET"), "exchanges");
+  }
+
+  /** Deletes an exchange, and the bindings that lead from or to it. The messages that it has routed stay. */
+  async deleteExchange(name: string): Promise<void> {
+    checkNoOptions(arguments[1]);
+    await this.#send({ ...exchangeRequest("DELETE", name), isRepeatable: false });
+  }
+
+  /** Makes the exchange `source` pass matching messages to a topic or another exchange. A repeat changes nothing. */
+  async bind(source: string, binding: Binding): Promise<void> {
+    checkNoOptions(arguments[2]);
+    await this.#send(bindingRequest(source, "bind", binding));
+  }
+
+  /** Removes the binding that `bind` created with the same arguments, if it exists. */
+  async unbind(source: string, binding: Binding): Promise<void> {
+    checkNoOptions(arguments[2]);
+    await this.#send(bindingRequest(source, "unbind", binding));
+  }
+
+  /** The bindings that lead from an exchange. */
+  async listBindings(source: string): Promise<Binding[]> {
+    return this.#allPages(exchangeRequest("GET", source, "bindings"), "bindings");
+  }
+
   #send<T>(request: Request): Promise<T> {
     return send(this.#nodes, request);
+  }
+
+  async #allPages<T>(request: Request, field: string): Promise<T[]> {
+    const items: T[] = [];
+    for (let token: string | undefined; token !== "";) {
+      const query = { limit: PAGE_MAX, page_token: token };
+      const page = await this.#send<Record<string, T[]> & { next_page_token: string }>({ ...request, query });
+      items.push(...(page[field] as T[]));
+      token = page.next_page_token;
+    }
+    return items;
   }
 
   async #produce(
@@ -387,15 +443,14 @@ export class Client {
     headers: Record<string, string>,
   ): Promise<Published[]> {
     const body = { messages: encodeBatch(messages) };
+    const request: Request = { method: "POST", path: path(topic, "produce", "batch"), body, headers, span: { topic } };
+    return locations(await this.#storeOnce(request, identity));
+  }
+
+  /** Sends a publish. If its outcome is unknown, the error names its idempotency key. */
+  async #storeOnce<T>(request: Request, identity: string): Promise<T> {
     try {
-      const stored = await this.#send<StoredFields>({
-        method: "POST",
-        path: path(topic, "produce", "batch"),
-        body,
-        headers,
-        span: { topic },
-      });
-      return locations(stored);
+      return await this.#send(request);
     } catch (error) {
       if (!(error instanceof OutcomeUnknownError)) throw error;
       const { problem, code, status, cause } = error;

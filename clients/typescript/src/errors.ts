@@ -70,7 +70,7 @@ export class ForbiddenError extends RefusedError {
     "Use credentials with that grant. A broker without credentials needs the host in `http_allowed_hosts`.";
 }
 
-/** The topic, group, job or schedule does not exist. */
+/** The topic, group, job, schedule or exchange does not exist. */
 export class NotFoundError extends RefusedError {
   protected static override remedy =
     "Check the name. `createTopic` creates a topic, and the first worker of a group creates the group.";

@@ -9,6 +9,7 @@
 
 export { Client, type BatchOptions, type PeekOptions, type Selection, type Settings } from "./client.js";
 export * from "./errors.js";
+export type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
 export type { JobOptions, Position, ScheduleOptions } from "./jobs.js";
 export {
   Delivery,

@@ -57,7 +57,8 @@ export class OpenTelemetry implements Tracing {
   }
 
   #send<T>(request: Request, attributes: Attributes, send: (request: Request) => Promise<T>): Promise<T> {
-    const { messages } = request.body as { messages: Carrier[] };
+    const given = request.body as { messages: Carrier[] } | { message: Carrier };
+    const messages = "message" in given ? [given.message] : given.messages;
     const ownContexts = messages.filter(hasOwnContext);
     const kind = ownContexts.length === messages.length ? SpanKind.CLIENT : SpanKind.PRODUCER;
     const options = { kind, attributes: { ...attributes, ...batch(messages) }, links: links(ownContexts) };
@@ -65,10 +66,11 @@ export class OpenTelemetry implements Tracing {
     return this.#span(context.active(), options, async (span) => {
       const injected = {};
       propagation.inject(trace.setSpan(context.active(), span), injected);
-      const body = { ...request.body, messages: messages.map((message) => withContext(message, injected)) };
+      const sent = messages.map((message) => withContext(message, injected));
+      const body = "message" in given ? { ...given, message: sent[0] } : { ...given, messages: sent };
       const response = await send({ ...request, body });
 
-      const stored = (response as Stored | undefined)?.messages[0];
+      const stored = (response as Partial<Stored> | undefined)?.messages?.[0];
       if (stored && messages.length === 1) span.setAttributes(position(stored.partition, stored.offset + 1));
       return response;
     });

@@ -40,7 +40,7 @@ export interface Request {
   finalCode?: string;
   /** Whether a 0.2.0 broker lacks the route. */
   isNewRoute?: boolean;
-  /** Describes the request for tracing. With `topic`, it publishes the `messages` of its body. */
+  /** Describes the request for tracing. With `topic`, it publishes the `messages` or the `message` of its body. */
   span?: { topic: string } | { action: string; messages: Delivery[] };
 }
 
@@ -125,13 +125,17 @@ export function isTransient(error: unknown): error is MortarMQError {
 
 /** The path of a topic, or of something in it. */
 export function path(...names: string[]): string {
+  return `/topics${segments(names, "a topic, group or schedule")}`;
+}
+
+export function segments(names: string[], subject: string): string {
   for (const name of names) {
     // URL parsers remove such a segment, so the request would go to another route.
     if (!name || name === "." || name === "..") {
-      throw new TypeError(`${JSON.stringify(name)} is not the name of a topic, group or schedule`);
+      throw new TypeError(`${JSON.stringify(name)} is not the name of ${subject}`);
     }
   }
-  return `/topics/${names.map(encodeURIComponent).join("/")}`;
+  return names.map((name) => `/${encodeURIComponent(name)}`).join("");
 }
 
 /** It needs no idempotency key: the commit ends the leases, so a repeat is refused. */
@@ -293,6 +297,9 @@ const PROXY_LIMIT_REMEDY =
   "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. " +
   "Bytes and text grow by a third in Base64.";
 const REMEDY_BY_CODE: Record<string, string> = {
+  EXCHANGE_EXISTS_MISMATCH: "An exchange cannot change: use another name, or delete it first.",
+  NO_ROUTE: "Check the routing key and `listBindings`, or pass `mandatory: false` to discard such messages.",
+  UNKNOWN_EXCHANGE: "Check the name. `createExchange` creates an exchange.",
   UNKNOWN_JOB: "Check the topic and the position. A group has no jobs from before its start.",
   UNKNOWN_SCHEDULE: "Check the name. `schedules` lists them.",
   QUEUE_FULL: "Add consumers, or raise the topic's `max_ready` or `max_ready_bytes`.",

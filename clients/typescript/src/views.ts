@@ -93,11 +93,40 @@ export interface Schedule {
   message?: Record<string, unknown>;
 }
 
+export type ExchangeType = "direct" | "fanout" | "topic" | "headers";
+
+/** `received = routed + unroutable + rejected` in every response. */
+export type ExchangeCounters = Record<
+  "bindings" | "received" | "routed" | "unroutable" | "rejected" | "copies",
+  number
+>;
+
+export interface Exchange extends ExchangeCounters {
+  name: string;
+  type: ExchangeType;
+  alternate: string | null;
+  internal: boolean;
+  auto_delete: boolean;
+  delay_header: string | null;
+  owner: string | null;
+}
+
+/** It leads to either `topic` or `exchange`. */
+export interface Binding {
+  topic?: string;
+  exchange?: string;
+  /** The routing key for a `direct` exchange, or a pattern such as "order.*.eu" for a `topic` exchange. */
+  key?: string;
+  /** The condition for a `headers` exchange. `null` matches any value. */
+  match?: { mode?: "all" | "any"; headers: Record<string, string | null> };
+}
+
 export interface Balance {
   commit_index: number;
   paths: (Counters & { topic: string })[];
   /** `enqueued = copied + dropped + lag` in every response. */
   links: { parent: string; child: string; enqueued: number; copied: number; dropped: number; lag: number }[];
+  exchanges?: (ExchangeCounters & { exchange: string })[];
   /** Set if the node knows no leader, and responded from its own state. */
   stale?: true;
 }

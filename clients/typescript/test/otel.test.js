@@ -79,3 +79,12 @@ test("failures are errors", async (t) => {
   const types = spans(`process ${topic}`).map((span) => span.attributes["error.type"]);
   assert.deepEqual(types, [undefined, "RangeError", "HandlerTimeoutError", undefined]);
 });
+
+test("a trace follows a route", async () => {
+  const topic = await newTopic();
+  await client.createExchange("events", "fanout");
+  await client.bind("events", { topic });
+  await client.route("events", 1);
+
+  assert.deepEqual(spans("send events").map(id), [(await client.peek(topic))[0].traceparent.split("-")[2]]);
+});

@@ -25,7 +25,7 @@ from .errors import (
     UnavailableError,
     UnreachableError,
 )
-from .message import DeadLetter, Delivery, Message, Outgoing, Publish, Published
+from .message import DeadLetter, Delivery, Message, Outgoing, Publish, Published, Routed
 from .worker import AsyncWorker, Worker
 
 __all__ = [
@@ -52,6 +52,7 @@ __all__ = [
     "RefusedError",
     "Reject",
     "Retry",
+    "Routed",
     "StaleLeaseError",
     "UnavailableError",
     "UnreachableError",

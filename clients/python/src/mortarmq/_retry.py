@@ -23,7 +23,7 @@ _FIRST_PAUSE = 0.02
 
 
 class Sending(NamedTuple):
-    """The request publishes the `messages` of its body."""
+    """The request publishes the `messages` or the `message` of its body."""
 
     topic: str
 
@@ -231,6 +231,9 @@ _PROXY_LIMIT_REMEDY = (
     "Bytes and text grow by a third in Base64."
 )
 _REMEDY_BY_CODE = {
+    "EXCHANGE_EXISTS_MISMATCH": "An exchange cannot change: use another name, or delete it first.",
+    "NO_ROUTE": "Check the routing key and `list_bindings`, or pass `mandatory=False` to discard such messages.",
+    "UNKNOWN_EXCHANGE": "Check the name. `create_exchange` creates an exchange.",
     "UNKNOWN_JOB": "Check the topic and the position. A group has no jobs from before its start.",
     "UNKNOWN_SCHEDULE": "Check the name. `schedules` lists them.",
     "QUEUE_FULL": "Add consumers, or raise the topic's `max_ready` or `max_ready_bytes`.",

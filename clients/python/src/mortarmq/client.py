@@ -18,7 +18,7 @@ from . import _operations as operations
 from ._durations import Duration, seconds
 from ._fork import ProcessId, process_id
 from ._nodes import Nodes
-from ._operations import Operation, jobs
+from ._operations import Operation, exchanges, jobs
 from ._retry import Attempts, Request
 from .errors import MortarMQError
 
@@ -158,6 +158,14 @@ class Client(_BaseClient[httpx.HTTPTransport]):
     get_schedule = _blocking(jobs.get_schedule)
     schedules = _blocking(jobs.schedules)
     delete_schedule = _blocking(jobs.delete_schedule)
+    route = _blocking(exchanges.route)
+    create_exchange = _blocking(exchanges.create_exchange)
+    get_exchange = _blocking(exchanges.get_exchange)
+    list_exchanges = _blocking(exchanges.list_exchanges)
+    delete_exchange = _blocking(exchanges.delete_exchange)
+    bind = _blocking(exchanges.bind)
+    unbind = _blocking(exchanges.unbind)
+    list_bindings = _blocking(exchanges.list_bindings)
 
     def close(self) -> None:
         """Closes this process's connections."""
@@ -227,6 +235,14 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
     get_schedule = _awaitable(jobs.get_schedule)
     schedules = _awaitable(jobs.schedules)
     delete_schedule = _awaitable(jobs.delete_schedule)
+    route = _awaitable(exchanges.route)
+    create_exchange = _awaitable(exchanges.create_exchange)
+    get_exchange = _awaitable(exchanges.get_exchange)
+    list_exchanges = _awaitable(exchanges.list_exchanges)
+    delete_exchange = _awaitable(exchanges.delete_exchange)
+    bind = _awaitable(exchanges.bind)
+    unbind = _awaitable(exchanges.unbind)
+    list_bindings = _awaitable(exchanges.list_bindings)
 
     async def aclose(self) -> None:
         """Closes this process's connections."""

@@ -64,7 +64,7 @@ class ForbiddenError(RefusedError):
 
 
 class NotFoundError(RefusedError):
-    """The topic, group, job or schedule does not exist."""
+    """The topic, group, job, schedule or exchange does not exist."""
 
     remedy = "Check the name. `create_topic` creates a topic, and the first worker of a group creates the group."
 

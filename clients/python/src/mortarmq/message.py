@@ -48,6 +48,15 @@ class Published(NamedTuple):
     """Whether an earlier request had stored it, possibly an earlier attempt of the same call."""
 
 
+class Routed(NamedTuple):
+    """The result of a publish to an exchange."""
+
+    copies: int
+    """The number of topics that stored the message."""
+    deduplicated: bool
+    """Whether this is the result of an earlier request, possibly an earlier attempt of the same call."""
+
+
 @dataclass(slots=True)
 class Message:
     """A stored message. Bytes of a key or header that are not UTF-8 are decoded with `surrogateescape`."""

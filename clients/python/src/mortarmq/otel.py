@@ -54,7 +54,8 @@ class OpenTelemetry:
 
     @contextmanager
     def _send(self, request: Request, topic: str, url: str) -> Iterator[_Traced]:
-        messages = request.body["messages"]
+        is_single = "message" in request.body
+        messages = [request.body["message"]] if is_single else request.body["messages"]
         attributes = _common("send", "send", topic, url) | _batch(len(messages))
         own_contexts = [message["headers"] for message in messages if _has_own_context(message)]
         kind = SpanKind.CLIENT if len(own_contexts) == len(messages) else SpanKind.PRODUCER
@@ -62,7 +63,8 @@ class OpenTelemetry:
         with self._span(kind, attributes, own_contexts) as span:
             injected: dict[str, str] = {}
             propagate.inject(injected)
-            body = request.body | {"messages": [_with_context(message, injected) for message in messages]}
+            sent = [_with_context(message, injected) for message in messages]
+            body = request.body | ({"message": sent[0]} if is_single else {"messages": sent})
             traced = _Traced(replace(request, body=body))
             yield traced
 

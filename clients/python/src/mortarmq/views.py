@@ -106,6 +106,47 @@ class Schedule(TypedDict):
     message: NotRequired[dict[str, Any]]
 
 
+ExchangeType = Literal["direct", "fanout", "topic", "headers"]
+
+
+class ExchangeCounters(TypedDict):
+    """`received = routed + unroutable + rejected` in every response."""
+
+    bindings: int
+    received: int
+    routed: int
+    unroutable: int
+    rejected: int
+    copies: int
+
+
+class Exchange(ExchangeCounters):
+    name: str
+    type: ExchangeType
+    alternate: str | None
+    internal: bool
+    auto_delete: bool
+    delay_header: str | None
+    owner: str | None
+
+
+class HeaderMatch(TypedDict):
+    mode: NotRequired[Literal["all", "any"]]
+    headers: dict[str, str | None]
+    """`None` matches any value."""
+
+
+class Binding(TypedDict):
+    topic: NotRequired[str]
+    exchange: NotRequired[str]
+    key: str
+    match: NotRequired[HeaderMatch]
+
+
+class ExchangeBalance(ExchangeCounters):
+    exchange: str
+
+
 class GroupBalance(Counters):
     topic: str
 
@@ -125,6 +166,7 @@ class Balance(TypedDict):
     commit_index: int
     paths: list[GroupBalance]
     links: list[LinkBalance]
+    exchanges: NotRequired[list[ExchangeBalance]]
     stale: NotRequired[bool]
     """Set if the node knows no leader, and responded from its own state."""
 

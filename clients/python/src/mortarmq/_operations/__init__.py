@@ -3,6 +3,7 @@
 import math
 import secrets
 from collections.abc import Generator, Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote
@@ -150,12 +151,7 @@ def get_topic(name: str) -> Operation[views.Topic]:
 
 def list_topics() -> Operation[list[views.TopicSummary]]:
     """All topics on which the credentials have a grant."""
-    topics, token = [], None
-    while token != "":
-        page = yield Request("GET", "/topics", {"limit": _PAGE_MAX, "page_token": token})
-        topics += page["topics"]
-        token = page["next_page_token"]
-    return topics
+    return all_pages(Request("GET", "/topics"), "topics")
 
 
 def update_topic(name: str, **settings: object) -> Operation[views.Topic]:
@@ -261,16 +257,40 @@ def trace(topic: str, partition: int, sequence: int) -> Operation[views.Trace]:
 
 
 def balance(topic: str | None = None) -> Operation[views.Balance]:
-    """The counters of every group and link, or those of one topic, from one snapshot."""
+    """The counters of every group, link and exchange, or those of one topic, from one snapshot."""
     return cast(views.Balance, (yield Request("GET", "/balance", {"topic": topic})))
 
 
 def path(*names: str) -> str:
+    return "/topics/" + segments(names, "a topic, group or schedule")
+
+
+def segments(names: Sequence[str], subject: str) -> str:
     for name in names:
         # URL parsers remove such a segment, so the request would go to another route.
         if name in ("", ".", ".."):
-            raise ValueError(f"{name!r} is not the name of a topic, group or schedule")
-    return "/topics/" + "/".join(quote(name, safe="") for name in names)
+            raise ValueError(f"{name!r} is not the name of {subject}")
+    return "/".join(quote(name, safe="") for name in names)
+
+
+def all_pages(request: Request, field: str) -> Operation[list[Any]]:
+    items = []
+    token = None
+    while token != "":
+        page = yield replace(request, query={"limit": _PAGE_MAX, "page_token": token})
+        items += page[field]
+        token = page["next_page_token"]
+    return items
+
+
+def store_once(request: Request, identity: str) -> Operation[Any]:
+    """Sends a publish. If its outcome is unknown, the error names its idempotency key."""
+    try:
+        return (yield request)
+    except OutcomeUnknownError as error:
+        error.idempotency_key = identity
+        error.remedy = f"It may be stored: publish it again with idempotency_key={identity!r} to store it only once."
+        raise
 
 
 def transaction(source: str, group: str, handles: list[str], target: str, messages: list[dict[str, object]]) -> Request:
@@ -284,13 +304,8 @@ def _produce(
     topic: str, messages: list[dict[str, object]], identity: str, headers: Mapping[str, str]
 ) -> Operation[list[Published]]:
     route = path(topic, "produce", "batch")
-    try:
-        body = yield Request("POST", route, body={"messages": messages}, headers=headers, span=Sending(topic))
-    except OutcomeUnknownError as error:
-        error.idempotency_key = identity
-        error.remedy = f"It may be stored: publish it again with idempotency_key={identity!r} to store it only once."
-        raise
-    return _published(body)
+    request = Request("POST", route, body={"messages": messages}, headers=headers, span=Sending(topic))
+    return _published((yield from store_once(request, identity)))
 
 
 def _published(body: dict[str, Any]) -> list[Published]:

@@ -10,7 +10,7 @@ from .._durations import Duration, milliseconds
 from .._retry import Request
 from ..errors import JobConflictError, OutcomeUnknownError
 from ..message import DeadLetter, Message, Outgoing, Published, encode_batch
-from . import Operation, path
+from . import Operation, all_pages, path
 
 Position = Published | Message | DeadLetter | tuple[int, int]
 
@@ -108,13 +108,7 @@ def get_schedule(topic: str, name: str) -> Operation[views.Schedule]:
 def schedules(topic: str | None = None) -> Operation[list[views.Schedule]]:
     """The schedules of a topic, or of all topics on which the credentials have a grant."""
     route = "/schedules" if topic is None else path(topic, "schedules")
-    found = []
-    token = None
-    while token != "":
-        page = yield Request("GET", route, {"page_token": token}, is_new_route=True)
-        found += page["schedules"]
-        token = page["next_page_token"]
-    return found
+    return all_pages(Request("GET", route, is_new_route=True), "schedules")
 
 
 def delete_schedule(topic: str, name: str) -> Operation[None]:
