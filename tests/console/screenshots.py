@@ -31,6 +31,8 @@ PAGES = {
     "priorities": "topics/reports/messages",
     "schedules": "schedules",
     "topic-schedules": "topics/reports/schedules",
+    "exchanges": "exchanges",
+    "exchange": "exchanges/events",
     "dead-letter-topics": "dead-letters",
     "dead-letters": "topics/orders/dead-letters",
     "cause": "topics/orders/dead-letters?reason=rejected&error=card+declined",
@@ -71,6 +73,17 @@ def hold_jobs(node: Node) -> None:
     publish(node, "reports", [{**report, "delay_ms": 3_600_000}, {**report, "priority": 2}])
     schedule = {"cron": "0 9 * * MON-FRI", "time_zone": "Europe/Berlin", "message": report}
     node.http("PUT", "/v1/topics/reports/schedules/daily-sales", schedule)
+
+
+def route_some(node: Node) -> None:
+    """Creates two exchanges with bindings, and publishes a routable and an unroutable message."""
+    node.http("POST", "/v1/exchanges", {"name": "audit", "type": "fanout", "internal": True})
+    node.http("POST", "/v1/exchanges", {"name": "events", "type": "topic", "alternate": "audit"})
+    for binding in [{"topic": "orders", "key": "order.*"}, {"exchange": "audit", "key": "#.refunded"}]:
+        node.http("POST", "/v1/exchanges/events/bind", binding)
+
+    for key in ["order.paid", "user.created"]:
+        node.http("POST", f"/v1/exchanges/events/produce?routing_key={key}&mandatory=false", {"event": key})
 
 
 @contextmanager
@@ -122,6 +135,7 @@ def capture(page: Page, node: Node, folder: Path) -> None:
     create(node, "orders-audit", parent="orders", fanout_delay_ms=3_600_000)
     fail_some(node)
     hold_jobs(node)
+    route_some(node)
     with traffic(node):
         page.goto(f"{node.console}#/")
         page.reload()

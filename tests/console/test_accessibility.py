@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from browser import create, publish, reject
 from harness.nodes import Node, running, token, token_entry
-from screenshots import PAGES, hold_jobs
+from screenshots import PAGES, hold_jobs, route_some
 
 AXE = Path(__file__).parents[2] / "crates/console/node_modules/axe-core/axe.min.js"
 LONG_NAME = "n" * 200
@@ -37,6 +37,7 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
         reject(node, "orders", 30, "card declined")
         reject(node, "orders", 1, "e" * 500)
         hold_jobs(node)
+        route_some(node)
         page.goto(f"{node.console}console/runbooks/RB-6-link-lags")
         found = findings(page)
         page.goto(node.console)
@@ -48,6 +49,8 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
             "topics": ["Create a topic"],
             PAGES["dead-letters"]: ["Publish a", "Redrive all", "Purge all"],
             PAGES["topic"]: ["Find a job", "Pause", "Change limits"],
+            PAGES["exchanges"]: ["Create an exchange"],
+            PAGES["exchange"]: ["Add a binding", "Delete"],
             PAGES["message"]: ["Publish again"],
             PAGES["delayed-job"]: ["Reschedule", "Cancel"],
             PAGES["topic-schedules"]: ["Create a schedule", "Delete"],

@@ -48,6 +48,7 @@ const FILES: &[(&str, &str)] = files![
     "main.js",
     "pages/dead-letter.js",
     "pages/dead-letters.js",
+    "pages/exchanges.js",
     "pages/group.js",
     "pages/message.js",
     "pages/messages.js",
@@ -58,6 +59,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/snippets.js",
     "pages/topic.js",
     "pages/topics.js",
+    "routing/dialogs.js",
     "styles/base.css",
     "styles/components.css",
 ];

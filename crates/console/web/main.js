@@ -5,6 +5,7 @@ import { empty, heading } from "./components/widgets.js";
 import { h } from "./lib/dom.js";
 import { deadLetterPage } from "./pages/dead-letter.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
+import { exchangePage, exchangesPage } from "./pages/exchanges.js";
 import { groupPage } from "./pages/group.js";
 import { messagePage } from "./pages/message.js";
 import { messagesPage } from "./pages/messages.js";
@@ -20,7 +21,7 @@ import { deadLetterTopicsPage, topicsPage } from "./pages/topics.js";
 /** @import { Route } from "./lib/urls.js" */
 
 // Only valid names match, so a link cannot steer a request to another path or put a command into a snippet.
-const NAME = String.raw`(?!\.\.?(?:/|$))[\w.-]{1,200}`;
+const NAME = String.raw`(?!\.\.?(?:/|$))[\w.@:~-]{1,200}`;
 const TOPIC = String.raw`/topics/(?<topic>(?:\$dlq\.)?${NAME})`;
 const MESSAGE = String.raw`(?<partition>\d{1,4})/(?<sequence>\d{1,15})`;
 
@@ -30,6 +31,8 @@ const PAGES = [
   ["/topics", topicsPage],
   ["/dead-letters", deadLetterTopicsPage],
   ["/schedules", schedulesPage],
+  ["/exchanges", exchangesPage],
+  [`/exchanges/(?<exchange>${NAME})`, exchangePage],
   [TOPIC, topicPage],
   [`${TOPIC}/groups/(?<group>${NAME})`, groupPage],
   [`${TOPIC}/messages`, messagesPage],
@@ -50,11 +53,11 @@ let leave = new AbortController();
 function page(signal) {
   const [path = "", ...query] = location.hash.slice(1).split("?");
   for (const [pattern, build] of PAGES) {
-    const match = new RegExp(`^${pattern}$`).exec(path.replaceAll("%24", "$"));
+    const match = new RegExp(`^${pattern}$`).exec(path.replace(/%(24|3A|40|7E)/gi, decodeURIComponent));
     if (!match) continue;
-    const { topic = "", group = "", partition, sequence } = match.groups ?? {};
+    const { topic = "", group = "", exchange = "", partition, sequence } = match.groups ?? {};
     const numbers = { partition: Number(partition), sequence: Number(sequence) };
-    return build({ signal, query: new URLSearchParams(query.join("?")), topic, group, ...numbers });
+    return build({ signal, query: new URLSearchParams(query.join("?")), topic, group, exchange, ...numbers });
   }
   return [heading("Page not found"), empty("No page has this address.", h("a", { href: "#/" }, "Go to the overview"))];
 }

@@ -15,6 +15,7 @@ const THEME_KEY = "mortarmq.theme";
 const SECTIONS = [
   ["Overview", "#/"],
   ["Topics", "#/topics"],
+  ["Exchanges", "#/exchanges"],
   ["Dead letters", "#/dead-letters"],
   ["Schedules", "#/schedules"],
 ];

@@ -2,6 +2,7 @@
 
 import { h } from "../lib/dom.js";
 import { count, readable } from "../lib/format.js";
+import { withQuery } from "../lib/urls.js";
 
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
 /** @typedef {"good" | "warn" | "bad" | "info" | "plain"} Tone */
@@ -105,6 +106,16 @@ export function pager({ page, size, total }, url) {
   const next = pageLink("Next", page < last && url(page + 1));
   return h("nav", { class: "pager", "aria-label": "Pages" }, muted(`${range} of ${count(total)}`), previous, next);
 }
+
+/** The links of a list that the API pages by token. @type {(token: string | undefined, next: string) => Child} */
+export const tokenPager = (token, next) =>
+  (token ?? next) &&
+  h(
+    "nav",
+    { class: "pager", "aria-label": "Pages" },
+    pageLink("First", token !== undefined && withQuery({})),
+    pageLink("Next", next !== "" && withQuery({ page_token: next })),
+  );
 
 /** A block of code or data. @type {(text: string) => HTMLElement} */
 export const code = (text) => h("pre", { tabindex: 0 }, text);

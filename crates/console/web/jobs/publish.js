@@ -104,7 +104,7 @@ function priorityField(topic, input) {
 }
 
 /** @type {(text: string) => Record<string, string>} */
-function parseHeaders(text) {
+export function parseHeaders(text) {
   const pairs = text.split("\n").flatMap(parseHeader);
   for (const [name, same] of Map.groupBy(pairs, ([name]) => name)) {
     if (same.length > 1) throw new Error(`The header ${name} is repeated. Give each name only once.`);

@@ -83,6 +83,9 @@ export async function request(method, path, { query = {}, body, signal, login } 
  */
 export const topicPath = (topic, ...rest) => ["v1", "topics", topic, ...rest].map(encodeURIComponent).join("/");
 
+/** @type {(exchange: string, ...rest: string[]) => string} */
+export const exchangePath = (...names) => ["v1", "exchanges", ...names].map(encodeURIComponent).join("/");
+
 /** @type {(query: Record<string, string | number | undefined>) => string} */
 export function queryString(query) {
   const pairs = Object.entries(query).flatMap(([name, value]) => (value === undefined ? [] : [[name, String(value)]]));

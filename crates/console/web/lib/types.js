@@ -73,6 +73,20 @@
  * @property {string[]} [children]
  */
 
+/**
+ * @typedef {{ name: string, type: string, internal: boolean, auto_delete: boolean } &
+ *   Record<"alternate" | "delay_header" | "owner", string | null> &
+ *   Record<"bindings" | "received" | "routed" | "unroutable" | "rejected" | "copies", number>} Exchange
+ */
+
+/**
+ * @typedef {object} Binding
+ * @property {string} [topic]
+ * @property {string} [exchange]
+ * @property {string} key
+ * @property {{ mode: string, headers: Record<string, string | null> }} [match]
+ */
+
 /** @typedef {{ partition: number, member: string | null, revoking: boolean, lag: number }} Ownership */
 
 /**

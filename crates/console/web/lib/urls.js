@@ -9,6 +9,7 @@ import { queryString } from "./api.js";
  * @property {URLSearchParams} query
  * @property {string} topic
  * @property {string} group
+ * @property {string} exchange
  * @property {number} partition
  * @property {number} sequence
  */
@@ -19,6 +20,9 @@ export const topicUrl = (topic, ...rest) => `#/topics/${[topic, ...rest].map(enc
 /** @type {(topic: string, partition: number, sequence: number, group?: string) => string} */
 export const messageUrl = (topic, partition, sequence, group) =>
   topicUrl(topic, "messages", partition, sequence) + queryString({ group: group === "default" ? undefined : group });
+
+/** @type {(exchange: string) => string} */
+export const exchangeUrl = (exchange) => `#/exchanges/${encodeURIComponent(exchange)}`;
 
 /** The current page with other parameters. @type {(query: Record<string, string | number | undefined>) => string} */
 export const withQuery = (query) => (location.hash.split("?")[0] ?? "") + queryString(query);

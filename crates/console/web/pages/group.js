@@ -97,7 +97,7 @@ function consumers(group) {
 /** @type {(workers: Worker[]) => HTMLElement} */
 const workerTable = (workers) =>
   table(
-    "HTTP and SQS workers",
+    "HTTP, SQS and AMQP workers",
     [
       { title: "Worker", cell: workerName },
       { title: "Leases", class: "number", cell: ({ leases }) => figure(leases) },

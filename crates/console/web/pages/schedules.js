@@ -1,7 +1,7 @@
 // The lists of schedules: those of one topic, and all of them.
 
 import { topicFrame } from "../components/topic-frame.js";
-import { card, empty, facts, figure, heading, muted, pageLink, pager, userText } from "../components/widgets.js";
+import { card, empty, facts, figure, heading, muted, pager, tokenPager, userText } from "../components/widgets.js";
 import { newScheduleButton, scheduleButtons } from "../jobs/schedule-dialogs.js";
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -40,13 +40,7 @@ export function schedulesPage({ signal, query }) {
   const view = ({ schedules, next_page_token: next }) => [
     schedules.length === 0 && none("Create one on the Schedules tab of a topic."),
     schedules.map((schedule) => scheduleCard(title(schedule), schedule)),
-    (token ?? next) &&
-      h(
-        "nav",
-        { class: "pager", "aria-label": "Pages" },
-        pageLink("First", token !== undefined && withQuery({})),
-        pageLink("Next", next !== "" && withQuery({ page_token: next })),
-      ),
+    tokenPager(token, next),
   ];
 
   const list = live(signal, (reader) => reader.get("v1/schedules", { limit: PAGE_SIZE, page_token: token }), view);
