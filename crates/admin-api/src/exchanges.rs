@@ -184,6 +184,15 @@ pub enum MatchMode {
     Any,
 }
 
+/// The result of a publish to an exchange.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct Routed {
+    /// The number of topics that stored the message.
+    pub copies: u32,
+    /// Whether this is the result of an earlier request.
+    pub deduplicated: bool,
+}
+
 /// Accepts integers and booleans as their text. A fraction has several spellings, so its sender must choose one.
 fn header_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, Option<String>>, D::Error> {
     let mut headers = BTreeMap::new();

@@ -39,7 +39,7 @@ pub use cluster::{
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use exchanges::{
     Binding, BindingPage, ExchangeBalance, ExchangeCounters, ExchangePage, ExchangeRequest, ExchangeType, ExchangeView,
-    HeaderMatch, MatchMode,
+    HeaderMatch, MatchMode, Routed,
 };
 pub use groups::{
     AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,

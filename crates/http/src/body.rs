@@ -113,6 +113,9 @@ impl BodyLimit {
             "/v1/topics/{topic}/sqs" | "/v1/topics/{topic}/schedules/{name}" | "/v1/topics/{topic}/ack" => {
                 (MESSAGE_BYTES, MESSAGE_BYTES)
             }
+            "/v1/exchanges/{name}/produce" => (MESSAGE_BYTES, MESSAGE_BYTES),
+            // The largest payload must fit in Base64.
+            "/v1/exchanges/{name}/route" => (2 * MESSAGE_BYTES, 2 * MESSAGE_BYTES),
             "/v1/topics/{topic}/children" => {
                 return Self { accepted: MESSAGE_BYTES, kept: MESSAGE_BYTES, code: ErrorCode::MalformedPayload };
             }

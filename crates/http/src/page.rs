@@ -1,8 +1,9 @@
-//! Pagination over a partition: parses the requested range and limits the size of a page.
+//! Pagination over a list or a partition: parses the requested range and limits the size of a page.
 
 use mortarmq_types::{Partition, Seq};
 use serde::Serialize;
 use serde_json::value::RawValue;
+use utoipa::IntoParams;
 
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
@@ -11,6 +12,28 @@ const ITEMS_DEFAULT: u64 = 100;
 const ITEMS_MAX: u64 = 1000;
 /// A response takes no more items beyond this size, so that one query cannot buffer a thousand large messages.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// `?limit=&page_token=`: the position in a list.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Paging {
+    /// At most 1000.
+    pub(crate) limit: Option<u64>,
+    pub(crate) page_token: Option<String>,
+}
+
+impl Paging {
+    pub(crate) fn of(parameters: &Parameters) -> Result<Self, Refusal> {
+        Ok(Self { limit: parameters.number("limit", 1..=u64::MAX)?, page_token: parameters.text("page_token")? })
+    }
+}
+
+impl From<Paging> for mortarmq_service::Page {
+    fn from(Paging { limit, page_token }: Paging) -> Self {
+        let size = usize::try_from(limit.unwrap_or(ITEMS_DEFAULT).min(ITEMS_MAX)).expect("at most ITEMS_MAX");
+        Self { token: page_token.unwrap_or_default(), size }
+    }
+}
 
 /// `?partition=&from=&max=`: the partition, the first sequence and the maximum number of items.
 pub(crate) struct Page {

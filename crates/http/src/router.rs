@@ -10,7 +10,7 @@ use utoipa_axum::routes;
 
 use crate::api::{Api, Listener};
 use crate::response::json_line;
-use crate::routes::{self as to, queue, users};
+use crate::routes::{self as to, exchanges, queue, users};
 use crate::unknown_input::KnownInputs;
 use crate::{intake, openapi};
 
@@ -48,6 +48,13 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::schedules::list_schedules))
         .routes(routes!(to::schedules::list_topic_schedules))
         .routes(routes!(to::schedules::describe_schedule, to::schedules::set_schedule, to::schedules::delete_schedule))
+        .routes(routes!(exchanges::list_exchanges, exchanges::create_exchange))
+        .routes(routes!(exchanges::describe_exchange, exchanges::delete_exchange))
+        .routes(routes!(exchanges::bind))
+        .routes(routes!(exchanges::unbind))
+        .routes(routes!(exchanges::list_bindings))
+        .routes(routes!(queue::route::produce_to_exchange))
+        .routes(routes!(queue::route::route_message))
         .routes(routes!(to::sqs::describe, to::sqs::change))
         .routes(routes!(to::children::answer, to::attach::answer))
         .routes(routes!(to::detach::answer))

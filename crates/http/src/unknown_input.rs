@@ -230,6 +230,7 @@ const OPTIONS: &[&str] = &[
     "key_encoding",
     "lease_ms",
     "limit",
+    "mandatory",
     "max",
     "max_payload_bytes",
     "offset",
@@ -241,6 +242,7 @@ const OPTIONS: &[&str] = &[
     "rate",
     "reason",
     "receipt_handle",
+    "routing_key",
     "sequence",
     "settle",
     "start",
@@ -265,8 +267,9 @@ const SETTLE_OPTIONS: &[&str] = &[
     "requeue",
     "settle",
 ];
-/// The parameters for which taking the first of two values would settle or remove the wrong thing.
-const SINGLE_VALUED: &[&str] = &["dry_run", "extend", "group", "receipt_handle", "settle"];
+/// The parameters for which taking the first of two values would route, settle or remove the wrong thing.
+const SINGLE_VALUED: &[&str] =
+    &["dry_run", "extend", "group", "if_unused", "mandatory", "receipt_handle", "routing_key", "settle"];
 const SUFFIXES: &[&str] = &["", "id", "messages", "ms", "name", "s", "sec", "seconds", "secs"];
 /// These two bound the time spent on comparing names.
 const NAMES_MAX: usize = 100;

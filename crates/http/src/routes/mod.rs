@@ -19,6 +19,7 @@ pub(crate) mod delete_topic;
 pub(crate) mod detach;
 pub(crate) mod dlq;
 pub(crate) mod dlq_progress;
+pub(crate) mod exchanges;
 pub(crate) mod group;
 pub(crate) mod groups;
 pub(crate) mod healthz;

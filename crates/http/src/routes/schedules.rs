@@ -8,11 +8,12 @@ use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timin
 use mortarmq_types::Partition;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 use super::queue::batch::parse_item;
 use crate::body::{self, RawBody};
 use crate::intake::Context;
+use crate::page::Paging;
 use crate::parameters::{Parameters, Segments};
 use crate::payload::{Encoding, text_or_base64};
 use crate::refusal::Refusal;
@@ -32,14 +33,6 @@ struct SetSchedule<'a> {
     #[serde(borrow)]
     #[schema(value_type = ScheduleMessage)]
     message: &'a RawValue,
-}
-
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-struct Paging {
-    /// At most 1000.
-    limit: Option<u64>,
-    page_token: Option<String>,
 }
 
 /// List all schedules
@@ -121,8 +114,7 @@ pub(crate) async fn delete_schedule(node: Context, Segments((topic, name)): Segm
 
 async fn list(node: &Context, topic: Option<String>, parameters: &Parameters) -> RouteResult {
     let encoding = Encoding::of(parameters)?;
-    let paging =
-        Paging { limit: parameters.number("limit", 1..=u64::MAX)?, page_token: parameters.text("page_token")? };
+    let paging = Paging::of(parameters)?;
     let limit = paging.limit.unwrap_or(if topic.is_some() { u64::MAX } else { LIMIT_DEFAULT });
     let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(PER_TOPIC_MAX);
 

@@ -2,32 +2,25 @@
 
 use mortarmq_admin_api::{TopicPage, TopicSummary};
 use mortarmq_node::{Query, QueryResponse};
+use mortarmq_service::Page;
 
 use crate::intake::Context;
+use crate::page::Paging;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
-const LIMIT_DEFAULT: u64 = 100;
-/// A larger limit is treated as this one.
-const LIMIT_MAX: u64 = 1000;
-
 /// List topics
 #[utoipa::path(get, path = "/v1/topics", operation_id = "list_topics", tag = "topics",
-    params(
-        ("limit" = Option<u32>, Query, description = "At most 1000."),
-        ("page_token" = Option<String>, Query),
-    ),
+    params(Paging),
     responses((status = 200, description = "One page, ordered by name.", body = TopicPage)),
 )]
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
-    let limit = parameters.number("limit", 1..=u64::MAX)?.unwrap_or(LIMIT_DEFAULT).min(LIMIT_MAX);
-    let after = parameters.text("page_token")?.unwrap_or_default();
+    let Page { token, size } = Paging::of(&parameters)?.into();
     let (mark, QueryResponse::Topics(view)) = ask(&node, Query::Topics).await? else {
         return Err(Refusal::other_answer());
     };
-    let limit = usize::try_from(limit).expect("at most LIMIT_MAX");
-    mark.json(&page(view.topics, &after, limit, |name| node.caller.rights.may_see(name)))
+    mark.json(&page(view.topics, &token, size, |name| node.caller.rights.may_see(name)))
 }
 
 fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, may_see: impl Fn(&str) -> bool) -> TopicPage {

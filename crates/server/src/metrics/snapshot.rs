@@ -1,12 +1,13 @@
-//! Topic, consumer group, link and partition series, copied from one snapshot of the state machine.
+//! Topic, consumer group, link, exchange and partition series, copied from one snapshot of the state machine.
 //!
 //! # Invariants
 //! 1. Within one scrape, for every topic and group: obliged = delivered + dropped (summed over reasons) + dlq + lag (P9).
 //! 2. Every group has every row, even at zero: a query that adds or compares series returns nothing if one is missing.
 //!    The reasons for waiting are the exception, because their zeros would double the size of a scrape.
 //! 3. Within one scrape, for every link: enqueued = copied + dropped + lag (P9).
+//! 4. Within one scrape, for every exchange: received = routed + unroutable + rejected (P9).
 
-use mortarmq_admin_api::{GroupStats, LinkBalance, StatsView, TopicStats};
+use mortarmq_admin_api::{ExchangeBalance, ExchangeCounters, GroupStats, LinkBalance, StatsView, TopicStats};
 use mortarmq_shard::DropReason;
 use mortarmq_types::Cause;
 
@@ -21,6 +22,7 @@ pub(super) fn series(stats: &StatsView, per_partition: bool) -> Vec<Series> {
     all.extend(enqueue_series(&stats.topics));
     all.push(held_series(&stats.topics));
     all.extend(link_series(&stats.links));
+    all.extend(exchange_series(&stats.exchanges));
     all.extend(schedule_series(&stats.topics));
     if per_partition {
         all.extend(partition_series(&stats.topics));
@@ -198,6 +200,25 @@ fn link_series(links: &[LinkBalance]) -> [Series; 5] {
     for link in links {
         for (series, value) in all.iter_mut().zip([link.enqueued, link.copied, link.dropped, link.lag, link.due]) {
             series.add(&[("parent", &link.parent), ("child", &link.child)], value);
+        }
+    }
+    all
+}
+
+fn exchange_series(exchanges: &[ExchangeBalance]) -> [Series; 6] {
+    let mut all = [
+        Series::counter("mortarmq_exchange_received", "Messages that entered at the exchange"),
+        Series::counter("mortarmq_exchange_routed", "Messages that were stored in at least one topic"),
+        Series::counter("mortarmq_exchange_unroutable", "Messages that matched no topic"),
+        Series::counter("mortarmq_exchange_rejected", "Messages that no topic stored, because a matching one refused"),
+        Series::counter("mortarmq_exchange_copies", "Stored copies of the routed messages"),
+        Series::gauge("mortarmq_exchange_bindings", "Bindings that lead from the exchange"),
+    ];
+
+    for row in exchanges {
+        let ExchangeCounters { received, routed, unroutable, rejected, copies } = row.counters;
+        for (series, value) in all.iter_mut().zip([received, routed, unroutable, rejected, copies, row.bindings]) {
+            series.add(&[("exchange", &row.exchange)], value);
         }
     }
     all

@@ -154,7 +154,7 @@ fn parse_batch<T>(
     Ok((fields, Publish { messages, producer: options.producer()?, is_batch: true }))
 }
 
-fn parse_message(body: &Bytes, text: &RawValue, times: Times) -> Result<Message, Refusal> {
+pub(super) fn parse_message(body: &Bytes, text: &RawValue, times: Times) -> Result<Message, Refusal> {
     let invalid = |text: &str| Refusal::parameter(text);
     if !text.get().starts_with('{') {
         return Err(invalid("expected an object"));

@@ -1,4 +1,4 @@
-//! The routes of the work queue: produce, consume, ack and transaction.
+//! The routes of the work queue: produce, route, consume, ack and transaction.
 
 pub(crate) mod ack;
 pub(super) mod batch;
@@ -7,6 +7,7 @@ mod handle;
 mod options;
 pub(crate) mod produce;
 pub(crate) mod produce_batch;
+pub(crate) mod route;
 pub(crate) mod transaction;
 pub(crate) mod worker;
 
@@ -42,7 +43,7 @@ fn lease_of(parameters: &Parameters) -> Result<Option<u32>, Refusal> {
 }
 
 /// Adds the log position that a response confirms.
-fn with_position(mut response: Response, position: Position) -> Response {
+pub(super) fn with_position(mut response: Response, position: Position) -> Response {
     response.headers_mut().insert("mortar-commit-index", position.commit_index.get().into());
     response.headers_mut().insert("mortar-epoch", position.epoch.get().into());
     response

@@ -1,6 +1,6 @@
 //! `POST /v1/topics/{topic}/produce`: stores one message.
 
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::IntoResponse as _;
 use mortarmq_service::{Message, Publish};
 use mortarmq_shard::IdempotencyKey;
@@ -36,10 +36,30 @@ pub(crate) async fn answer(
     body: RawBody,
     Headers(headers): Headers,
 ) -> RouteResult {
+    let (message, options) = read_message(&parameters, &body, &headers)?;
+    let one = Publish { messages: vec![message], producer: options.producer()?, is_batch: false };
+    let (position, published) = publish(&node, &topic, one).await?;
+    let [stored] = published[..] else { return Err(Refusal::other_answer()) };
+
+    let mut response = with_position(StatusCode::ACCEPTED.into_response(), position);
+    let headers = response.headers_mut();
+    headers.insert("mortar-partition", stored.partition.get().into());
+    headers.insert("mortar-sequence", stored.seq.get().into());
+    headers.insert("mortar-offset", (stored.seq.get() - 1).into());
+    headers.insert("mortar-deduplicated", boolean(stored.deduplicated));
+    Ok(response)
+}
+
+/// The message of a request whose body is its value.
+pub(super) fn read_message(
+    parameters: &Parameters,
+    body: &RawBody,
+    headers: &HeaderMap,
+) -> Result<(Message, ProduceOptions), Refusal> {
     if let Some(name) = ["key", "partition", "priority"].into_iter().find(|name| parameters.count(name) > 1) {
         return Err(Refusal::parameter(format!("{name} is given twice")));
     }
-    let options = ProduceOptions::of(&headers)?;
+    let options = ProduceOptions::of(headers)?;
     let priority = parameters.text("priority")?.map(|text| parse_priority(text.as_bytes())).transpose()?;
     if priority.zip(options.priority).is_some_and(|(in_query, in_header)| in_query != in_header) {
         return Err(Refusal::parameter("priority and Mortar-Priority have different values"));
@@ -48,8 +68,8 @@ pub(crate) async fn answer(
     let message = Message {
         key: parameters.bytes("key")?.unwrap_or_default().into(),
         value: body.bytes()?.clone(),
-        headers: stored_headers(&headers),
-        partition: partition_of(&parameters)?,
+        headers: stored_headers(headers),
+        partition: partition_of(parameters)?,
         priority: priority.or(options.priority),
         times: options.times(),
         idempotency_key: options.idempotency_key.as_deref().map(IdempotencyKey::of),
@@ -59,14 +79,9 @@ pub(crate) async fn answer(
     if message.value.is_empty() {
         return Err(Refusal::parameter("message required: send it as the request body"));
     }
-    let one = Publish { messages: vec![message], producer: options.producer()?, is_batch: false };
-    let (position, published) = publish(&node, &topic, one).await?;
-    let [stored] = published[..] else { return Err(Refusal::other_answer()) };
-    let mut response = with_position(StatusCode::ACCEPTED.into_response(), position);
-    let headers = response.headers_mut();
-    headers.insert("mortar-partition", stored.partition.get().into());
-    headers.insert("mortar-sequence", stored.seq.get().into());
-    headers.insert("mortar-offset", (stored.seq.get() - 1).into());
-    headers.insert("mortar-deduplicated", HeaderValue::from_static(if stored.deduplicated { "true" } else { "false" }));
-    Ok(response)
+    Ok((message, options))
+}
+
+pub(super) const fn boolean(value: bool) -> HeaderValue {
+    HeaderValue::from_static(if value { "true" } else { "false" })
 }
