@@ -2,6 +2,7 @@
 
 mod args;
 mod download;
+mod pages;
 mod remedy;
 
 use std::sync::atomic::{AtomicUsize, Ordering};

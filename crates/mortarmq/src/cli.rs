@@ -2,9 +2,9 @@
 
 use crate::commands::{
     backup, balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor,
-    explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster, man, members, peek,
-    publish, restore, schedules, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users,
-    verify, version,
+    exchanges, explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster, man, members,
+    peek, publish, restore, schedules, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace,
+    users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -32,6 +32,8 @@ enum Command {
     Topics(topics::Command),
     #[command(subcommand)]
     Groups(groups::Command),
+    #[command(subcommand)]
+    Exchanges(exchanges::Command),
     #[command(subcommand)]
     Schemas(schemas::Command),
     #[command(subcommand)]
@@ -86,6 +88,7 @@ pub(crate) const ALIASES: &[(&str, &[&str])] = &[
     ("jobs", &["job"]),
     ("topics", &["topic"]),
     ("groups", &["group"]),
+    ("exchanges", &["exchange"]),
     ("list", &["ls"]),
     ("delete", &["rm"]),
     ("remove", &["rm"]),
@@ -119,10 +122,11 @@ impl Cli {
             Command::Context(command) => context::run(command),
             Command::Topics(command) => topics::run(&command),
             Command::Groups(command) => groups::run(&command),
+            Command::Exchanges(command) => exchanges::run(&command),
             Command::Schemas(command) => schemas::run(&command),
             Command::Schedules(command) => schedules::run(&command),
             Command::Users(command) => users::run(&command),
-            Command::Pub(args) => publish::run(&args),
+            Command::Pub(args) => publish::run(args),
             Command::Sub(args) => subscribe::run(&args),
             Command::Peek(args) => peek::run(&args),
             Command::Dlq(command) => dlq::run(&command),

@@ -143,6 +143,11 @@ impl Failure {
         if let Self::Told(told) = self { told.code } else { None }
     }
 
+    /// Whether the request may have taken effect.
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(self, Self::Told(told) if told.exit == Exit::Unknown)
+    }
+
     fn with_code(mut self, code: ErrorCode) -> Self {
         if let Self::Told(told) = &mut self {
             told.code = Some(code);

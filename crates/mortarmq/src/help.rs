@@ -8,7 +8,7 @@ use clap::builder::StyledStr;
 /// The headings of `mortarmq --help` and docs/reference/cli.md, each with its commands in display order.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Messages", &["pub", "sub", "peek", "jobs", "dlq"]),
-    ("Topics and groups", &["topics", "groups", "schemas", "schedules", "defaults", "topology"]),
+    ("Topics and groups", &["topics", "groups", "exchanges", "schemas", "schedules", "defaults", "topology"]),
     ("Running a node", &["serve", "local-cluster", "init", "config", "hash-token", "hash-password", "sqs-key"]),
     ("Cluster", &["broker", "leader", "members", "users", "backup", "restore"]),
     ("Diagnosis", &["top", "balance", "trace", "doctor", "verify", "explain"]),

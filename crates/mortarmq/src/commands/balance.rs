@@ -1,8 +1,9 @@
-//! `balance [TOPIC]`: prints the counters of every consumer group and link, all at one commit index (P9).
+//! `balance [TOPIC]`: prints the counters of every group, link and exchange, all at one commit index (P9).
 
 use mortarmq_admin_api::{BalanceView, LinkBalance, PathBalance};
 
 use crate::admin::{Admin, AdminArgs, Route};
+use crate::commands::exchanges::counter_cells;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
@@ -15,6 +16,9 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// Links are always checked. A terminal shows them in a second table, and `--links` prints them alone: parent, child,
 /// state (attached or detached), enqueued, copied, dropped, lag (not copied yet), due (the part of lag that no longer
 /// waits for a delay), difference (enqueued minus copied, dropped and lag).
+///
+/// Without a topic, so are exchanges, and `--exchanges` prints them alone: exchange, received, routed, unroutable,
+/// rejected, copies, difference (received minus routed, unroutable and rejected).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq balance\n  mortarmq balance orders --links")]
 pub(crate) struct Args {
@@ -23,6 +27,9 @@ pub(crate) struct Args {
     /// Print the links instead of the groups
     #[arg(long)]
     links: bool,
+    /// Print the exchanges instead of the groups
+    #[arg(long, conflicts_with_all = ["links", "topic"])]
+    exchanges: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -38,38 +45,42 @@ pub(crate) fn fetch(admin: &Admin, topic: Option<&str>) -> Result<BalanceView, F
     }
 }
 
-/// The number of groups and links whose counters do not balance.
+/// The number of groups, links and exchanges whose counters do not balance.
 pub(crate) fn unbalanced(balance: &BalanceView) -> usize {
-    unbalanced_groups(balance) + unbalanced_links(balance)
+    unbalanced_by_kind(balance).iter().map(|(_, count)| count).sum()
 }
 
-fn unbalanced_groups(balance: &BalanceView) -> usize {
-    balance.paths.iter().filter(|counters| counters.difference() != 0).count()
-}
-
-fn unbalanced_links(balance: &BalanceView) -> usize {
-    balance.links.iter().filter(|counters| counters.difference() != 0).count()
+fn unbalanced_by_kind(balance: &BalanceView) -> [(&'static str, usize); 3] {
+    [
+        ("group", balance.paths.iter().filter(|group| group.difference() != 0).count()),
+        ("link", balance.links.iter().filter(|link| link.difference() != 0).count()),
+        ("exchange", balance.exchanges.iter().filter(|exchange| exchange.counters.difference() != 0).count()),
+    ]
 }
 
 /// The summary line printed after the rows.
 pub(crate) fn verdict(balance: &BalanceView) -> String {
-    let fault = |count: usize, noun: &str| match count {
-        1 => format!("1 {noun} does not balance"),
-        _ => format!("{count} {noun}s do not balance"),
-    };
-    match (unbalanced_groups(balance), unbalanced_links(balance)) {
-        (0, 0) => format!("balanced at commit index {} (epoch {})", balance.commit_index, balance.epoch),
-        (groups, 0) => fault(groups, "group"),
-        (0, links) => fault(links, "link"),
-        (groups, links) => format!("{}, and {}", fault(groups, "group"), fault(links, "link")),
+    let mut faults = Vec::new();
+    for (kind, count) in unbalanced_by_kind(balance) {
+        match count {
+            0 => {}
+            1 => faults.push(format!("1 {kind} does not balance")),
+            _ => faults.push(format!("{count} {kind}s do not balance")),
+        }
     }
+
+    if faults.is_empty() {
+        return format!("balanced at commit index {} (epoch {})", balance.commit_index, balance.epoch);
+    }
+    faults.join(", and ")
 }
 
 /// Prints the counters and the summary.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let balance = fetch(&Admin::new(&args.admin)?, args.topic.as_deref())?;
-    if args.links {
-        print_links(&balance, args.rows)?;
+    if args.links || args.exchanges {
+        let rows = if args.links { link_rows } else { exchange_rows };
+        rows(&balance, args.rows)?.finish()?;
         note(verdict(&balance));
     } else {
         print(&balance, args.rows)?;
@@ -86,10 +97,14 @@ pub(crate) fn print(balance: &BalanceView, args: RowArgs) -> Result<(), Failure>
     // A script expects every row to have the same columns.
     if rows.is_table() && !balance.links.is_empty() {
         rows.finish_before_another()?;
-        print_links(balance, args)?;
-    } else {
-        rows.finish()?;
+        rows = link_rows(balance, args)?;
     }
+    if rows.is_table() && !balance.exchanges.is_empty() {
+        rows.finish_before_another()?;
+        rows = exchange_rows(balance, args)?;
+    }
+    rows.finish()?;
+
     for topic in &balance.without_group {
         note(format_args!("{}: {} messages, no group yet", topic.topic, topic.messages));
     }
@@ -97,10 +112,21 @@ pub(crate) fn print(balance: &BalanceView, args: RowArgs) -> Result<(), Failure>
     Ok(())
 }
 
-fn print_links(balance: &BalanceView, args: RowArgs) -> Result<(), Failure> {
+fn link_rows(balance: &BalanceView, args: RowArgs) -> Result<Rows, Failure> {
     let mut rows = Rows::listed(LINK_COLUMNS, args);
     balance.links.iter().try_for_each(|link| rows.push(link_row(link)))?;
-    rows.finish()
+    Ok(rows)
+}
+
+fn exchange_rows(balance: &BalanceView, args: RowArgs) -> Result<Rows, Failure> {
+    let mut rows = Rows::listed(EXCHANGE_COLUMNS, args);
+    for exchange in &balance.exchanges {
+        let mut row = vec![Cell::Text(exchange.exchange.clone())];
+        row.extend(counter_cells(&exchange.counters));
+        row.push(Cell::Signed(exchange.counters.difference()));
+        rows.push(row)?;
+    }
+    Ok(rows)
 }
 
 fn row(counters: &PathBalance) -> Vec<Cell> {
@@ -127,6 +153,7 @@ fn link_row(link: &LinkBalance) -> Vec<Cell> {
         .collect()
 }
 
+const EXCHANGE_COLUMNS: &[&str] = &["exchange", "received", "routed", "unroutable", "rejected", "copies", "difference"];
 const LINK_COLUMNS: &[&str] =
     &["parent", "child", "state", "enqueued", "copied", "dropped", "lag", "due", "difference"];
 const COLUMNS: &[&str] = &["topic", "group", "produced", "delivered", "dropped", "dlq", "depth", "difference"];
@@ -151,6 +178,16 @@ mod tests {
             assert_eq!(super::verdict(&balance), "1 group does not balance");
         }
         assert_ne!(balance(u64::MAX).paths[0].difference(), 0);
+    }
+
+    #[test]
+    fn p9_unbalanced_exchange_fails_the_check() {
+        for (routed, unbalanced) in [(6, 1), (7, 0), (8, 1)] {
+            let exchange = serde_json::json!({"exchange": "events", "bindings": 2, "received": 10, "routed": routed,
+                "unroutable": 1, "rejected": 2, "copies": 14});
+            let exchanges = vec![serde_json::from_value(exchange).expect("has all fields")];
+            assert_eq!(super::unbalanced(&BalanceView { exchanges, ..balance(4) }), unbalanced);
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ pub(crate) mod defaults;
 pub(crate) mod demo;
 pub(crate) mod dlq;
 pub(crate) mod doctor;
+pub(crate) mod exchanges;
 pub(crate) mod explain;
 pub(crate) mod groups;
 pub(crate) mod hash_password;

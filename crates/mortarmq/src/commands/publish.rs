@@ -1,5 +1,6 @@
 //! `pub TOPIC VALUE`: publishes in order, pipelined, and retries each message under its sequence number.
 
+mod exchange;
 mod source;
 
 use std::path::PathBuf;
@@ -11,26 +12,41 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
 use self::source::{Item, Source};
+use crate::admin::DEFAULT_ADMIN;
 use crate::errors::Failure;
 use crate::output::{Cell, Progress, RowArgs, Rows, grouped, note, warn};
 use crate::session::{self, ServerArgs, patiently};
 use crate::values::{period, within};
 
-/// Publish messages to a topic
+/// Publish messages to a topic or an exchange
 ///
 /// Prints the partition and sequence of each stored message, and goes on if nobody reads them. After a lost connection,
 /// retries until the broker responds, without storing duplicates. If a message fails, those already in flight may still
 /// be stored; the error says how many were.
+///
+/// With --exchange, it uses the admin API, sends one message at a time, retries each for up to 30 s, and prints its number
+/// of copies.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     mortarmq pub orders 'order {n}' --count 3 --key anna\n  \
     cat orders.txt | mortarmq pub orders --lines\n  \
-    mortarmq pub orders --file orders.txt --lines --key-separator : --delay 30s")]
+    mortarmq pub orders --file orders.txt --lines --key-separator : --delay 30s\n  \
+    mortarmq pub --exchange events --routing-key order.paid hello")]
 pub(crate) struct Args {
-    /// Topic name
-    topic: String,
+    /// Topic name; omit it with --exchange
+    #[arg(required_unless_present = "exchange")]
+    topic: Option<String>,
     /// Message value, or `-` to read it from stdin; {n} is replaced by the message number, from 1
     value: Option<String>,
+    /// Publish to this exchange, which copies each message into the topics whose bindings match
+    #[arg(long, value_name = "NAME", conflicts_with = "partition", value_parser = super::exchanges::parse_name)]
+    exchange: Option<String>,
+    /// Routing key for --exchange; empty by default
+    #[arg(long, value_name = "KEY", requires = "exchange", conflicts_with = "partition")]
+    routing_key: Option<String>,
+    /// Discard a message for which --exchange finds no topic, instead of failing
+    #[arg(long, requires = "exchange", conflicts_with = "partition")]
+    allow_unroutable: bool,
     /// Read the value, or the lines, from this file instead of stdin
     #[arg(long, short, value_name = "FILE", conflicts_with = "value", value_parser = mortarmq_text::path::expand)]
     file: Option<PathBuf>,
@@ -80,6 +96,9 @@ pub(crate) struct Args {
     /// Print one JSON object per row
     #[arg(long, short)]
     json: bool,
+    /// Address of the admin API, for --exchange
+    #[arg(long, short, env = "MORTARMQ_ADMIN", default_value = DEFAULT_ADMIN, value_name = "URL")]
+    admin: String,
     #[command(flatten)]
     server: ServerArgs,
 }
@@ -94,9 +113,38 @@ struct Tally {
     duplicates: u64,
 }
 
+impl Tally {
+    fn count(&mut self, args: &Args, is_deduplicated: bool) {
+        self.stored += 1;
+        self.duplicates += u64::from(is_deduplicated && args.idempotency_key.is_some());
+    }
+
+    /// Ends the output, or adds the number of stored messages to the failure.
+    fn finish(self, args: &Args, rows: Rows, result: Result<(), Failure>) -> Result<(), Failure> {
+        let stored = grouped(self.stored);
+        if self.duplicates > 0 {
+            let hint = if args.exchange.is_none() { "; their rows show where" } else { "" };
+            note(format_args!("{} of {stored} had been stored before{hint}", grouped(self.duplicates)));
+        }
+
+        match result {
+            // Finish last: a header without rows above an error would look like an empty result.
+            Ok(()) => rows.finish(),
+            Err(failure) if args.lines || args.count > 1 => Err(failure.with_cause(|cause| {
+                format!("{}; messages stored: {stored}", cause.replace("nothing was stored", "not stored"))
+            })),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
 /// Publishes all messages and prints the position of each.
-pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let source = Source::new(args)?;
+pub(crate) fn run(args: Args) -> Result<(), Failure> {
+    if let Some(exchange) = args.exchange.clone() {
+        return exchange::run(args, &exchange);
+    }
+
+    let source = Source::new(&args)?;
     if let Some((delay_ms, ttl_ms @ 1..)) = args.delay.zip(args.ttl)
         && ttl_ms <= delay_ms
     {
@@ -107,15 +155,15 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
 
     session::warn_on_stderr();
-    session::block_on(publish(args, source))
+    session::block_on(publish(&args, source))
 }
 
 async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
     let client = patiently(args.timeout, args.server.connect()).await??;
     let options = ProducerOptions { max_outstanding: MAX_OUTSTANDING, partition: args.partition, producer_id: None };
     let opened = match args.priority {
-        Some(priority) => patiently(args.timeout, client.priority_producer(&args.topic, priority, options)).await?,
-        None => patiently(args.timeout, client.producer(&args.topic, options)).await?,
+        Some(priority) => patiently(args.timeout, client.priority_producer(args.topic(), priority, options)).await?,
+        None => patiently(args.timeout, client.producer(args.topic(), options)).await?,
     };
     let producer = match opened {
         Ok(producer) => producer,
@@ -123,10 +171,10 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
             if let Some(refusal) = error.server()
                 && error.code() == Some(ErrorCode::UnknownPartition) =>
         {
-            let remedy = format!("see the topic's max_priority: mortarmq topics describe {}", args.topic);
+            let remedy = format!("see the topic's max_priority: mortarmq topics describe {}", args.topic());
             return Err(Failure::refused(format!("{} (nothing was sent)", refusal.message), remedy));
         }
-        Err(error) => return Err(session::failure_of_topic(&client, &args.topic, &error).await),
+        Err(error) => return Err(session::failure_of_topic(&client, args.topic(), &error).await),
     };
     let (receipts, in_flight) = mpsc::channel(MAX_OUTSTANDING);
     let mut rows =
@@ -135,18 +183,7 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
     // A failure of the sender must not cancel the wait for the messages in flight.
     let sending = async { Ok(send_all(&producer, args, source.start(), receipts).await) };
     let ended = tokio::try_join!(sending, confirm_all(&client, args, in_flight, &mut rows, &mut tally));
-    if tally.duplicates > 0 {
-        let (duplicates, stored) = (grouped(tally.duplicates), grouped(tally.stored));
-        note(format_args!("{duplicates} of {stored} had been stored before; their rows show where"));
-    }
-    match ended.and_then(|(sent, ())| sent) {
-        // Finish last: a header without rows above an error would look like an empty result.
-        Ok(()) => rows.finish(),
-        Err(failure) if args.lines || args.count > 1 => Err(failure.with_cause(|cause| {
-            format!("{}; messages stored: {}", cause.replace("nothing was stored", "not stored"), grouped(tally.stored))
-        })),
-        Err(failure) => Err(failure),
-    }
+    tally.finish(args, rows, ended.and_then(|(sent, ())| sent))
 }
 
 /// Prints a row per confirmation. After an error it stops the sender, but still waits for the messages in flight, so that
@@ -163,8 +200,7 @@ async fn confirm_all(
     while let Some((number, receipt, _memory)) = in_flight.recv().await {
         match patiently(args.timeout, receipt).await.map_err(|failure| args.at(number, failure))? {
             Ok(published) => {
-                tally.stored += 1;
-                tally.duplicates += u64::from(published.deduplicated && args.idempotency_key.is_some());
+                tally.count(args, published.deduplicated);
                 progress.bar().inc(1);
                 rows.push(vec![Cell::Number(published.partition.get().into()), Cell::Number(published.seq.get())])?;
             }
@@ -175,7 +211,7 @@ async fn confirm_all(
         }
     }
     match first_error {
-        Some((number, error)) => Err(args.at(number, session::failure_of_topic(client, &args.topic, &error).await)),
+        Some((number, error)) => Err(args.at(number, session::failure_of_topic(client, args.topic(), &error).await)),
         None => Ok(()),
     }
 }
@@ -204,7 +240,7 @@ async fn send_all(
         // Reserve first, so that no message is sent without being reported.
         let Ok(slot) = receipts.reserve().await else { break };
         let key = key.as_deref().or(args.key.as_deref().map(str::as_bytes)).unwrap_or_default();
-        let once = args.idempotency_key.as_ref().map(|key| key.replace("{n}", &number.to_string()));
+        let once = args.idempotency_key_of(number);
         let idempotency_key = once.as_deref().map(str::as_bytes);
         let message = Message { key, headers: headers.clone(), value: &value, idempotency_key, ..options_of(args) };
         let receipt = producer.send(message).await.map_err(|error| args.at(number, session::failure(&error)))?;
@@ -214,6 +250,14 @@ async fn send_all(
 }
 
 impl Args {
+    fn topic(&self) -> &str {
+        self.topic.as_deref().expect("clap requires a topic without --exchange")
+    }
+
+    fn idempotency_key_of(&self, number: u64) -> Option<String> {
+        self.idempotency_key.as_ref().map(|key| key.replace("{n}", &number.to_string()))
+    }
+
     /// Names the message that a failure is about, if there are several.
     fn at(&self, number: u64, failure: Failure) -> Failure {
         match (self.lines, self.count) {

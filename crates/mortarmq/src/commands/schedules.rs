@@ -148,18 +148,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 
 /// Fetches all schedules that the caller may see; `None` if the broker is too old to have any.
 pub(crate) fn fetch_all(admin: &Admin) -> Result<Option<Vec<ScheduleView>>, Failure> {
-    let mut schedules = Vec::new();
-    let mut token = String::new();
-    loop {
-        let route = Route { path: &["v1", "schedules"], query: &[("limit", "1000"), ("page_token", &token)] };
-        let Some(page) = admin.get_if_supported::<SchedulePage>(route)? else { return Ok(None) };
-
-        schedules.extend(page.schedules);
-        if page.next_page_token.is_empty() {
-            return Ok(Some(schedules));
-        }
-        token = page.next_page_token;
-    }
+    admin.all_pages(&["v1", "schedules"], |page: SchedulePage| (page.schedules, page.next_page_token))
 }
 
 /// Checks a schedule's name, which follows the rules for groups.

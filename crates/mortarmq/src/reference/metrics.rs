@@ -18,11 +18,12 @@ const HEAD: &str = "# Metrics
 `GET /metrics` on `listen_admin` returns these metrics in the Prometheus text format. For health checks, alerts and the
 dashboard, see [monitoring](../operating/monitoring.md).
 
-- Series with a `shard`, `topic` or `child` label come from one state snapshot, and their counters survive restarts. The
+- Series with a `shard`, `topic`, `child` or `exchange` label come from one state snapshot, and their counters survive restarts. The
   leader exports them; a node that knows of no leader exports its possibly stale local state. Other counters reset on restart.
 - The balance holds in every scrape: `mortarmq_path_obliged_total` equals delivered + dropped (all reasons) + dlq +
   `mortarmq_group_lag`, and `mortarmq_link_enqueued_total` equals copied + dropped + lag.
 - For each group, `mortarmq_path_obliged_total` equals the topic's produced + requeued - before_start.
+- For each exchange, received equals routed + unroutable + rejected.
 - An ended link keeps its final counters until its child is attached again or deleted.
 - Only the leader exports the `mortarmq_replication_*` series.
 - The two `oldest` ages are sampled. They can be low by a quarter or three seconds, and lower after a restart.
@@ -115,7 +116,7 @@ fn stats() -> StatsView {
         groups_expired: 0,
         topics: vec![topic],
         links: vec![link],
-        exchanges: Vec::new(),
+        exchanges: vec![Default::default()],
     }
 }
 

@@ -81,6 +81,11 @@ impl Source {
         Ok(Self(Box::new(first.into_iter())))
     }
 
+    /// Reads on the caller's thread.
+    pub(super) fn entries(self) -> impl Iterator<Item = Entry> {
+        self.0
+    }
+
     /// Reads ahead on a thread of its own, which is detached because it may still be blocked on stdin when the command ends.
     pub(super) fn start(self) -> mpsc::Receiver<Result<Item, Failure>> {
         let (sender, items) = mpsc::channel(AHEAD);
