@@ -49,7 +49,7 @@ pub use mortarmq_native::Origins;
 pub use mortarmq_node::drive::{
     ForeignData, RecoverError, RestoreError, Restored, describe_damage, restore, restore_damaged, verify,
 };
-pub use mortarmq_service::backoff_warning;
+pub use mortarmq_service::{backoff_warning, check_binding, check_exchange};
 pub use mortarmq_shard::LinkError;
 pub use mortarmq_shard::queue::QueueSettingError;
 pub use mortarmq_shard::settings::{Scope, Setting, SettingsPatch, canonical_key};

@@ -1,10 +1,11 @@
-//! `topology`: keeps topics, groups, links, schemas and schedules in one TOML file.
+//! `topology`: keeps topics, groups, links, schemas, schedules and exchanges in one TOML file.
 //!
 //! [`model`] is the file's format, [`fetch`] reads the same from a broker, [`plan`] compares the two, and [`apply`] carries
 //! out the difference.
 
 mod apply;
 mod checks;
+mod exchanges;
 mod fetch;
 mod model;
 mod plan;
@@ -24,7 +25,7 @@ use crate::admin::{Admin, AdminArgs, BothArgs};
 use crate::errors::Failure;
 use crate::output::{RowArgs, Rows, note, warn};
 
-/// Export, compare or apply topics, groups, links, schemas and schedules as one TOML file
+/// Export, compare or apply topics, groups, links, schemas, schedules and exchanges as one TOML file
 #[derive(Debug, clap::Subcommand)]
 #[command(
     after_help = "Examples:\n  mortarmq topology export > topology.toml\n  mortarmq topology apply topology.toml"
@@ -33,7 +34,7 @@ pub(crate) enum Command {
     /// Print the broker's topology
     ///
     /// Includes presets, the settings that are set, SQS attributes and tags, and the current version of each schema, but no messages,
-    /// positions, owners, users or cluster defaults.
+    /// positions, owners, users, exclusive AMQP queues or cluster defaults.
     #[command(after_help = "Examples:\n  mortarmq topology export > topology.toml")]
     Export(AdminArgs),
     /// List what `apply` would change
@@ -145,9 +146,9 @@ fn compare(args: &FileArgs, admin: &Admin) -> Result<Comparison, Failure> {
     }
 
     // This is no error, because it is the export of a new broker.
-    let is_file_empty = wanted.topics.is_empty();
+    let is_file_empty = wanted.topics.is_empty() && wanted.exchanges.is_empty();
     if is_file_empty {
-        warn(format_args!("{name} defines nothing: it has no [topics.NAME] table"));
+        warn(format_args!("{name} defines nothing: it has no [topics.NAME] or [exchanges.NAME] table"));
     }
     Ok(Comparison { changes, is_file_empty })
 }

@@ -142,7 +142,7 @@ pub(super) fn view(binding: &Binding) -> api::Binding {
     view
 }
 
-fn parse(binding: api::Binding) -> Result<Binding, Failure> {
+pub(super) fn parse(binding: api::Binding) -> Result<Binding, Failure> {
     let destination = match (binding.topic, binding.exchange) {
         (Some(name), None) => Destination::Topic(name),
         (None, Some(name)) => Destination::Exchange(name),

@@ -5,6 +5,7 @@
 //! The grants are in docs/operating/security.md.
 
 mod bindings;
+mod check;
 mod route;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use mortarmq_shard::exchange::{ExchangeDefinition, ExchangeError, ExchangeSettin
 use mortarmq_types::Position;
 use serde_json::json;
 
+pub use self::check::{check_binding, check_exchange};
 pub use self::route::Copies;
 use crate::access::Action;
 use crate::access::audit::Audit;

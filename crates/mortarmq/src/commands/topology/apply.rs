@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::plan::{self, Action, Change, Subject};
 use crate::admin::{Admin, Route};
-use crate::commands::{groups, schemas};
+use crate::commands::{exchanges, groups, schemas};
 use crate::errors::Failure;
 use crate::output::{RowArgs, Rows, note};
 use crate::session::{self, QUESTION_LIMIT, ServerArgs, patiently};
@@ -19,7 +19,7 @@ pub(super) fn run(mut changes: Vec<Change>, admin: &Admin, server: &ServerArgs, 
         let what = format!("{} {}: {} (nothing was changed)", change.subject, change.name(), change.detail);
         let mut remedy = "list all conflicts: mortarmq topology diff FILE".to_owned();
         if matches!(change.subject, Subject::Schema(_)) {
-            remedy = format!("{remedy}; to accept this one, pass --force-schema {}", change.topic);
+            remedy = format!("{remedy}; to accept this one, pass --force-schema {}", change.target);
         }
         return Err(Failure::refused(what, remedy));
     }
@@ -46,7 +46,7 @@ pub(super) fn run(mut changes: Vec<Change>, admin: &Admin, server: &ServerArgs, 
 }
 
 async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Failure> {
-    let (topic, is_new) = (change.topic.as_str(), change.action == Action::Create);
+    let (topic, is_new) = (change.target.as_str(), change.action == Action::Create);
     let route = Route { path: &["v1", "topics", topic], query: &[] };
     match &change.subject {
         Subject::Topic(settings) if is_new => {
@@ -85,6 +85,8 @@ async fn make(change: &Change, admin: &Admin, client: &Client) -> Result<(), Fai
             let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
             admin.patch_of_topic::<GroupView>(topic, route, settings).map(drop)
         }
+        Subject::Exchange(request) => exchanges::create(admin, request).map(drop),
+        Subject::Binding(binding) => exchanges::bindings::bind(admin, &change.target, binding),
         Subject::Schedule(name, spec) => spec.set(admin, topic, name).map(drop),
         Subject::Link { parent, delay_ms } => {
             let body = json!(AttachRequest { child: topic.to_owned(), delay_ms: Some(*delay_ms) });

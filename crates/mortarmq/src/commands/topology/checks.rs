@@ -59,8 +59,8 @@ pub(super) fn check_links(wanted: &Topology, found: &Topology, defaults: &Settin
             continue;
         };
 
-        changes.retain(|change| change.topic != *child || !matches!(change.subject, Subject::Link { .. }));
+        changes.retain(|change| change.target != *child || !matches!(change.subject, Subject::Link { .. }));
         let subject = Subject::Link { parent: parent.clone(), delay_ms };
-        changes.push(Change { action: Action::Conflict, topic: child.clone(), subject, detail: error.to_string() });
+        changes.push(Change { action: Action::Conflict, target: child.clone(), subject, detail: error.to_string() });
     }
 }

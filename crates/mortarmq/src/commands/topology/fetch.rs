@@ -18,9 +18,14 @@ pub(super) fn defaults(admin: &Admin) -> Result<Settings, Failure> {
     admin.get(Route { path: &["v1", "defaults"], query: &[] }).map(|view: DefaultsView| view.defaults)
 }
 
-/// Fetches every topic, except those that are deleted meanwhile.
+/// Fetches every topic and exchange, except exclusive queues and whatever is deleted meanwhile.
 pub(super) fn topology(admin: &Admin) -> Result<Topology, Failure> {
-    super::schedules::fetch(admin, collect(admin.topic_names()?, |name| topic(admin, name))?)
+    let mut found = collect(admin.topic_names()?, |name| topic(admin, name))?;
+    for (name, _) in Vec::from_iter(found.topics.extract_if(.., |_, topic| topic.is_locked)) {
+        found.topics.remove(&format!("{DEAD_LETTERS}{name}"));
+    }
+
+    super::exchanges::fetch(admin, super::schedules::fetch(admin, found)?)
 }
 
 fn collect(names: Vec<String>, read: impl Fn(&str) -> Result<Topic, Failure>) -> Result<Topology, Failure> {
@@ -56,7 +61,7 @@ fn collect(names: Vec<String>, read: impl Fn(&str) -> Result<Topic, Failure>) ->
 }
 
 fn topic(admin: &Admin, name: &str) -> Result<Topic, Failure> {
-    let TopicView { summary, settings, sources, preset, schema_version, .. } =
+    let TopicView { summary, settings, sources, preset, schema_version, locked, .. } =
         admin.get(Route { path: &["v1", "topics", name], query: &[] })?;
     let GroupsView { groups } = admin.get(Route { path: &["v1", "topics", name, "groups"], query: &[] })?;
 
@@ -73,6 +78,7 @@ fn topic(admin: &Admin, name: &str) -> Result<Topic, Failure> {
         return Ok(topic);
     }
 
+    topic.is_locked = locked;
     topic.parent = summary.parent;
     topic.fanout_delay_ms = summary.fanout_delay_ms.filter(|ms| *ms > 0).map(Into::into);
     if summary.owner.is_some() {

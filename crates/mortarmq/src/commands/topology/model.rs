@@ -1,13 +1,14 @@
-//! The topology file: a table per topic, with a table per group inside it.
+//! The topology file: a table per topic, with a table per group inside it, and a table per exchange.
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::SqsConfig;
+use mortarmq_admin_api::{Binding, SqsConfig};
 use mortarmq_server::{canonical_key, sqs_config};
 use mortarmq_wire::names::{NameKind, check_name};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::exchanges::Exchange;
 use crate::commands::schedules::{self, Spec};
 use crate::commands::schemas;
 use crate::commands::subscribe::DEAD_LETTERS;
@@ -21,12 +22,14 @@ pub(super) type Settings = Map<String, Value>;
 pub(super) const FROM_SOURCE: [&str; 5] =
     ["partitions", "max_priority", "retention_ms", "retention_bytes", "keep_settled"];
 
-/// Topics by name.
+/// Topics and exchanges by name.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Topology {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) topics: BTreeMap<String, Topic>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) exchanges: BTreeMap<String, Exchange>,
 }
 
 /// One topic.
@@ -58,6 +61,9 @@ pub(super) struct Topic {
     /// For each group of a broker's topic, the keys that it does not set.
     #[serde(skip)]
     pub(super) inherited_by_groups: BTreeMap<String, Vec<String>>,
+    /// Whether a broker's topic is an exclusive queue, which ends with its connection.
+    #[serde(skip)]
+    pub(super) is_locked: bool,
     /// The parts of a broker's topic that the file cannot hold.
     #[serde(skip)]
     pub(super) omitted: Vec<&'static str>,
@@ -75,6 +81,9 @@ impl Topology {
         })?;
         for (name, topic) in &mut topology.topics {
             topic.normalize(name).map_err(|cause| format!("topic {name}: {cause}"))?;
+        }
+        for (name, exchange) in &topology.exchanges {
+            exchange.check(name).map_err(|cause| format!("exchange {name}: {cause}"))?;
         }
         Ok(topology)
     }
@@ -106,6 +115,12 @@ impl Topology {
                 settings.retain(|key, _| !topic.inherited_by_groups[name].contains(key));
             }
         }
+    }
+
+    /// Whether it has the topic or exchange that a binding leads to.
+    pub(super) fn has_destination(&self, binding: &Binding) -> bool {
+        binding.topic.as_ref().is_some_and(|name| self.topics.contains_key(name))
+            || binding.exchange.as_ref().is_some_and(|name| self.exchanges.contains_key(name))
     }
 
     pub(super) fn to_toml(&self) -> String {

@@ -1,10 +1,11 @@
 //! Compares the topology of a file with that of a broker.
 
-use mortarmq_admin_api::SqsConfig;
+use mortarmq_admin_api::{Binding, ExchangeRequest, SqsConfig};
 use mortarmq_server::{QueueSettingError, schema, sqs_config};
 use serde_json::{Value, json};
 
 use super::model::{Settings, Topic, Topology};
+use crate::commands::exchanges::bindings::destination;
 use crate::commands::schedules::Spec;
 use crate::commands::subscribe::DEAD_LETTERS;
 use crate::output::Cell;
@@ -13,7 +14,8 @@ use crate::output::Cell;
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) action: Action,
-    pub(super) topic: String,
+    /// The name of the topic or exchange.
+    pub(super) target: String,
     pub(super) subject: Subject,
     pub(super) detail: String,
 }
@@ -40,7 +42,7 @@ impl Action {
     }
 }
 
-/// The part of a topic that differs, with the values to set. The order of the variants is the order of applying them: a
+/// The part that differs, with the values to set. The order of the variants is the order of applying them: a
 /// child adopts its parent's schema, and its groups must exist before messages are copied into it.
 #[derive(Debug, strum::Display)]
 #[strum(serialize_all = "snake_case")]
@@ -50,6 +52,8 @@ pub(super) enum Subject {
     Sqs(SqsConfig),
     Group(String, Settings),
     Link { parent: String, delay_ms: u64 },
+    Exchange(ExchangeRequest),
+    Binding(Binding),
     Schedule(String, Box<Spec>),
 }
 
@@ -62,9 +66,10 @@ impl Change {
 
     pub(super) fn name(&self) -> String {
         match &self.subject {
-            Subject::Topic(_) | Subject::Schema(_) | Subject::Sqs(_) => self.topic.clone(),
-            Subject::Group(name, _) | Subject::Schedule(name, _) => format!("{}/{name}", self.topic),
-            Subject::Link { parent, .. } => format!("{parent}->{}", self.topic),
+            Subject::Topic(_) | Subject::Schema(_) | Subject::Sqs(_) | Subject::Exchange(_) => self.target.clone(),
+            Subject::Binding(binding) => format!("{}->{}", self.target, destination(binding).1),
+            Subject::Group(name, _) | Subject::Schedule(name, _) => format!("{}/{name}", self.target),
+            Subject::Link { parent, .. } => format!("{parent}->{}", self.target),
         }
     }
 }
@@ -76,7 +81,7 @@ type Difference = (Action, Subject, String);
 pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut add = |topic: &String, (action, subject, detail)| {
-        changes.push(Change { action, topic: topic.clone(), subject, detail })
+        changes.push(Change { action, target: topic.clone(), subject, detail })
     };
     let exists = |name: &str| wanted.topics.contains_key(name) || found.topics.contains_key(name);
     for (name, topic) in &wanted.topics {
@@ -104,12 +109,15 @@ pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
         add(name, (Action::Extra, Subject::Topic(Settings::new()), String::new()));
     }
     changes.extend(super::schedules::changes(wanted, found));
+    changes.extend(super::exchanges::changes(wanted, found));
     changes.sort_by_key(|change| match change.subject {
         Subject::Topic(_) => 0,
         Subject::Schema(_) | Subject::Sqs(_) => 1,
         Subject::Group(..) => 2,
         Subject::Link { .. } => 3,
-        Subject::Schedule(..) => 4,
+        Subject::Exchange(_) => 4,
+        Subject::Binding(_) => 5,
+        Subject::Schedule(..) => 6,
     });
     changes
 }
@@ -117,7 +125,7 @@ pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
 /// Overrides a conflict in a topic's schema.
 pub(super) fn force_schema(changes: &mut [Change], topic: &str) {
     for change in changes {
-        if change.topic == topic && change.action == Action::Conflict && matches!(change.subject, Subject::Schema(_)) {
+        if change.target == topic && change.action == Action::Conflict && matches!(change.subject, Subject::Schema(_)) {
             change.action = Action::Force;
         }
     }

@@ -40,7 +40,7 @@ pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
         let stored = found.topics.get(topic).map(|old| &old.schedules);
         let mut add = |action, name: &String, spec: &Spec, detail| {
             let subject = Subject::Schedule(name.clone(), Box::new(spec.clone()));
-            changes.push(Change { action, topic: topic.clone(), subject, detail });
+            changes.push(Change { action, target: topic.clone(), subject, detail });
         };
 
         for (name, spec) in &table.schedules {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortarmq_server::{backoff_warning, schema};
+use serde_json::Value;
 
 use super::model::{Settings, Topic, Topology};
 use crate::commands::subscribe::DEAD_LETTERS;
@@ -21,6 +22,9 @@ pub(super) fn print_for_export(found: &Topology) {
         let others = if names.len() > 1 { format!(" and {} more", names.len() - 1) } else { String::new() };
         warn(format_args!("the file does not hold {part} (topic {}{others})", names[0]));
     }
+    if let Some((name, _)) = found.exchanges.iter().find(|(_, exchange)| exchange.has_owner) {
+        warn(format_args!("the file does not hold the owners of exchanges, such as {name}"));
+    }
     if let Some(name) = found.topics.keys().find(|name| name.starts_with(DEAD_LETTERS)) {
         warn(format_args!("apply can set up a dead-letter topic, such as {name}, only after its first dead letter"));
     }
@@ -28,6 +32,13 @@ pub(super) fn print_for_export(found: &Topology) {
 
 /// Prints the warnings about a file that is compared with `found`.
 pub(super) fn print_for_file(wanted: &Topology, found: &Topology, defaults: &Settings) {
+    let is_missing = |exchange: &&str| ![wanted, found].iter().any(|side| side.exchanges.contains_key(*exchange));
+    for (name, exchange) in &wanted.exchanges {
+        if let Some(alternate) = exchange.alternate.as_deref().filter(is_missing) {
+            warn(format_args!("exchange {name}: its alternate {alternate} does not exist"));
+        }
+    }
+
     for (name, topic) in &wanted.topics {
         let old = found.topics.get(name);
         let mut warnings = topic.schema.as_deref().map(schema::warnings).unwrap_or_default();
@@ -41,6 +52,12 @@ pub(super) fn print_for_file(wanted: &Topology, found: &Topology, defaults: &Set
             && !(target.is_empty() || wanted.topics.contains_key(target) || found.topics.contains_key(target))
         {
             warnings.push(format!("its dead_letter_queue {target} does not exist, so attempts are unlimited"));
+        }
+        if let Some(exchange) = topic.settings.get("dead_letter_exchange").and_then(Value::as_str).filter(is_missing)
+            && !exchange.is_empty()
+        {
+            warnings
+                .push(format!("its dead_letter_exchange {exchange} does not exist, so dead letters are not forwarded"));
         }
 
         for warning in warnings {
