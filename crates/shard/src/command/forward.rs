@@ -60,3 +60,30 @@ pub(super) fn get(fields: &mut Fields) -> Result<Forward, CommandError> {
     };
     Ok(Forward { topic, partition, range, hop })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, NewRoute, codec};
+    use crate::record::NewRecord;
+
+    #[test]
+    fn forward_keeps_its_encoding() {
+        let record =
+            NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: b"" };
+        let route = Route::new(&NewRoute::new("x", &[b"k"], record, (0, 0))).unwrap();
+        let mut of_route = BytesMut::new();
+        route.encode(&mut of_route);
+
+        let hop = Hop { route, skipped: vec!["a".to_owned()] };
+        for (hop, end) in [(None, "00".to_owned()), (Some(hop), format!("01 0001 000161 {of_route:x}"))] {
+            let forward = Forward { topic: 2.into(), partition: 3.into(), range: 4.into()..5.into(), hop };
+            let mut bytes = BytesMut::from([59].as_slice());
+            put(&mut bytes, &forward);
+
+            let golden = format!("3b 0000000000000002 0003 0000000000000004 0000000000000005 {end}");
+            assert_eq!(format!("{bytes:x}"), golden.replace(' ', ""));
+            assert_eq!(codec::decode(bytes.freeze()), Ok(Command::Forward(Box::new(forward))));
+        }
+    }
+}

@@ -1,6 +1,8 @@
 //! Model of the limits on a queue, in random histories. It recounts the ready messages one by one, from their sizes at the publish
 //! and the status of each job, which the main model covers.
 
+mod forwarding;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
@@ -301,7 +303,9 @@ impl History {
     }
 
     fn observe(&mut self, effect: &Effect) {
-        if let Effect::Append(append) = effect {
+        if let Effect::Append(append) = effect
+            && append.topic == TOPIC
+        {
             let fact = MessageMeta {
                 key_hash: append.key_hash,
                 size_bytes: append.payload_bytes,

@@ -1,0 +1,300 @@
+//! The forwarder on one node: hops, cycles, full targets, retention, deletion and crashes (P4).
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use mortarmq_delivery::PathPartition;
+use mortarmq_node::views::PeekedMessage;
+use mortarmq_node::{AdminOperation, CatalogChange, Query, QueryResponse, Request};
+use mortarmq_shard::deaths::{DeathReason, Deaths};
+use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition, ExchangeSettings, ExchangeType};
+use mortarmq_shard::{ExchangeCommand, SettleKind, State};
+use mortarmq_storage::{Disk, MemoryDisk};
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use serde_json::{Value, json};
+
+use crate::support::{CONNECTION, Rig, RigOptions, publish, settle, subscribe};
+
+struct Queues {
+    rig: Rig,
+}
+
+impl Queues {
+    fn new() -> Self {
+        let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::DEFAULT).unwrap();
+        rig.connect(CONNECTION);
+        Self { rig }
+    }
+
+    /// `source` has evicted the messages 1 to 5, and `target` has taken the first two and is full.
+    fn blocked() -> Self {
+        let mut queues = Self::new();
+        queues.declare("target", json!({"max_ready": 2, "overflow": "reject"}));
+        queues.forward("source", "target", json!({"max_ready": 0, "dead_letter_retention_ms": 1000}));
+        queues.publish("source", 1..6);
+
+        assert_eq!(queues.numbers("target"), [1, 2]);
+        queues
+    }
+
+    fn declare(&mut self, name: &str, mut settings: Value) {
+        settings["preset"] = "amqp".into();
+        settings["keep_settled"] = true.into();
+        self.rig.declare_with(name, 0, &settings.to_string()).unwrap();
+    }
+
+    fn forward(&mut self, name: &str, key: &str, mut settings: Value) {
+        settings["dead_letter_exchange"] = "".into();
+        settings["dead_letter_routing_key"] = key.into();
+        self.declare(name, settings);
+    }
+
+    fn set(&mut self, topic: &str, settings: Value) {
+        let settings = serde_json::from_value(settings).unwrap();
+        self.rig.admin(AdminOperation::ChangeTopic { topic: topic.to_owned(), settings }).unwrap().result.unwrap();
+        self.rig.advance(300).unwrap();
+    }
+
+    fn fanout(&mut self, name: &str, topics: &[&str]) {
+        let settings = ExchangeSettings { kind: ExchangeType::Fanout, internal: true, ..Default::default() };
+        let create =
+            ExchangeCommand::Create(ExchangeDefinition { name: name.to_owned(), settings, ..Default::default() });
+        let binds = topics.iter().map(|topic| ExchangeCommand::Bind {
+            source: name.to_owned(),
+            binding: Binding::new(Destination::Topic(topic.to_string()), ""),
+            owner: None,
+        });
+
+        for command in std::iter::once(create).chain(binds) {
+            self.rig.admin(AdminOperation::Catalog(CatalogChange::Exchange(command.into()))).unwrap().result.unwrap();
+        }
+    }
+
+    fn request(&mut self, request: Request) {
+        for reply in self.rig.request(CONNECTION, vec![request]).unwrap() {
+            reply.result.unwrap();
+        }
+    }
+
+    fn publish(&mut self, topic: &str, numbers: Range<u64>) {
+        self.request(publish(self.id(topic), 0, numbers, b"key"));
+    }
+
+    fn reject_next(&mut self) {
+        let delivery = self.rig.take_deliveries().remove(0);
+        self.request(settle(1, &delivery, SettleKind::DeadLetter { error: String::new() }));
+    }
+
+    fn restart(&mut self) {
+        self.rig = Rig::start(&self.rig.disk.clone(), RigOptions { now: self.rig.now, ..RigOptions::DEFAULT }).unwrap();
+    }
+
+    fn messages(&mut self, topic: &str) -> Vec<PeekedMessage> {
+        let peek = Query::Peek { topic: topic.to_owned(), partition: Partition::ZERO, from: Seq::FIRST, max: 1000 };
+        let Ok(QueryResponse::Peek(page)) = self.rig.query(peek).unwrap().result else { panic!("no topic {topic}") };
+        page.messages
+    }
+
+    fn numbers(&mut self, topic: &str) -> Vec<u64> {
+        self.messages(topic).iter().map(|it| str::from_utf8(&it.value).unwrap().parse().unwrap()).collect()
+    }
+
+    /// The number of dead letters that the forwarder has left behind.
+    fn staying(&self, source: &str) -> u64 {
+        assert!(!self.state().is_forwarding(self.id(source)));
+        let topic = &self.state().topics[&self.id(&format!("$dlq.{source}"))];
+        self.dead_letters(source).counters(topic.partitions[0].last_seq).depth
+    }
+
+    fn dead_letters(&self, source: &str) -> &PathPartition {
+        let topic = &self.state().topics[&self.id(&format!("$dlq.{source}"))];
+        &self.state().paths[&topic.paths["default"]].partitions[0]
+    }
+
+    fn id(&self, topic: &str) -> TopicIncarnation {
+        self.state().topic_by_name(topic).unwrap().0
+    }
+
+    fn state(&self) -> &State {
+        self.rig.node.shard().check();
+        self.rig.node.shard().state()
+    }
+}
+
+#[test]
+fn retry_loop_counts_its_deaths() {
+    let mut queues = Queues::new();
+    queues.forward("work", "wait", json!({}));
+    queues.forward("wait", "work", json!({"ttl_ms": 200}));
+    queues.request(subscribe(queues.id("work"), "default", 1, 1, 10));
+    queues.publish("work", 7..8);
+
+    for round in 1..=3 {
+        queues.reject_next();
+        assert_eq!(queues.numbers("wait").len(), round, "a hop waits for no timer");
+        queues.rig.advance(300).unwrap();
+    }
+
+    let PeekedMessage { key, value, mut headers, .. } = queues.messages("work").remove(3);
+    let deaths = Deaths::parse(&headers.pop().unwrap().1).unwrap();
+    let found: Vec<_> = deaths.entries().iter().map(|it| (&*it.topic, it.reason, it.count, it.is_first)).collect();
+    assert_eq!(found, [("wait", DeathReason::Ttl, 3, false), ("work", DeathReason::Rejected, 3, true)]);
+    assert_eq!(headers, [("mortarmq-exchange".into(), "".into()), ("mortarmq-routing-key".into(), "work".into())]);
+    assert_eq!((key, value), ("key".into(), "7".into()));
+    assert_eq!((queues.staying("work"), queues.staying("wait")), (0, 0));
+}
+
+#[test]
+fn cycle_skips_only_its_own_topics() {
+    let mut queues = Queues::new();
+    queues.forward("first", "second", json!({"ttl_ms": 1}));
+    queues.declare("second", json!({"ttl_ms": 1, "dead_letter_exchange": "all"}));
+    queues.forward("third", "first", json!({"ttl_ms": 1}));
+    queues.fanout("all", &["first", "second", "third"]);
+    queues.publish("first", 1..2);
+    queues.rig.advance(1000).unwrap();
+
+    for (topic, staying) in [("first", 0), ("second", 0), ("third", 1)] {
+        assert_eq!((queues.numbers(topic), queues.staying(topic)), (vec![1], staying), "{topic}");
+    }
+}
+
+#[test]
+fn routing_key_stays_in_its_vhost() {
+    let mut queues = Queues::new();
+    queues.declare("@other:a", json!({}));
+    queues.declare("@shop:~40other:a", json!({}));
+    queues.forward("@shop:source", "@other:a", json!({"max_ready": 0}));
+    queues.publish("@shop:source", 1..2);
+
+    assert_eq!((queues.numbers("@shop:~40other:a"), queues.numbers("@other:a")), (vec![1], vec![]));
+}
+
+#[test]
+fn p4_undeliverable_dead_letters_stay() {
+    let mut queues = Queues::new();
+    queues.declare("source", json!({"max_ready": 0, "dead_letter_exchange": "late"}));
+    queues.declare("target", json!({"max_message_bytes": 3}));
+    queues.publish("source", 1..2);
+    queues.fanout("late", &[]);
+    queues.publish("source", 2..3);
+    queues.fanout("late", &["target"]);
+    queues.publish("source", 1000..1001);
+    queues.publish("source", 3..500);
+
+    assert_eq!((queues.numbers("target"), queues.staying("source")), ((3..500).collect(), 3));
+    assert!(queues.dead_letters("source").position() > Seq::new(400), "marks pile up behind those that stay");
+
+    queues.request(subscribe(queues.id("$dlq.source"), "default", 1, 1, 10));
+    assert_eq!(queues.rig.take_deliveries().iter().map(|it| it.seq.get()).collect::<Vec<_>>(), [1, 2, 3]);
+}
+
+#[test]
+fn other_groups_are_not_forwarded() {
+    let mut queues = Queues::blocked();
+    queues.request(subscribe(queues.id("source"), "audit", 1, 1, 1));
+    queues.reject_next();
+    queues.set("target", json!({"max_ready": null}));
+
+    assert_eq!((queues.numbers("target"), queues.staying("source")), (vec![1, 2, 3, 4, 5], 1));
+}
+
+#[test]
+fn p4_full_target_outlasts_retention_and_restart() {
+    let mut queues = Queues::blocked();
+    queues.rig.advance(3000).unwrap();
+
+    let written = queues.rig.journal_bytes;
+    queues.rig.advance(3000).unwrap();
+    assert_eq!(queues.rig.journal_bytes, written, "waiting writes nothing");
+
+    queues.rig.node.handle_checkpoint_request(queues.rig.now);
+    queues.rig.pump().unwrap();
+    queues.restart();
+    queues.set("target", json!({"max_ready": null}));
+    assert_eq!(queues.numbers("target"), [1, 2, 3, 4, 5]);
+
+    let reads = queues.rig.record_reads;
+    queues.rig.advance(1000).unwrap();
+    assert_eq!(queues.rig.record_reads, reads, "an idle forwarder reads nothing");
+}
+
+#[test]
+fn unsetting_the_exchange_ends_the_wait() {
+    let mut queues = Queues::blocked();
+    queues.set("source", json!({"dead_letter_exchange": null, "dead_letter_routing_key": null}));
+
+    assert_eq!(queues.staying("source"), 3);
+}
+
+#[test]
+fn p11_corrupt_dead_letter_stays() {
+    let mut queues = Queues::blocked();
+    let disk = queues.rig.disk.clone();
+    let mut segment = PathBuf::from("data/topics");
+    // The newest topic, its partition, and the file that sorts last.
+    for _ in 0..3 {
+        segment.push(disk.list(&segment).unwrap().iter().max().unwrap());
+    }
+    disk.flip_bit(&segment, disk.open(&segment).unwrap().len().unwrap() - 1, 0).unwrap();
+
+    queues.publish("source", 6..7);
+    queues.set("target", json!({"max_ready": null}));
+    assert_eq!((queues.numbers("target"), queues.staying("source")), (vec![1, 2, 3, 4, 6], 1));
+}
+
+#[test]
+fn deletion_waits_for_a_while() {
+    for (is_automatic, limit) in [(false, 2), (false, 5), (true, 2), (true, 5)] {
+        let mut queues = Queues::blocked();
+        if is_automatic {
+            queues.set("source", json!({"delete_idle_ms": 100}));
+        } else {
+            queues.rig.begin_admin(AdminOperation::DeleteTopic { name: "source".to_owned() }).unwrap();
+        }
+
+        queues.rig.advance(3000).unwrap();
+        queues.set("target", json!({"max_ready": limit}));
+        assert_eq!(queues.numbers("target").len(), limit);
+        assert_eq!(queues.state().topic_by_name("source").is_some(), limit == 2);
+
+        queues.rig.advance(3000).unwrap();
+        assert!(queues.state().topic_by_name("source").is_none() && queues.state().forwarding.is_empty());
+    }
+}
+
+#[test]
+fn p4_each_hop_happens_once_across_a_crash() {
+    for steps in 0..16 {
+        let mut queues = Queues::new();
+        queues.declare("target", json!({}));
+        queues.forward("middle", "target", json!({"max_ready": 0}));
+        queues.forward("source", "middle", json!({"max_ready": 0}));
+
+        queues.rig.slow = true;
+        queues.publish("source", 1..4);
+        queues.rig.finish_journal().unwrap();
+        for step in 0..steps {
+            queues.rig.pump().unwrap();
+            queues.rig.finish_one(step).unwrap();
+        }
+
+        queues.restart();
+        assert_eq!(queues.numbers("target"), [1, 2, 3], "after {steps} steps");
+    }
+}
+
+#[test]
+fn more_topics_than_turns_are_served() {
+    let mut queues = Queues::new();
+    queues.declare("target", json!({}));
+    for number in 0..300 {
+        let name = number.to_string();
+        queues.forward(&name, "target", json!({"ttl_ms": 100}));
+        let (topic, _) = queues.rig.node.shard().state().topic_by_name(&name).unwrap();
+        queues.request(publish(topic, 0, number..number + 1, b""));
+    }
+
+    queues.rig.advance(200).unwrap();
+    assert_eq!(queues.numbers("target").len(), 300);
+}

@@ -1,0 +1,69 @@
+"""The history and the route of a message that dies several times."""
+
+from pika import BasicProperties
+
+from support import declare, get
+
+
+def reject(channel, queue):
+    channel.basic_reject(get(channel, queue)[0].delivery_tag, requeue=False)
+
+
+def deaths(properties):
+    return [(death["queue"], death["reason"], death["count"]) for death in properties.headers["x-death"]]
+
+
+def test_retry_loop_counts_until_a_client_republishes(channel, name):
+    wait = declare(channel, message_ttl=10, dead_letter_exchange="amq.direct", dead_letter_routing_key=name)
+    work = declare(channel, dead_letter_exchange="", dead_letter_routing_key=wait)
+    channel.queue_bind(work, "amq.direct", name)
+    channel.basic_publish("", work, "job", BasicProperties(expiration="60000"))
+
+    for _ in range(3):
+        reject(channel, work)
+    _, properties, _ = get(channel, work, auto_ack=True)
+    assert deaths(properties) == [(wait, "expired", 3), (work, "rejected", 3)]
+    assert [death.get("original-expiration") for death in properties.headers["x-death"]] == [None, "60000"]
+    assert properties.expiration is None
+
+    channel.basic_publish("", work, "job", properties)
+    reject(channel, work)
+    assert deaths(get(channel, work)[1]) == [(wait, "expired", 1), (work, "rejected", 1)]
+
+
+def test_blind_key_routes_but_is_not_listed(channel, queue):
+    source = declare(channel, max_length=0, dead_letter_exchange="amq.direct")
+    channel.queue_bind(queue, "amq.direct", f"{queue}.blind")
+    headers = {"CC": ["open"], "BCC": [f"{queue}.blind"], "large": "x" * 20_000}
+    channel.basic_publish("", source, "job", BasicProperties(headers=headers))
+
+    method, properties, body = get(channel, queue)
+    assert (method.exchange, method.routing_key, body) == ("amq.direct", source, b"job")
+    assert properties.headers["x-death"][0]["routing-keys"] == [source, "open"]
+    assert properties.headers.keys() & headers.keys() == {"CC", "large"}
+
+
+def test_priority_survives_a_queue_without_priorities(channel, queue, name):
+    work = declare(channel, max_priority=5)
+    wait = declare(channel, message_ttl=0, dead_letter_exchange="amq.direct", dead_letter_routing_key=name)
+    for target in (work, queue):
+        channel.queue_bind(target, "amq.direct", name)
+
+    for priority in (1, 4):
+        channel.basic_publish("", wait, "job", BasicProperties(priority=priority))
+        get(channel, queue)
+    assert get(channel, work)[1].priority == 4
+
+
+def test_long_names_keep_their_spelling(channel, queue, name):
+    long = name + "ü" * 100
+    channel.exchange_declare(long, auto_delete=True)
+    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+    channel.queue_declare(f"{long}.q", exclusive=True, arguments=arguments)
+    channel.queue_bind(f"{long}.q", long)
+    channel.basic_publish(long, f"{long}.q", "job")
+
+    method, _, _ = get(channel, f"{long}.q")
+    channel.basic_reject(method.delivery_tag, requeue=False)
+    [death] = get(channel, queue)[1].headers["x-death"]
+    assert (method.exchange, death["exchange"], death["queue"]) == (long, long, f"{long}.q")
