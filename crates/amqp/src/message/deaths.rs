@@ -2,14 +2,14 @@
 
 use mortarmq_shard::deaths::{DeathEntry, DeathReason, Deaths};
 
-use super::deliver::client_name;
+use super::names::client_name;
 use super::table::Writer;
 
 /// Writes `x-death`, `x-first-death-*` and `x-last-death-*`. A message has its `expiration` only until its first death.
-pub(super) fn put_deaths(headers: &mut Writer, deaths: &Deaths, expiration: Option<&[u8]>) {
+pub(super) fn put_deaths(headers: &mut Writer, deaths: &Deaths, names: &[&str], expiration: Option<&[u8]>) {
     let mut list = Writer::default();
     for death in deaths.entries() {
-        list.table(&entry(death, if death.is_first { expiration } else { None }));
+        list.table(&entry(death, names, if death.is_first { expiration } else { None }));
     }
     headers.name("x-death").array(&list);
 
@@ -21,13 +21,13 @@ pub(super) fn put_deaths(headers: &mut Writer, deaths: &Deaths, expiration: Opti
             _ => &death.exchange,
         };
 
-        headers.name(format!("x-{which}-death-exchange")).string(&*client_name(exchange));
-        headers.name(format!("x-{which}-death-queue")).string(&*client_name(&death.topic));
+        headers.name(format!("x-{which}-death-exchange")).string(spelled(exchange, death, names));
+        headers.name(format!("x-{which}-death-queue")).string(spelled(&death.topic, death, names));
         headers.name(format!("x-{which}-death-reason")).string(reason_name(death.reason));
     }
 }
 
-fn entry(death: &DeathEntry, expiration: Option<&[u8]>) -> Writer {
+fn entry(death: &DeathEntry, names: &[&str], expiration: Option<&[u8]>) -> Writer {
     let mut keys = Writer::default();
     for key in &death.routing_keys {
         keys.string(key);
@@ -39,11 +39,16 @@ fn entry(death: &DeathEntry, expiration: Option<&[u8]>) -> Writer {
     }
     entry.name("count").integer(death.count);
     entry.name("reason").string(reason_name(death.reason));
-    entry.name("queue").string(&*client_name(&death.topic));
+    entry.name("queue").string(spelled(&death.topic, death, names));
     entry.name("time").timestamp(death.time_ms / 1000);
-    entry.name("exchange").string(&*client_name(&death.exchange));
+    entry.name("exchange").string(spelled(&death.exchange, death, names));
     entry.name("routing-keys").array(&keys);
     entry
+}
+
+/// A routing key is often the name of the queue.
+fn spelled(stored: &str, death: &DeathEntry, names: &[&str]) -> String {
+    client_name(stored, death.routing_keys.iter().map(String::as_str).chain(names.iter().copied())).into_owned()
 }
 
 const fn reason_name(reason: DeathReason) -> &'static str {

@@ -9,11 +9,11 @@ use mortarmq_service::contents::{
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::deaths::{DEATHS_HEADER, Deaths};
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
-use mortarmq_shard::names::{prefix_of, unqualified};
 use mortarmq_types::Cause;
 use mortarmq_wire::RecordBody;
 
 use super::deaths::put_deaths;
+use super::names::{EXCHANGE_NAME_HEADER, client_name};
 use super::properties::{Fields, Properties, Property};
 use super::table::{Reader, SHORT_BYTES_MAX, Table, Writer};
 
@@ -59,13 +59,14 @@ impl<'a> Delivered<'a> {
             }
         };
 
+        let names = [short(reserved.exchange_name).unwrap_or_default(), source.queue];
         let deaths = reserved.deaths.and_then(Deaths::parse);
         if deaths.is_some() || delivery.cause != Cause::First {
-            properties = annotate(&properties, deaths.as_ref(), delivery, source).into();
+            properties = annotate(&properties, deaths.as_ref(), &names, delivery, source).into();
         }
 
         Self {
-            exchange: client_name(short(reserved.exchange).unwrap_or_default()),
+            exchange: client_name(short(reserved.exchange).unwrap_or_default(), names),
             routing_key: short(reserved.routing_key).unwrap_or(source.queue),
             properties,
             body,
@@ -77,6 +78,7 @@ impl<'a> Delivered<'a> {
 #[derive(Default)]
 struct Reserved<'a> {
     exchange: Option<&'a [u8]>,
+    exchange_name: Option<&'a [u8]>,
     routing_key: Option<&'a [u8]>,
     properties: Option<&'a [u8]>,
     property_bytes: Option<&'a [u8]>,
@@ -91,6 +93,7 @@ impl<'a> Reserved<'a> {
         for (name, value) in record.headers().into_iter().flatten() {
             let field = match str::from_utf8(name) {
                 Ok(EXCHANGE_HEADER) => &mut found.exchange,
+                Ok(EXCHANGE_NAME_HEADER) => &mut found.exchange_name,
                 Ok(ROUTING_KEY_HEADER) => &mut found.routing_key,
                 Ok(PROPERTIES_HEADER) => &mut found.properties,
                 Ok(PROPERTY_BYTES_HEADER) => &mut found.property_bytes,
@@ -152,12 +155,18 @@ fn sqs_attributes(encoded: &[u8]) -> impl Iterator<Item = Header<'_>> {
 }
 
 /// Adds the headers of a forwarded dead letter or a redelivery.
-fn annotate(properties: &[u8], deaths: Option<&Deaths>, delivery: &Delivery, source: Source<'_>) -> Vec<u8> {
+fn annotate(
+    properties: &[u8],
+    deaths: Option<&Deaths>,
+    names: &[&str],
+    delivery: &Delivery,
+    source: Source<'_>,
+) -> Vec<u8> {
     let mut fields = Properties::parse(properties).expect("the caller has validated or built them").fields;
     let mut added = Writer::default();
 
     if let Some(deaths) = deaths {
-        put_deaths(&mut added, deaths, fields.take(Property::EXPIRATION));
+        put_deaths(&mut added, deaths, names, fields.take(Property::EXPIRATION));
     }
     if delivery.cause != Cause::First {
         added.name("x-mortarmq-cause").string(delivery.cause.word());
@@ -167,16 +176,6 @@ fn annotate(properties: &[u8], deaths: Option<&Deaths>, delivery: &Delivery, sou
         }
     }
     fields.encode(&[], &added)
-}
-
-/// A stored name without its vhost and its escapes. One that ends in a hash keeps its escapes.
-pub(super) fn client_name(stored: &str) -> Cow<'_, str> {
-    if stored.contains('~')
-        && let Some(Ok(name)) = unqualified(stored).map(String::from_utf8)
-    {
-        return name.into();
-    }
-    stored[prefix_of(stored).len()..].into()
 }
 
 const PERSISTENT: u8 = 2;

@@ -5,6 +5,7 @@
 
 mod deaths;
 mod deliver;
+mod names;
 mod properties;
 mod publish;
 mod table;

@@ -9,6 +9,7 @@ use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER, ROUTING_KEYS
 use mortarmq_wire::frame::{MAX_HEADERS_LEN, MAX_VALUE_LEN};
 
 use super::MessageError;
+use super::names::{EXCHANGE_NAME_HEADER, is_hashed};
 use super::properties::{BCC, CC, Fields, Properties, Property};
 use super::table::{SHORT_BYTES_MAX, Table, Value, Writer, put_short};
 use super::text::put_text;
@@ -18,6 +19,8 @@ use super::text::put_text;
 pub struct Publish<'a> {
     /// The stored name of the exchange; empty for the default exchange.
     pub exchange: &'a str,
+    /// The exchange as the client spelled it.
+    pub exchange_name: &'a str,
     /// The routing key as the client sent it.
     pub routing_key: &'a str,
     /// The properties.
@@ -39,8 +42,6 @@ pub struct Encoded<'a> {
     pub more_keys: Vec<&'a str>,
     /// Whether the record has every header that a binding could match.
     pub headers_fit: bool,
-    /// The bytes of properties that precede the body in the record's value.
-    pub value_offset: usize,
 }
 
 impl<'a> Publish<'a> {
@@ -70,6 +71,9 @@ impl<'a> Publish<'a> {
         let mut record = RecordWriter::new(out);
         record.put(EXCHANGE_HEADER, Value::String(self.exchange.as_bytes()));
         record.put(ROUTING_KEY_HEADER, Value::String(self.routing_key.as_bytes()));
+        if is_hashed(self.exchange) {
+            record.put(EXCHANGE_NAME_HEADER, Value::String(self.exchange_name.as_bytes()));
+        }
         record.put_keys(CC_HEADER, &more_keys[..cc_keys]);
         record.put_keys(BCC_HEADER, &more_keys[cc_keys..]);
         if priority > 0 {
@@ -83,7 +87,7 @@ impl<'a> Publish<'a> {
         let headers_fit = record.put_text_headers(&fields);
         record.finish(prefix, self.body)?;
 
-        Ok(Encoded { priority, ttl_ms, more_keys, headers_fit, value_offset: prefix.len() })
+        Ok(Encoded { priority, ttl_ms, more_keys, headers_fit })
     }
 
     fn add_keys(&self, header: &str, keys: &mut Vec<&'a str>) -> Result<(), MessageError> {

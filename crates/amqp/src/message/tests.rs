@@ -38,7 +38,14 @@ fn keys(names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Writer {
 
 fn message(properties: &[u8]) -> Result<Publish<'_>, MessageError> {
     let properties = Properties::parse(properties)?;
-    Ok(Publish { exchange: "@shop:a~20b", routing_key: "key", properties, reply_to: None, body: b"body" })
+    Ok(Publish {
+        exchange: "@shop:a~20b",
+        exchange_name: "a b",
+        routing_key: "key",
+        properties,
+        reply_to: None,
+        body: b"body",
+    })
 }
 
 fn store(publish: Publish<'_>) -> Result<(Encoded<'_>, Delivery), MessageError> {
@@ -107,7 +114,7 @@ fn every_property_and_type_arrives_unchanged() {
     let bytes = [b"\xff\xfc\x01t\x01e".as_slice(), &length, EVERY_TYPE, rest].concat();
     let (encoded, delivery) = publish(&bytes).unwrap();
 
-    assert_eq!(encoded, Encoded { priority: 7, ttl_ms: 1, more_keys: vec![], headers_fit: true, value_offset: 0 });
+    assert_eq!(encoded, Encoded { priority: 7, ttl_ms: 1, more_keys: vec![], headers_fit: true });
     assert_eq!(Properties::parse(&bytes).unwrap().user_id(), Some(b"me".as_slice()));
     assert_eq!(
         Delivered::new(&delivery, SOURCE),
@@ -220,7 +227,7 @@ fn large_properties_precede_the_body() {
     let (encoded, delivery) = publish(&bytes).unwrap();
     let delivered = Delivered::new(&delivery, SOURCE);
 
-    assert_eq!((encoded.headers_fit, encoded.value_offset), (false, bytes.len()));
+    assert!(!encoded.headers_fit);
     assert_eq!((&*delivered.properties, delivered.body), (&*bytes, b"body".as_slice()));
     assert_eq!(Contents::of(&delivery.record).value, b"body");
     assert_eq!(text_headers(&delivery), ["small=1"]);

@@ -63,8 +63,15 @@ impl Encoder {
         let address = self.address(vhost, publish);
         self.reserve(body.len() + 2 * publish.properties.len() + address.held_bytes());
 
-        let content = message::Publish { exchange: &address.entry, routing_key, properties, reply_to, body };
-        let message::Encoded { priority, ttl_ms, more_keys, headers_fit, .. } = content.encode(&mut self.buffer)?;
+        let content = message::Publish {
+            exchange: &address.entry,
+            exchange_name: publish.exchange,
+            routing_key,
+            properties,
+            reply_to,
+            body,
+        };
+        let message::Encoded { priority, ttl_ms, more_keys, headers_fit } = content.encode(&mut self.buffer)?;
         let more_keys = more_keys.into_iter().map(|key| stored_key(vhost, publish, key)).collect();
         let record = self.buffer.split().freeze();
 
