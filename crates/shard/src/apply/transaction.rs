@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::{publish, route, settle};
-use crate::command::{Commit, Settle, SettleItem, Transaction};
+use crate::command::{Commit, Route, Settle, SettleItem, SettleKind, Transaction};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::state::State;
@@ -39,16 +39,7 @@ pub(super) fn commit(state: &mut State, commit: Commit, effects: &mut Vec<Effect
     }
 
     let mut singles: Vec<Settle> = settles.iter().flat_map(split).collect();
-    let mut named = BTreeSet::new();
-    let is_valid = |single: &Settle| {
-        // Without routes, nothing can be stored twice, and only the settles show that the command is a repeat.
-        let is_repeat = || routes.is_empty() && settle::was_applied(state, single.path, &single.items[0]);
-        !state.paths.contains_key(&single.path)
-            || (named.insert(single.items[0].first_delivery) && (check_leases(state, single).is_ok() || is_repeat()))
-    };
-    if let Some(item) = singles.iter().map(is_valid).position(|is_valid| !is_valid) {
-        return Err(Refusal::LeaseGone { item, are_all_acked: false, is_committed: None });
-    }
+    check_settles(state, &singles, &routes)?;
     let plans = route::check_all(state, &routes)?;
 
     // A failure also ends the later leases of its key, so those are settled first.
@@ -61,6 +52,25 @@ pub(super) fn commit(state: &mut State, commit: Commit, effects: &mut Vec<Effect
         settle::apply_with_ack(state, single, Action::Commit, effects);
     }
     Ok(Outcome::Committed(route::store_all(state, routes, plans, effects)))
+}
+
+/// Checks that each settle of a commit names a live lease of its own, unless its group is gone.
+fn check_settles(state: &State, singles: &[Settle], routes: &[Route]) -> Result<(), Refusal> {
+    let mut named = BTreeSet::new();
+    for (index, single) in singles.iter().enumerate() {
+        let item = &single.items[0];
+        if !state.paths.contains_key(&single.path) {
+            continue;
+        }
+
+        let takes_effect = item.kind != SettleKind::Resume && check_leases(state, single).is_ok();
+        // Without routes, nothing can be stored twice, and only the settles show that the command is a repeat.
+        let is_repeat = routes.is_empty() && settle::was_applied(state, single.path, item);
+        if !named.insert(item.first_delivery) || !(takes_effect || is_repeat) {
+            return Err(Refusal::LeaseGone { item: index, are_all_acked: false, is_committed: None });
+        }
+    }
+    Ok(())
 }
 
 /// Returns one settle for each delivery.

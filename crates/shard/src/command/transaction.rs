@@ -75,3 +75,50 @@ pub(super) fn get_transaction(fields: &mut Fields) -> Result<Transaction, Comman
     };
     if publish.is_empty() { Ok(Transaction { acks, batch }) } else { Err(CommandError::TrailingBytes) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, NewRoute, SettleItem, codec};
+    use crate::record::NewRecord;
+
+    /// A commit of `count` releases and one route.
+    fn commit(count: u32) -> Commit {
+        let item = SettleItem {
+            partition: 2.into(),
+            first_seq: 3.into(),
+            first_delivery: 4.into(),
+            count,
+            kind: SettleKind::Release,
+        };
+        let record =
+            NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: &[0; 6] };
+        let route = Route::new(&NewRoute::new("x", &[], record, (0, 0))).unwrap();
+        Commit { settles: vec![Settle { path: 1.into(), items: vec![item] }], routes: vec![route] }
+    }
+
+    /// The command without its length.
+    fn encoded(commit: Commit) -> bytes::Bytes {
+        let mut out = BytesMut::new();
+        codec::encode(&mut out, &Command::Commit(commit.into()));
+        out.freeze().slice(4..)
+    }
+
+    #[test]
+    fn commit_keeps_its_encoding() {
+        let mut golden = BytesMut::from(&b"\x37\0\x01\0\0\0\0\0\0\0\x01\0\x01"[..]);
+        golden.put_slice(b"\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\x05\x02\0\x01");
+        commit(5).routes[0].encode(&mut golden);
+
+        let bytes = encoded(commit(5));
+        assert_eq!(bytes, golden);
+        assert!((0..bytes.len()).all(|length| codec::decode(bytes.slice(..length)).is_err()));
+        assert_eq!(codec::decode(bytes), Ok(Command::Commit(commit(5).into())));
+    }
+
+    #[test]
+    fn commit_has_at_most_1024_items() {
+        assert!(codec::decode(encoded(commit(1023))).is_ok());
+        assert_eq!(codec::decode(encoded(commit(1024))), Err(CommandError::Field { field: "items", found: 1025 }));
+    }
+}

@@ -3,3 +3,4 @@
 mod idempotency;
 mod linger;
 mod overlap;
+mod routes;

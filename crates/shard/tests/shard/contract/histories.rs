@@ -593,6 +593,7 @@ fn live_with_routes(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
         for step in steps(random.next_u64(), &[random.next_u64()]) {
             history.extend([step, at_once(routing(random)), at_once(routing(random))]);
         }
+        history.extend(Op::commits(random).into_iter().map(at_once));
     }
 
     // An even seed leaves the shard far below `state_entries_max`.
@@ -616,6 +617,11 @@ fn routes_match_the_model() {
         "several copies",
         "route refused",
         "route repeated",
+        "commit settles a lease",
+        "commit repeats a settle",
+        "commit repeated",
+        "commit with a lost lease",
+        "commit whose route is refused",
         "key of a route repeated",
         "session outlives an exchange",
         "exchange reached twice",

@@ -2,6 +2,7 @@
 //! and a failing history stays meaningful when shrinking removes parts of it.
 
 mod catalog;
+mod commit;
 mod exclusive;
 mod jobs;
 mod limits;
@@ -82,6 +83,7 @@ pub(crate) enum Op {
     Job(jobs::JobOp),
     Queue(QueueOp),
     Transact(TransactionOp),
+    Commit { seed: u64 },
     EndRevocation { pick: u64 },
 }
 
@@ -407,6 +409,7 @@ impl Op {
                 let target = (pick_topic(model, *topic), *to, *producer);
                 return builder.add_run(&publish_run(model, target, *number, records, false));
             }
+            Self::Commit { seed } => return commit::add(model, *seed, builder),
             Self::Transact(op) => return op.add(model, builder, model.defaults().state_entries_max > 1000),
             Self::Join { topic, group, member, settings, start } => Command::JoinGroup(JoinGroup {
                 topic: pick_topic(model, *topic),

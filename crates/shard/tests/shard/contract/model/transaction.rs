@@ -2,7 +2,7 @@
 
 use super::{Model, Seen, Verdict, allowed};
 use mortarmq_shard::command::{Commit, Route, Settle, Transaction};
-use mortarmq_shard::{Outcome, Refusal, Routed, SettleCode, SettleItem, SettleKind};
+use mortarmq_shard::{Effect, Outcome, Refusal, Routed, SettleCode, SettleItem, SettleKind};
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -108,7 +108,7 @@ impl Model {
     fn route_all(&mut self, routes: &[Route], results: &[Routed], seen: &Seen<'_>) -> Verdict {
         allowed!(results.len() == routes.len(), "{} results for {} routes", results.len(), routes.len());
 
-        let mut effects = seen.effects.iter().copied();
+        let mut effects = seen.effects.iter().copied().filter(|effect| matches!(effect, Effect::Append(_)));
         for (route, routed) in routes.iter().zip(results) {
             let copies = if routed.deduplicated { 0 } else { routed.result.copies() as usize };
             let own = Seen { outcome: &Outcome::Routed(*routed), effects: effects.by_ref().take(copies).collect() };
@@ -124,12 +124,7 @@ impl Model {
         let is_named_twice = earlier.iter().any(|other| other.items[0].first_delivery == last.items[0].first_delivery);
         let may_fail =
             [SettleCode::Stale, SettleCode::Unknown].into_iter().any(|code| self.clone().settle_as(last, code).is_ok());
-        // These succeed without a lease, but not in a transaction.
-        let needs_no_lease = matches!(
-            last.items[0].kind,
-            SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. } | SettleKind::Resume
-        );
-        let is_lost = !self.is_live(last) && (!may_repeat || may_fail || needs_no_lease);
+        let is_lost = last.items[0].kind == SettleKind::Resume || (!self.is_live(last) && (!may_repeat || may_fail));
 
         self.reach("commit with a lost lease");
         allowed!(self.paths.contains_key(&last.path) && (is_named_twice || is_lost), "{last:?} is valid");

@@ -114,11 +114,11 @@ fn key(words: &[&str], random: &mut Rng) -> String {
 }
 
 /// One name is also a topic's.
-fn exchange(random: &mut Rng) -> String {
+pub(super) fn exchange(random: &mut Rng) -> String {
     random.pick(&["events", "Events", "orders"]).to_string()
 }
 
-fn topic(random: &mut Rng) -> String {
+pub(super) fn topic(random: &mut Rng) -> String {
     topic_name(*random.pick(&[0, 0, 0, 2, 2, 2, 1, 4, 5, 6]))
 }
 
