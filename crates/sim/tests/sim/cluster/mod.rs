@@ -13,5 +13,6 @@ mod random;
 mod readmit;
 mod rebuild;
 mod repair;
+mod routes;
 mod tasks;
 mod transfer;
