@@ -20,6 +20,8 @@ pub(crate) struct Histories {
     pub(crate) link_changes: Vec<LinkChange>,
     end: Vec<Balance<'static>>,
     is_drained: bool,
+    /// The complete histories of clients that have a topic of their own.
+    pub(crate) others: Vec<CheckableHistory>,
     finished: Vec<CheckableHistory>,
 }
 
@@ -121,6 +123,7 @@ impl Histories {
             write_line(&mut bytes, &Record::End(End { at, drained: is_drained, balance }));
             self.finished.push(CheckableHistory { name, bytes });
         }
+        self.finished.append(&mut self.others);
     }
 
     /// The attaches and detaches of a child that may have taken effect.

@@ -179,6 +179,8 @@ settings! {
     job_changes_percent = 0;
     /// Acks that are replaced by a postponement, per hundred.
     postpone_percent = 0;
+    /// AMQP clients, which share a queue of their own. Needs apply version 3.
+    amqp_clients = 0;
     /// Acks that are sent as transactions, per hundred.
     transactions_percent = 0;
     /// Whether each topic's last group with members is exclusive.

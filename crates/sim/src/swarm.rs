@@ -1,5 +1,6 @@
 //! Swarm testing: each seed generates a plan with its own settings, clients, fault kinds and rates. Some plans have no faults.
 
+mod amqp;
 mod calls;
 mod cluster;
 mod eviction;
@@ -36,6 +37,7 @@ pub fn draw(seed: u64) -> Plan {
     priorities::add(&mut plan);
     routing::add(&mut plan);
     schedules::add(&mut plan);
+    amqp::add(&mut plan);
     probes::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan

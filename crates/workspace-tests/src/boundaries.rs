@@ -88,7 +88,20 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("check", &["text", "history"]),
     (
         "sim",
-        &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage", "node", "history", "check"],
+        &[
+            "util",
+            "types",
+            "admin-api",
+            "wire",
+            "delivery",
+            "shard",
+            "replica",
+            "storage",
+            "node",
+            "amqp",
+            "history",
+            "check",
+        ],
     ),
     ("testbed", &["util", "admin-api", "client", "history", "check"]),
     (

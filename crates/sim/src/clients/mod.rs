@@ -1,6 +1,7 @@
 //! Simulated clients: producers, consumers and an operator. They learn about the broker only from its responses, and record
 //! their operations and observations in the history.
 
+pub(crate) mod amqp;
 pub(crate) mod consumer;
 pub(crate) mod inspector;
 pub(crate) mod jobs;

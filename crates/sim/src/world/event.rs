@@ -82,6 +82,8 @@ pub(crate) enum Event {
     Router,
     /// The operator who changes the membership looks at the cluster.
     Resize,
+    /// An AMQP client and its connection take their next step.
+    Amqp { client: u64 },
     /// The backup client takes its next step.
     Backup,
     /// The workload ends and all faults are healed.

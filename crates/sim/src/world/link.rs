@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Whether a client can connect to a node.
-    pub(super) fn accepts_clients(&self, node: usize) -> bool {
+    pub(crate) fn accepts_clients(&self, node: usize) -> bool {
         let accepts = |process: &Process| process.stopping.is_none() && (process.was_ready || self.has_peers());
         let machine = &self.nodes[node];
         machine.process.as_ref().is_some_and(accepts) && machine.unreachable_until_us <= self.now_us
@@ -185,6 +185,11 @@ impl World {
 
     /// Queues output from the loop on a connection. Returns the output if the connection is closed.
     pub(crate) fn transfer(&mut self, connection: ConnectionId, output: Output) -> Option<Output> {
+        if let Some(waiting) = self.amqp.outputs.get_mut(&connection) {
+            waiting.push(output);
+            return None;
+        }
+
         let way_us = self.net.delay(5, 30);
         let Some(link) = self.links.get_mut(&connection).filter(|link| link.is_open) else { return Some(output) };
         link.queued_bytes += bytes(&output);
@@ -253,18 +258,7 @@ impl World {
             }
         }
 
-        self.drive(connection, |pipeline| match output {
-            Output::Replies { replies, .. } => pipeline.handle_replies(replies),
-            Output::Deliveries { subscription, ownership_epoch, messages, .. } => {
-                pipeline.handle_deliveries(subscription, ownership_epoch, messages);
-            }
-            Output::Notice { subscription, notice, .. } => pipeline.handle_notice(subscription, notice),
-            Output::PullEnded { subscription, position, result, .. } => {
-                pipeline.handle_pull_end(subscription, position, result);
-            }
-            Output::StreamBroken { end, .. } => pipeline.handle_break(end),
-            _ => unreachable!("no other output is queued for a connection"),
-        });
+        self.drive(connection, |pipeline| pass_output(pipeline, output));
     }
 
     /// Calls a connection's pipeline, and gives the resulting inputs to its node.
@@ -411,6 +405,22 @@ impl World {
             self.turn_to_next(client);
             self.at(at_us, Event::Lost { connection });
         }
+    }
+}
+
+/// Gives a pipeline an output of its node.
+pub(crate) fn pass_output(pipeline: &mut Pipeline, output: Output) {
+    match output {
+        Output::Replies { replies, .. } => pipeline.handle_replies(replies),
+        Output::Deliveries { subscription, ownership_epoch, messages, .. } => {
+            pipeline.handle_deliveries(subscription, ownership_epoch, messages);
+        }
+        Output::Notice { subscription, notice, .. } => pipeline.handle_notice(subscription, notice),
+        Output::PullEnded { subscription, position, result, .. } => {
+            pipeline.handle_pull_end(subscription, position, result);
+        }
+        Output::StreamBroken { end, .. } => pipeline.handle_break(end),
+        _ => unreachable!("no other output is queued for a connection"),
     }
 }
 

@@ -33,11 +33,12 @@ pub(crate) use calls::{Caller, Replied};
 pub(crate) use event::{Client, Event, Input, ToClient};
 pub(crate) use expected::windows::{Retry, Window};
 pub(crate) use faults::damage::NEWEST;
-pub(crate) use link::Link;
+pub(crate) use link::{Link, pass_output};
 pub(crate) use node::{Machine, MachineClock};
 pub(crate) use run::NODES_MAX;
 pub(crate) use samples::Samples;
 
+use crate::clients::amqp::Amqp;
 use crate::clients::consumer::Consumer;
 use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
@@ -66,6 +67,7 @@ pub(crate) struct World {
     pub(crate) producers: Vec<Producer>,
     pub(crate) consumers: Vec<Consumer>,
     pub(crate) jobs: Jobs,
+    pub(crate) amqp: Amqp,
     pub(crate) operator: Operator,
     pub(crate) mover: Mover,
     pub(crate) router: Router,

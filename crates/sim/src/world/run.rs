@@ -16,6 +16,7 @@ use super::net::Net;
 use super::promises::Promises;
 use super::resize::{RESIZE, Resizer};
 use super::{Machine, MachineClock, Samples, World};
+use crate::clients::amqp::Amqp;
 use crate::clients::consumer::Consumer;
 use crate::clients::jobs::Jobs;
 use crate::clients::mover::Mover;
@@ -62,6 +63,7 @@ impl World {
             producers,
             consumers,
             jobs: Jobs::new(plan, topics.len()),
+            amqp: Amqp::new(Rng::stream(seed, 205)),
             operator: Operator::default(),
             mover: Mover::new(Rng::stream(seed, 81)),
             router: Router::new(Rng::stream(seed, 200)),
@@ -128,6 +130,9 @@ impl World {
         }
         if self.settings.backup_ms > 0 {
             self.at(100_000, Event::Backup);
+        }
+        for client in 0..self.settings.amqp_clients {
+            self.at(5000, Event::Amqp { client });
         }
         for step in &plan.steps {
             self.at(step.at_us, Event::Deed(step.what));
@@ -221,6 +226,7 @@ impl World {
             Event::Mover => self.mover_acts(),
             Event::Router => self.router_acts(),
             Event::Resize => self.resize(),
+            Event::Amqp { client } => self.amqp_acts(client),
             Event::Backup => self.back_up(),
             Event::EndOfWork => self.end_work(),
             Event::Drained => self.look_drained(),
@@ -328,6 +334,7 @@ impl World {
             self.drained_looks += 1;
             if self.drained_looks == 2 {
                 self.scrape_end();
+                self.finish_amqp();
                 self.expect_retries_recognized(self.next_in_use(0));
                 for node in 0..self.nodes.len() {
                     self.expect_readable_children(node);
@@ -375,6 +382,7 @@ impl World {
         open.extend(self.router.open_routes());
         open.extend(self.open_schedule());
         open.extend(self.resizer.is_changing.then(|| self.describe_change()));
+        open.extend(self.open_amqp());
         open.extend(self.look_equal());
         let Some(node) = self.main_node() else { return open.join("; ") };
         let state = node.shard().state();

@@ -1,5 +1,6 @@
 //! Integration tests of the simulator: seeds, pinned digests, saved schedules, scripts and planted bugs.
 
+mod amqp;
 mod cluster;
 mod locks;
 #[cfg(feature = "mutants")]

@@ -1,0 +1,57 @@
+//! Goal: AMQP clients keep every guarantee under faults, and their checks detect bugs. Method: run the first ordinary seeds that
+//! have such clients, as they are and with each planted bug.
+
+use mortarmq_sim::plan::Plan;
+use mortarmq_sim::{Keep, Tally, draw, play};
+use mortarmq_types::{Mutant, mutants};
+
+#[test]
+fn guarantees_hold() {
+    let mut tally = Tally::default();
+    for plan in plans().take(6) {
+        let outcome = play(&plan, Keep::default());
+        assert_eq!(outcome.failure, None, "seed {}", plan.settings.seed);
+        tally.add(&outcome.tally);
+    }
+
+    assert!(tally.reached["AMQP ack confirmed"] > 1000, "{tally:?}");
+    assert!(tally.reached.contains_key("AMQP connection survived a failover"));
+}
+
+#[test]
+fn planted_bugs_are_detected() {
+    for (mutant, expected) in [
+        (Mutant::CloseBeforeAck, "a reply preceded the commit"),
+        (Mutant::LockLostOnFailover, "was deleted while it was connected"),
+        (Mutant::UnknownPublishNacked, "refused-delivered"),
+    ] {
+        mutants::choose(Some(mutant));
+        let clusters = plans().filter(|plan| plan.settings.nodes > 1).take(20);
+        let mut failures = clusters.filter_map(|plan| play(&plan, Keep::default()).failure);
+        assert!(failures.any(|text| text.contains(expected)), "no seed detects {}", mutant.name());
+    }
+}
+
+fn plans() -> impl Iterator<Item = Plan> {
+    (1000..).map(draw).filter(|plan| plan.settings.amqp_clients > 0)
+}
+
+#[test]
+fn scratch() {
+    let Ok(text) = std::env::var("SCRATCH") else { return };
+    let v: Vec<&str> = text.split(' ').collect();
+    mutants::choose(Mutant::ALL.iter().copied().find(|m| m.name() == v[2]));
+    for plan in plans().skip(v[0].parse().unwrap()).take(v[1].parse().unwrap()) {
+        let o = play(&plan, Keep { trace: v.len() > 3 });
+        if let Some(t) = o.trace {
+            std::fs::write(v[3], t).unwrap();
+        }
+        println!(
+            "{} n{} {:?} {:.1500}",
+            plan.settings.seed,
+            plan.settings.nodes,
+            o.tally.reached.iter().filter(|r| r.0.contains("AMQP")).map(|r| r.1).collect::<Vec<_>>(),
+            o.failure.unwrap_or_default()
+        );
+    }
+}
