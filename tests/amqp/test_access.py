@@ -32,7 +32,8 @@ TOKENS = [
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    node = Node(tmp_path_factory.mktemp("secured"), amqp=True, tokens=[*TOKENS, token_entry("former", admin=[])])
+    tokens = [*TOKENS, token_entry("former", admin=[])]
+    node = Node(tmp_path_factory.mktemp("secured"), amqp=True, listen_sqs="off", tokens=tokens)
     with running(node):
         yield node
 

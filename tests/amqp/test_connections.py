@@ -7,7 +7,7 @@ import ssl
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -204,6 +204,16 @@ def test_client_that_writes_before_it_reads(peer: Peer, confirming: Any, queue: 
     peer.send(publish(1, results, bytes(MIB)) * 30)
     until(lambda: ready(confirming, results) == 30)
     until(lambda: getattr(peer.receive(), "delivery_tag", 0) == 30, interval_s=0)
+
+
+@pytest.mark.long
+def test_client_that_never_reads(node: Node, peer: Peer) -> None:
+    returned = method(1, Basic.Publish(routing_key="absent", mandatory=True)) + header(1, MIB) + body(1, bytes(MIB))
+    peer.open().socket.settimeout(90)
+
+    with suppress(ConnectionError):
+        peer.send(returned * 100)
+    assert "reads too slowly" in (node.directory / "log").read_text()
 
 
 def test_node_settings(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
