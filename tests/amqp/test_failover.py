@@ -1,14 +1,18 @@
 """A client on a follower, while leaders are killed with SIGKILL."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import aio_pika
+import pika
 import pytest
 
 from harness import until
 from harness.nodes import Cluster, running
+from support import declare, exists
 
 WINDOW = 32
+WORKERS = 8
 
 
 def kill_leader(cluster, spared):
@@ -68,3 +72,48 @@ def test_a_client_on_a_follower_sees_only_pauses(tmp_path, kills):
     print(f"{sent} messages across {kills} kills")
     assert received == dict.fromkeys(received, list(range(sent)))
     assert (exchange["received"], exchange["routed"], exchange["copies"]) == (sent, sent, 2 * sent)
+
+
+def relay(connection, queue, body):
+    """Passes a message through a get, a commit, an exclusive consumer and a close, each of which must happen once."""
+    with connection.channel() as channel:
+        temporary = channel.queue_declare("", exclusive=True, auto_delete=True).method.queue
+        channel.basic_publish("", queue, body)
+        channel.tx_select()
+
+        method, _, received = channel.basic_get(queue)
+        assert (received, method.message_count, method.redelivered) == (body, 0, False)
+        channel.basic_ack(method.delivery_tag)
+        channel.basic_publish("", temporary, body)
+        channel.tx_commit()
+
+        method, _, received = next(channel.consume(temporary, exclusive=True))
+        channel.basic_qos(prefetch_count=2, global_qos=True)
+        channel.basic_ack(method.delivery_tag)
+        channel.tx_commit()
+        assert (received, method.redelivered, channel.get_waiting_message_count()) == (body, False, 0)
+
+    return temporary
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.long)])
+def test_synchronous_methods_take_effect_once(tmp_path, kills):
+    def work():
+        parameters = pika.URLParameters(node.amqp_url)
+        with pika.BlockingConnection(parameters) as connection, pika.BlockingConnection(parameters) as observer:
+            queue = declare(connection.channel())
+            count = 0
+            while not killing.done():
+                temporary = relay(connection, queue, b"%d" % count)
+                assert not exists(observer, temporary)
+                count += 1
+        until(lambda: node.balance(queue) == {"produced": count, "delivered": count})
+
+    cluster = Cluster(tmp_path, amqp=True)
+    with running(*cluster.nodes), ThreadPoolExecutor(WORKERS + 1) as pool:
+        node = cluster.followers()[0]
+        killing = pool.submit(lambda: [kill_leader(cluster, node) for _ in range(kills)])
+
+        for future in [killing, *(pool.submit(work) for _ in range(WORKERS))]:
+            future.result()
