@@ -188,6 +188,21 @@ def test_the_end_of_a_connection_keeps_its_acks_and_requeues_the_rest(connect, c
 
 
 @pytest.mark.usefixtures("node")
+def test_a_lost_socket_releases_what_was_never_written(connect, confirming, queue):
+    for _ in range(60):
+        confirming.basic_publish("", queue, bytes(1 << 20))
+
+    stalled = Consumer(connect().channel(), queue, auto_ack=True)
+    until(lambda: ready(confirming, queue) < 45)
+    lose_socket(stalled.connection)
+    until(lambda: confirming.queue_declare(queue, passive=True).method.consumer_count == 0)
+
+    messages = receive(confirming, queue, ready(confirming, queue))
+    causes = {properties.headers["x-mortarmq-cause"] for method, properties, _ in messages if method.redelivered}
+    assert causes == {"released"}
+
+
+@pytest.mark.usefixtures("node")
 @pytest.mark.parametrize(("of_queue", "of_consumer"), [(300, {}), (600_000, {"x-consumer-timeout": 300})])
 def test_the_consumer_timeout_closes_the_channel(channel, confirming, of_queue, of_consumer):
     queue = declare(channel, consumer_timeout=of_queue)

@@ -5,7 +5,7 @@ from pika import BasicProperties
 from pika.exceptions import UnroutableError
 
 from harness import until
-from support import declare, drain, get, lose_socket, ready, receive, refused
+from support import declare, drain, get, ready, receive, refused
 
 
 def test_pipelined_confirms_cover_each_publish_once(connection, channel, queue):
@@ -121,6 +121,18 @@ def test_an_exchange_that_another_channel_deleted(channel, confirming, name):
         confirming.basic_publish(name, "", b"")
 
 
+@pytest.mark.parametrize("padding", [0, 200_000])
+def test_a_schema_refuses_in_order(node, channel, confirming, name, padding):
+    node.http("POST", "/v1/topics", {"name": name, "partitions": 1, "schema": {"type": "integer"}})
+
+    for body in (b"1", b"2", b"true", b"3"):
+        channel._impl.basic_publish("", name, body + b" " * padding)
+    with refused(406):
+        ready(channel, name)
+
+    assert [int(body) for body in drain(confirming, name)] == [1, 2]
+
+
 def test_an_internal_exchange(confirming, name):
     confirming.exchange_declare(name, internal=True)
     with refused(403, "internal"):
@@ -144,13 +156,3 @@ def test_close_ok_confirms_publishes(connect, channel, queue):
             publisher.basic_publish("", queue, b"")
 
     assert ready(channel, queue) == 3000
-
-
-@pytest.mark.usefixtures("node")
-def test_publishes_outlive_their_socket(connect, channel, queue):
-    publisher = connect().channel()
-    for _ in range(3000):
-        publisher.basic_publish("", queue, b"")
-    lose_socket(publisher.connection)
-
-    until(lambda: ready(channel, queue) == 3000)

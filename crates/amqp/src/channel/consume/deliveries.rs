@@ -182,7 +182,7 @@ impl Deliveries {
             if delivery.end > written {
                 members.settle(delivery.lease, SettleKind::Release, Urgency::Awaited);
             } else {
-                members.forget(delivery.lease);
+                members.lose(delivery.lease);
             }
         }
     }

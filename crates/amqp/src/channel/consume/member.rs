@@ -20,6 +20,8 @@ pub(in crate::channel) struct Member {
     pub(super) timeout_ms: u64,
     /// The number of its deliveries whose settle is not confirmed.
     pub(super) held: usize,
+    /// Whether its client was lost with unacked deliveries. If not, its leave releases those that are still on their way here.
+    pub(super) is_lost: bool,
 }
 
 pub(super) enum Purpose {
@@ -62,7 +64,16 @@ pub(in crate::channel) struct Lease {
 
 impl Member {
     pub(super) const fn new(id: u64, name: String, queue: FoundQueue, purpose: Purpose) -> Self {
-        Self { id: MemberId::new(id), name, queue, purpose, phase: Phase::Joining, timeout_ms: 0, held: 0 }
+        Self {
+            id: MemberId::new(id),
+            name,
+            queue,
+            purpose,
+            phase: Phase::Joining,
+            timeout_ms: 0,
+            held: 0,
+            is_lost: false,
+        }
     }
 
     pub(super) const fn consumer(&self) -> Option<&Consumer> {

@@ -33,8 +33,6 @@ pub(in crate::channel) struct Members {
     /// The number of unfinished requests that are [`Urgency::Awaited`].
     awaited: usize,
     heartbeats: Option<Heartbeats>,
-    /// Whether members leave as lost consumers.
-    pub(super) are_lost: bool,
 }
 
 /// Whether the channel's next synchronous method waits for a request.
@@ -152,6 +150,12 @@ impl Members {
     /// Stops counting a delivery that needs no settle of its own.
     pub(in crate::channel) fn forget(&mut self, lease: Lease) {
         self.reduce_held(lease.subscription, 1);
+    }
+
+    /// Leaves a delivery to end as `consumer_lost` with its member.
+    pub(super) fn lose(&mut self, lease: Lease) {
+        self.by_subscription.entry(lease.subscription).and_modify(|member| member.is_lost = true);
+        self.forget(lease);
     }
 
     /// Arranges settles for a transaction.
@@ -395,7 +399,7 @@ impl Members {
             Phase::Joining | Phase::Leaving => {}
             Phase::Joined => {
                 member.phase = Phase::Leaving;
-                let departure = if self.are_lost { Departure::Lost } else { Departure::Release };
+                let departure = if member.is_lost { Departure::Lost } else { Departure::Release };
                 self.request(subscription, MemberAction::Leave(departure).into());
             }
             Phase::Deleted => _ = self.by_subscription.remove(&subscription),

@@ -103,13 +103,11 @@ impl<U: Upstream> Channel<U> {
             self.release(pull.subscription, pull.delivery);
         }
 
-        let is_lost = self.closing.ending == Some(Ending::Lost);
-        self.members.are_lost = is_lost;
         self.members.retire_all();
-
         self.deliveries.roll_back();
         self.deliveries.release_unwanted(&mut self.members);
-        if is_lost {
+
+        if self.closing.ending == Some(Ending::Lost) {
             self.deliveries.abandon(written, &mut self.members);
         } else {
             self.deliveries.requeue_unacked(&mut self.members);

@@ -13,6 +13,7 @@ use crate::api::config::Now;
 use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::consume::Consumers;
+use crate::consume::sends::Pending;
 use crate::consume::sessions::SessionKey;
 use crate::engine::Engine;
 use crate::write::waiter::NewSession;
@@ -54,6 +55,13 @@ impl Consumers {
     pub(crate) fn detach(&mut self, engine: &mut Engine, address: Address, request: &MemberRequest) {
         let found = engine.connections.member(address, request.subscription);
         let Some(key) = found.filter(|(_, member)| *member == request.member) else { return };
+
+        // The loss of a consumer must not cost these an attempt.
+        for pending in self.sends.queue_mut((address, request.subscription)).into_iter().flatten() {
+            if let Pending::Messages(batch) = pending {
+                engine.release_unsent(batch.path, &batch.unsent());
+            }
+        }
 
         self.end_subscription(engine, key);
         if let Some(session) = self.dispatch_mut().sessions.get_mut(key) {
