@@ -42,8 +42,8 @@ pub(super) fn commit(state: &mut State, commit: Commit, effects: &mut Vec<Effect
     check_settles(state, &singles, &routes)?;
     let plans = route::check_all(state, &routes)?;
 
+    singles.retain(|single| check_leases(state, single).is_ok());
     // A failure also ends the later leases of its key, so those are settled first.
-    singles.retain(|single| state.paths.contains_key(&single.path));
     singles.sort_by_cached_key(|single| {
         let keeps_order = state.paths[&single.path].settings.rules().order == Order::Key;
         keeps_order.then_some(Reverse(single.items[0].first_seq))

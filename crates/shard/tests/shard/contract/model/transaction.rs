@@ -157,7 +157,16 @@ impl Model {
     }
 
     fn settle_as(&mut self, single: &Settle, code: SettleCode) -> Verdict {
-        self.settle(single, &Seen { outcome: &Outcome::Settled(vec![code]), effects: Vec::new() })
+        // In a transaction, no kind of settle outlasts its lease.
+        let mut single = single.clone();
+        match single.items[0].kind {
+            _ if code == SettleCode::Done => {}
+            SettleKind::AckMessage | SettleKind::AckHidden => single.items[0].kind = SettleKind::Ack,
+            SettleKind::Hide { .. } => single.items[0].kind = SettleKind::Extend,
+            _ => {}
+        }
+
+        self.settle(&single, &Seen { outcome: &Outcome::Settled(vec![code]), effects: Vec::new() })
     }
 }
 
