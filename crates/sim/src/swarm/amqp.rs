@@ -7,7 +7,11 @@ use crate::plan::{FaultKind, Part, Plan};
 /// Adds them to two plans in seven, if they have faults and apply version 3. Tests rely on the exact runs of the first seeds.
 pub(super) fn add(plan: &mut Plan) {
     let settings = &mut plan.settings;
-    if settings.seed < 1000 || settings.seed % 7 > 1 || settings.apply_version < 3 || plan.faults.is_empty() {
+    if settings.seed < 1000
+        || !matches!(settings.seed % 7, 1 | 6)
+        || settings.apply_version < 3
+        || plan.faults.is_empty()
+    {
         return;
     }
 

@@ -23,7 +23,7 @@ fn planted_bugs_are_detected() {
     for (mutant, expected) in [
         (Mutant::CloseBeforeAck, "a reply preceded the commit"),
         (Mutant::LockLostOnFailover, "was deleted while it was connected"),
-        (Mutant::UnknownPublishNacked, "refused-delivered"),
+        (Mutant::UnknownPublishNacked, "nack without a full queue"),
     ] {
         mutants::choose(Some(mutant));
         let clusters = plans().filter(|plan| plan.settings.nodes > 1).take(20);
@@ -34,24 +34,4 @@ fn planted_bugs_are_detected() {
 
 fn plans() -> impl Iterator<Item = Plan> {
     (1000..).map(draw).filter(|plan| plan.settings.amqp_clients > 0)
-}
-
-#[test]
-fn scratch() {
-    let Ok(text) = std::env::var("SCRATCH") else { return };
-    let v: Vec<&str> = text.split(' ').collect();
-    mutants::choose(Mutant::ALL.iter().copied().find(|m| m.name() == v[2]));
-    for plan in plans().skip(v[0].parse().unwrap()).take(v[1].parse().unwrap()) {
-        let o = play(&plan, Keep { trace: v.len() > 3 });
-        if let Some(t) = o.trace {
-            std::fs::write(v[3], t).unwrap();
-        }
-        println!(
-            "{} n{} {:?} {:.1500}",
-            plan.settings.seed,
-            plan.settings.nodes,
-            o.tally.reached.iter().filter(|r| r.0.contains("AMQP")).map(|r| r.1).collect::<Vec<_>>(),
-            o.failure.unwrap_or_default()
-        );
-    }
 }

@@ -2,13 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_node::Delivery;
-use mortarmq_shard::State;
+use mortarmq_node::{Delivery, Reply, Response};
+use mortarmq_shard::{RouteResult, Routed, State};
 
 use super::client::Stage;
 use super::{CLIENT_PREFIX, QUEUE, SESSION_MS, Socket, shared_group};
 use crate::clients::value::read_value;
 use crate::world::World;
+
+impl Socket {
+    pub(super) fn note_replies(&mut self, replies: &[Reply]) {
+        for Reply { position, result } in replies {
+            self.reported = self.reported.max(position.commit_index);
+            if let Ok(Response::Routed(Routed { result: RouteResult::QueueFull { .. }, .. })) = result {
+                self.full_replies += 1;
+            }
+        }
+    }
+}
 
 impl World {
     /// Checks that a message has only one sequence, however often its channel has resent it.
@@ -22,6 +33,10 @@ impl World {
 
     /// Checks the replies that a client has just read.
     pub(super) fn check_socket(&mut self, socket: &mut Socket) -> Result<(), String> {
+        if socket.client.nacks > socket.full_replies {
+            return Err("P2: a publish got a nack without a full queue".to_owned());
+        }
+
         let acked = std::mem::take(&mut socket.client.confirmed_acks);
         self.tally.reach_times("AMQP ack confirmed", acked.len() as u64);
         if !acked.is_empty() && socket.era != self.era() {

@@ -19,6 +19,8 @@ pub(super) struct Client {
     pub(super) writer: Writer,
     /// The messages whose acks a reply has confirmed since the last check.
     pub(super) confirmed_acks: Vec<u64>,
+    /// The number of `basic.nack`s that it has received.
+    pub(super) nacks: u64,
     style: Style,
     awaits_reply: bool,
     /// The unconfirmed publishes, by their number on the channel.
@@ -59,6 +61,7 @@ impl Client {
             stage: Stage::Opening,
             writer: Writer::default(),
             confirmed_acks: Vec::new(),
+            nacks: 0,
             style: Style { has_transactions: rng.one_in(4), polls: rng.one_in(6) },
             awaits_reply: true,
             publishes: BTreeMap::new(),
@@ -91,8 +94,9 @@ impl Client {
         }
     }
 
-    /// Settles most of its messages.
-    pub(super) fn settle(&mut self, records: &mut Records) {
+    /// Settles most of its messages. Returns whether it acked any.
+    pub(super) fn settle(&mut self, records: &mut Records) -> bool {
+        let earlier_acks = self.acks.len();
         while !self.rng.one_in(8)
             && let Some((delivery_tag, message)) = self.held.pop_first()
         {
@@ -106,6 +110,7 @@ impl Client {
             };
             self.send(AMQPClass::Basic(method));
         }
+        self.acks.len() > earlier_acks
     }
 
     /// Commits its transaction, or sometimes sends another synchronous method.
@@ -173,6 +178,7 @@ impl Client {
                 self.resolve_publishes(numbers(ack.delivery_tag, ack.multiple), Outcome::Ok, records);
             }
             Basic(basic::AMQPMethod::Nack(nack)) if self.publishes.contains_key(&nack.delivery_tag) => {
+                self.nacks += 1;
                 self.resolve_publishes(numbers(nack.delivery_tag, nack.multiple), Outcome::Refused, records);
             }
             Connection(connection::AMQPMethod::Close(close)) if close.reply_code == 320 => self.stage = Stage::Gone,

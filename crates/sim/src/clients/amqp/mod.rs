@@ -55,6 +55,8 @@ struct Socket {
     topic: TopicIncarnation,
     /// The highest commit index of any reply to its channels.
     reported: CommitIndex,
+    /// The number of replies that reported a full queue.
+    full_replies: u64,
     opened_us: u64,
     closes_us: u64,
 }
@@ -128,6 +130,7 @@ impl World {
             era: self.era(),
             topic,
             reported: CommitIndex::ZERO,
+            full_replies: 0,
             opened_us: self.now_us,
             closes_us: self.now_us + self.amqp.rng.pick(&[300_000, 1_000_000, 5_000_000]),
         })
@@ -187,8 +190,9 @@ impl World {
         }
 
         if client.is_ready() {
-            client.settle(records);
-            if self.now_us >= socket.closes_us {
+            // A close is most revealing right after an ack, so it waits a little for one.
+            let wait_us = if client.settle(records) { 0 } else { RETRY_US };
+            if self.now_us >= socket.closes_us + wait_us {
                 client.close();
             } else {
                 if !self.is_healing && rng.one_in(8) {
@@ -240,8 +244,7 @@ impl World {
 
         for (number, event) in events {
             if let PipelineEvent::Replies(replies) = &event {
-                socket.reported =
-                    replies.iter().map(|reply| reply.position.commit_index).fold(socket.reported, Ord::max);
+                socket.note_replies(replies);
             } else if let PipelineEvent::Deliveries { messages, .. } = &event {
                 for delivery in messages {
                     self.note_amqp_delivery(delivery);
