@@ -20,7 +20,7 @@ def test_exchange_lifecycle(page, node):
     page.get_by_label("Name").fill("missing")
     page.get_by_label("Pattern").fill("order.*")
     page.keyboard.press("Enter")
-    expect(page.locator("dialog .notice.bad")).to_contain_text("missing")
+    expect(page.locator("dialog .notice.bad")).to_contain_text("does not exist")
     page.get_by_label("Name").fill("@shop:orders")
     page.keyboard.press("Enter")
     expect(page.locator("tbody")).to_contain_text("order.*")
@@ -55,7 +55,7 @@ def test_header_bindings_are_paged_as_text(page, node):
     page.get_by_role("button", name="Bind", exact=True).click()
 
     page.get_by_role("link", name="Next").click()
-    expect(page.locator("tbody tr")).to_have_text(["ordersany of 1 headerregion is euUnbind…"])
+    expect(page.locator("tbody tr")).to_have_text(["orderstopicany of 1 headerregion is euUnbind…"])
 
 
 def test_amqp_consumer_is_listed(page, tmp_path):

@@ -32,7 +32,7 @@ const PAGE_SIZE = 25;
 /** @type {Column<Exchange>[]} */
 const COLUMNS = [
   { title: "Exchange", cell: ({ name }) => exchangeLink(name) },
-  { title: "Type", cell: ({ type }) => badge(type) },
+  { title: "Type", class: "optional", cell: ({ type }) => badge(type) },
   { title: "Bindings", class: "number optional", cell: (row) => figure(row.bindings) },
   { title: "Received", class: "number", cell: (row) => figure(row.received) },
   { title: "Unroutable", class: "number", cell: (row) => figure(row.unroutable) },
@@ -104,6 +104,7 @@ function bindingTable(source, bindings) {
   /** @type {Column<Binding>[]} */
   const columns = [
     { title: "Destination", cell: destination },
+    { title: "Kind", class: "optional", cell: ({ topic }) => badge(topic ? "topic" : "exchange") },
     { title: "Matches", cell: (binding) => condition(source, binding) },
     { title: "Action", class: "number", cell: (binding) => unbindButton(source, binding) },
   ];
@@ -112,7 +113,7 @@ function bindingTable(source, bindings) {
 
 /** @type {(binding: Binding) => Child} */
 const destination = ({ topic, exchange = "" }) =>
-  topic ? h("a", { href: topicUrl(topic) }, topic) : [exchangeLink(exchange), " ", badge("exchange")];
+  topic ? h("a", { href: topicUrl(topic) }, topic) : exchangeLink(exchange);
 
 /** @type {(source: Exchange, binding: Binding) => Child} */
 function condition({ type }, { key, match }) {
