@@ -1,12 +1,13 @@
 //! `topology`: keeps topics, groups, links, schemas, schedules and exchanges in one TOML file.
 //!
 //! [`model`] is the file's format, [`fetch`] reads the same from a broker, [`plan`] compares the two, and [`apply`] carries
-//! out the difference.
+//! out the difference. [`import`] writes such a file from RabbitMQ's definitions.
 
 mod apply;
 mod checks;
 mod exchanges;
 mod fetch;
+mod import;
 mod model;
 mod plan;
 mod schedules;
@@ -64,6 +65,12 @@ pub(crate) enum Command {
         #[command(flatten)]
         rows: RowArgs,
     },
+    /// Convert RabbitMQ's definitions into a topology file
+    ///
+    /// Needs no broker. Converts queues, exchanges, bindings and their policies, and suggests a command for each user. If anything
+    /// cannot be converted, lists it, prints no file and exits with 1.
+    #[command(after_help = "Examples:\n  mortarmq topology import definitions.json > topology.toml")]
+    Import(import::Args),
 }
 
 /// The arguments that `diff` and `apply` share.
@@ -86,6 +93,7 @@ struct Comparison {
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Export(admin) => export(&Admin::new(admin)?),
+        Command::Import(args) => import::run(args),
         Command::Diff { file, admin, rows } => {
             let Comparison { changes, is_file_empty } = compare(file, &Admin::new(admin)?)?;
             let mut rows = Rows::listed(Change::COLUMNS, *rows);
