@@ -4,6 +4,7 @@ mod alerts;
 mod client_examples;
 mod cluster;
 mod commands;
+mod exchanges;
 mod full_disk;
 mod http;
 mod identifiers;

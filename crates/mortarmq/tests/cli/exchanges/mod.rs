@@ -1,0 +1,7 @@
+//! Exchanges on real nodes.
+
+mod commands;
+mod http;
+mod import;
+mod rules;
+mod topology;
