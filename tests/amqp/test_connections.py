@@ -142,7 +142,7 @@ def test_oversized_message_closes_its_channel(peer: Peer) -> None:
     peer.open().send(publish(1, "", bytes(17 * MIB)))
     assert peer.expect(Channel.Close).reply_code == 406
 
-    peer.send(method(1, Channel.CloseOk()), method(1, Channel.Open()))
+    peer.send(method(1, Channel.CloseOk()), method(1, Channel.Open()))  # type: ignore[no-untyped-call]
     peer.expect(Channel.OpenOk)
 
 
