@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::topology::topology;
 use crate::http::client::assert_fields;
-use crate::support::{Done, broker_with_topic, run_with};
+use crate::support::{Broker, Done, broker_with_topic, run_with};
 
 /// Part of an export of RabbitMQ 4.2.5.
 const DEFINITIONS: &str = include_str!("../../../../../tests/amqp/definitions.json");
@@ -44,7 +44,7 @@ fn policies_become_settings() {
 
 #[test]
 fn imported_file_applies() {
-    let (_folder, broker) = broker_with_topic(&[]);
+    let (folder, broker) = broker_with_topic(&[]);
     let file = import(DEFINITIONS, &["--skip-unsupported"]).stdout;
     for command in ["apply", "diff"] {
         let done = topology(&broker, command, &file);
@@ -54,6 +54,11 @@ fn imported_file_applies() {
     let publish = ["pub", "--exchange", "@store:events", "--routing-key", "order.paid", "-H", "urgent=x", "paid"];
     assert_eq!(broker.rows(&publish), "2\n");
     assert!(broker.rows(&["peek", "@store:e-mail~20f~C3~BCr~20Kunden"]).contains("paid"));
+
+    let other = Broker::start(&folder.path().join("other"));
+    let exported = broker.rows(&["topology", "export"]);
+    let done = topology(&other, "apply", &exported);
+    assert_eq!(other.rows(&["topology", "export"]), exported, "{done:?}");
 }
 
 #[test]
@@ -94,6 +99,12 @@ fn unsupported_parts_fail_the_import() {
     for text in ["", "[]", r#"{"error": "not_authorized"}"#, r#"{"queues": [{}]}"#, &DEFINITIONS[..99]] {
         assert_eq!(import(text, &["--skip-unsupported"]).code, Some(2), "{text}");
     }
+}
+
+#[test]
+fn quoted_limit_is_not_ignored() {
+    let done = import(&DEFINITIONS.replace(r#""message-ttl":60000"#, r#""message-ttl":"60000""#), &[]);
+    assert!(done.stderr.contains("message-ttl must be an integer"), "{done:?}");
 }
 
 #[test]

@@ -29,8 +29,10 @@ pub(super) struct Definitions {
 impl Definitions {
     /// Parses a file, and rejects JSON that is about something else.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let file: Self = serde_json::from_str(text)
-            .map_err(|error| format!("{error}{}", mortarmq_text::lookalike_hint(text, error.line())))?;
+        let file: Self = serde_json::from_str(text).map_err(|error| {
+            let kind = if error.is_data() { "" } else { "invalid JSON: " };
+            format!("{kind}{error}{}", mortarmq_text::lookalike_hint(text, error.line()))
+        })?;
 
         let counts =
             [file.vhosts.len(), file.queues.len(), file.exchanges.len(), file.bindings.len(), file.users.len()];

@@ -57,7 +57,7 @@ impl Policies {
             };
 
             let current = arguments.entry(argument).or_insert_with(|| value.clone());
-            if has_key(LIMITS, key) && as_limit(value) < as_limit(current) {
+            if has_key(LIMITS, key) && as_limit(key, value)? < as_limit(key, current)? {
                 *current = value.clone();
             }
         }
@@ -113,8 +113,9 @@ impl Target<'_> {
 }
 
 /// A negative number means that there is no limit.
-fn as_limit(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(u64::MAX)
+fn as_limit(key: &str, value: &Value) -> Result<u64, String> {
+    let number = value.as_i64().ok_or_else(|| format!("{key} must be an integer, not {value}"))?;
+    Ok(u64::try_from(number).unwrap_or(u64::MAX))
 }
 
 /// An entry that ends in a hyphen is a prefix.
