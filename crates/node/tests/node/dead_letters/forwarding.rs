@@ -1,7 +1,6 @@
 //! The forwarder on one node: hops, cycles, full targets, retention, deletion and crashes (P4).
 
 use std::ops::Range;
-use std::path::PathBuf;
 
 use mortarmq_delivery::PathPartition;
 use mortarmq_node::views::PeekedMessage;
@@ -9,10 +8,11 @@ use mortarmq_node::{AdminOperation, CatalogChange, Query, QueryResponse, Request
 use mortarmq_shard::deaths::{DeathReason, Deaths};
 use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition, ExchangeSettings, ExchangeType};
 use mortarmq_shard::{ExchangeCommand, SettleKind, State};
-use mortarmq_storage::{Disk, MemoryDisk};
+use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde_json::{Value, json};
 
+use super::copies::flip;
 use crate::support::{CONNECTION, Rig, RigOptions, publish, settle, subscribe};
 
 struct Queues {
@@ -30,7 +30,7 @@ impl Queues {
     fn blocked() -> Self {
         let mut queues = Self::new();
         queues.declare("target", json!({"max_ready": 2, "overflow": "reject"}));
-        queues.forward("source", "target", json!({"max_ready": 0, "dead_letter_retention_ms": 1000}));
+        queues.forward("source", "target", json!({"max_ready": 0, "dead_letter_retention_ms": 60_000}));
         queues.publish("source", 1..6);
 
         assert_eq!(queues.numbers("target"), [1, 2]);
@@ -90,9 +90,18 @@ impl Queues {
     }
 
     fn messages(&mut self, topic: &str) -> Vec<PeekedMessage> {
-        let peek = Query::Peek { topic: topic.to_owned(), partition: Partition::ZERO, from: Seq::FIRST, max: 1000 };
-        let Ok(QueryResponse::Peek(page)) = self.rig.query(peek).unwrap().result else { panic!("no topic {topic}") };
-        page.messages
+        let mut messages = Vec::new();
+        loop {
+            let from = Seq::FIRST.plus(messages.len() as u64);
+            let peek = Query::Peek { topic: topic.to_owned(), partition: Partition::ZERO, from, max: 1000 };
+            let Ok(QueryResponse::Peek(page)) = self.rig.query(peek).unwrap().result else {
+                panic!("no topic {topic}")
+            };
+            if page.messages.is_empty() {
+                return messages;
+            }
+            messages.extend(page.messages);
+        }
     }
 
     fn numbers(&mut self, topic: &str) -> Vec<u64> {
@@ -152,7 +161,9 @@ fn cycle_skips_only_its_own_topics() {
     queues.forward("third", "first", json!({"ttl_ms": 1}));
     queues.fanout("all", &["first", "second", "third"]);
     queues.publish("first", 1..2);
-    queues.rig.advance(1000).unwrap();
+    for _ in 0..10 {
+        queues.rig.advance(100).unwrap();
+    }
 
     for (topic, staying) in [("first", 0), ("second", 0), ("third", 1)] {
         assert_eq!((queues.numbers(topic), queues.staying(topic)), (vec![1], staying), "{topic}");
@@ -186,7 +197,12 @@ fn p4_undeliverable_dead_letters_stay() {
     assert!(queues.dead_letters("source").position() > Seq::new(400), "marks pile up behind those that stay");
 
     queues.request(subscribe(queues.id("$dlq.source"), "default", 1, 1, 10));
-    assert_eq!(queues.rig.take_deliveries().iter().map(|it| it.seq.get()).collect::<Vec<_>>(), [1, 2, 3]);
+    for seq in 1..=3 {
+        let delivery = queues.rig.deliveries.remove(0).2;
+        assert_eq!(delivery.seq.get(), seq);
+        queues.request(settle(1, &delivery, SettleKind::Ack));
+    }
+    assert_eq!(queues.staying("source"), 0);
 }
 
 #[test]
@@ -202,7 +218,7 @@ fn other_groups_are_not_forwarded() {
 #[test]
 fn p4_full_target_outlasts_retention_and_restart() {
     let mut queues = Queues::blocked();
-    queues.rig.advance(3000).unwrap();
+    queues.rig.advance(70_000).unwrap();
 
     let written = queues.rig.journal_bytes;
     queues.rig.advance(3000).unwrap();
@@ -230,13 +246,7 @@ fn unsetting_the_exchange_ends_the_wait() {
 #[test]
 fn p11_corrupt_dead_letter_stays() {
     let mut queues = Queues::blocked();
-    let disk = queues.rig.disk.clone();
-    let mut segment = PathBuf::from("data/topics");
-    // The newest topic, its partition, and the file that sorts last.
-    for _ in 0..3 {
-        segment.push(disk.list(&segment).unwrap().iter().max().unwrap());
-    }
-    disk.flip_bit(&segment, disk.open(&segment).unwrap().len().unwrap() - 1, 0).unwrap();
+    flip(&queues.rig, queues.id("$dlq.source"), 5);
 
     queues.publish("source", 6..7);
     queues.set("target", json!({"max_ready": null}));
