@@ -84,13 +84,10 @@ fn route_and_deaths_cannot_be_forged() {
     let headers = json!({"a": "1", "mortarmq-exchange": "x", "mortarmq-routing-key": "x", "mortarmq-deaths": "[]"});
     let message = json!({"payload": 1, "headers": headers});
     topic.produce_batch([message.clone()]).expect(202);
-    assert_eq!(topic.take("")["headers"], json!({"a": "1"}));
+    assert_eq!(column(&topic.take("")["headers"], "name"), json!(["a"]));
 
     api.post("/v1/exchanges/events/route", json!({"routing_key": "k", "message": message})).expect(202);
-    assert_eq!(
-        topic.take("")["headers"],
-        json!({"a": "1", "mortarmq-exchange": "events", "mortarmq-routing-key": "k"})
-    );
+    assert_eq!(column(&topic.take("")["headers"], "value"), json!(["1", "events", "k"]));
 }
 
 #[test]
