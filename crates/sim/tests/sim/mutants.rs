@@ -50,7 +50,7 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::InFlightLimitExceeded, 2, "max_in_flight is"),
     (Mutant::CreditExceeded, 2, "more than its credit"),
     (Mutant::TtlIgnored, 7, "after its TTL"),
-    (Mutant::EvictionTakesLeased, 7, "eviction would take"),
+    (Mutant::EvictionTakesLeased, 8, "eviction would take"),
     (Mutant::CanceledDelivered, 13, "canceled-delivered"),
     (Mutant::RetryDropped, 2, "retention dropped"),
     (Mutant::ConsumerForgotten, 8, "the default retention would drop"),
