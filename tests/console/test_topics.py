@@ -276,6 +276,18 @@ def test_units_and_unsetting_need_confirmation(page, node):
         expect(control).to_have_value(stored)
 
 
+def test_empty_and_zero_differ_from_unset(page, node):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders/settings")
+    form = page.locator("form").first
+
+    for key, text, value in [("max_ready", "0", 0), ("dead_letter_exchange", '""', ""), ("max_ready", "", None)]:
+        form.get_by_label(key, exact=True).fill(text)
+        page.keyboard.press("Enter")
+        expect(form).to_contain_text(f"Saved {key}.")
+        assert node.http("GET", "/v1/topics/orders").json()["settings"].get(key) == value
+
+
 def test_rates_per_topic(page, node):
     create(node, "orders")
     page.clock.install(time=0)
