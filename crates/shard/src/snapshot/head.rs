@@ -161,7 +161,7 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
     };
     head.missed_ms = if head.layout_version() >= 2 { body.u64()? } else { 0 };
     head.groups_expired = body.u64_in("groups_expired", 0, NUMBER_MAX)?;
-    head.ending = take_ending(body, head.last_path)?;
+    head.ending = take_ending(body, &head)?;
     let topics = take_rising(body, "topics", head.last_topic.get())?;
     let paths = take_rising(body, "paths", head.last_path.get())?;
     // The `default` groups of dead-letter topics, at most one per topic, do not count toward the limit.
@@ -179,14 +179,15 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
 
 /// Decodes the queue of consumers that are being ended. Their group may already be deleted; they are still removed in
 /// turn.
-fn take_ending(body: &mut Body, last_path: PathId) -> Result<VecDeque<(PathId, MemberId, Cause)>, SnapshotError> {
+fn take_ending(body: &mut Body, head: &Head) -> Result<VecDeque<(PathId, MemberId, Cause)>, SnapshotError> {
     let count = body.count("ending", 17)?;
     let (mut ending, mut seen) = (VecDeque::with_capacity(count), BTreeSet::new());
     for _ in 0..count {
-        let path = PathId::new(body.u64_in("ending group", 1, last_path.get())?);
+        let path = PathId::new(body.u64_in("ending group", 1, head.last_path.get())?);
         let member = MemberId::new(body.u64_in("ending consumer", 1, u64::MAX)?);
         let cause = match Cause::from_number(body.u8()?) {
-            Some(cause @ (Cause::ConsumerLost | Cause::Nacked | Cause::Released)) => cause,
+            Some(cause @ (Cause::ConsumerLost | Cause::Released)) => cause,
+            Some(Cause::Nacked) if head.layout_version() >= 3 => Cause::Nacked,
             other => return Err(body.wrong("ending cause", other.map_or(u64::MAX, |cause| u64::from(cause.number())))),
         };
         if !seen.insert((path, member)) {

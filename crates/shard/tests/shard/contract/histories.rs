@@ -466,7 +466,7 @@ fn roles_match_the_model() {
     builder.add(&Command::RaiseApplyVersion { version: 3 });
     run.batch(5, 0, &mut builder).expect("the defaults are written");
 
-    for number in 0..if is_full_search() { 200_000 } else { 10_000 } {
+    for number in 0..if is_full_search() { 200_000 } else { 40_000 } {
         let step = Step {
             advance: Advance::Ms(*random.pick(&[0, 0, 50, 250])),
             gap_ms: *random.pick(&[0, 0, 0, 200]),
