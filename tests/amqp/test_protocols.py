@@ -38,7 +38,9 @@ def test_http_gets_the_body_and_text_headers(node, confirming, queue, padding):
 
     message = node.http("GET", f"/v1/topics/{queue}/consume").json()
     assert message["payload"] == "body"
-    assert message["headers"].items() >= {"correlation-id": "c1", "count": "3"}.items()
+
+    headers = {header["name"]: header.get("value") for header in message["headers"]}
+    assert headers.items() >= {"correlation-id": "c1", "count": "3"}.items()
 
 
 def test_amqp_gets_the_messages_of_other_protocols(node, channel, queue):

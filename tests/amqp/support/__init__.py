@@ -73,5 +73,7 @@ def refused(code: int, text: str = "") -> Iterator[None]:
     """Expects the broker to close the channel or, if the code calls for that, the connection."""
     with pytest.raises(ChannelClosedByBroker if 403 <= code <= 406 else ConnectionClosedByBroker) as caught:
         yield
-    assert caught.value.reply_code == code, caught.value
-    assert text in caught.value.reply_text
+
+    found_code, found_text = caught.value.args
+    assert found_code == code, found_text
+    assert text in found_text

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_shard::profile::AMQP_ATTRIBUTE;
 use serde_json::{Map, Value};
 
 use crate::Exception;
@@ -13,11 +14,11 @@ pub(super) struct Declaration(pub(super) Map<String, Value>);
 impl Declaration {
     /// Returns `None` for an object that was created through another interface.
     pub(super) fn stored_in(attributes: &BTreeMap<String, String>) -> Option<Self> {
-        serde_json::from_str(attributes.get(ATTRIBUTE)?).ok().map(Self)
+        serde_json::from_str(attributes.get(AMQP_ATTRIBUTE)?).ok().map(Self)
     }
 
     pub(super) fn to_attributes(&self) -> BTreeMap<String, String> {
-        BTreeMap::from([(ATTRIBUTE.to_owned(), Value::from(self.0.clone()).to_string())])
+        BTreeMap::from([(AMQP_ATTRIBUTE.to_owned(), Value::from(self.0.clone()).to_string())])
     }
 
     pub(super) fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
@@ -56,5 +57,3 @@ impl Difference {
         ))
     }
 }
-
-const ATTRIBUTE: &str = "amqp";
