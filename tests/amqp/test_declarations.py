@@ -154,7 +154,8 @@ def test_a_redeclare_of_an_exchange_must_match(channel, name, change):
         channel.exchange_declare(name, **change)
 
 
-def test_conditional_deletes(connection, confirming, queue):
+def test_conditional_deletes(connect, confirming, queue):
+    connection = connect()
     confirming.exchange_declare(queue)
     confirming.queue_bind(queue, queue)
     confirming.basic_publish("", queue, "x")

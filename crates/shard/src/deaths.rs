@@ -80,7 +80,7 @@ impl Deaths {
     }
 
     /// The topics in which the message has died since a consumer last rejected it. If it returned to one, it could circle forever.
-    pub fn cycle(&self) -> impl Iterator<Item = &str> {
+    pub fn topics_in_cycle(&self) -> impl Iterator<Item = &str> {
         self.0.iter().take_while(|entry| entry.reason != DeathReason::Rejected).map(|entry| entry.topic.as_str())
     }
 }
@@ -149,7 +149,7 @@ mod tests {
         let history = [("a", Ttl), ("b", Overflow), ("c", Rejected), ("b", MaxAttempts)];
 
         for (length, cycle) in [(1, "a"), (2, "ba"), (3, ""), (4, "b")] {
-            assert_eq!(deaths(&history[..length]).cycle().collect::<String>(), cycle);
+            assert_eq!(deaths(&history[..length]).topics_in_cycle().collect::<String>(), cycle);
         }
     }
 

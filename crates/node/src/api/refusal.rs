@@ -62,7 +62,15 @@ pub fn failure(refusal: &Refusal) -> Failure {
         Refusal::DelayedFull { .. } => ErrorCode::Backpressure,
         Refusal::MemberLimit { .. } => ErrorCode::GroupMemberLimit,
     };
-    let advice = match refusal {
+
+    let advice = advice(refusal);
+    let retry_after_ms =
+        if matches!(code, ErrorCode::Backpressure | ErrorCode::QueueFull) { DELAYED_RETRY_AFTER_MS } else { 0 };
+    Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{advice}")) }
+}
+
+const fn advice(refusal: &Refusal) -> &'static str {
+    match refusal {
         Refusal::UnknownTopic => "; create it: mortarmq topics create NAME",
         Refusal::UnknownMember | Refusal::UnknownGroup => "; subscribe again",
         Refusal::NotOwner => "; nothing was changed",
@@ -79,10 +87,7 @@ pub fn failure(refusal: &Refusal) -> Failure {
         Refusal::GroupQuota { .. } => "; reuse a group, delete unused ones, or set expire_idle_ms on them",
         Refusal::ProducerQuota { .. } => "; use fewer producers, or publish without sequence numbers",
         _ => "",
-    };
-    let retry_after_ms =
-        if matches!(code, ErrorCode::Backpressure | ErrorCode::QueueFull) { DELAYED_RETRY_AFTER_MS } else { 0 };
-    Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{advice}")) }
+    }
 }
 
 const fn exchange_code(error: &ExchangeError) -> ErrorCode {

@@ -51,7 +51,11 @@ pub(super) fn build(
     }
     Some(Hop {
         route: route(exchange, &keys, own.priority(source, partition), &body)?,
-        skipped: deaths.cycle().filter(|name| state.topic_by_name(name).is_some()).map(str::to_owned).collect(),
+        skipped: deaths
+            .topics_in_cycle()
+            .filter(|name| state.topic_by_name(name).is_some())
+            .map(str::to_owned)
+            .collect(),
     })
 }
 

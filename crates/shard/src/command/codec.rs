@@ -75,11 +75,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         }),
         Command::DeleteTopic { name } => framed(out, KIND_DELETE_TOPIC, |out| put_text(out, name)),
         Command::JoinGroup(join) => framed(out, KIND_JOIN_GROUP, |out| put_join(out, join)),
-        Command::EndMember(end) => framed(out, KIND_END_MEMBER, |out| {
-            out.put_u64(end.path.get());
-            out.put_u64(end.member.get());
-            out.put_u8(u8::from(end.lost));
-        }),
+        Command::EndMember(end) => framed(out, KIND_END_MEMBER, |out| put_end_member(out, end)),
         Command::Deliver(deliver) => framed(out, KIND_DELIVER, |out| put_deliver(out, deliver)),
         Command::Settle(settle) => framed(out, KIND_SETTLE, |out| put_settle(out, settle)),
         Command::PurgePath { path } => framed(out, KIND_PURGE_PATH, |out| out.put_u64(path.get())),
@@ -135,6 +131,12 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             [end.path.get(), end.member.get(), end.ownership_epoch].into_iter().for_each(|field| out.put_u64(field));
         }),
     }
+}
+
+fn put_end_member(out: &mut BytesMut, end: &EndMember) {
+    out.put_u64(end.path.get());
+    out.put_u64(end.member.get());
+    out.put_u8(u8::from(end.lost));
 }
 
 fn put_trim(out: &mut BytesMut, trim: &Trim) {

@@ -395,6 +395,11 @@ impl Model {
         if let Some(outcome) = self.outcome_by_role(command) {
             return seen.expect(&outcome);
         }
+        self.dispatch(command, seen)
+    }
+
+    fn dispatch(&mut self, command: &Command, seen: &Seen<'_>) -> Verdict {
+        let active = self.defaults().apply_version;
         match command {
             Command::SetDefaults(defaults) => {
                 self.defaults.get_or_insert_with(|| defaults.as_ref().clone());
