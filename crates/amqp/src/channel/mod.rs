@@ -210,7 +210,7 @@ impl<U: Upstream> Channel<U> {
 
     /// The size of the open transaction, which only further input can free.
     pub fn transaction_bytes(&self) -> usize {
-        self.transaction.as_ref().map_or(0, |transaction| transaction.payload_bytes)
+        self.transaction.as_ref().map_or(0, |transaction| transaction.held_bytes)
     }
 
     /// Whether its publishes wait for disk space.

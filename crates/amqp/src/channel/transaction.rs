@@ -16,12 +16,14 @@ pub(super) struct Transaction {
     messages: Vec<Message>,
     /// The number of messages and settled deliveries.
     items: usize,
-    pub(super) payload_bytes: usize,
+    payload_bytes: usize,
+    pub(super) held_bytes: usize,
 }
 
 impl Transaction {
     pub(super) fn add_message(&mut self, message: Message) -> Result<(), Exception> {
         self.payload_bytes += message.payload_bytes();
+        self.held_bytes += message.held_bytes();
         self.messages.push(message);
         self.add_items(1)
     }

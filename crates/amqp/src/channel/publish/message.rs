@@ -61,7 +61,7 @@ impl Encoder {
     ) -> Result<Message, Exception> {
         let frame::Publish { routing_key, body, .. } = *publish;
         let address = self.address(vhost, publish);
-        self.reserve(body.len() + 2 * publish.properties.len() + address.held_bytes());
+        self.reserve(body.len() + 2 * properties.returned().len() + address.held_bytes());
 
         let content = message::Publish {
             exchange: &address.entry,
