@@ -178,7 +178,7 @@ def test_every_channel_can_be_open(peer: Peer) -> None:
 
 
 def test_heartbeats(peer: Peer, connection: Any, name: str) -> None:
-    peer.open(heartbeat=1).send(method(1, Queue.Declare(queue=name, exclusive=True, nowait=True)))
+    peer.open(heartbeat=3).send(method(1, Queue.Declare(queue=name, exclusive=True, nowait=True)))
     for _ in range(6):
         peer.expect(pika.frame.Heartbeat)
         silent_since = time.monotonic()
@@ -186,7 +186,7 @@ def test_heartbeats(peer: Peer, connection: Any, name: str) -> None:
     assert exists(connection, name)
 
     until(lambda: not exists(connection, name))
-    assert time.monotonic() - silent_since > 1.99
+    assert time.monotonic() - silent_since > 5.99
 
 
 def test_publishes_outlive_their_socket(url: str, channel: Any, queue: str) -> None:

@@ -203,7 +203,7 @@ def test_a_lost_socket_releases_what_was_never_written(connect, confirming, queu
 
 
 @pytest.mark.usefixtures("node")
-@pytest.mark.parametrize(("of_queue", "of_consumer"), [(300, {}), (600_000, {"x-consumer-timeout": 300})])
+@pytest.mark.parametrize(("of_queue", "of_consumer"), [(3000, {}), (600_000, {"x-consumer-timeout": 3000})])
 def test_the_consumer_timeout_closes_the_channel(channel, confirming, of_queue, of_consumer):
     queue = declare(channel, consumer_timeout=of_queue)
     confirming.basic_publish("", queue, b"slow")
@@ -213,7 +213,7 @@ def test_the_consumer_timeout_closes_the_channel(channel, confirming, of_queue, 
     with refused(406, "timed out"):
         channel.start_consuming()
 
-    assert time.monotonic() - start > 0.29
+    assert time.monotonic() - start > 2.99
     assert drain(confirming, queue) == [b"slow"]
 
 

@@ -218,13 +218,13 @@ def test_an_auto_delete_queue_ends_with_its_last_consumer(connection, channel, n
 
 
 def test_a_queue_expires_only_while_it_is_unused(connection, channel):
-    queue = declare(channel, expires=2000)
+    queue = declare(channel, expires=4000)
     tag = channel.basic_consume(queue, print)
-    time.sleep(3.5)
+    time.sleep(6)
     assert ready(channel, queue) == 0
 
     channel.basic_cancel(tag)
-    until(lambda: not exists(connection, queue), interval_s=3.5)
+    until(lambda: not exists(connection, queue), interval_s=6)
 
 
 def test_a_redeclare_writes_nothing_to_the_log(node, channel, name):

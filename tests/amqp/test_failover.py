@@ -11,6 +11,9 @@ from harness import until
 from harness.nodes import Cluster, running
 from support import declare, exists
 
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+KILLS = 20
 WINDOW = 32
 WORKERS = 8
 
@@ -27,7 +30,7 @@ def kill_leader(cluster, spared):
     cluster.heal()
 
 
-async def run_client(cluster, node, kills):
+async def run_client(cluster, node):
     """Returns the number of confirmed messages, and those that each of two bound queues has delivered."""
     async with await aio_pika.connect(node.amqp_url) as connection:
         channel = await connection.channel()
@@ -46,7 +49,7 @@ async def run_client(cluster, node, kills):
             await queue.consume(receive)
 
         sent = 0
-        for _ in range(kills):
+        for _ in range(KILLS):
             killing = asyncio.create_task(asyncio.to_thread(kill_leader, cluster, node))
             while not killing.done():
                 messages = [aio_pika.Message(b"%d" % number) for number in range(sent, sent + WINDOW)]
@@ -61,15 +64,13 @@ async def run_client(cluster, node, kills):
         return sent, received
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.long)])
-def test_a_client_on_a_follower_sees_only_pauses(tmp_path, kills):
+def test_a_client_on_a_follower_sees_only_pauses(tmp_path):
     cluster = Cluster(tmp_path, amqp=True)
     with running(*cluster.nodes):
-        sent, received = asyncio.run(run_client(cluster, cluster.followers()[0], kills))
+        sent, received = asyncio.run(run_client(cluster, cluster.followers()[0]))
         exchange = cluster.leader().http("GET", "/v1/exchanges/events").json()
 
-    print(f"{sent} messages across {kills} kills")
+    print(f"{sent} messages across {KILLS} kills")
     assert received == dict.fromkeys(received, list(range(sent)))
     assert (exchange["received"], exchange["routed"], exchange["copies"]) == (sent, sent, 2 * sent)
 
@@ -96,9 +97,7 @@ def relay(connection, queue, body):
     return temporary
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.long)])
-def test_synchronous_methods_take_effect_once(tmp_path, kills):
+def test_synchronous_methods_take_effect_once(tmp_path):
     def work():
         parameters = pika.URLParameters(node.amqp_url)
         with pika.BlockingConnection(parameters) as connection, pika.BlockingConnection(parameters) as observer:
@@ -113,7 +112,7 @@ def test_synchronous_methods_take_effect_once(tmp_path, kills):
     cluster = Cluster(tmp_path, amqp=True)
     with running(*cluster.nodes), ThreadPoolExecutor(WORKERS + 1) as pool:
         node = cluster.followers()[0]
-        killing = pool.submit(lambda: [kill_leader(cluster, node) for _ in range(kills)])
+        killing = pool.submit(lambda: [kill_leader(cluster, node) for _ in range(KILLS)])
 
         for future in [killing, *(pool.submit(work) for _ in range(WORKERS))]:
             future.result()
