@@ -90,7 +90,7 @@ impl Node {
                 engine.add_declare(to, name, options::topic(&options, partitions)?)?;
             }
             Request::Delete { name } => {
-                engine.writes.add_change(&engine.base, Command::DeleteTopic { name }, WaiterKind::Connection(to));
+                engine.writes.add_command(&Command::DeleteTopic { name }, WaiterKind::Connection(to));
             }
             Request::DeclareOwned { name, partitions, options, owner } => {
                 let settings = options::topic(&options, partitions)?;
@@ -99,7 +99,7 @@ impl Node {
             }
             Request::DeleteOwned { name, owner } => {
                 let command = OwnerCommand { owner, action: OwnerAction::Delete(name) };
-                engine.writes.add_change(&engine.base, Command::Owner(command), WaiterKind::Connection(to));
+                engine.writes.add_command(&Command::Owner(command), WaiterKind::Connection(to));
             }
             Request::Metadata { names } => engine.reads.await_read_index(PendingQuery::Metadata { to, names }),
             Request::Subscribe(subscribe) => consumers.add_subscribe(engine, now, to, subscribe),

@@ -21,6 +21,7 @@ pub(super) struct HeldDeletion {
 
 impl Writes {
     /// As [`Self::add_command`], but holds back a deletion whose topic still has dead letters to forward.
+    /// It is only for calls: on a connection, the later requests would overtake the deletion.
     pub(crate) fn add_change(&mut self, base: &Base, command: Command, waiter: WaiterKind) {
         let held = &mut self.proposer_mut().deletions;
 

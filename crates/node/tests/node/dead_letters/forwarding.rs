@@ -274,6 +274,17 @@ fn deletion_waits_for_a_while() {
 }
 
 #[test]
+fn declare_does_not_overtake_deletion() {
+    let mut queues = Queues::blocked();
+    let delete = Request::Delete { name: "source".to_owned() };
+    let declare = Request::Declare { name: "source".to_owned(), partitions: 0, options: String::new() };
+
+    assert_eq!(queues.rig.request(CONNECTION, vec![delete, declare]).unwrap().len(), 2);
+    queues.rig.advance(6000).unwrap();
+    assert!(queues.state().topic_by_name("source").is_some());
+}
+
+#[test]
 fn p4_each_hop_happens_once_across_a_crash() {
     for steps in 0..16 {
         let mut queues = Queues::new();
