@@ -163,7 +163,7 @@ enum Payload<'a> {
 impl<'a> Message<'a> {
     /// A message that was read without a lease.
     pub(crate) fn stored(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding) -> Self {
-        Self::with_contents(topic, message, Contents::of(&message.record), encoding)
+        Self::with_contents(topic, message, peeked_contents(message), encoding)
     }
 
     fn with_contents(topic: &'a str, message: &'a PeekedMessage, contents: Contents<'a>, encoding: Encoding) -> Self {
@@ -175,7 +175,7 @@ impl<'a> Message<'a> {
     /// As [`Self::stored`], with the exact bytes of the value or of its beginning.
     pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding, preview: Preview) -> Self {
         let timestamp_ms = Some(message.published_at_ms);
-        let mut contents = Contents::of(&message.record);
+        let mut contents = peeked_contents(message);
 
         if let Some(most) = preview.max_payload_bytes {
             let size = contents.value.len();
@@ -268,6 +268,10 @@ fn payload_of(value: &[u8]) -> (Payload<'_>, Option<&'static str>) {
         Cow::Borrowed(_) | Cow::Owned(_) => None,
     };
     (json.map_or(Payload::Text(text), Payload::Json), encoding)
+}
+
+fn peeked_contents(message: &PeekedMessage) -> Contents<'_> {
+    Contents::new(&message.key, &message.value, message.headers.iter().map(|(name, value)| (&**name, &**value)))
 }
 
 /// Whether valid JSON escapes half of a UTF-16 pair. Strict parsers would reject the whole response that embeds it.

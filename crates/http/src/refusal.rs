@@ -195,76 +195,76 @@ pub fn status(code: ErrorCode, outcome: Outcome) -> StatusCode {
 }
 
 fn status_of_code(code: ErrorCode) -> StatusCode {
+    use ErrorCode as Code;
+
     match code {
-        ErrorCode::BadLength
-        | ErrorCode::MalformedPayload
-        | ErrorCode::UnsupportedVersion
-        | ErrorCode::UnknownPartition
-        | ErrorCode::InvalidTopic
-        | ErrorCode::SchemaRefused
-        | ErrorCode::ProducerSeqInvalid
-        | ErrorCode::MessageExceedsCredit => StatusCode::BAD_REQUEST,
-        ErrorCode::NotAuthenticated | ErrorCode::AuthFailed | ErrorCode::AuthTimeout => StatusCode::UNAUTHORIZED,
-        ErrorCode::Forbidden => StatusCode::FORBIDDEN,
-        ErrorCode::UnknownTopic
-        | ErrorCode::UnknownGroup
-        | ErrorCode::UnknownExchange
-        | ErrorCode::UnknownJob
-        | ErrorCode::UnknownUser
-        | ErrorCode::UnknownSchedule
-        | ErrorCode::UnknownLink
-        | ErrorCode::UnknownNode
-        | ErrorCode::UnknownBackup => StatusCode::NOT_FOUND,
-        ErrorCode::SeqGap
-        | ErrorCode::SeqExpired
-        | ErrorCode::StaleGeneration
-        | ErrorCode::NotOwner
-        | ErrorCode::GroupMemberLimit
-        | ErrorCode::GroupAssignmentLimit
-        | ErrorCode::DlqPathOverflow
-        | ErrorCode::TopicExistsMismatch
-        | ErrorCode::GroupExistsMismatch
-        | ErrorCode::ExchangeExistsMismatch
-        | ErrorCode::NoRoute
-        | ErrorCode::QueueLocked
-        | ErrorCode::ConsumerConflict
-        | ErrorCode::QueueInUse
-        | ErrorCode::SchemaConflict
-        | ErrorCode::JobConflict
-        | ErrorCode::UserExists
-        | ErrorCode::LinkConflict
-        | ErrorCode::MutationFenced => StatusCode::CONFLICT,
-        ErrorCode::StaleOwner
-        | ErrorCode::UnknownDelivery
-        | ErrorCode::UnknownMember
-        | ErrorCode::LeaseExpired
-        | ErrorCode::OffsetGone => StatusCode::GONE,
-        ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        ErrorCode::ProducerEpochStale => StatusCode::MISDIRECTED_REQUEST,
-        ErrorCode::MaxWaitingPulls
-        | ErrorCode::Backpressure
-        | ErrorCode::QuotaExceeded
-        | ErrorCode::QueueFull
-        | ErrorCode::RateLimited
-        | ErrorCode::NoCredit
-        | ErrorCode::SlowConsumer => StatusCode::TOO_MANY_REQUESTS,
-        ErrorCode::Internal
-        | ErrorCode::QuorumLost
-        | ErrorCode::StaleLeaderEpoch
-        | ErrorCode::FollowerLag
-        | ErrorCode::CatchupRequired
-        | ErrorCode::LogGap
-        | ErrorCode::QuorumRecovered
-        | ErrorCode::UncleanElectionRejected => StatusCode::INTERNAL_SERVER_ERROR,
-        ErrorCode::UnknownOp => StatusCode::NOT_IMPLEMENTED,
-        ErrorCode::DlqUnavailable
-        | ErrorCode::MetadataReadOnly
-        | ErrorCode::MetadataQuarantined
-        | ErrorCode::StorageHighWatermark
-        | ErrorCode::ReadOnlyDegraded
-        | ErrorCode::UpgradeRequired
-        | ErrorCode::InSyncReplicasNotEnough
-        | ErrorCode::DivergentCommitted => StatusCode::SERVICE_UNAVAILABLE,
+        Code::BadLength
+        | Code::MalformedPayload
+        | Code::UnsupportedVersion
+        | Code::UnknownPartition
+        | Code::InvalidTopic
+        | Code::SchemaRefused
+        | Code::ProducerSeqInvalid
+        | Code::MessageExceedsCredit => StatusCode::BAD_REQUEST,
+        Code::NotAuthenticated | Code::AuthFailed | Code::AuthTimeout => StatusCode::UNAUTHORIZED,
+        Code::Forbidden => StatusCode::FORBIDDEN,
+        Code::UnknownTopic
+        | Code::UnknownGroup
+        | Code::UnknownExchange
+        | Code::UnknownJob
+        | Code::UnknownUser
+        | Code::UnknownSchedule
+        | Code::UnknownLink
+        | Code::UnknownNode
+        | Code::UnknownBackup => StatusCode::NOT_FOUND,
+        Code::SeqGap
+        | Code::SeqExpired
+        | Code::StaleGeneration
+        | Code::NotOwner
+        | Code::GroupMemberLimit
+        | Code::GroupAssignmentLimit
+        | Code::DlqPathOverflow
+        | Code::TopicExistsMismatch
+        | Code::GroupExistsMismatch
+        | Code::ExchangeExistsMismatch
+        | Code::NoRoute
+        | Code::QueueLocked
+        | Code::ConsumerConflict
+        | Code::QueueInUse
+        | Code::SchemaConflict
+        | Code::JobConflict
+        | Code::UserExists
+        | Code::LinkConflict
+        | Code::MutationFenced => StatusCode::CONFLICT,
+        Code::StaleOwner | Code::UnknownDelivery | Code::UnknownMember | Code::LeaseExpired | Code::OffsetGone => {
+            StatusCode::GONE
+        }
+        Code::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Code::ProducerEpochStale => StatusCode::MISDIRECTED_REQUEST,
+        Code::MaxWaitingPulls
+        | Code::Backpressure
+        | Code::QuotaExceeded
+        | Code::QueueFull
+        | Code::RateLimited
+        | Code::NoCredit
+        | Code::SlowConsumer => StatusCode::TOO_MANY_REQUESTS,
+        Code::Internal
+        | Code::QuorumLost
+        | Code::StaleLeaderEpoch
+        | Code::FollowerLag
+        | Code::CatchupRequired
+        | Code::LogGap
+        | Code::QuorumRecovered
+        | Code::UncleanElectionRejected => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::UnknownOp => StatusCode::NOT_IMPLEMENTED,
+        Code::DlqUnavailable
+        | Code::MetadataReadOnly
+        | Code::MetadataQuarantined
+        | Code::StorageHighWatermark
+        | Code::ReadOnlyDegraded
+        | Code::UpgradeRequired
+        | Code::InSyncReplicasNotEnough
+        | Code::DivergentCommitted => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
