@@ -51,7 +51,7 @@ def test_a_producer_sees_its_topics_but_no_payloads_and_changes_nothing(page, no
     expect(page.locator("tbody tr > td:first-child")).to_have_text(["orders"])
     expect(page.get_by_role("button", name="Create a topic")).to_be_disabled()
     page.goto(f"{node.console}#/topics/orders/settings")
-    expect(page.get_by_label("retention_ms")).to_be_disabled()
+    expect(page.get_by_label("retention_ms", exact=True)).to_be_disabled()
     expect(page.get_by_role("button", name="Publish a message")).to_be_enabled()
     page.goto(f"{node.console}#/topics/orders/messages/0/1")
     expect(page.get_by_role("alert")).to_contain_text("consume not allowed")
