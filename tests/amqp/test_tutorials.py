@@ -9,6 +9,8 @@ import pytest
 
 PROGRAMS = Path(__file__).parent / "programs"
 TOOLS = os.environ.get("AMQP_TOOLS", "")
+# The log would be mixed into the output.
+NO_LOG = "-Dslf4j.provider=org.slf4j.helpers.NOP_FallbackServiceProvider"
 JAVA = ["java", "--class-path", f"{TOOLS}/java/*"]
 EXPECTED = """\
 hello: world
@@ -27,7 +29,7 @@ rpc: PING
         pytest.param([sys.executable, "with_aio_pika.py"], id="aio-pika"),
         pytest.param(["node", "with_amqplib.cjs"], id="amqplib"),
         pytest.param([f"{TOOLS}/go/tutorials"], id="amqp091-go", marks=pytest.mark.long),
-        pytest.param([*JAVA, "java/WithSpring.java"], id="spring", marks=pytest.mark.long),
+        pytest.param([*JAVA, NO_LOG, "java/WithSpring.java"], id="spring", marks=pytest.mark.long),
     ],
 )
 def test_patterns(url, command):
@@ -37,7 +39,7 @@ def test_patterns(url, command):
 @pytest.mark.long
 @pytest.mark.parametrize("flags", ["", "--quorum-queue --confirm 100 --qos 200", "--ptxsize 10 --ctxsize 10"])
 def test_perftest(node, name, flags):
-    load = f"--queue {name} --auto-delete false --producers 2 --pmessages 2000 --cmessages 4000 {flags}"
+    load = f"--exchange {name} --queue {name} -ad false --producers 2 --pmessages 2000 --cmessages 4000 {flags}"
     subprocess.run(
         [*JAVA, "com.rabbitmq.perf.PerfTest", "--uri", node.amqp_url, *load.split()], check=True, timeout=120
     )
