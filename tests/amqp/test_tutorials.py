@@ -37,7 +37,7 @@ def test_patterns(url, command):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("flags", ["", "--quorum-queue --confirm 100 --qos 200", "--ptxsize 10 --ctxsize 10"])
+@pytest.mark.parametrize("flags", ["", "--quorum-queue --confirm 100 --qos 200", "--ptxsize 10 --ctxsize 10 --qos 200"])
 def test_perftest(node, name, flags):
     load = f"--exchange {name} --queue {name} -ad false --producers 2 --pmessages 2000 --cmessages 4000 {flags}"
     subprocess.run(
