@@ -53,7 +53,7 @@
 //! | cause | 1 | cause number of the current or next delivery | an unexplained delivery (P7) |
 //! | previous | 8 | the previous delivery; 0 exactly for the causes `first` and `replayed` | as above (P7) |
 //! | given_back | 2 | consecutive releases | a tight redelivery loop |
-//! | alone | 1 | 1 if isolated, from attempt 3 on; plus 128 if the next field follows | a poison message crashing other work |
+//! | alone | 1 | from attempt 3 on: 1 if isolated, 64 if exempt; plus 128 if the next field follows | a poison message crashing other work |
 //! | first_received | 4 | after a visibility timeout only: lower half of the wall time, not 0 | a time that differs between receives |
 //! | state | 1 | 0 waiting, 1 scheduled, 2 leased, 3 held, 4 requeued and 5 deferred (apply version 3) | |
 //! | later_key | 8 | deferred only: the key that it joins when it is due; 0 for none | reordering in a key (P8) |

@@ -25,7 +25,7 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
     out.put_u8(entry.cause.number());
     out.put_u64(entry.previous.get());
     out.put_u16(entry.given_back);
-    out.put_u8(u8::from(entry.alone) | if entry.first_received == 0 { 0 } else { FLAG_RECEIVED });
+    out.put_u8(flags(entry));
     if entry.first_received != 0 {
         out.put_u32(entry.first_received);
     }
@@ -137,17 +137,31 @@ fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) 
     })
 }
 
-/// Reads the isolation flag and the time of the first receive. The cause and attempt can rule the flag out, but never require it,
-/// because the last lease may have been exempt.
+fn flags(entry: &Entry) -> u8 {
+    if entry.first_received != 0 {
+        return u8::from(entry.alone) | FLAG_RECEIVED;
+    }
+
+    let is_exempt = !entry.alone && calls_for_isolation(entry.attempt, entry.cause);
+    if is_exempt { FLAG_WAS_EXEMPT } else { u8::from(entry.alone) }
+}
+
+fn calls_for_isolation(attempt: Attempt, cause: Cause) -> bool {
+    Entry::may_be_alone(attempt) && matches!(cause, Cause::LeaseExpired | Cause::ConsumerLost)
+}
+
+/// Reads the isolation flag and the time of the first receive. The cause and attempt determine the flag, except after a release, a
+/// visibility timeout or an exempt lease.
 fn take_flags(fields: &mut Bytes, attempt: Attempt, cause: Cause) -> Result<(bool, u32), SnapshotError> {
-    let may_be_alone =
-        Entry::may_be_alone(attempt) && matches!(cause, Cause::LeaseExpired | Cause::ConsumerLost | Cause::Released);
+    let must_be_alone = calls_for_isolation(attempt, cause);
+    let may_be_alone = must_be_alone || (cause == Cause::Released && Entry::may_be_alone(attempt));
 
     let flags = fields.try_get_u8()?;
     let is_received = flags & FLAG_RECEIVED != 0;
     let alone = match flags & !FLAG_RECEIVED {
-        0 => false,
+        0 if !must_be_alone || is_received => false,
         1 if may_be_alone => true,
+        FLAG_WAS_EXEMPT if must_be_alone && !is_received => false,
         _ => return Err(SnapshotError::Field { field: "alone", found: u64::from(flags) }),
     };
     match if is_received { fields.try_get_u32()? } else { 0 } {
@@ -195,5 +209,7 @@ const ENTRY_LEAST_BYTES: usize = 8 + 8 + 4 + 8 + 8 + 4 + 1 + 8 + 2 + 1 + 1;
 
 // These flags occur only from apply version 2 on, in a shard snapshot whose version an older build rejects.
 const FLAG_RECEIVED: u8 = 0x80;
-const FLAG_EXEMPT: u8 = 128;
 const FLAG_REPEATABLE: u8 = 0x80;
+// These likewise need apply version 3.
+const FLAG_EXEMPT: u8 = 0x80;
+const FLAG_WAS_EXEMPT: u8 = 0x40;

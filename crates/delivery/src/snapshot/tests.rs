@@ -226,6 +226,27 @@ fn damage_that_a_checksum_would_not_show_is_named_by_field() {
 }
 
 #[test]
+fn lost_isolation_flag_is_refused() {
+    let third_attempt = |alone| {
+        let mut path = path();
+        let entry = path.entry_mut(Seq::new(3));
+        entry.attempt = Attempt::new(3);
+        entry.cause = Cause::ConsumerLost;
+        entry.given_back = 0;
+        entry.alone = alone;
+        encoded(&path)
+    };
+    let exempt = third_attempt(false);
+    let mut restored = PathPartition::decode(&mut exempt.clone()).expect("its last lease was exempt");
+    assert!(!restored.entry_mut(Seq::new(3)).alone);
+
+    let mut damaged = third_attempt(true).to_vec();
+    let flag = damaged.iter().zip(&exempt).position(|(one, other)| one != other).expect("only the flag differs");
+    damaged[flag] = 0;
+    assert_eq!(PathPartition::decode(&mut damaged.into()), Err(SnapshotError::Field { field: "alone", found: 0 }));
+}
+
+#[test]
 fn p6_damage_that_would_replay_or_purge_something_else_is_named_by_field() {
     let refused = |damage: fn(&mut PathPartition)| refused_of(moved(), damage);
     assert_eq!(refused(|path| _ = path.settled_ahead.insert(Seq::new(1))), "mark", "1 is owed");
