@@ -109,7 +109,7 @@ fn topology(request: TopologyRequest) -> Result<TopologyReply, Exception> {
 
     match request {
         TopologyRequest::Queue(queue::AMQPMethod::Declare(declare)) => Ok(exclusive(declare.queue.into())),
-        TopologyRequest::ReplyQueue => Ok(exclusive("amq.rabbitmq.reply-to.1".to_owned())),
+        TopologyRequest::ReplyQueue => Ok(exclusive("amq.rabbitmq.reply-to.@1".to_owned())),
         TopologyRequest::FindQueue(name) => Ok(TopologyReply::Queue(FoundQueue { name, ..FoundQueue::default() })),
         TopologyRequest::FindExchange(_) => Ok(TopologyReply::Exchange(FoundExchange::default())),
         TopologyRequest::Queue(_) | TopologyRequest::Exchange(_) => {

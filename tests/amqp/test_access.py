@@ -166,6 +166,17 @@ def test_missing_grant(log_in: LogIn, orders: None, case: str) -> None:
         attempt(channel)
 
 
+def test_only_a_reply_queue_needs_no_grant(secured: Node, log_in: LogIn) -> None:
+    secured.http("POST", "/v1/topics", {"name": "amq.rabbitmq.reply-to.ordinary"})
+    channel = log_in("reader").channel()
+    channel.confirm_delivery()
+    with refused(403):
+        channel.basic_publish("", "amq.rabbitmq.reply-to.ordinary", b"")
+
+    with pytest.raises(AssertionError, match="reserved for AMQP"):
+        secured.http("POST", "/v1/topics", {"name": "amq.rabbitmq.reply-to.@1"})
+
+
 def test_removed_token(secured: Node, log_in: LogIn, channel: Any) -> None:
     former = log_in("former")
     secured.config_file.write_text(json.dumps(secured.config | {"tokens": TOKENS}))

@@ -2,7 +2,7 @@
 
 mod vhost;
 
-pub use vhost::{is_reply_queue, prefix_of, qualified, unqualified, vhost_prefix};
+pub use vhost::{REPLY_QUEUE_PREFIX, is_reply_queue, prefix_of, qualified, unqualified, vhost_prefix};
 
 /// The reason that a name is rejected. The message states the violated rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +32,9 @@ pub enum NameError {
     /// The name is reserved for the broker.
     #[error("names that start with $ are reserved for the broker")]
     Reserved,
+    /// No grant is checked for such a name, so only a locked queue may have it.
+    #[error("names that start with {REPLY_QUEUE_PREFIX} are reserved for AMQP's direct reply-to")]
+    ReplyQueue,
 }
 
 /// The maximum length of a name.

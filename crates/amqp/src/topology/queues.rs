@@ -5,6 +5,7 @@ use amq_protocol::protocol::queue::{AMQPMethod, Declare, DeclareOk, Delete, Dele
 use amq_protocol::types::ShortString;
 use mortarmq_node::{ErrorCode, Failure, NewQueue, QueueStatus, Settings};
 use mortarmq_service::{NewTopic, random_id};
+use mortarmq_shard::names::REPLY_QUEUE_PREFIX;
 use mortarmq_shard::{DeleteIf, Profile, Setting};
 
 use super::Topology;
@@ -41,7 +42,7 @@ impl Topology {
     }
 
     pub(super) fn reply_queue(&self) -> Result<ExclusiveQueue, Exception> {
-        let name = random_name(&format!("{REPLY_TO}."))?;
+        let name = random_name(REPLY_QUEUE_PREFIX)?;
         let declare = Declare { exclusive: true, auto_delete: true, ..Declare::default() };
         Ok(self.wanted_queue(name, &declare)?.into_exclusive())
     }

@@ -4,7 +4,7 @@ use super::{create_group, queue};
 use crate::catalog::Listing;
 use crate::command::CreateTopic;
 use crate::idempotency::Keys;
-use crate::names::check_topic_name_at;
+use crate::names::{NameError, check_topic_name_at, is_reply_queue};
 use crate::outcome::{Outcome, Refusal};
 use crate::producer::Producers;
 use crate::retention::Kept;
@@ -25,6 +25,7 @@ const CACHED_ENTRIES_MAX: usize = 16_384;
 const CACHED_ENTRIES_MAX_V1: usize = 65_536;
 
 pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, Refusal> {
+    check_unreserved(&create.name)?;
     if let Some(incarnation) = find(state, &create.name)? {
         let topic = &state.topics[&incarnation];
         let mut differences = create.settings.differences(|setting| topic.settings.show(setting));
@@ -48,6 +49,11 @@ pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, R
         queue::add_queue(state, topic, SettingsPatch::default()).expect("the group limits were checked");
     }
     Ok(Outcome::TopicDeclared { topic, partitions: count(&state.topics[&topic]), existed: false })
+}
+
+/// Refuses a name that only a locked queue may have.
+pub(super) fn check_unreserved(name: &str) -> Result<(), Refusal> {
+    if is_reply_queue(name) { Err(Refusal::Name(NameError::ReplyQueue)) } else { Ok(()) }
 }
 
 /// Validates the name of a new topic, and returns the topic that already has it.

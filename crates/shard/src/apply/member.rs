@@ -6,7 +6,6 @@ use super::{end_member, join_group, queue};
 use crate::command::members::{MemberChange, MemberCommand};
 use crate::command::{CreateQueue, JoinGroup, StartPolicy};
 use crate::effect::Effect;
-use crate::names::is_reply_queue;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::settings::SettingsPatch;
@@ -44,10 +43,6 @@ pub(super) fn apply(state: &mut State, command: MemberCommand, effects: &mut Vec
 
 fn new_join(state: &State, name: &str, member: MemberId, secret_hash: u64) -> Result<JoinGroup, Refusal> {
     let (topic, found) = state.topic_by_name(name).ok_or(Refusal::UnknownTopic)?;
-    // No grant is checked for such a name, so only a lock protects it.
-    if is_reply_queue(name) && found.lifetime.lock.is_none() {
-        return Err(Refusal::UnknownTopic);
-    }
     if found.paths.get(QUEUE_GROUP).is_some_and(|id| state.paths[id].members.contains_key(&member)) {
         return Err(Refusal::UnknownMember);
     }
@@ -76,7 +71,7 @@ fn create_locked(
         return Err(Refusal::ExclusiveGroup);
     }
 
-    queue::create(state, CreateQueue { omits_queue: false, ..create })?;
+    queue::add(state, CreateQueue { omits_queue: false, ..create })?;
     let topic = state.last_topic;
     state.set_lifetime(topic, Lifetime { lock: Some(lock), ..state.topics[&topic].lifetime });
 

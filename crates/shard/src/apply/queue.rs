@@ -15,6 +15,12 @@ use mortarmq_types::TopicIncarnation;
 use std::sync::Arc;
 
 pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, Refusal> {
+    create_topic::check_unreserved(&create.name)?;
+    add(state, create)
+}
+
+/// As [`create`], but also under a reserved name.
+pub(super) fn add(state: &mut State, create: CreateQueue) -> Result<Outcome, Refusal> {
     let CreateQueue { name, mut settings, mut queue, omits_queue, owner, schema, link, profile } = create;
     if create_topic::find(state, &name)?.is_some() {
         return Err(Refusal::TopicExists);

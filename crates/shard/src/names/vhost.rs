@@ -62,10 +62,13 @@ pub fn unqualified(name: &str) -> Option<Vec<u8>> {
     Some(original)
 }
 
+/// The start of the names of direct reply-to queues. No topic from before apply version 3 has an `@` in its name.
+pub const REPLY_QUEUE_PREFIX: &str = "amq.rabbitmq.reply-to.@";
+
 /// Whether a stored name is that of a direct reply-to queue. Its random suffix takes the place of grants.
 #[must_use]
 pub fn is_reply_queue(name: &str) -> bool {
-    name[prefix_of(name).len()..].starts_with("amq.rabbitmq.reply-to.")
+    name[prefix_of(name).len()..].starts_with(REPLY_QUEUE_PREFIX)
 }
 
 fn escape(out: &mut String, bytes: &[u8], is_special: impl Fn(usize, u8) -> bool) {
