@@ -217,6 +217,17 @@ def test_an_auto_delete_queue_ends_with_its_last_consumer(connection, channel, n
     assert not exists(connection, name)
 
 
+def test_an_auto_delete_queue_waits_for_its_link(node, connection, confirming, name):
+    confirming.queue_declare(name, auto_delete=True)
+    node.http("POST", "/v1/topics", {"name": f"{name}.copy", "parent": name, "fanout_delay_ms": 1000})
+    tag = confirming.basic_consume(name, print)
+
+    confirming.basic_publish("", name, "a")
+    confirming.basic_cancel(tag)
+    assert not exists(connection, name)
+    assert drain(confirming, f"{name}.copy") == [b"a"]
+
+
 def test_a_queue_expires_only_while_it_is_unused(connection, channel):
     queue = declare(channel, expires=4000)
     tag = channel.basic_consume(queue, print)

@@ -10,6 +10,7 @@ use imbl::OrdMap;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use crate::names::source_name;
+use crate::queue::QUEUE_GROUP;
 use crate::state::{State, Topic};
 
 /// A partition of a dead-letter topic.
@@ -19,11 +20,18 @@ pub type ForwardKey = (TopicIncarnation, Partition);
 pub type Forwarding = OrdMap<ForwardKey, Seq>;
 
 impl State {
-    /// Whether dead letters of this topic wait for the forwarder.
+    /// Whether dead letters of this topic wait for the forwarder, or are about to.
     #[must_use]
     pub fn is_forwarding(&self, source: TopicIncarnation) -> bool {
-        !self.forwarding.is_empty()
-            && self.dead_letters_of(source).is_some_and(|id| self.first_forwarding(id).is_some())
+        let Some(topic) = self.topics.get(&source) else { return false };
+        if self.dead_letters_of(source).is_some_and(|id| self.first_forwarding(id).is_some()) {
+            return true;
+        }
+
+        // Evictions, and the ends of a departed member's leases, can take several batches.
+        let queue = topic.paths.get(QUEUE_GROUP);
+        topic.keeps_expired()
+            && (!self.overflow(topic).is_zero() || self.ending.iter().any(|(path, ..)| Some(path) == queue))
     }
 
     /// The topic whose dead letters this one holds.
@@ -60,5 +68,5 @@ impl State {
     }
 }
 
-/// The longest time for which the deletion of a topic waits for the forwarder.
+/// The longest time for which the deletion of a topic waits for the forwarder or a link.
 pub const DELETE_WAIT_MS: u64 = 5000;

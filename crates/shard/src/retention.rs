@@ -23,6 +23,7 @@ use crate::settings::{Defaults, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, State, Topic};
 use delays::DueTimes;
+use mortarmq_delivery::Delayed;
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
 use unfinished::{TtlRun, first_unsettled};
 
@@ -330,7 +331,8 @@ impl State {
         let paths = topic.paths.values().map(|id| &self.paths[id].partitions[number]);
         let settled = if self.defaults().apply_version >= 3 {
             // Until its TTL has ended, a message that would expire during its delay can still be run now.
-            let unsettled = |path| first_unsettled(state, path, |it| self.has_expired_in_delay(it, now));
+            let is_expendable = |it: &Delayed| !topic.keeps_expired() && self.has_expired_in_delay(it, now);
+            let unsettled = |path| first_unsettled(state, path, is_expendable);
             paths.map(|path| unsettled(path).map_or(state.last_seq.next(), Stop::seq)).min()?
         } else {
             paths.map(|path| state.settled_below(path)).min()?

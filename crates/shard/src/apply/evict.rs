@@ -240,7 +240,7 @@ fn age_rank(topic: &Topic, number: usize, seq: Seq) -> (Reverse<u64>, usize) {
 /// Whether a group's expired and evicted messages become dead letters.
 fn keeps_dropped(state: &State, id: PathId) -> bool {
     let path = &state.paths[&id];
-    state.topics[&path.topic].settings.dead_letter_exchange().is_some() && path.group == QUEUE_GROUP
+    state.topics[&path.topic].keeps_expired() && path.group == QUEUE_GROUP
 }
 
 /// The death of a message that no member holds.

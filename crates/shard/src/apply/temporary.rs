@@ -49,9 +49,9 @@ pub(super) fn apply(state: &mut State, command: QueueCommand, effects: &mut Vec<
     }
 }
 
-/// Deletes a topic in the command that ends its lifetime. If dead letters await the forwarder, the leader does so later.
+/// Deletes a topic in the command that ends its lifetime. If messages are on their way to another topic, the leader does so later.
 pub(super) fn delete_if_ended(state: &mut State, id: TopicIncarnation, effects: &mut Vec<Effect>) {
-    if state.topics[&id].lifetime.ended_at.is_some() && !state.is_forwarding(id) {
+    if state.topics[&id].lifetime.ended_at.is_some() && !state.has_outgoing(id) {
         delete_topic::apply_to(state, id, effects);
     }
 }

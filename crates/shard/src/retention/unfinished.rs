@@ -3,6 +3,8 @@
 //! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In a
 //! partition that has received a dead letter, every group counts. An `expire_idle_ms` from the cluster defaults spares the same groups.
 
+use std::ops::Range;
+
 use mortarmq_delivery::{Delayed, PathPartition};
 use mortarmq_types::{ClusterTime, PathId, Seq, mutant};
 
@@ -66,14 +68,14 @@ impl State {
 
         let expired =
             partition.kept.ttl_run.and_then(|run| Some(run.first_seq..partition.older_than(run.longest_ms, now)?));
-        let expired = expired.unwrap_or_default();
+        let expired = if topic.keeps_expired() { Range::default() } else { expired.unwrap_or_default() };
+        let is_expendable = |it: &Delayed| !topic.keeps_expired() && self.expires_first(it, now);
 
         let mut stops = Vec::new();
         for id in topic.paths.values() {
             let path = &self.paths[id];
             if is_protected(path, partition)
-                && let Some(stop) =
-                    first_unsettled(partition, &path.partitions[number], |it| self.expires_first(it, now))
+                && let Some(stop) = first_unsettled(partition, &path.partitions[number], is_expendable)
             {
                 stops.push((Some(*id), if expired.contains(&stop.seq()) { Stop::Found(expired.end) } else { stop }));
             }

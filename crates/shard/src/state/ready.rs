@@ -51,7 +51,12 @@ impl Topic {
     /// Whether its settings must take effect even before its queue has a consumer. An `Evict` then creates the queue.
     #[must_use]
     pub fn needs_queue(&self) -> bool {
-        self.evicts_overflow() || self.settings.dead_letter_exchange().is_some()
+        self.evicts_overflow() || self.keeps_expired()
+    }
+
+    /// Whether the expired and evicted messages of its queue become dead letters.
+    pub(crate) fn keeps_expired(&self) -> bool {
+        self.settings.dead_letter_exchange().is_some()
     }
 
     /// Whether its queue records the size of each message. That queue then exists from the start, and cannot be deleted.

@@ -68,8 +68,8 @@ impl Consumers {
             return Some(QueueAction::Touch);
         }
 
-        let awaits_forwarder = state.is_forwarding(id) && now < state.deletion_due(topic)?.after_ms(DELETE_WAIT_MS);
-        (!awaits_forwarder).then_some(QueueAction::Expire)
+        let must_wait = state.has_outgoing(id) && now < state.deletion_due(topic)?.after_ms(DELETE_WAIT_MS);
+        (!must_wait).then_some(QueueAction::Expire)
     }
 }
 

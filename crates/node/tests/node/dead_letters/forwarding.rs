@@ -7,13 +7,13 @@ use mortarmq_node::views::PeekedMessage;
 use mortarmq_node::{AdminOperation, CatalogChange, Query, QueryResponse, Request};
 use mortarmq_shard::deaths::{DeathReason, Deaths};
 use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition, ExchangeSettings, ExchangeType};
-use mortarmq_shard::{ExchangeCommand, SettleKind, State};
+use mortarmq_shard::{ExchangeCommand, SettleKind, State, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde_json::{Value, json};
 
 use super::copies::flip;
-use crate::support::{CONNECTION, Rig, RigOptions, publish, settle, subscribe};
+use crate::support::{CONNECTION, Rig, RigOptions, publish, publish_timed, settle, subscribe};
 
 struct Queues {
     rig: Rig,
@@ -270,6 +270,38 @@ fn deletion_waits_for_a_while() {
 
         queues.rig.advance(3000).unwrap();
         assert!(queues.state().topic_by_name("source").is_none() && queues.state().forwarding.is_empty());
+    }
+}
+
+#[test]
+fn p4_deletion_waits_for_evictions() {
+    let mut queues = Queues::new();
+    queues.declare("target", json!({}));
+    queues.forward("source", "target", json!({"max_ready": 0, "auto_delete": true}));
+    let source = queues.id("source");
+    queues.request(subscribe(source, "default", 1, 1, 0));
+
+    // The eviction comes last in their batch.
+    let leave = Request::Heartbeat { subscription: 1, leave: true };
+    queues.rig.request(CONNECTION, vec![publish(source, 0, 1..4, b""), leave]).unwrap();
+
+    queues.rig.advance(1000).unwrap();
+    assert!(queues.state().topic_by_name("source").is_none());
+    assert_eq!(queues.numbers("target"), [1, 2, 3]);
+}
+
+#[test]
+fn p4_message_that_expires_in_its_delay_is_forwarded() {
+    for keep_settled in [false, true] {
+        let mut queues = Queues::new();
+        queues.declare("target", json!({}));
+        queues.forward("source", "target", json!({}));
+        queues.set("source", json!({"keep_settled": keep_settled}));
+
+        let times = Times { delay_ms: 100_000, ttl_ms: 1000 };
+        queues.request(publish_timed(queues.id("source"), 0, 1..2, b"", times));
+        queues.rig.advance(101_000).unwrap();
+        assert_eq!(queues.numbers("target"), [1], "keep_settled: {keep_settled}");
     }
 }
 

@@ -77,6 +77,13 @@ impl State {
         (!self.has_consumer(topic)).then_some(due)
     }
 
+    /// Whether deleting a topic now would drop messages that are on their way to another one.
+    #[must_use]
+    pub fn has_outgoing(&self, id: TopicIncarnation) -> bool {
+        let topic = &self.topics[&id];
+        self.is_forwarding(id) || self.links_from(topic).any(|link| link.lag(topic) > 0)
+    }
+
     /// The topics whose deletion is due, earliest first.
     pub fn due_deletions(&self, now: LeaseTime) -> impl Iterator<Item = TopicIncarnation> {
         self.deletions.all_due(as_timer(now))
