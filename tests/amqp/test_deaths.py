@@ -67,3 +67,32 @@ def test_long_names_keep_their_spelling(channel, queue, name):
     channel.basic_reject(method.delivery_tag, requeue=False)
     [death] = get(channel, queue)[1].headers["x-death"]
     assert (method.exchange, death["exchange"], death["queue"]) == (long, long, f"{long}.q")
+
+
+def test_oversized_message_blocks_neither_forwarder_nor_link(node, confirming, name):
+    small = declare(confirming, max_length_bytes=1000, overflow="reject-publish")
+    source = declare(confirming, max_length=0, dead_letter_exchange="", dead_letter_routing_key=small)
+    node.http("POST", "/v1/topics", {"name": name, "parent": source, "max_ready_bytes": 1000})
+    for size in (2000, 1):
+        confirming.basic_publish("", source, bytes(size))
+
+    assert len(get(confirming, small)[2]) == 1
+    assert [len(get(confirming, name)[2]) for _ in range(2)] == [2000, 1]
+    assert node.balance(f"$dlq.{source}") == {"produced": 2, "dropped": 1, "depth": 1}
+
+
+def test_other_protocols_cannot_add_routing_keys(node, channel, queue):
+    source = declare(channel, max_length=0, dead_letter_exchange="")
+    headers = dict.fromkeys(("mortarmq-cc", "mortarmq-bcc"), f'["{queue}"]')
+    node.http("POST", f"/v1/topics/{source}/produce/batch", {"messages": [{"payload": 1, "headers": headers}]})
+
+    # Deleting it waits for the forwarder.
+    channel.queue_delete(source)
+    assert node.balance(queue) == {}
+
+
+def test_group_default_stays_under_a_dead_letter_exchange(node, channel):
+    source = declare(channel, dead_letter_exchange="")
+
+    assert "cannot be deleted" in node.cli("groups", "delete", f"{source}/default", "--yes").stderr
+    assert node.balance(source) == {}

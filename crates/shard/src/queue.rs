@@ -28,6 +28,11 @@ pub enum QueueSettingError {
         "with max_ready_bytes, the group default can seek only to latest, and cannot be deleted; unset the limit first"
     )]
     PositionUnderByteLimit,
+    /// The queue would return at once, and evict or dead-letter the messages that it had settled.
+    #[error(
+        "the group default cannot be deleted while its topic evicts overflow or has a dead_letter_exchange; unset that first"
+    )]
+    NeededQueue,
 }
 
 impl TopicSettings {

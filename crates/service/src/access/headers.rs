@@ -3,7 +3,7 @@
 //! They are removed instead of rejected, so that a consumer can republish a message with all the headers that it received.
 
 use mortarmq_shard::dead_letter::Header;
-use mortarmq_shard::deaths::DEATHS_HEADER;
+use mortarmq_shard::deaths::{BCC_HEADER, CC_HEADER, DEATHS_HEADER};
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
 use mortarmq_shard::{Forwarded, MOVED_AT_HEADER};
 
@@ -31,5 +31,6 @@ pub fn strip_reserved<'a>(
     Some(headers.filter(|header| !is_reserved(header)).collect())
 }
 
-/// The headers that record where a message has been.
-const BROKER_HEADERS: [&str; 4] = [MOVED_AT_HEADER, EXCHANGE_HEADER, ROUTING_KEY_HEADER, DEATHS_HEADER];
+/// The headers that record where a message has been, and so where its dead letter goes.
+const BROKER_HEADERS: [&str; 6] =
+    [MOVED_AT_HEADER, EXCHANGE_HEADER, ROUTING_KEY_HEADER, CC_HEADER, BCC_HEADER, DEATHS_HEADER];

@@ -23,6 +23,9 @@ pub(super) fn apply(state: &mut State, id: PathId, effects: &mut Vec<Effect>) ->
     if state.has_byte_limit(path) {
         return Outcome::Refused(QueueSettingError::PositionUnderByteLimit.into());
     }
+    if state.is_needed_queue(path) {
+        return Outcome::Refused(QueueSettingError::NeededQueue.into());
+    }
 
     let left = moves::left_of(state.topics[&path.topic].partitions.len());
     Outcome::Moved { replayed: 0, dropped: end(state, id, left, effects), is_partial: false }

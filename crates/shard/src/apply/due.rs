@@ -78,7 +78,7 @@ fn expire_idle(state: &mut State, budget: u32, effects: &mut Vec<Effect>) {
         // The holder of a take is still working.
         return state.restart_idle(id);
     }
-    if state.outlasts_expiry(path) || state.has_byte_limit(path) {
+    if state.outlasts_expiry(path) || state.has_byte_limit(path) || state.is_needed_queue(path) {
         state.path_mut(id).expect("looked up above").is_spared = true;
         return state.restart_idle(id);
     }

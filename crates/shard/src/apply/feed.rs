@@ -6,6 +6,7 @@ use crate::command::{Feed, IndexRange, STEPS_MAX};
 use crate::effect::{Effect, FeedEffect, LinkEffect, MessageLocation, PlacedCopy};
 use crate::link_event::{LinkEvent, LinkEventKind};
 use crate::outcome::{Outcome, Refusal};
+use crate::settings::Setting;
 use crate::state::index_window::IndexView;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DuePosition, MessageIndex as _, MessageMeta};
@@ -133,7 +134,9 @@ fn store(
             return None;
         }
     } else {
-        state.check_ready_room(topic, 1, fact.size_bytes.into()).ok()?;
+        // A link cannot skip a message, so one that exceeds the byte limit by itself enters the empty queue.
+        let size_bytes = u64::from(fact.size_bytes).min(topic.settings.get(Setting::MaxReadyBytes));
+        state.check_ready_room(topic, 1, size_bytes).ok()?;
     }
 
     let partition = Partition::from_index(number);

@@ -82,7 +82,8 @@ fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Ste
 
     match route::plan(state, &hop.route, |topic| hop.skipped.contains(&topic.name)) {
         Ok(plan) => Step::Route(plan),
-        Err(Refusal::QueueFull { .. } | Refusal::DelayedFull { .. }) => Step::Wait,
+        Err(refusal) if refusal.is_full_for_now(hop.route.record.payload_bytes) => Step::Wait,
+        Err(Refusal::DelayedFull { .. }) => Step::Wait,
         Err(Refusal::DelayQuota { .. }) => Step::Retry,
         Err(_) => Step::Stay,
     }

@@ -168,10 +168,11 @@ fn move_one(
         return Step::Blocked { at };
     }
     let priority = state.topics.get(&to).and_then(|target| target.priority_of_copy(&state.topics[&source], partition));
+    let size_bytes = message.payload_bytes;
     let stored = match publish::apply(state, as_publish(message, priority), effects) {
         Outcome::Published(stored) => stored,
         Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveFault::DestinationGone),
-        Outcome::Refused(Refusal::QueueFull { .. }) => return Step::Blocked { at: seq },
+        Outcome::Refused(refusal) if refusal.is_full_for_now(size_bytes) => return Step::Blocked { at: seq },
         _ => return Step::Failed(MoveFault::Rejected),
     };
     mutant!(MoveKeepsSource, return Step::Moved);

@@ -126,6 +126,14 @@ impl Topic {
     }
 }
 
+impl Refusal {
+    /// Whether a queue has no room now for a message of this size, but would have once it is empty.
+    pub(crate) fn is_full_for_now(&self, size_bytes: u32) -> bool {
+        let Self::QueueFull { key, limit, .. } = self else { return false };
+        *key != Setting::MaxReadyBytes.key() || u64::from(size_bytes) <= *limit
+    }
+}
+
 impl State {
     /// The number of ready messages in a topic's queue.
     #[must_use]
@@ -181,6 +189,11 @@ impl State {
     /// Whether a group is a queue that records the size of each message.
     pub(crate) fn has_byte_limit(&self, path: &Path) -> bool {
         path.group == QUEUE_GROUP && self.topics[&path.topic].limits_bytes()
+    }
+
+    /// Whether a group is a queue that an `Evict` would create again, with the messages that it has settled.
+    pub(crate) fn is_needed_queue(&self, path: &Path) -> bool {
+        path.group == QUEUE_GROUP && self.topics[&path.topic].needs_queue()
     }
 
     /// Whether exactly the queue under a byte limit has sizes, and has all that it needs.
