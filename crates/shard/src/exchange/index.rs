@@ -2,11 +2,13 @@
 //!
 //! Topic patterns form a trie of words. A direct key is a child of the root, and fanout bindings end at the root. The trie is
 //! flat: a node's id is the 128-bit hash of its path. A change therefore copies only a few nodes of a persistent map, a lookup
-//! compares only integers, and equal bindings give equal indexes whatever their history.
+//! takes constant time, and equal bindings give equal indexes whatever their history.
 
+use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::shared_ptr::DefaultSharedPtr;
+use imbl::{GenericHashMap, OrdMap};
 use mortarmq_types::TopicIncarnation;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -22,13 +24,18 @@ pub(super) enum Target {
 /// Everything in it is counted, and is removed with the last binding that needs it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
-    nodes: OrdMap<NodeId, Node>,
+    /// It is never iterated, so its order cannot affect `apply`. A sorted map would slow down with the number of bindings.
+    nodes: GenericHashMap<NodeId, Node, BuildHasherDefault<IdHasher>, DefaultSharedPtr>,
     /// The number of bindings that end at a node and lead to a target.
     ends: OrdMap<(NodeId, Target), i32>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct NodeId(u128);
+
+/// An id is already a hash.
+#[derive(Default)]
+struct IdHasher(u64);
 
 /// The number of patterns that reach a node, by what follows in them. A match skips the lookups that would find nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +44,8 @@ struct Node {
     one_word: i32,
     any_words: i32,
     end: i32,
+    /// The target of all bindings that end here, if that is one topic. This common case needs no search in `ends`.
+    only_topic: Option<TopicIncarnation>,
 }
 
 /// A node whose path matches the words so far.
@@ -57,7 +66,30 @@ impl Index {
             ExchangeType::Topic => self.count_pattern(key.as_bytes(), change),
             ExchangeType::Headers => return,
         };
-        update(&mut self.ends, (end, target.clone()), |count| *count += change);
+
+        let key = (end, target.clone());
+        match self.ends.get(&key).copied().unwrap_or(0) + change {
+            0 => self.ends.remove(&key),
+            count => self.ends.insert(key, count),
+        };
+
+        let only_topic = match self.targets(end).take(2).collect::<Vec<_>>()[..] {
+            [Target::Topic(topic)] => Some(*topic),
+            _ => None,
+        };
+        self.update(end, |node| *node = Node { end: node.end + change, only_topic, ..*node });
+    }
+
+    /// Changes a node, which exists only while a binding needs it.
+    fn update(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) {
+        let mut node = self.nodes.get(&id).copied().unwrap_or_default();
+        change(&mut node);
+
+        if node == Node::default() {
+            self.nodes.remove(&id);
+        } else {
+            self.nodes.insert(id, node);
+        }
     }
 
     fn count_pattern(&mut self, pattern: &[u8], change: i32) -> NodeId {
@@ -66,16 +98,19 @@ impl Index {
 
         let mut id = NodeId::ROOT;
         for word in words {
-            update(&mut self.nodes, id, |node| match word {
+            self.update(id, |node| match word {
                 ONE_WORD => node.one_word += change,
                 ANY_WORDS => node.any_words += change,
                 _ => node.literal += change,
             });
             id = id.child(word);
         }
-
-        update(&mut self.nodes, id, |node| node.end += change);
         id
+    }
+
+    /// The only item of [`Self::targets`], if that is one topic.
+    pub(super) fn only_topic(&self, id: NodeId) -> Option<TopicIncarnation> {
+        self.nodes.get(&id)?.only_topic
     }
 
     /// The targets of the bindings that end at a node.
@@ -136,6 +171,16 @@ impl NodeId {
     }
 }
 
+impl Hasher for IdHasher {
+    fn write(&mut self, id: &[u8]) {
+        self.0 = u64::from_le_bytes(*id.first_chunk().expect("an id has 16 bytes"));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// Takes steps from a command's budget.
 pub(super) fn spend(steps: &mut u32, count: usize) -> Result<(), ExchangeError> {
     let left = u32::try_from(count).ok().and_then(|count| steps.checked_sub(count));
@@ -146,18 +191,6 @@ pub(super) fn spend(steps: &mut u32, count: usize) -> Result<(), ExchangeError> 
 /// An empty key has no words, but a longer one can have empty words.
 fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     key.split(|byte| *byte == b'.').skip(usize::from(key.is_empty()))
-}
-
-/// Changes a value of a map that omits default values.
-fn update<K: Clone + Ord, V: Copy + Default + Eq>(map: &mut OrdMap<K, V>, key: K, change: impl FnOnce(&mut V)) {
-    let mut value = map.get(&key).copied().unwrap_or_default();
-    change(&mut value);
-
-    if value == V::default() {
-        map.remove(&key);
-    } else {
-        map.insert(key, value);
-    }
 }
 
 const ONE_WORD: &[u8] = b"*";

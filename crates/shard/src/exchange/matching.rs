@@ -114,6 +114,11 @@ impl<'a> Walk<'a> {
     }
 
     fn reach_all(&mut self, exchange: &'a Exchange, end: NodeId) -> Result<(), ExchangeError> {
+        if let Some(topic) = exchange.index.only_topic(end) {
+            self.topics.push(topic);
+            return spend(self.steps, 1);
+        }
+
         for target in exchange.index.targets(end) {
             spend(self.steps, 1)?;
             self.reach(target);
