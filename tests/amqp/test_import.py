@@ -1,5 +1,7 @@
 """A program runs unchanged on imported definitions. The file is part of an export of RabbitMQ 4.2.5."""
 
+import json
+import tomllib
 from pathlib import Path
 
 from support import get
@@ -44,3 +46,15 @@ def test_export_omits_exclusive_queues(node, channel, name):
     exported = node.cli("topology", "export").stdout
     assert name in exported
     assert temporary not in exported
+
+
+def test_policy_of_an_unbound_standard_exchange(node):
+    policy = {"vhost": "/", "pattern": "^amq.direct$", "definition": {"alternate-exchange": "lost"}}
+    definitions = {"exchanges": [{"vhost": "/", "name": "lost", "type": "fanout"}], "policies": [policy]}
+    (node.directory / "policy.json").write_text(json.dumps(definitions))
+
+    exchanges = tomllib.loads(node.cli("topology", "import", "policy.json").stdout)["exchanges"]
+    assert {name: exchange.get("alternate") for name, exchange in exchanges.items()} == {
+        "amq.direct": "lost",
+        "lost": None,
+    }

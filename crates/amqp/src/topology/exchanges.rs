@@ -45,13 +45,19 @@ pub fn new_exchange(
     Ok(ExchangeRequest { name: vhost.qualify(name), kind, alternate, internal, auto_delete, delay_header })
 }
 
-/// The type of an exchange that every vhost has without a declare.
+/// The exchanges that every vhost has without a declare.
+pub const STANDARD_EXCHANGES: [(&str, ExchangeType); 5] = [
+    ("amq.direct", ExchangeType::Direct),
+    ("amq.fanout", ExchangeType::Fanout),
+    ("amq.topic", ExchangeType::Topic),
+    ("amq.headers", ExchangeType::Headers),
+    ("amq.match", ExchangeType::Headers),
+];
+
+/// The type of one of the [`STANDARD_EXCHANGES`].
 #[must_use]
 pub fn standard_exchange_type(name: &str) -> Option<ExchangeType> {
-    match name.strip_prefix("amq.")? {
-        "match" => Some(ExchangeType::Headers),
-        kind => kind.parse().ok(),
-    }
+    STANDARD_EXCHANGES.into_iter().find(|(standard, _)| *standard == name).map(|(_, kind)| kind)
 }
 
 impl Topology {

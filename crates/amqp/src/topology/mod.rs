@@ -19,7 +19,7 @@ use mortarmq_service::{Caller, Queue};
 pub use self::arguments::Arguments;
 use self::bindings::Destination;
 pub use self::bindings::header_match;
-pub use self::exchanges::{new_exchange, standard_exchange_type};
+pub use self::exchanges::{STANDARD_EXCHANGES, new_exchange, standard_exchange_type};
 pub use self::settings::queue_settings;
 use crate::Exception;
 use crate::channel::{ChannelConfig, Retry, TopologyReply, TopologyRequest};

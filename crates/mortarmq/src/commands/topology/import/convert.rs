@@ -5,7 +5,9 @@ use std::error::Error;
 
 use mortarmq_admin_api::{self as api, ExchangeType, HeaderMatch};
 use mortarmq_amqp::Vhost;
-use mortarmq_amqp::topology::{Arguments, header_match, new_exchange, queue_settings, standard_exchange_type};
+use mortarmq_amqp::topology::{
+    Arguments, STANDARD_EXCHANGES, header_match, new_exchange, queue_settings, standard_exchange_type,
+};
 use mortarmq_server::{Scope, SettingsPatch, check_binding};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -36,6 +38,14 @@ pub(super) fn topology(file: &Definitions, ignored_arguments: &[String], report:
     for exchange in file.exchanges.iter().filter(|exchange| !is_built_in(&exchange.name)) {
         if let Err(cause) = converter.add_exchange(exchange) {
             converter.report.unsupported(&subject("exchange", &exchange.name, exchange.vhost.as_deref()), cause);
+        }
+    }
+
+    for vhost in file.policies.iter().map(|policy| policy.vhost.as_deref()).collect::<BTreeSet<_>>() {
+        for (name, _) in STANDARD_EXCHANGES {
+            if let Err(cause) = converter.add_if_policy_applies(vhost, name) {
+                converter.report.unsupported(&subject("exchange", name, vhost), cause);
+            }
         }
     }
 
@@ -122,6 +132,15 @@ impl Converter<'_> {
         let exchange = Exchange::new(request);
         exchange.check(&name)?;
         self.topology.exchanges.insert(name, exchange);
+        Ok(())
+    }
+
+    /// A policy can give an alternate to a standard exchange that no binding names.
+    fn add_if_policy_applies(&mut self, vhost: Option<&str>, name: &str) -> Converted<()> {
+        let exchange = Object { vhost: vhost.map(str::to_owned), name: name.to_owned(), ..Object::default() };
+        if !self.with_policies(&exchange, ApplyTo::Exchanges)?.is_empty() {
+            self.find_exchange(vhost, name)?;
+        }
         Ok(())
     }
 
