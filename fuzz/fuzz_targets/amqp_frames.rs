@@ -78,7 +78,7 @@ fn turn(
     true
 }
 
-fn fetch(_number: u16, channel: &mut Channel<Leader>) -> bool {
+fn fetch(_number: u16, channel: &mut Channel<Leader>, _writer: &Writer) -> bool {
     let events = std::mem::take(&mut channel.upstream_mut().events);
     let has_events = !events.is_empty();
 

@@ -216,6 +216,19 @@ def test_client_that_never_reads(node: Node, peer: Peer) -> None:
     assert "reads too slowly" in (node.directory / "log").read_text()
 
 
+def test_send_budget_covers_all_channels(node: Node, peer: Peer, confirming: Any, queue: str) -> None:
+    channels = 100
+    peer.open(channels)
+    for number in range(1, channels + 1):
+        peer.call(number, Basic.Qos(prefetch_count=1), Basic.QosOk)
+        peer.call(number, Basic.Consume(queue=queue), Basic.ConsumeOk)
+
+    for _ in range(channels):
+        confirming.basic_publish("", queue, bytes(3 * MIB))
+    until(lambda: confirming.queue_declare(queue, passive=True).method.consumer_count == 0, interval_s=1)
+    confirming.queue_delete(queue)
+
+
 def test_node_settings(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
     node = Node(tmp_path, amqp=True, amqp_consumer_timeout_ms="1s", amqp_ignored_arguments=["x-team"])
     assert "start with x-" in node.cli("serve", "--amqp-ignored-arguments", '["team"]').stderr

@@ -197,9 +197,10 @@ impl<U: Upstream> Channel<U> {
         self.deliveries.awaits_writer() || matches!(self.step, Some(Step::Pull(_)))
     }
 
-    /// Whether the client keeps up. If not, further deliveries must count as its backlog.
-    pub const fn wants_events(&self) -> bool {
-        !self.deliveries.is_congested()
+    /// Whether the client keeps up. If not, further deliveries must count as its backlog, or each of its channels could hold
+    /// some outside the send budget.
+    pub fn wants_events(&self, writer: &Writer) -> bool {
+        !self.deliveries.is_congested() && (!writer.is_full() || self.closing.is_muted())
     }
 
     /// The memory of the queued inputs and unconfirmed publishes.

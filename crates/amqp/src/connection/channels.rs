@@ -137,15 +137,15 @@ impl<U: Upstream> Channels<U> {
         number: u16,
         now: MonotonicTime,
         writer: &mut Writer,
-        mut fetch: impl FnMut(&mut Channel<U>) -> bool,
+        mut fetch: impl FnMut(&mut Channel<U>, &Writer) -> bool,
     ) {
         let Some(slot) = self.slots.get_mut(&number) else { return };
         let channel = &mut slot.channel;
         slot.is_awake = false;
 
-        fetch(channel);
+        fetch(channel, writer);
         channel.advance(now, writer);
-        while fetch(channel) {
+        while fetch(channel, writer) {
             channel.advance(now, writer);
         }
 

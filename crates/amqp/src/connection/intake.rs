@@ -140,7 +140,7 @@ impl<A: Account> Connection<A> {
         }
 
         // The close-ok that frees the number may have arrived in the same read.
-        self.channels.advance(number, self.now, &mut self.writer, |_| false);
+        self.channels.advance(number, self.now, &mut self.writer, |_, _| false);
         self.take_outputs(number);
         if self.channels.contains(number) {
             return Err(Exception::channel_error(format_args!("channel {number} is already open")));

@@ -163,13 +163,17 @@ impl<A: Account> Connection<A> {
     /// Does the work that is due. It visits only the channels that have had an input or reached a deadline.
     ///
     /// `fetch` may pass a channel the events of its pipeline, and returns whether it did. Each visit ends with a call that returns `false`.
-    pub fn advance(&mut self, now: MonotonicTime, mut fetch: impl FnMut(u16, &mut Channel<A::Upstream>) -> bool) {
+    pub fn advance(
+        &mut self,
+        now: MonotonicTime,
+        mut fetch: impl FnMut(u16, &mut Channel<A::Upstream>, &Writer) -> bool,
+    ) {
         self.now = now;
         self.check_timers();
 
         self.channels.wake_due(now);
         while let Some(number) = self.channels.next_awake() {
-            self.channels.advance(number, now, &mut self.writer, |channel| fetch(number, channel));
+            self.channels.advance(number, now, &mut self.writer, |channel, writer| fetch(number, channel, writer));
             self.take_outputs(number);
         }
 

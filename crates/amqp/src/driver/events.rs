@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use mortarmq_service::Pipeline;
 
 use crate::channel::Channel;
+use crate::frame::Writer;
 
 pub(super) struct Events {
     woken: Arc<Woken>,
@@ -46,14 +47,14 @@ impl Events {
     }
 
     /// Passes on a channel's events. Returns whether it must advance.
-    pub(super) fn fetch(&mut self, number: u16, channel: &mut Channel<Pipeline>) -> bool {
+    pub(super) fn fetch(&mut self, number: u16, channel: &mut Channel<Pipeline>, writer: &Writer) -> bool {
         let new_waker = || Arc::new(ChannelWaker { number, woken: Arc::clone(&self.woken) }).into();
         let mut context = Context::from_waker(self.wakers.entry(number).or_insert_with(new_waker));
         let mut has_news = channel.upstream_mut().poll_validation(&mut context).is_ready();
 
         loop {
             // A channel whose client does not read still needs its replies, and must follow the leader.
-            let polled = if channel.wants_events() {
+            let polled = if channel.wants_events(writer) {
                 channel.upstream_mut().poll_event(&mut context)
             } else {
                 channel.upstream_mut().poll_event_early(&context).map(Some)

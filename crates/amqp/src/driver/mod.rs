@@ -220,7 +220,7 @@ impl Driver {
         for number in self.events.take_woken() {
             self.connection.wake(number);
         }
-        self.connection.advance(now, |number, channel| self.events.fetch(number, channel));
+        self.connection.advance(now, |number, channel, writer| self.events.fetch(number, channel, writer));
         if self.events.has_node_stopped() {
             self.connection.handle_lost();
         }

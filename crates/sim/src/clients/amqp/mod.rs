@@ -165,7 +165,7 @@ impl World {
         }
         self.serve_requests(socket);
         self.feed_channels(socket);
-        socket.broker.advance(now, |_, _| false);
+        socket.broker.advance(now, |_, _, _| false);
         self.send_inputs(socket);
 
         // Sometimes the client's socket is full.
