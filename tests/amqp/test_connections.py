@@ -138,6 +138,26 @@ def test_p6_no_close_ok_after_an_error(node: Node, peer: Peer) -> None:
     assert peer.input.read() == b""
 
 
+@pytest.mark.parametrize("acks", [[9], [9, 1]])
+def test_p6_no_close_ok_after_a_discarded_ack(node: Node, peer: Peer, queue: str, acks: list[int]) -> None:
+    peer.open().send(publish(1, queue, b""))
+    peer.call(1, Basic.Get(queue=queue), Basic.GetOk)
+    peer.receive()
+
+    peer.send(*(method(1, Basic.Ack(tag)) for tag in acks), method(0, CLOSE))
+    peer.expect(Channel.Close)
+    peer.expect(Connection.Close if 1 in acks else Connection.CloseOk)
+
+
+def test_race_for_an_exclusive_queue(node: Node, name: str) -> None:
+    with ExitStack() as stack:
+        peers = [stack.enter_context(Peer(node.amqp_url)).open() for _ in range(8)]
+        for peer in peers:
+            peer.send(method(1, Queue.Declare(queue=name, exclusive=True)))
+
+        assert sorted(getattr(peer.receive(), "reply_code", 0) for peer in peers) == [0] + [405] * 7
+
+
 def test_oversized_message_closes_its_channel(peer: Peer) -> None:
     peer.open().send(publish(1, "", bytes(17 * MIB)))
     assert peer.expect(Channel.Close).reply_code == 406

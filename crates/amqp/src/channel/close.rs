@@ -3,7 +3,6 @@
 use amq_protocol::protocol::{AMQPClass, channel};
 use mortarmq_types::{MonotonicTime, Mutant};
 
-use super::inbox::Inbox;
 use super::{Channel, Frames, MethodId, Output, Upstream};
 use crate::Exception;
 
@@ -28,6 +27,8 @@ pub(super) struct Closing {
     pub(super) is_confirmed: bool,
     /// When a channel without a client abandons its work.
     pub(super) give_up_at: Option<MonotonicTime>,
+    /// Whether an error has made the channel discard an ack or a reject.
+    pub(super) has_discarded_settle: bool,
     error: Option<(Exception, MethodId)>,
 }
 
@@ -65,7 +66,7 @@ impl<U: Upstream> Channel<U> {
 
     /// Discards the remaining inputs, and closes the channel or the connection.
     pub(super) fn fail(&mut self, exception: Exception, method: MethodId) {
-        self.inbox = Inbox::default();
+        self.closing.has_discarded_settle |= std::mem::take(&mut self.inbox).has_settle();
         self.closing.stage = self.closing.stage.max(Stage::Draining);
 
         if !exception.closes_connection() {
@@ -136,6 +137,15 @@ impl<U: Upstream> Channel<U> {
     }
 
     fn end(&mut self) {
+        // P6: a client that closes its connection ignores the channel's error, and would take `close-ok` for a confirmation.
+        if self.closing.has_discarded_settle
+            && !self.closing.is_confirmed
+            && self.closing.ending == Some(Ending::Closed)
+        {
+            let text = format!("an error on channel {} discarded acks; those messages are requeued", self.number);
+            self.fail(Exception::connection_forced(text), MethodId::default());
+        }
+
         self.publisher.finish(&self.config.producers);
         self.closing.stage = Stage::Closed;
         self.outputs.push_back(Output::Closed);

@@ -34,6 +34,10 @@ impl Inbox {
         self.held_bytes
     }
 
+    pub(super) fn has_settle(&self) -> bool {
+        self.inputs.iter().any(|input| matches!(input, Input::Settle(..)))
+    }
+
     pub(super) fn push(&mut self, input: Input) {
         self.held_bytes += input.held_bytes();
         self.inputs.push_back(input);

@@ -227,7 +227,10 @@ impl<U: Upstream> Channel<U> {
                 self.closing.is_confirmed = true;
             }
             method if self.accepts_input() => self.inbox.push(method.into()),
-            _ => {}
+            method => {
+                let is_after_error = !self.is_running() && self.closing.ending.is_none();
+                self.closing.has_discarded_settle |= is_after_error && matches!(method.into(), Input::Settle(..));
+            }
         }
     }
 
