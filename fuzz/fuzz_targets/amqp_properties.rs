@@ -106,6 +106,6 @@ fn delivery(body: &[u8], cause: Cause) -> Delivery {
     }
 }
 
-const SOURCE: Source<'_> = Source { queue: "queue", limits_attempts: true, has_priorities: true };
+const SOURCE: Source<'_> = Source { queue: "queue", counts_deliveries: true, has_priorities: true };
 const DEATHS: &[u8] =
     br#"[{"topic":"@a:b~20","reason":"ttl","count":1,"time_ms":1,"exchange":"x","routing_keys":["k"],"first":true}]"#;

@@ -31,6 +31,14 @@ def test_retry_loop_counts_until_a_client_republishes(channel, name):
     assert deaths(get(channel, work)[1]) == [(wait, "expired", 1), (work, "rejected", 1)]
 
 
+def test_quorum_queue_counts_deliveries_without_a_limit(confirming):
+    queue = declare(confirming, queue_type="quorum", delivery_limit=-1)
+    confirming.basic_publish("", queue, "job")
+
+    confirming.basic_reject(get(confirming, queue)[0].delivery_tag)
+    assert get(confirming, queue)[1].headers["x-delivery-count"] == 1
+
+
 def test_blind_key_routes_but_is_not_listed(channel, queue):
     source = declare(channel, max_length=0, dead_letter_exchange="amq.direct")
     channel.queue_bind(queue, "amq.direct", f"{queue}.blind")

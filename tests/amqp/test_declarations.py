@@ -39,6 +39,11 @@ def test_a_redeclare_must_match_unless_it_is_passive(channel, name, change, code
         channel.queue_declare(name, **first | change)
 
 
+def test_a_redeclare_may_omit_the_consumer_timeout(channel):
+    queue = declare(channel, consumer_timeout=600_000)
+    assert channel.queue_declare(queue, durable=True).method.queue == queue
+
+
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -187,11 +192,13 @@ def test_an_exclusive_queue_belongs_to_its_connection(connect, connection, confi
     owner = connect()
     owner.channel().queue_declare(name, exclusive=True)
     owner.channel().queue_declare(name, exclusive=True)
+    owner.channel().queue_bind(name, "amq.direct", name)
 
     for call in (
         lambda other: other.queue_declare(name, exclusive=True),
         lambda other: other.queue_declare(name, passive=True),
         lambda other: other.queue_bind(name, "amq.topic"),
+        lambda other: other.queue_unbind(name, "amq.direct", name),
         lambda other: other.queue_purge(name),
         lambda other: other.queue_delete(name),
         lambda other: other.basic_get(name),

@@ -91,6 +91,7 @@ def test_a_channel_publishes_to_a_recreated_queue(confirming, queue):
     ("code", "text", "exchange", "properties"),
     [
         (404, "no exchange 'absent' in vhost '/'", "absent", {}),
+        (403, "internal", "internal", {}),
         (406, "user_id", "", {"user_id": "somebody else"}),
         (406, "expiration", "", {"expiration": "soon"}),
         (406, "CC", "", {"headers": {"CC": "not an array"}}),
@@ -98,6 +99,7 @@ def test_a_channel_publishes_to_a_recreated_queue(confirming, queue):
     ],
 )
 def test_a_refusal_keeps_earlier_work_and_discards_later(connection, channel, queue, code, text, exchange, properties):
+    channel.exchange_declare("internal", internal=True)
     channel.basic_publish("", queue, b"unacked")
     method, _, _ = get(channel, queue)
 
@@ -131,12 +133,6 @@ def test_a_schema_refuses_in_order(node, channel, confirming, name, padding):
         ready(channel, name)
 
     assert [int(body) for body in drain(confirming, name)] == [1, 2]
-
-
-def test_an_internal_exchange(confirming, name):
-    confirming.exchange_declare(name, internal=True)
-    with refused(403, "internal"):
-        confirming.basic_publish(name, "", b"")
 
 
 @pytest.mark.usefixtures("node")

@@ -85,12 +85,14 @@ def test_an_auto_delete_exchange_ends_with_its_last_binding(channel, queue):
 
 
 @pytest.mark.usefixtures("node")
-def test_a_delayed_exchange(confirming, queue):
+@pytest.mark.parametrize("other_headers", [0, 60])
+def test_a_delayed_exchange(confirming, queue, other_headers):
     confirming.exchange_declare(queue, "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     confirming.queue_bind(queue, queue)
 
+    headers = {f"h{number}": 1 for number in range(other_headers)} | {"x-delay": 1000}
     sent_at = time.monotonic()
-    confirming.basic_publish(queue, "", "x", BasicProperties(headers={"x-delay": 1000}))
+    confirming.basic_publish(queue, "", "x", BasicProperties(headers=headers))
     get(confirming, queue)
     assert time.monotonic() - sent_at > 0.95
 

@@ -65,3 +65,5 @@ pub(crate) fn check_unreserved(name: &str) -> Result<(), Exception> {
 
 /// The pseudo-queue of direct reply-to.
 pub(crate) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+/// The header that an exchange of the type `x-delayed-message` reads.
+pub(crate) const DELAY_HEADER: &str = "x-delay";

@@ -29,7 +29,7 @@ mod warnings;
 pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
 pub use contents::Contents;
-pub use exchanges::{Copies, CreatedExchange, Page, check_binding, check_exchange};
+pub use exchanges::{Copies, CreatedExchange, DefinedExchange, Page, check_binding, check_exchange};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Message, Messages, Publish, Receive, Visibility, random_id};

@@ -41,8 +41,8 @@ pub struct FoundQueue {
     pub name: String,
     /// Its `x-consumer-timeout`.
     pub consumer_timeout_ms: Option<u64>,
-    /// Whether it has a delivery limit.
-    pub limits_attempts: bool,
+    /// Whether its redeliveries have `x-delivery-count`.
+    pub counts_deliveries: bool,
     /// Whether its partitions are priorities.
     pub has_priorities: bool,
 }

@@ -22,8 +22,8 @@ use super::table::{Reader, SHORT_BYTES_MAX, Table, Writer};
 pub struct Source<'a> {
     /// Its name as the client spells it.
     pub queue: &'a str,
-    /// Whether it has a delivery limit.
-    pub limits_attempts: bool,
+    /// Whether its redeliveries have `x-delivery-count`.
+    pub counts_deliveries: bool,
     /// Whether its partitions are priorities.
     pub has_priorities: bool,
 }
@@ -171,7 +171,7 @@ fn annotate(
     if delivery.cause != Cause::First {
         added.name("x-mortarmq-cause").string(delivery.cause.word());
         added.name("x-mortarmq-previous-delivery").integer(delivery.previous.get());
-        if source.limits_attempts {
+        if source.counts_deliveries {
             added.name("x-delivery-count").integer(delivery.attempt.get().saturating_sub(1).into());
         }
     }

@@ -13,6 +13,7 @@ use super::names::{EXCHANGE_NAME_HEADER, is_hashed};
 use super::properties::{BCC, CC, Fields, Properties, Property};
 use super::table::{SHORT_BYTES_MAX, Table, Value, Writer, put_short};
 use super::text::put_text;
+use crate::names::DELAY_HEADER;
 
 /// A message as a client published it.
 #[derive(Clone, Copy, Debug)]
@@ -158,7 +159,7 @@ impl<'a> RecordWriter<'a> {
         }
     }
 
-    /// Writes all text headers, or else the shortest ones. Returns whether all of them fit.
+    /// Writes all text headers, or else the delay and the shortest ones. Returns whether all of them fit.
     fn put_text_headers(&mut self, fields: &Fields<'_>) -> bool {
         let before = self.mark();
         if self.put_while_fitting(text_headers(fields)) {
@@ -171,7 +172,7 @@ impl<'a> RecordWriter<'a> {
         headers.sort_by_cached_key(|(name, value)| {
             text.clear();
             put_text(&mut text, *value);
-            name.len() + text.len()
+            (*name != DELAY_HEADER.as_bytes(), name.len() + text.len())
         });
         self.put_while_fitting(headers.into_iter())
     }

@@ -12,7 +12,7 @@ use super::properties::{Fields, Property};
 use super::table::{Table, Value, Writer};
 use super::*;
 
-const SOURCE: Source<'_> = Source { queue: "queue", limits_attempts: true, has_priorities: true };
+const SOURCE: Source<'_> = Source { queue: "queue", counts_deliveries: true, has_priorities: true };
 
 /// One entry of each type, named by its code and out of order.
 const EVERY_TYPE: &[u8] = b"\x01tt\x01\x01bb\xff\x01BB\xff\x01ss\xff\xfe\x01uu\xff\xfe\x01II\xff\xff\xff\xfd\

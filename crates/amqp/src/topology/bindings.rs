@@ -61,6 +61,10 @@ impl Topology {
             Err(Exception { code: Exception::NOT_FOUND, .. }) => return Ok(()),
             binding => binding?,
         };
+        if let Destination::Queue(name) = destination {
+            // This refuses another connection's exclusive queue.
+            self.queue_status(name).await?;
+        }
 
         let source = self.config.vhost.qualify(source);
         self.if_present(|| self.queue.unbind(&self.caller, &source, binding.clone())).await?;

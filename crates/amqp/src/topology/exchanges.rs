@@ -2,6 +2,7 @@
 
 use amq_protocol::protocol::exchange::{Declare, Delete};
 use mortarmq_admin_api::{ExchangeRequest, ExchangeType};
+use mortarmq_service::DefinedExchange;
 use mortarmq_service::access::Action;
 
 use super::Topology;
@@ -9,7 +10,7 @@ use super::arguments::{Arguments, invalid};
 use super::declaration::Declaration;
 use crate::Exception;
 use crate::channel::FoundExchange;
-use crate::names::{Vhost, check_unreserved};
+use crate::names::{DELAY_HEADER, Vhost, check_unreserved};
 
 /// The definition of the exchange that a declare describes.
 ///
@@ -41,7 +42,7 @@ pub fn new_exchange(
         alternate => alternate.map(|name| vhost.qualify(name)),
     };
 
-    let delay_header = is_delayed.then(|| "x-delay".to_owned());
+    let delay_header = is_delayed.then(|| DELAY_HEADER.to_owned());
     Ok(ExchangeRequest { name: vhost.qualify(name), kind, alternate, internal, auto_delete, delay_header })
 }
 
@@ -77,7 +78,7 @@ impl Topology {
             &self.config.ignored_arguments,
         )?;
         if let Some(current) = self.exchange(name).await? {
-            return self.check_exchange(declare, &wanted, current).await;
+            return self.check_exchange(declare, &wanted, current);
         }
 
         check_unreserved(name)?;
@@ -100,42 +101,47 @@ impl Topology {
         self.caller.require_on_exchange(Action::Produce, &self.config.vhost.qualify(name))?;
 
         let exchange = self.existing_exchange(name).await?;
+        if exchange.internal {
+            let exchange = self.config.vhost.describe("exchange", name);
+            return Err(Exception::access_refused(format_args!("cannot publish to internal {exchange}")));
+        }
         Ok(FoundExchange { matches_headers: exchange.kind == ExchangeType::Headers })
     }
 
     pub(super) async fn existing_exchange(&self, name: &str) -> Result<ExchangeRequest, Exception> {
-        self.exchange(name).await?.ok_or_else(|| self.not_found("exchange", name))
+        let exchange = self.exchange(name).await?.ok_or_else(|| self.not_found("exchange", name))?;
+        Ok(exchange.settings)
     }
 
     /// Looks up an exchange. A standard one is created on first use.
-    async fn exchange(&self, name: &str) -> Result<Option<ExchangeRequest>, Exception> {
+    async fn exchange(&self, name: &str) -> Result<Option<DefinedExchange>, Exception> {
         check_not_default(name)?;
 
         let stored = self.config.vhost.qualify(name);
-        if let Some(kind) = standard_exchange_type(name) {
-            self.retry(|| self.queue.create_standard_exchange(&self.caller, &stored, kind)).await?;
-        }
+        let look_up = || self.retry(|| self.queue.defined_exchange(&self.caller, &stored));
 
-        let found = self.if_present(|| self.queue.describe_exchange(&self.caller, &stored)).await?;
-        Ok(found.map(|(_, view)| view.definition()))
+        match (look_up().await?, standard_exchange_type(name)) {
+            (None, Some(kind)) => {
+                self.retry(|| self.queue.create_standard_exchange(&self.caller, &stored, kind)).await?;
+                Ok(look_up().await?)
+            }
+            (found, _) => Ok(found),
+        }
     }
 
-    async fn check_exchange(
+    fn check_exchange(
         &self,
         declare: &Declare,
         wanted: &ExchangeRequest,
-        current: ExchangeRequest,
+        current: DefinedExchange,
     ) -> Result<(), Exception> {
         let name = declare.exchange.as_str();
-        let catalog = self.retry(|| self.queue.current_catalog()).await?;
-        let stored =
-            catalog.exchanges.get(&wanted.name).and_then(|it| Declaration::stored_in(&it.definition.attributes));
 
         // An exchange from another interface has no flag `durable`, and may have its alternate from an imported policy.
-        let current = stored.unwrap_or_else(|| {
+        let current = Declaration::stored_in(&current.attributes).unwrap_or_else(|| {
             let is_durable = declare.durable || standard_exchange_type(name).is_some();
-            let alternate = current.alternate.filter(|_| wanted.alternate.is_some());
-            declaration(name, &ExchangeRequest { alternate, ..current }, is_durable)
+            let alternate = current.settings.alternate.filter(|_| wanted.alternate.is_some());
+            declaration(name, &ExchangeRequest { alternate, ..current.settings }, is_durable)
         });
 
         match declaration(name, wanted, declare.durable).find_difference(&current) {

@@ -49,14 +49,14 @@ impl Topology {
 
     pub(super) async fn find_queue(&self, name: &str) -> Result<FoundQueue, Exception> {
         let QueueStatus { topic, settings, profile, .. } = self.existing_queue(name).await?;
-        let declaration = Declaration::stored_in(&profile.attributes).unwrap_or_default();
+        let arguments = Arguments(Declaration::stored_in(&profile.attributes).unwrap_or_default().0);
         let is_on = |setting: Setting| settings.get(setting.key()).is_some_and(|value| value != 0);
 
         Ok(FoundQueue {
             topic,
             name: self.config.vhost.qualify(name),
-            consumer_timeout_ms: Arguments(declaration.0).count(CONSUMER_TIMEOUT)?,
-            limits_attempts: is_on(Setting::MaxAttempts),
+            consumer_timeout_ms: arguments.count(CONSUMER_TIMEOUT)?,
+            counts_deliveries: is_on(Setting::MaxAttempts) || is_quorum(&arguments)?,
             has_priorities: is_on(Setting::MaxPriority),
         })
     }
@@ -81,7 +81,7 @@ impl Topology {
         self.queue_status(name).await?.ok_or_else(|| self.not_found("queue", name))
     }
 
-    async fn queue_status(&self, name: &str) -> Result<Option<QueueStatus>, Failure> {
+    pub(super) async fn queue_status(&self, name: &str) -> Result<Option<QueueStatus>, Failure> {
         let topic = self.config.vhost.qualify(name);
         self.if_present(|| self.queue.queue_status(&self.caller, &topic, self.config.secret)).await
     }
@@ -145,7 +145,13 @@ impl Topology {
         }
 
         let difference = match Declaration::stored_in(&current.profile.attributes) {
-            Some(declaration) => wanted.declaration.find_difference(&declaration),
+            Some(mut declaration) => {
+                // As in RabbitMQ, a publisher need not know the timeout of the consumers.
+                if !wanted.arguments.0.contains_key(CONSUMER_TIMEOUT) {
+                    declaration.0.remove(CONSUMER_TIMEOUT);
+                }
+                wanted.declaration.find_difference(&declaration)
+            }
             None => settings::find_difference(&wanted.arguments, &wanted.settings, &current.settings),
         };
         difference.map_or(Ok(()), |difference| Err(difference.into_exception(&queue)))

@@ -35,6 +35,15 @@ pub struct CreatedExchange {
     pub existed: bool,
 }
 
+/// An exchange as it was created.
+#[derive(Clone, Debug)]
+pub struct DefinedExchange {
+    /// Its name, type and options.
+    pub settings: ExchangeRequest,
+    /// The attributes of the adapter that created it.
+    pub attributes: BTreeMap<String, String>,
+}
+
 /// A page of a list.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
@@ -108,6 +117,20 @@ impl Queue {
 
         let (position, view) = self.find_exchange(name).await?;
         Ok((position, view.ok_or_else(|| unknown_exchange(name))?))
+    }
+
+    /// Looks up an exchange's settings and its adapter's attributes, without its counters. Any grant on it allows that.
+    ///
+    /// # Errors
+    /// If no leader can confirm that the result is current.
+    pub async fn defined_exchange(&self, caller: &Caller, name: &str) -> Result<Option<DefinedExchange>, Failure> {
+        caller.require_visible_exchange(name)?;
+
+        let catalog = self.current_catalog().await?;
+        Ok(catalog.exchanges.get(name).map(|exchange| DefinedExchange {
+            settings: exchange_view(&exchange.definition).definition(),
+            attributes: exchange.definition.attributes.clone(),
+        }))
     }
 
     /// Lists the exchanges on which the caller has a grant, by name.

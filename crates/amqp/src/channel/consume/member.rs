@@ -81,8 +81,8 @@ impl Member {
     }
 
     pub(super) fn source(&self) -> Source<'_> {
-        let FoundQueue { limits_attempts, has_priorities, .. } = self.queue;
-        Source { queue: &self.name, limits_attempts, has_priorities }
+        let FoundQueue { counts_deliveries, has_priorities, .. } = self.queue;
+        Source { queue: &self.name, counts_deliveries, has_priorities }
     }
 
     pub(super) fn terms(&self, role: Role) -> MemberTerms {

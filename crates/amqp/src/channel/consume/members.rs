@@ -333,7 +333,7 @@ impl Members {
         &mut self,
         now: MonotonicTime,
         mut task: Task,
-        failure: Failure,
+        mut failure: Failure,
         config: &ChannelConfig,
     ) -> Option<MemberEvent> {
         // The next heartbeat replaces a failed one.
@@ -351,6 +351,10 @@ impl Members {
         if phase == Phase::Joining && held == 0 {
             self.finish(&task);
             let member = self.by_subscription.remove(&subscription)?;
+            if failure.code == ErrorCode::TopicExistsMismatch {
+                // Another client was faster to create the queue that this one wanted to lock.
+                failure.code = ErrorCode::QueueLocked;
+            }
             return Some(MemberEvent::JoinRefused(member.purpose, failure.into()));
         }
         if phase != Phase::Joining && matches!(failure.code, ErrorCode::UnknownGroup | ErrorCode::UnknownTopic) {
