@@ -1,7 +1,5 @@
 """Measures over AMQP what bindings, idle connections and temporary queues cost, each on a new node."""
 
-import socket
-import struct
 import sys
 import tempfile
 import time
@@ -10,27 +8,18 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
 
-import pika
+from amqp_load import Load, connect, encode_publish, measure
 
 from harness import until
 from harness.nodes import Node, running
 from harness.rates import print_ratios
-
-WINDOW = 512
-CONFIRM = struct.Struct(">7xHHQ2x")
-BASIC_ACK = (60, 80)
 
 
 @contextmanager
 def new_node() -> Iterator[Node]:
     with tempfile.TemporaryDirectory() as directory, running(node := Node(Path(directory), amqp=True)):
         yield node
-
-
-def connect(node: Node) -> Any:
-    return pika.BlockingConnection(pika.URLParameters(f"{node.amqp_url}?heartbeat=0"))
 
 
 def resident_kib(node: Node) -> int:
@@ -40,33 +29,9 @@ def resident_kib(node: Node) -> int:
     return int(Path(f"/proc/{node.process.pid}/status").read_text().split("VmRSS:")[1].split()[0])
 
 
-def encode_publish(exchange: str, key: str) -> bytes:
-    method = pika.frame.Method(1, pika.spec.Basic.Publish(exchange=exchange, routing_key=key))
-    header = pika.frame.Header(1, 256, pika.BasicProperties(delivery_mode=2))
-    return b"".join(frame.marshal() for frame in (method, header, pika.frame.Body(1, bytes(256))))
-
-
-def publish_rate(node: Node, publishes: list[bytes]) -> float:
-    """Writes encoded publishes to pika's socket, because pika itself would be the limit."""
-    connection = connect(node)
-    connection.channel().confirm_delivery()
-    stream: socket.socket = connection._impl._transport._sock
-    stream.setblocking(True)
-
-    sent = confirmed = 0
-    started = time.monotonic()
-    with stream, stream.makefile("rb") as replies:
-        while (elapsed := time.monotonic() - started) < 1:
-            stream.sendall(b"".join(publishes[number % len(publishes)] for number in range(sent, confirmed + WINDOW)))
-            sent = confirmed + WINDOW
-            *method, confirmed = CONFIRM.unpack(replies.read(CONFIRM.size))
-            assert tuple(method) == BASIC_ACK
-    return confirmed / elapsed
-
-
 def bindings() -> None:
     for kind, last_word in [("direct", "new"), ("topic", "*")]:
-        with new_node() as node, connect(node) as connection:
+        with new_node() as node, connect(node.amqp_url) as connection:
             channel = connection.channel()
             channel.queue_declare("orders")
 
@@ -79,7 +44,7 @@ def bindings() -> None:
 
             rates = defaultdict(list)
             for exchange in ("10", "10000", "10000", "10") * 5:
-                rates[exchange].append(publish_rate(node, publishes[exchange]))
+                rates[exchange].append(measure(node.amqp_url, Load(1, 512), publishes[exchange], "orders", seconds=1))
                 assert channel.queue_purge("orders").method.message_count > 0
 
         print(f"bindings of a {kind} exchange")
@@ -89,16 +54,16 @@ def bindings() -> None:
 def idle() -> None:
     count = 1000
     with new_node() as node, ExitStack() as connections:
-        connections.enter_context(connect(node)).channel().queue_declare("idle")
+        connections.enter_context(connect(node.amqp_url)).channel().queue_declare("idle")
         before = resident_kib(node)
 
         for _ in range(count):
-            connections.enter_context(connect(node)).channel().basic_consume("idle", print)
+            connections.enter_context(connect(node.amqp_url)).channel().basic_consume("idle", print)
         print(f"an idle connection with a consumer: {(resident_kib(node) - before) / count:.0f} KiB")
 
 
 def use_temporary_queues(node: Node) -> None:
-    with connect(node) as connection:
+    with connect(node.amqp_url) as connection:
         channel = connection.channel()
         for _ in range(1250):
             queue = channel.queue_declare("", exclusive=True, auto_delete=True).method.queue
