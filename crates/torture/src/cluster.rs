@@ -11,10 +11,10 @@ use mortarmq_admin_api::BalanceView;
 use mortarmq_testbed::cluster::{Node, Process, command};
 use rustix::process::Signal;
 
-use crate::cluster::admin::{AdminClient, TOKEN, TOKEN_SHA256};
+use crate::cluster::admin::{AdminClient, TOKEN, TOKEN_NAME, TOKEN_SHA256};
 use crate::cluster::disk::Disk;
 use crate::failure::{Failure, Outcome, ensure};
-use crate::ground::{Ground, Settings};
+use crate::ground::{Ground, Protocol, Settings};
 use crate::network::{Addresses, NODES, Network};
 use crate::runner::Options;
 use crate::tools;
@@ -77,6 +77,9 @@ impl Cluster {
         for id in 0..NODES {
             let mut node = cluster.configure(id, ground.settings);
             node.log = folder.join(format!("node{id}.log"));
+            if ground.protocol == Protocol::Amqp {
+                node.add_flags(&["--listen-amqp", &cluster.network.of(id).amqp]);
+            }
             cluster.nodes.push(node);
             if ground.starts_old {
                 cluster.install(id, Release::Old);
@@ -96,7 +99,7 @@ impl Cluster {
         node.program = self.network.command_line(id, self.binary.clone().into());
         node.set_membership(id, &self.network.peers(id), PEER_SECRET);
 
-        let tokens = serde_json::json!([{"name": "torture", "sha256": TOKEN_SHA256, "grants": [{"action": "admin"}]}]);
+        let tokens = serde_json::json!([{"name": TOKEN_NAME, "sha256": TOKEN_SHA256, "grants": [{"action": "admin"}]}]);
         match settings {
             Settings::Small | Settings::Usual => node.add_flags(&["--tokens", &tokens.to_string()]),
             Settings::Sqs => node.add_flags(&["--listen-sqs", &self.network.of(id).sqs]),

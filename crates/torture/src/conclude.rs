@@ -61,18 +61,21 @@ pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, counters: &BalanceV
     Ok(())
 }
 
-/// Checks that the counters balance and that every confirmed message was delivered.
+/// Checks that the counters balance, that every confirmed message was delivered, and that AMQP clients acked none twice.
 fn compare(load: &Load, counters: &BalanceView) -> Outcome {
     check_settled(counters)?;
     check_links(counters)?;
-    for path in Load::paths() {
+    for path in load.paths() {
         let missing = load.tally().missing(&path);
         let first = &missing[..missing.len().min(5)];
         ensure(missing.is_empty(), || {
             format!("P1, P4: {} confirmed messages were never delivered to {path}: {first:?} …", missing.len())
         })?;
     }
-    Ok(())
+
+    // Without delivery ids, the checker takes a second ack for a retry. AMQP clients ack each delivery only once.
+    let twice = load.tally().acked_twice(&load.queue());
+    ensure(twice == 0, || format!("P3, P6: {twice} AMQP acks were confirmed for messages that were already acked"))
 }
 
 /// Stops the leader gracefully and checks that the next leader reports the same counters.

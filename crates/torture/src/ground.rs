@@ -36,6 +36,8 @@ pub enum Protocol {
     Wire,
     /// The HTTP API.
     Http,
+    /// AMQP 0-9-1, with wire protocol consumers in the groups that it cannot read.
+    Amqp,
 }
 
 /// The environment of a scenario.
@@ -80,6 +82,8 @@ impl Ground {
     pub(crate) const CLOCK: Self = Self { has_own_clock: true, ..Self::PLAIN };
     /// Clients that use the HTTP API.
     pub(crate) const HTTP: Self = Self { protocol: Protocol::Http, ..Self::PLAIN };
+    /// Clients that use AMQP.
+    pub(crate) const AMQP: Self = Self { protocol: Protocol::Amqp, ..Self::PLAIN };
 
     /// The measurement setup in which one node's disk can be slowed down.
     pub(crate) const ONE_SLOW: Self = Self { disks: Disks::LastLossy, settings: Settings::Usual, ..Self::PLAIN };

@@ -2,7 +2,7 @@
 //!
 //! The simulator runs the broker's code on simulated disks and clocks; this crate runs the real binary. Processes are killed and
 //! paused, disks lose power, fail and fill up, networks drop packets, data is corrupted and clocks jump. The tests are black-box:
-//! they use only what clients and operators see: the wire protocol, the HTTP API, the log and the data directory.
+//! they use only what clients and operators see: the wire protocol, the HTTP API, AMQP, the log and the data directory.
 //!
 //! Start in [`scenarios`], e.g. `scenarios/kill.rs`: faults and assertions, written with the operations in `run`. `conclude` has
 //! the checks common to all runs, `copies` those of child topics, and `load` the workload. Faults act on `cluster`

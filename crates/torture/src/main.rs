@@ -96,7 +96,7 @@ struct RunArgs {
     /// Run only the scenarios of this fault class
     #[arg(long, value_enum, conflicts_with = "scenarios")]
     class: Option<Class>,
-    /// Run one scenario per fault class and the HTTP scenarios, which takes a few minutes in total
+    /// Run one scenario per fault class and the HTTP and AMQP scenarios, which takes a few minutes in total
     #[arg(long, conflicts_with = "scenarios")]
     short: bool,
     /// Run the workload over the HTTP API instead of the wire protocol
@@ -213,7 +213,9 @@ fn chosen(args: &RunArgs) -> Result<Vec<Scenario>, String> {
     };
     let mut chosen: Vec<Scenario> = all.into_iter().filter(is_chosen).collect();
     if args.http {
-        chosen.iter_mut().for_each(|scenario| scenario.ground.protocol = Protocol::Http);
+        for scenario in chosen.iter_mut().filter(|scenario| scenario.ground.protocol == Protocol::Wire) {
+            scenario.ground.protocol = Protocol::Http;
+        }
     }
     Ok(chosen)
 }

@@ -107,6 +107,14 @@ impl Run {
         }
     }
 
+    /// Waits until new AMQP publishes and acks are confirmed.
+    pub(crate) fn serves_amqp(&mut self) -> Outcome {
+        let queue = self.load.queue();
+        let enough = self.tally().acked(&queue) + WORK;
+        self.goes_on()?;
+        self.until("AMQP acks are confirmed", |run| run.tally().acked(&queue) >= enough)
+    }
+
     /// Waits for `time` and checks that no new publish is confirmed, because there is no majority.
     pub(crate) fn stands_still(&mut self, time: Duration) -> Outcome {
         let from = Instant::now();

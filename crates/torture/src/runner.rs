@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::conclude::{conclude, judge};
 use crate::failure::{Failure, Outcome, machine};
 use crate::ground::Ground;
-use crate::load::{CHILDREN, Load};
+use crate::load::Load;
 use crate::run::Run;
 use crate::scenario::Scenario;
 use crate::table::{Ended, Verdict};
@@ -126,8 +126,7 @@ fn in_cluster(play: Play<'_>, options: &Options, folder: &Path, ended: &mut Ende
     let leader = cluster.leader()?;
     let (operator, addresses) = (cluster.operator().clone(), cluster.addresses());
     let told = |topic: &str, group: &str| operator.group(&addresses[leader].admin, topic, group);
-    let children = if play.place.ground.has_children { CHILDREN } else { &[] };
-    let load = Load::start(play.place.name, addresses.clone(), children, &history, &operator, told)?;
+    let load = Load::start(play.place.name, addresses.clone(), play.place.ground, &history, &operator, told)?;
     let mut run = Run::new(cluster, load, rng);
     let started = run.add_clients(play.place.ground.protocol).and_then(|()| run.goes_on());
     let outcome = started.and_then(|()| (play.steps)(&mut run)).and_then(|()| conclude(&mut run));

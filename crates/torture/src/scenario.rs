@@ -54,6 +54,8 @@ pub enum Class {
     Clock,
     /// The clients use the HTTP API, with and without faults.
     Http,
+    /// The clients use AMQP, and nodes crash, are partitioned or lose power.
+    Amqp,
     /// The topic has children, and nodes crash or run out of disk space.
     Fanout,
     /// Nodes of an older release are replaced one by one.

@@ -1,4 +1,4 @@
-//! Checks that scenario names are unique and that `run --short` covers every fault class and the HTTP API.
+//! Checks that scenario names are unique and that `run --short` covers every fault class, the HTTP API and AMQP.
 
 use mortarmq_torture::{Class, Disks, Links, Protocol, scenarios};
 
@@ -24,6 +24,11 @@ fn names_are_unique_and_each_class_has_one_scenario_in_the_short_run() {
         let short: Vec<_> = all.iter().filter(|scenario| scenario.class == class && scenario.is_short).collect();
         assert!(matches!(&*short, [one] if one.known.is_none()), "{class:?} has {} `--short` scenarios", short.len());
     }
+}
+
+#[test]
+fn short_run_has_amqp() {
+    assert!(scenarios::all().iter().any(|one| one.is_short && one.ground.protocol == Protocol::Amqp));
 }
 
 #[test]

@@ -24,6 +24,8 @@ pub struct Addresses {
     pub http: String,
     /// For the SQS API, if the node turns it on.
     pub sqs: String,
+    /// For AMQP, if the node turns it on.
+    pub amqp: String,
 }
 
 /// Loopback ports that no other reservation gets until this one is dropped.
@@ -37,7 +39,14 @@ impl Reservation {
     /// As [`Self::port`].
     pub fn addresses(&mut self) -> Result<Addresses, StartError> {
         let mut address = || self.port().map(|port| format!("127.0.0.1:{port}"));
-        Ok(Addresses { client: address()?, admin: address()?, peer: address()?, http: address()?, sqs: address()? })
+        Ok(Addresses {
+            client: address()?,
+            admin: address()?,
+            peer: address()?,
+            http: address()?,
+            sqs: address()?,
+            amqp: address()?,
+        })
     }
 
     /// Claims any free port.

@@ -3,7 +3,7 @@
 //! A [`Workload`] has one producer loop and one consumer loop. The caller supplies the messages, a handler for deliveries and
 //! an [`Observer`], and runs the loops as [`Clients`]. Afterward, a [`Tally`] or a [`History`] shows whether the guarantees held.
 //!
-//! [`mix`] supplies random messages and misbehaving consumers, and [`http`] has the clients of the HTTP API.
+//! [`mix`] supplies random messages and misbehaving consumers, and [`http`] and [`amqp`] have the clients of those protocols.
 
 mod clients;
 mod consume;
@@ -14,6 +14,7 @@ mod produce;
 mod shared;
 mod tally;
 
+pub mod amqp;
 pub mod http;
 pub mod mix;
 

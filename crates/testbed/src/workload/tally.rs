@@ -64,18 +64,26 @@ impl Tally {
     }
 
     pub(super) fn record_delivery(&self, path: &str, id: &str, cause: &'static str, published_at_ms: u64) {
+        self.record_arrival(path, id);
+
         let mut state = self.lock();
-        state.counts.deliveries += 1;
         let (earliest, latest) = state.clock_ms.unwrap_or((u64::MAX, 0));
         state.clock_ms = Some((earliest.min(published_at_ms), latest.max(published_at_ms)));
+
+        if cause != Cause::First.word() {
+            *state.group(path).causes.entry(cause).or_default() += 1;
+        }
+    }
+
+    /// Records a delivery without its cause and timestamp.
+    pub(super) fn record_arrival(&self, path: &str, id: &str) {
+        let mut state = self.lock();
+        state.counts.deliveries += 1;
 
         let group = state.group(path);
         group.delivered.insert(id.to_owned());
         if group.acked.contains(id) {
             group.delivered_after_ack += 1;
-        }
-        if cause != Cause::First.word() {
-            *group.causes.entry(cause).or_default() += 1;
         }
     }
 
@@ -111,6 +119,11 @@ impl Tally {
     /// The number of messages that a group has acked.
     pub fn acked(&self, path: &str) -> u64 {
         self.lock().group(path).acked.len() as u64
+    }
+
+    /// The number of a group's confirmed acks that repeated an earlier one of the same message.
+    pub fn acked_twice(&self, path: &str) -> usize {
+        self.lock().group(path).acked_twice
     }
 
     /// The number of a group's redeliveries, by cause.

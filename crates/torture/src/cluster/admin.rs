@@ -11,6 +11,8 @@ use crate::load::round_trips::TOPIC_PREFIX;
 
 /// The access token of every test cluster, for clients and operators.
 pub(crate) const TOKEN: &str = "a-token-of-this-cluster-only";
+/// The name of [`TOKEN`], which AMQP clients give as their user.
+pub(crate) const TOKEN_NAME: &str = "torture";
 /// SHA-256 of [`TOKEN`]. Nodes get only this hash.
 pub(crate) const TOKEN_SHA256: &str = "39a04e0c468b0cb479a1ec5f8384d0eccc36465ef91bcf1810dc787a0d5db437";
 

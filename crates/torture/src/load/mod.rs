@@ -13,7 +13,7 @@ use std::time::Duration;
 use mortarmq_admin_api::{BalanceView, GroupView};
 use mortarmq_client::Recording;
 use mortarmq_testbed::workload::http::HttpWorkload;
-use mortarmq_testbed::workload::mix::{AUDIT, BILLING, Child};
+use mortarmq_testbed::workload::mix::{AUDIT, BILLING};
 use mortarmq_testbed::workload::{self, Clients, Draft, History, Phase, Tally, Traffic};
 use mortarmq_util::Rng;
 use tokio::runtime::{Handle, Runtime};
@@ -21,7 +21,7 @@ use tokio::runtime::{Handle, Runtime};
 use crate::cluster::Cluster;
 use crate::cluster::admin::AdminClient;
 use crate::failure::{Failure, Outcome, machine};
-use crate::ground::Protocol;
+use crate::ground::{Ground, Protocol};
 use crate::network::Addresses;
 use crate::wait::wait_for;
 pub(crate) use children::{CHILDREN, check_links};
@@ -39,6 +39,8 @@ pub(crate) struct Load {
     runtime: ClientRuntime,
     /// Number of bulk publishes so far.
     bulks: usize,
+    /// Whether the topic has the queue of the AMQP clients.
+    has_queue: bool,
 }
 
 /// A runtime that, when dropped, abandons clients that are waiting for a cluster that will not return.
@@ -53,20 +55,23 @@ impl Load {
     pub(crate) fn start(
         name: &str,
         nodes: Vec<Addresses>,
-        children: &'static [Child],
+        ground: Ground,
         history: &Path,
         operator: &AdminClient,
         fetch_group: impl Fn(&str, &str) -> Option<GroupView>,
     ) -> Outcome<Self> {
+        let children = if ground.has_children { CHILDREN } else { &[] };
         let site = Site::new(nodes, children, History::create(history).map_err(workload::Error::Record)?);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = ClientRuntime(Some(runtime.map_err(machine("cannot start the client runtime"))?));
 
+        let has_queue = ground.protocol == Protocol::Amqp;
+        let queue = has_queue.then(|| runtime.run("the queue is created", site.amqp.create_queue())).transpose()?;
         runtime.run("the topic and groups are created", site.mix.create_groups())?;
         let paths = site.mix.describe_groups(|topic, group| {
             fetch_group(topic, group).ok_or_else(|| format!("the leader does not report group {group} of {topic}"))
         });
-        site.history.record_run(name, paths.map_err(Failure::Broken)?);
+        site.history.record_run(name, paths.map_err(Failure::Broken)?.into_iter().chain(queue).collect());
 
         let mut clients = Clients::new(&site.mix.workload);
         {
@@ -75,7 +80,7 @@ impl Load {
             let operator = operator.clone();
             clients.consumers.spawn_blocking(move || scrape(&site, &operator));
         }
-        Ok(Self { clients, probes: None, site, runtime, bulks: 0 })
+        Ok(Self { clients, probes: None, site, runtime, bulks: 0, has_queue })
     }
 
     /// Starts the producers and consumers of a protocol. Call it at most once per protocol.
@@ -89,6 +94,11 @@ impl Load {
                 }
             }
             Protocol::Http => self.site.http.start_mixed(&mut self.clients, rng),
+            Protocol::Amqp => {
+                self.site.amqp.start(&mut self.clients, rng);
+                // Only these see sequences, which the checker needs to find a message that is stored twice (P3).
+                self.site.mix.start_consumers(&mut self.clients, rng);
+            }
         }
         Ok(self.clients.check_alive()?)
     }
@@ -125,6 +135,11 @@ impl Load {
 
     pub(crate) const fn http(&self) -> &HttpWorkload {
         &self.site.http
+    }
+
+    /// The path of the AMQP clients' queue.
+    pub(crate) fn queue(&self) -> String {
+        self.site.amqp.path()
     }
 
     /// Fails if a client has failed, which happens only if the broker broke its contract.
@@ -169,6 +184,9 @@ impl Load {
     /// Stops the consumers and reads each group until it is empty twice.
     pub(crate) fn drain(&mut self) -> Outcome {
         self.runtime.run("every consumer closes", self.clients.stop_consumers())?;
+        if self.has_queue {
+            self.runtime.run("the queue is drained", self.site.amqp.drain())?;
+        }
         self.runtime.run("every group is drained", self.site.mix.drain())
     }
 
@@ -180,8 +198,12 @@ impl Load {
     }
 
     /// The paths of the groups, each of which must receive every confirmed message.
-    pub(crate) fn paths() -> [String; 2] {
-        [BILLING, AUDIT].map(|group| format!("{TOPIC}/{group}"))
+    pub(crate) fn paths(&self) -> Vec<String> {
+        let mut paths = vec![format!("{TOPIC}/{BILLING}"), format!("{TOPIC}/{AUDIT}")];
+        if self.has_queue {
+            paths.push(self.queue());
+        }
+        paths
     }
 }
 
@@ -191,7 +213,7 @@ impl ClientRuntime {
     }
 
     /// Runs client work with a timeout. `what` completes "waiting until" in an error message.
-    fn run(&self, what: &str, work: impl Future<Output = workload::Result>) -> Outcome {
+    fn run<T>(&self, what: &str, work: impl Future<Output = workload::Result<T>>) -> Outcome<T> {
         let _entered = self.handle().enter();
         let mut work = std::pin::pin!(work);
         let poll = || Ok(self.handle().block_on(tokio::time::timeout(LOOK_EVERY, &mut work)).ok());

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortarmq_client::{ClientOptions, ReconnectOptions};
+use mortarmq_testbed::workload::amqp::AmqpWorkload;
 use mortarmq_testbed::workload::http::HttpWorkload;
 use mortarmq_testbed::workload::mix::{Child, Handling, Mix};
 use mortarmq_testbed::workload::{History, Pace, Phase, Tally, Traffic, Workload};
 
-use crate::cluster::admin::TOKEN;
+use crate::cluster::admin::{TOKEN, TOKEN_NAME};
 use crate::network::Addresses;
 
 /// State shared by all clients.
@@ -17,6 +18,7 @@ pub(crate) struct Site {
     pub(crate) nodes: Arc<[Addresses]>,
     pub(crate) mix: Mix,
     pub(crate) http: HttpWorkload,
+    pub(crate) amqp: AmqpWorkload,
     pub(crate) history: History,
     pub(crate) tally: Arc<Tally>,
 }
@@ -38,6 +40,13 @@ impl Site {
 
         let urls = nodes.iter().map(|node| format!("http://{}", node.http)).collect();
         let http = HttpWorkload::new(workload.clone(), history.clone(), tally.clone(), urls, Duration::from_secs(3));
+        let amqp = AmqpWorkload {
+            workload: workload.clone(),
+            history: history.clone(),
+            tally: tally.clone(),
+            nodes: nodes.iter().map(|node| node.amqp.clone()).collect(),
+            user: TOKEN_NAME,
+        };
 
         let mix = Mix {
             workload,
@@ -51,7 +60,7 @@ impl Site {
             has_poison: false,
             handlings: HANDLINGS,
         };
-        Self { nodes: nodes.into(), mix, http, history, tally }
+        Self { nodes: nodes.into(), mix, http, amqp, history, tally }
     }
 
     pub(crate) fn phase(&self) -> Phase {

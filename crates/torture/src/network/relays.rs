@@ -167,8 +167,14 @@ mod tests {
     fn joined() -> (Relays, TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let peer = listener.local_addr().expect("bound").to_string();
-        let addresses =
-            Addresses { client: String::new(), admin: String::new(), peer, http: String::new(), sqs: String::new() };
+        let addresses = Addresses {
+            client: String::new(),
+            admin: String::new(),
+            peer,
+            http: String::new(),
+            sqs: String::new(),
+            amqp: String::new(),
+        };
         let relays = Relays::make(&[addresses.clone(), addresses.clone(), addresses]).expect("loopback");
         let dialler = TcpStream::connect(relays.address(0, 1)).expect("the relay listens");
         let (dialled, _) = listener.accept().expect("it dials");

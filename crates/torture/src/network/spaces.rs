@@ -35,7 +35,7 @@ impl Spaces {
     /// A node's listen addresses: the default ports on its own IP address.
     pub(crate) fn addresses(node: usize) -> Addresses {
         let at = |port: u16| format!("{}:{port}", address(node));
-        Addresses { client: at(7188), admin: at(7190), peer: at(7189), http: at(7191), sqs: at(9324) }
+        Addresses { client: at(7188), admin: at(7190), peer: at(7189), http: at(7191), sqs: at(9324), amqp: at(5672) }
     }
 
     /// The flag with which `nsenter` enters a node's namespace. Its program then replaces the `nsenter` process.

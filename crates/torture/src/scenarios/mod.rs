@@ -1,5 +1,6 @@
 //! All scenarios, with one file per fault class. Adding a scenario changes only that class's file.
 
+mod amqp;
 mod clock;
 mod corruption;
 mod disk;
@@ -27,6 +28,7 @@ pub fn all() -> Vec<Scenario> {
         corruption::ALL,
         clock::ALL,
         http::ALL,
+        amqp::ALL,
         fanout::ALL,
         upgrade::ALL,
     ]

@@ -50,7 +50,8 @@ impl Mix {
         clients.consumers.spawn(self.clone().consume(style, index, rng.fork()));
     }
 
-    pub(super) fn start_consumers(&self, clients: &mut Clients, rng: &mut Rng) {
+    /// Starts the consumers of both groups.
+    pub fn start_consumers(&self, clients: &mut Clients, rng: &mut Rng) {
         for (number, style) in STYLES.into_iter().enumerate() {
             clients.consumers.spawn(self.clone().consume(style, number, rng.fork()));
         }
