@@ -159,6 +159,12 @@ def test_a_redeclare_of_an_exchange_must_match(channel, name, change):
         channel.exchange_declare(name, **change)
 
 
+def test_a_standard_exchange_of_the_wrong_type(node, connect, name):
+    node.http("POST", "/v1/exchanges", {"name": f"@{name}:amq.topic", "type": "direct"})
+    with refused(406, "must have the type topic"):
+        connect(f"{node.amqp_url}/{name}").channel().exchange_declare("amq.topic", passive=True)
+
+
 def test_conditional_deletes(connect, confirming, queue):
     connection = connect()
     confirming.exchange_declare(queue)

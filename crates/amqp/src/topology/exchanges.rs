@@ -125,6 +125,13 @@ impl Topology {
                 self.retry(|| self.queue.create_standard_exchange(&self.caller, &stored, kind)).await?;
                 Ok(look_up().await?)
             }
+            (Some(found), Some(kind)) if found.settings.kind != kind => {
+                Err(Exception::precondition_failed(format_args!(
+                    "{} was created through another interface with the type {}, but must have the type {kind}; delete it there",
+                    self.config.vhost.describe("exchange", name),
+                    found.settings.kind
+                )))
+            }
             (found, _) => Ok(found),
         }
     }

@@ -50,7 +50,8 @@ pub fn queue_settings(
     for (key, setting) in SETTINGS {
         let Some(value) = convert(vhost, arguments, key, setting)? else { continue };
         let given = Settings::from_iter([entry(setting, value)]);
-        SettingsPatch::from_json(&given, Scope::Topic).map_err(|error| invalid(key, error))?;
+        let note = if setting == Setting::MaxAttempts { "the attempts are one more than this limit: " } else { "" };
+        SettingsPatch::from_json(&given, Scope::Topic).map_err(|error| invalid(key, format_args!("{note}{error}")))?;
         settings.extend(given);
     }
     Ok(settings)
