@@ -339,6 +339,8 @@ def test_tls(node: Node, tmp_path: Path) -> None:
 def test_shutdown_confirms_what_it_stores(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
     node = Node(tmp_path, amqp=True)
     with running(node), Peer(node.amqp_url) as peer:
+        # The listeners open a moment before the start is complete, and until then a signal ends the process at once.
+        until(lambda: "ready" in (tmp_path / "log").read_text().splitlines())
         peer.open().call(1, Queue.Declare(queue="kept"), Queue.DeclareOk)
         peer.call(1, Queue.Declare(queue="temporary", exclusive=True), Queue.DeclareOk)
         peer.call(1, Confirm.Select(), Confirm.SelectOk)

@@ -154,6 +154,8 @@ fn start(config: &Config, runtime: &Runtime, stop: &mut Stop) -> Result<Option<R
     starting.map_err(|error| Failure::local(chain(&error), "raise the thread limit"))?;
     runtime.block_on(async {
         tokio::select! {
+            // A node that has started may already have clients, and must stop gracefully.
+            biased;
             started = started => Ok(started.ok()),
             () = stop.wanted() => Ok(None),
         }
