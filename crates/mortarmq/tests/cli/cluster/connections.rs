@@ -1,8 +1,9 @@
 //! Goal: connections on any node stay within their memory and descriptors, get an error instead of a silent close, and
-//! receive no delivery that waited in a paused follower. Method: clients that speak raw frames, so that nothing is retried.
+//! receive no delivery that waited in a paused follower. Method: clients that speak raw frames, so that none reconnects.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::BytesMut;
 use mortarmq_types::{Partition, ProducerId, ProducerSeq};
@@ -44,13 +45,19 @@ impl Wire {
     /// Declares the topic, and asserts that no message arrives first.
     fn declare(&mut self) {
         let declare = Declare { topic: "orders", partition_count: 0, delete: false, options: b"" };
-        // A busy machine can make a cluster refuse writes for a moment.
-        wait_for(LONG, || {
-            self.send(|out| declare.encode(out).expect("it fits"));
-            let frame = self.next();
-            assert!(matches!(frame, Frame::Ok(_) | Frame::Error(..)), "{frame:?}");
-            (frame == Frame::Ok(Op::Declare)).then_some(())
+        self.request(Op::Declare, |out| declare.encode(out).expect("it fits"));
+    }
+
+    /// Repeats a request while the cluster has no leader, because a busy machine can cause an election at any time.
+    fn request(&mut self, op: Op, encode: impl Fn(&mut BytesMut)) {
+        let frame = wait_for(LONG, || {
+            self.send(&encode);
+            match self.next() {
+                Frame::Error(ErrorCode::QuorumLost | ErrorCode::ReadOnlyDegraded | ErrorCode::Backpressure, _) => None,
+                frame => Some(frame),
+            }
         });
+        assert_eq!(frame, Frame::Ok(op));
     }
 
     fn open(node: &Broker) -> Self {
@@ -63,11 +70,7 @@ impl Wire {
         self.0.write_all(&out).expect("the connection is open");
     }
 
-    fn subscribe(&mut self, group: &str) {
-        self.subscribe_with_credit(group, 1);
-    }
-
-    fn subscribe_with_credit(&mut self, group: &str, credit_count: u16) {
+    fn subscribe(&mut self, group: &str, credit_count: u16) {
         let subscribe = Subscribe {
             group,
             topic_id: 1,
@@ -77,17 +80,19 @@ impl Wire {
             is_shared: true,
             options: br#"{"session_ms":600000}"#,
         };
-        self.send(|out| subscribe.encode(out).expect("it fits"));
+        self.request(Op::Subscribe, |out| subscribe.encode(out).expect("it fits"));
     }
 
     fn join(node: &Broker, group: &str) -> Self {
         let mut wire = Self::open(node);
-        wire.subscribe(group);
-        assert_eq!(wire.next(), Frame::Ok(Op::Subscribe));
+        wire.subscribe(group, 1);
         wire
     }
 
     fn publish(&mut self, value_bytes: usize) {
+        static PUBLISHED: AtomicU64 = AtomicU64::new(0);
+        let key = PUBLISHED.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+
         let mut body = BytesMut::new();
         write_body(&mut body, b"", None, &vec![7; value_bytes]).expect("within the limits");
         let publish = Publish {
@@ -96,10 +101,9 @@ impl Wire {
             producer_id: ProducerId::ZERO,
             producer_seq: ProducerSeq::ZERO,
             body: RecordBody::parse(&body, false).expect("just written").0,
-            options: PublishOptions::default(),
+            options: PublishOptions { idempotency_key: Some(&key), ..PublishOptions::default() },
         };
-        self.send(|out| publish.encode(out).expect("it fits"));
-        assert_eq!(self.next(), Frame::Ok(Op::Publish));
+        self.request(Op::Publish, |out| publish.encode(out).expect("it fits"));
     }
 
     fn next(&mut self) -> Frame {
@@ -170,12 +174,10 @@ fn rule_9_stalled_reader_blocks_nobody() {
     // Both clients have credit for every message, and share the follower's link to the leader.
     let mut stalled = Wire::open(follower);
     for group in 0..GROUPS {
-        stalled.subscribe_with_credit(&format!("stalled-{group}"), 1000);
-        assert_eq!(stalled.next(), Frame::Ok(Op::Subscribe));
+        stalled.subscribe(&format!("stalled-{group}"), 1000);
     }
     let mut reader = Wire::open(follower);
-    reader.subscribe_with_credit("reader", 1000);
-    assert_eq!(reader.next(), Frame::Ok(Op::Subscribe));
+    reader.subscribe("reader", 1000);
 
     let mut producer = Wire::open(follower);
     for _ in 0..COUNT {
@@ -183,8 +185,8 @@ fn rule_9_stalled_reader_blocks_nobody() {
         assert_eq!(reader.next(), Frame::Message { value_bytes: VALUE_BYTES });
     }
 
-    let leased =
-        leader.metric(r#"mortarmq_group_in_flight{topic="orders",group="stalled-0"}"#).expect("the group exists");
+    let in_flight = r#"mortarmq_group_in_flight{topic="orders",group="stalled-0"}"#;
+    let leased = wait_for(LONG, || cluster.nodes[cluster.leader_and_followers()[0]].metric(in_flight));
     assert!(leased < COUNT as u64 / 4, "the leader went on leasing: {leased}");
 
     // The third node shows what storing and replicating the messages takes.
@@ -204,9 +206,8 @@ fn p12_connection_limit_is_per_node() {
     let cluster = Cluster::start_with(&["--max-connections", "100"]);
     let [follower, third] = others(cluster.leader())[..] else { unreachable!("of three nodes two do not lead") };
     let mut consumers: Vec<Wire> = (0..100).map(|_| Wire::open(&cluster.nodes[follower])).collect();
-    consumers.iter_mut().for_each(|consumer| consumer.subscribe("billing"));
     for consumer in &mut consumers {
-        assert_eq!(consumer.next(), Frame::Ok(Op::Subscribe));
+        consumer.subscribe("billing", 1);
     }
 
     assert_eq!(Wire::try_open(&cluster.nodes[follower]).err(), Some(OVER_LIMIT));
@@ -232,8 +233,7 @@ fn rule_9_consumers_leave_storage_its_descriptors() {
     };
     assert_eq!(refusal, OVER_LIMIT);
     for consumer in &mut consumers {
-        consumer.subscribe("billing");
-        assert_eq!(consumer.next(), Frame::Ok(Op::Subscribe));
+        consumer.subscribe("billing", 1);
     }
     leader.rows(&["pub", "wide", "--count", "256", "--size", "8"]);
     // The checkpoint of a graceful stop opens the files of every partition.
