@@ -1,7 +1,7 @@
 //! Deliveries that end without an ack: lease expiry, nack, release or loss of the member. A message that has used up its attempts
 //! is dead-lettered.
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, MemberId, Mutant, Seq, mutant};
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, MemberId, Mutant, Seq, TopicTime, mutant};
 
 use crate::{
     admin::drop_reason::DropReason,
@@ -334,7 +334,7 @@ impl PathPartition {
         let entry = self.entry(seq);
         let key = entry.key_hash;
         if !entry.is_waiting() {
-            self.entries.set_state(seq, State::Waiting { fell_due: ClusterTime::ZERO, requeued: None });
+            self.entries.set_state(seq, State::Waiting { fell_due: TopicTime::ZERO, requeued: None });
         }
 
         if self.stands_in_queue(key, seq) {

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, mutant};
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, TopicTime, mutant};
 
 use crate::ending::Failure;
 use crate::message_index::MessageMeta;
@@ -42,14 +42,14 @@ pub enum State {
     /// It can be leased as soon as no earlier message of its key is unsettled.
     Waiting {
         /// When it became due, if it was delayed and has not been delivered yet; 0 otherwise.
-        fell_due: ClusterTime,
+        fell_due: TopicTime,
         /// Set if it has lost its place by failing.
         requeued: Option<Requeued>,
     },
     /// It is in backoff, or was nacked with a delay.
     Scheduled {
         /// The earliest time of its redelivery.
-        due: ClusterTime,
+        due: TopicTime,
     },
     /// It was rescheduled or postponed. [`PathPartition::deferred_until`](crate::PathPartition::deferred_until) returns its due time.
     Deferred {
@@ -91,7 +91,7 @@ pub struct Lease {
 
 impl Entry {
     /// The entry of a message that was never delivered. `due` is 0 unless it was delayed.
-    pub(crate) const fn new(fact: MessageMeta, due: ClusterTime) -> Self {
+    pub(crate) const fn new(fact: MessageMeta, due: TopicTime) -> Self {
         Self {
             key_hash: fact.key_hash,
             size_bytes: fact.size_bytes,
@@ -108,12 +108,12 @@ impl Entry {
 
     /// The entry of a replayed message. Attempts restart at 1.
     pub(crate) fn replayed(fact: MessageMeta) -> Self {
-        Self { cause: Cause::Replayed, ..Self::new(fact, ClusterTime::ZERO) }
+        Self { cause: Cause::Replayed, ..Self::new(fact, TopicTime::ZERO) }
     }
 
     /// The entry of a redriven message. Attempts restart at 1, and `previous` is the delivery that dead-lettered it (P7).
     pub(crate) fn redriven(fact: MessageMeta, previous: DeliveryId) -> Self {
-        Self { cause: Cause::Redriven, previous, ..Self::new(fact, ClusterTime::ZERO) }
+        Self { cause: Cause::Redriven, previous, ..Self::new(fact, TopicTime::ZERO) }
     }
 
     /// The lease, if the message is leased.
@@ -127,10 +127,10 @@ impl Entry {
 
     /// When the message became due, if it was delayed, is waiting and has not been delivered yet; 0 otherwise.
     #[must_use]
-    pub const fn fell_due(&self) -> ClusterTime {
+    pub const fn fell_due(&self) -> TopicTime {
         match self.state {
             State::Waiting { fell_due, .. } => fell_due,
-            State::Scheduled { .. } | State::Deferred { .. } | State::Leased(_) | State::Held => ClusterTime::ZERO,
+            State::Scheduled { .. } | State::Deferred { .. } | State::Leased(_) | State::Held => TopicTime::ZERO,
         }
     }
 
@@ -163,11 +163,11 @@ impl Entry {
         if self.is_deferred() {
             return came_back || self.cause == Cause::First;
         }
-        self.is_waiting() && (came_back || self.fell_due() != ClusterTime::ZERO)
+        self.is_waiting() && (came_back || self.fell_due() != TopicTime::ZERO)
     }
 
     /// Whether the message's TTL has ended.
-    pub(crate) const fn is_expired(&self, now: ClusterTime) -> bool {
+    pub(crate) const fn is_expired(&self, now: TopicTime) -> bool {
         has_expired(self.expires_at_ms, now)
     }
 
@@ -205,7 +205,7 @@ impl Entry {
 }
 
 /// Whether an expiry time has been reached; 0 means never.
-pub(crate) const fn has_expired(expires_at_ms: u64, now: ClusterTime) -> bool {
+pub(crate) const fn has_expired(expires_at_ms: u64, now: TopicTime) -> bool {
     expires_at_ms != 0 && expires_at_ms <= now.get()
 }
 

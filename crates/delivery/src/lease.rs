@@ -1,6 +1,6 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, mutant};
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, mutant};
 
 use crate::admin::drop_reason::DropReason;
 use crate::entry::{Entry, Lease, State};
@@ -351,7 +351,7 @@ impl PathPartition {
         let Some(fact) = facts.fact(seq) else { return Err(LeaseStop::FactsMissing { seq }) };
         if fact.has_expired(call.request.now.cluster) {
             self.advance_to(seq.next());
-            self.expire(seq, &Entry::new(fact, ClusterTime::ZERO), handed);
+            self.expire(seq, &Entry::new(fact, TopicTime::ZERO), handed);
             return Ok(None);
         }
 
@@ -361,7 +361,7 @@ impl PathPartition {
 
     /// The entry that the message at the position gets when it is offered.
     pub(crate) fn next_entry(&self, fact: MessageMeta) -> Entry {
-        if self.position < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, ClusterTime::ZERO) }
+        if self.position < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, TopicTime::ZERO) }
     }
 
     /// Leases the message at the position, or passes it over if its key is blocked.

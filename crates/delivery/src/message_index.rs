@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use mortarmq_types::{ClusterTime, KeyHash, Seq};
+use mortarmq_types::{KeyHash, Seq, TopicTime};
 
 use crate::entry::has_expired;
 
@@ -20,7 +20,7 @@ pub struct MessageMeta {
 impl MessageMeta {
     /// Whether its TTL has ended.
     #[must_use]
-    pub const fn has_expired(&self, now: ClusterTime) -> bool {
+    pub const fn has_expired(&self, now: TopicTime) -> bool {
         has_expired(self.expires_at_ms, now)
     }
 }
@@ -29,7 +29,7 @@ impl MessageMeta {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DuePosition {
     /// When the message becomes due.
-    pub due: ClusterTime,
+    pub due: TopicTime,
     /// The message's sequence.
     pub seq: Seq,
 }
@@ -53,7 +53,7 @@ pub trait MessageIndex {
     fn fact(&self, seq: Seq) -> Option<MessageMeta>;
 
     /// The due time of a message, or `None` if it is not in the schedule.
-    fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
+    fn due_of(&self, seq: Seq) -> Option<TopicTime> {
         let _ = seq;
         None
     }

@@ -36,7 +36,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use mortarmq_types::{Cause, ClusterTime, CommitIndex, DeliveryId, KeyHash, LeaseTime, MemberId, Seq};
+use mortarmq_types::{Cause, CommitIndex, DeliveryId, KeyHash, LeaseTime, MemberId, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
@@ -97,7 +97,7 @@ pub struct PathPartition {
     /// The rest of each key's queue: the messages leased in key order.
     pub(crate) leased_keys: PairSet<KeyHash>,
     /// Messages that can be leased now and have kept their place: by sequence, then delayed messages by due time.
-    pub(crate) ready: PairSet<ClusterTime>,
+    pub(crate) ready: PairSet<TopicTime>,
     /// Requeued messages that can be leased now.
     pub(crate) requeued: BTreeSet<Turn>,
     /// Isolated messages that can be leased now.
@@ -105,7 +105,7 @@ pub struct PathPartition {
     /// The leases of isolated messages, by member.
     pub(crate) lone_leases: BTreeSet<(MemberId, Seq)>,
     /// Retries in backoff, by due time.
-    pub(crate) schedule: PairSet<ClusterTime>,
+    pub(crate) schedule: PairSet<TopicTime>,
     /// Leases by deadline.
     pub(crate) deadlines: PairSet<LeaseTime>,
     /// Leases by member.
@@ -218,7 +218,7 @@ impl PathPartition {
 
     /// Whether a message in the partition's schedule is unsettled and not yet due for this group.
     #[must_use]
-    pub fn is_delayed(&self, due: ClusterTime, seq: Seq) -> bool {
+    pub fn is_delayed(&self, due: TopicTime, seq: Seq) -> bool {
         let at = DuePosition { due, seq };
         seq >= self.due_start && at > self.due_position && !self.has_withdrawn(at)
     }
@@ -226,7 +226,7 @@ impl PathPartition {
     /// Whether the group still has to settle this message, offered or not. `due` is its due time, if it is in the partition's
     /// schedule.
     #[must_use]
-    pub fn owes(&self, seq: Seq, due: Option<ClusterTime>) -> bool {
+    pub fn owes(&self, seq: Seq, due: Option<TopicTime>) -> bool {
         self.is_passed(seq)
             || (seq >= self.position && !self.settled_ahead.contains(&seq))
             || due.is_some_and(|due| self.is_delayed(due, seq))
@@ -302,12 +302,12 @@ impl PathPartition {
     }
 
     /// Candidates for the ready message that has waited longest, each with its due time, or 0 if it was due when stored.
-    pub fn longest_ready(&self, last_seq: Seq) -> impl Iterator<Item = (Seq, ClusterTime)> {
-        let retry = self.ready.first().filter(|(due, _)| *due == ClusterTime::ZERO);
-        let fell_due = self.ready.range((ClusterTime::new(1), Seq::ZERO)..).next();
-        let requeued = self.requeued.first().map(|turn| (ClusterTime::ZERO, turn.seq));
-        let alone = self.lone.first().map(|turn| (ClusterTime::ZERO, turn.seq));
-        let next = (self.position <= last_seq).then_some((ClusterTime::ZERO, self.position));
+    pub fn longest_ready(&self, last_seq: Seq) -> impl Iterator<Item = (Seq, TopicTime)> {
+        let retry = self.ready.first().filter(|(due, _)| *due == TopicTime::ZERO);
+        let fell_due = self.ready.range((TopicTime::new(1), Seq::ZERO)..).next();
+        let requeued = self.requeued.first().map(|turn| (TopicTime::ZERO, turn.seq));
+        let alone = self.lone.first().map(|turn| (TopicTime::ZERO, turn.seq));
+        let next = (self.position <= last_seq).then_some((TopicTime::ZERO, self.position));
         [retry, fell_due, requeued, alone, next].into_iter().flatten().map(|(due, seq)| (seq, due))
     }
 
@@ -329,12 +329,12 @@ impl PathPartition {
 
     /// When the oldest remembered settle run was opened.
     #[must_use]
-    pub fn oldest_run(&self) -> Option<ClusterTime> {
+    pub fn oldest_run(&self) -> Option<TopicTime> {
         self.runs.oldest()
     }
 
     /// Forgets up to `at_most` expired settle runs.
-    pub fn forget_settles(&mut self, now: ClusterTime, at_most: usize) {
+    pub fn forget_settles(&mut self, now: TopicTime, at_most: usize) {
         self.runs.forget(now, at_most);
     }
 
@@ -342,11 +342,11 @@ impl PathPartition {
     ///
     /// Old settles are not considered: forgetting them can wait for the next event.
     #[must_use]
-    pub fn next_due(&self, gaps_ms: u64) -> Option<ClusterTime> {
+    pub fn next_due(&self, gaps_ms: u64) -> Option<TopicTime> {
         if self.is_moving() {
-            return Some(ClusterTime::ZERO);
+            return Some(TopicTime::ZERO);
         }
-        let lease = self.deadlines.first().map(|(deadline, _)| ClusterTime::new(deadline.get()).after_ms(gaps_ms));
+        let lease = self.deadlines.first().map(|(deadline, _)| TopicTime::new(deadline.get()).after_ms(gaps_ms));
         let retry = self.schedule.first().map(|(due, _)| due);
         match (lease, retry) {
             (Some(lease), Some(retry)) => Some(lease.min(retry)),

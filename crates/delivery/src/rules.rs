@@ -1,6 +1,6 @@
 //! Inputs passed with every call: the group's settings and the current time.
 
-use mortarmq_types::{ClusterTime, LeaseTime, Seq};
+use mortarmq_types::{LeaseTime, Seq, TopicTime};
 
 /// Whether messages with one key wait for one another (P8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -43,15 +43,35 @@ impl PathRules {
     }
 }
 
-/// The timestamp of the batch being applied, on each clock.
+/// The timestamp of the batch being applied, on each clock of one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
     /// For backoff, TTLs and how long a settle is remembered.
-    pub cluster: ClusterTime,
+    pub cluster: TopicTime,
     /// For lease deadlines: cluster time minus the total downtime, so that no outage ends a lease.
     pub lease: LeaseTime,
     /// For delayed messages: cluster time plus the outages that only the wall clock measured.
-    pub delay: ClusterTime,
+    pub delay: TopicTime,
+}
+
+impl Now {
+    /// The clocks after this much more time without downtime.
+    #[must_use]
+    pub const fn after_ms(self, ms: u64) -> Self {
+        Self { cluster: self.cluster.after_ms(ms), lease: self.lease.after_ms(ms), delay: self.delay.after_ms(ms) }
+    }
+
+    /// The cluster time of a lease time, if there is no more downtime.
+    #[must_use]
+    pub const fn when_lease(self, time: LeaseTime) -> TopicTime {
+        TopicTime::new(time.get()).after_ms(self.cluster.get().saturating_sub(self.lease.get()))
+    }
+
+    /// The cluster time of a delay time, if no more time is missed.
+    #[must_use]
+    pub const fn when_delay(self, time: TopicTime) -> TopicTime {
+        TopicTime::new(time.get().saturating_sub(self.delay.since_ms(self.cluster)))
+    }
 }
 
 /// How a delivery was requested. It is reported when the delivery ends, so that a push returns its credit.

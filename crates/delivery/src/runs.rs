@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use imbl::OrdMap;
-use mortarmq_types::{ClusterTime, DeliveryId, Seq, mutant};
+use mortarmq_types::{DeliveryId, Seq, TopicTime, mutant};
 
 /// How a consumer ended a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) struct Runs {
     /// The runs, indexed by their first delivery id.
     runs: OrdMap<DeliveryId, Run>,
     /// The same runs, oldest first.
-    ages: BTreeSet<(ClusterTime, DeliveryId)>,
+    ages: BTreeSet<(TopicTime, DeliveryId)>,
 }
 
 /// Settles of one kind, for deliveries with consecutive sequences and ids.
@@ -46,12 +46,12 @@ pub(crate) struct Run {
     pub(crate) count: u64,
     pub(crate) kind: Kind,
     /// When its oldest settle was applied. The run accepts more settles for [`OPEN_MS`], then is kept for [`KEEP_MS`].
-    pub(crate) opened: ClusterTime,
+    pub(crate) opened: TopicTime,
 }
 
 impl Runs {
     /// Remembers a settle for at least [`KEEP_MS`].
-    pub(crate) fn remember(&mut self, seq: Seq, delivery_id: DeliveryId, kind: Kind, at: ClusterTime) {
+    pub(crate) fn remember(&mut self, seq: Seq, delivery_id: DeliveryId, kind: Kind, at: TopicTime) {
         let before = self.run_ending_at(seq, delivery_id, kind, at);
         let after = self.run_starting_after(seq, delivery_id, kind);
         match (before, after) {
@@ -75,7 +75,7 @@ impl Runs {
     }
 
     /// How this delivery of this message was settled, if that is remembered.
-    pub(crate) fn kind_of(&self, seq: Seq, delivery_id: DeliveryId, now: ClusterTime) -> Option<Kind> {
+    pub(crate) fn kind_of(&self, seq: Seq, delivery_id: DeliveryId, now: TopicTime) -> Option<Kind> {
         let (first, run) = self.runs.range(..=delivery_id).next_back()?;
         let offset = delivery_id.above(*first);
         let same = offset < run.count && seq.get().checked_sub(offset) == Some(run.first_seq.get());
@@ -88,7 +88,7 @@ impl Runs {
     }
 
     /// Forgets up to `at_most` expired runs.
-    pub(crate) fn forget(&mut self, now: ClusterTime, at_most: usize) {
+    pub(crate) fn forget(&mut self, now: TopicTime, at_most: usize) {
         for _ in 0..at_most {
             let Some((_, first)) = self.ages.first().copied() else { return };
             match self.runs.get(&first).copied() {
@@ -120,7 +120,7 @@ impl Runs {
     }
 
     /// When the oldest run was opened.
-    pub(crate) fn oldest(&self) -> Option<ClusterTime> {
+    pub(crate) fn oldest(&self) -> Option<TopicTime> {
         self.ages.first().map(|(opened, _)| *opened)
     }
 
@@ -141,13 +141,7 @@ impl Runs {
     }
 
     /// The open run that this settle would extend at its end.
-    fn run_ending_at(
-        &self,
-        seq: Seq,
-        delivery_id: DeliveryId,
-        kind: Kind,
-        at: ClusterTime,
-    ) -> Option<(DeliveryId, Run)> {
+    fn run_ending_at(&self, seq: Seq, delivery_id: DeliveryId, kind: Kind, at: TopicTime) -> Option<(DeliveryId, Run)> {
         // Usually it is the last run, which can be found without allocating an iterator.
         let last = self.runs.get_max().filter(|(first, _)| *first < delivery_id);
         let (first, run) = match last {
@@ -182,11 +176,11 @@ impl Runs {
 }
 
 impl Run {
-    const fn is_open(&self, at: ClusterTime) -> bool {
+    const fn is_open(&self, at: TopicTime) -> bool {
         at.since_ms(self.opened) <= OPEN_MS
     }
 
-    fn is_over(&self, now: ClusterTime) -> bool {
+    fn is_over(&self, now: TopicTime) -> bool {
         mutant!(SettleForgottenEarly, return now.since_ms(self.opened) > KEEP_MS - 5000);
         now.since_ms(self.opened) > OPEN_MS + KEEP_MS
     }
@@ -204,15 +198,15 @@ const FORGET_PER_RUN: usize = 2;
 #[cfg(test)]
 mod tests {
     use super::{KEEP_MS, Kind, OPEN_MS, Runs};
-    use mortarmq_types::{ClusterTime, DeliveryId, Seq};
+    use mortarmq_types::{DeliveryId, Seq, TopicTime};
 
     fn remember(runs: &mut Runs, seq: u64, id: u64, kind: Kind, at: u64) {
-        runs.remember(Seq::new(seq), DeliveryId::new(id), kind, ClusterTime::new(at));
+        runs.remember(Seq::new(seq), DeliveryId::new(id), kind, TopicTime::new(at));
         runs.check();
     }
 
     fn kind_of(runs: &Runs, seq: u64, id: u64, at: u64) -> Option<Kind> {
-        runs.kind_of(Seq::new(seq), DeliveryId::new(id), ClusterTime::new(at))
+        runs.kind_of(Seq::new(seq), DeliveryId::new(id), TopicTime::new(at))
     }
 
     #[test]
@@ -264,7 +258,7 @@ mod tests {
             }
         }
         assert!(runs.len() <= 8, "{} runs", runs.len());
-        runs.forget(ClusterTime::new(1_000_000), usize::MAX);
+        runs.forget(TopicTime::new(1_000_000), usize::MAX);
         assert_eq!(runs.len(), 0);
         runs.check();
     }

@@ -96,7 +96,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use imbl::{OrdMap, OrdSet};
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, Seq};
+use mortarmq_types::{Cause, DeliveryId, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::moves::Moving;
@@ -300,7 +300,7 @@ impl PathPartition {
             *retries = fields.u64_in("retries", 0, most)?;
         }
         // A deferred message falls due without moving the due position.
-        let last_due = if version == 1 { due_position.due } else { ClusterTime::MAX };
+        let last_due = if version == 1 { due_position.due } else { TopicTime::MAX };
         let (entries, tenures) = self::entries::take(fields, start..replay_end, last_due)?;
         let packed = packed::take(fields, start..replay_end, due_position.due)?;
         let runs = Runs::restore(take_runs(fields, start, replay_end)?);
@@ -368,9 +368,9 @@ fn put_run(out: &mut BytesMut, first: DeliveryId, run: &Run) {
 
 /// Reads the due position. Its fields are both 0 or both nonzero, because no message has sequence 0.
 fn take_due_position(fields: &mut Bytes) -> Result<DuePosition, SnapshotError> {
-    let due = ClusterTime::new(fields.try_get_u64()?);
+    let due = TopicTime::new(fields.try_get_u64()?);
     let seq = Seq::new(fields.u64_in("due_seq", 0, NUMBER_MAX)?);
-    if (due == ClusterTime::ZERO) != (seq == Seq::ZERO) {
+    if (due == TopicTime::ZERO) != (seq == Seq::ZERO) {
         return Err(SnapshotError::Field { field: "due_seq", found: seq.get() });
     }
     Ok(DuePosition { due, seq })
@@ -405,7 +405,7 @@ fn take_runs(fields: &mut Bytes, start: Seq, position: Seq) -> Result<Vec<(Deliv
             4 => Kind::Commit,
             found => return Err(SnapshotError::Field { field: "kind", found: u64::from(found) }),
         };
-        let opened = ClusterTime::new(fields.try_get_u64()?);
+        let opened = TopicTime::new(fields.try_get_u64()?);
         runs.push((DeliveryId::new(first), Run { first_seq, count: run_count, kind, opened }));
     }
     Ok(runs)

@@ -20,7 +20,7 @@ use mortarmq_shard::{
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
-    WallTime,
+    TopicTime, WallTime,
 };
 
 const PARTITIONS: u16 = 4;
@@ -121,7 +121,7 @@ impl Bench {
         let paths = self.shard.state().paths.values();
         paths
             .flat_map(|path| path.partitions.made())
-            .any(|(_, partition)| partition.next_due(0) == Some(ClusterTime::ZERO))
+            .any(|(_, partition)| partition.next_due(0) == Some(TopicTime::ZERO))
     }
 }
 

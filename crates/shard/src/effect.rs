@@ -137,7 +137,7 @@ pub struct PlacedCopy {
     pub partition: Partition,
     /// The sequence.
     pub seq: Seq,
-    /// The index entry, which is that of the original.
+    /// The index entry, which is that of the original, with its expiry on the child's clock.
     pub fact: MessageMeta,
 }
 

@@ -5,7 +5,7 @@
 //! [profile](crate::profile) can make its keys strict instead.
 
 use imbl::OrdMap;
-use mortarmq_types::{ClusterTime, CommitIndex, Partition, Seq, mutant};
+use mortarmq_types::{CommitIndex, Partition, Seq, TopicTime, mutant};
 
 /// A hashed idempotency key: the upper 96 bits of one hash, then the 32-bit hash that also partitions message keys.
 ///
@@ -50,7 +50,7 @@ pub struct FirstUse {
     /// The command that stored it.
     pub commit_index: CommitIndex,
     /// When it was stored.
-    pub at: ClusterTime,
+    pub at: TopicTime,
     /// Its index among the messages with idempotency keys that the command stored.
     pub(crate) place: u16,
 }
@@ -72,7 +72,7 @@ pub struct Keys {
 impl Keys {
     /// The first use of a key, if it is within the window.
     #[must_use]
-    pub fn find(&self, key: IdempotencyKey, now: ClusterTime, window_ms: u64) -> Option<FirstUse> {
+    pub fn find(&self, key: IdempotencyKey, now: TopicTime, window_ms: u64) -> Option<FirstUse> {
         let mut window_ms = if self.is_strict { STRICT_WINDOW_MS } else { window_ms.max(KEEP_LEAST_MS) };
         mutant!(KeyWindowShort, window_ms -= 5000);
 
@@ -92,7 +92,7 @@ impl Keys {
 
     /// Evicts up to `limit` keys that are at least `age_ms` old, oldest first. Strict keys go when their window ends.
     /// Returns the number evicted.
-    pub(crate) fn forget(&mut self, now: ClusterTime, age_ms: u64, limit: u32) -> u32 {
+    pub(crate) fn forget(&mut self, now: TopicTime, age_ms: u64, limit: u32) -> u32 {
         let mut kept_ms = if self.is_strict { STRICT_WINDOW_MS } else { age_ms };
         mutant!(StrictKeyEvicted, kept_ms = age_ms);
 
@@ -121,7 +121,7 @@ impl Keys {
     }
 
     /// When the oldest key was first used. A strict key counts as younger, so that times sort by when a key can be evicted.
-    pub(crate) fn oldest(&self) -> Option<ClusterTime> {
+    pub(crate) fn oldest(&self) -> Option<TopicTime> {
         let extra_ms = if self.is_strict { STRICT_WINDOW_MS - KEEP_LEAST_MS } else { 0 };
         self.order.get_min().map(|(_, key)| self.uses[key].at.after_ms(extra_ms))
     }
@@ -137,7 +137,7 @@ impl Keys {
     /// If an invariant is violated.
     pub fn check(&self) {
         assert_eq!(self.uses.len(), self.order.len(), "invariant 1: every key has a position");
-        let mut before = ClusterTime::ZERO;
+        let mut before = TopicTime::ZERO;
         for ((commit_index, place), key) in &self.order {
             let first = self.uses.get(key).expect("invariant 1: every position has a key");
             assert_eq!((first.commit_index, first.place), (*commit_index, *place), "invariant 1: {key:?}");
@@ -157,11 +157,11 @@ const PLACING: u64 = 0xFFFF_FFFF;
 #[cfg(test)]
 mod tests {
     use super::{FirstUse, IdempotencyKey, Keys};
-    use mortarmq_types::{ClusterTime, CommitIndex, Partition, Seq};
+    use mortarmq_types::{CommitIndex, Partition, Seq, TopicTime};
 
     fn first(index: u64, at: u64) -> FirstUse {
         let (seq, commit_index) = (Seq::new(index), CommitIndex::new(index));
-        FirstUse { partition: Partition::ZERO, seq, commit_index, at: ClusterTime::new(at), place: 0 }
+        FirstUse { partition: Partition::ZERO, seq, commit_index, at: TopicTime::new(at), place: 0 }
     }
 
     #[test]
@@ -169,15 +169,15 @@ mod tests {
         let key = IdempotencyKey::of(b"order-7");
         let mut keys = Keys::default();
         keys.remember(key, first(1, 1000));
-        let find = |keys: &Keys, at: u64, window: u64| keys.find(key, ClusterTime::new(at), window).is_some();
+        let find = |keys: &Keys, at: u64, window: u64| keys.find(key, TopicTime::new(at), window).is_some();
         assert!(find(&keys, 300_999, 300_000) && !find(&keys, 301_000, 300_000));
         assert!(find(&keys, 60_999, 5), "whatever the window says");
-        assert_eq!(keys.find(IdempotencyKey::of(b"order-8"), ClusterTime::new(1000), 300_000), None);
+        assert_eq!(keys.find(IdempotencyKey::of(b"order-8"), TopicTime::new(1000), 300_000), None);
         keys.remember(key, first(9, 400_000));
         keys.check();
-        assert_eq!((keys.len(), keys.oldest()), (1, Some(ClusterTime::new(400_000))), "it begins anew");
-        assert_eq!(keys.forget(ClusterTime::new(459_999), 60_000, 9), 0);
-        assert_eq!(keys.forget(ClusterTime::new(460_000), 60_000, 9), 1);
+        assert_eq!((keys.len(), keys.oldest()), (1, Some(TopicTime::new(400_000))), "it begins anew");
+        assert_eq!(keys.forget(TopicTime::new(459_999), 60_000, 9), 0);
+        assert_eq!(keys.forget(TopicTime::new(460_000), 60_000, 9), 1);
         keys.check();
     }
 

@@ -22,7 +22,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_delivery::{Death, DropReason};
-use mortarmq_types::{Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, WallTime};
+use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, TopicTime, WallTime};
 
 /// The version of the event layout.
 pub const LEDGER_VERSION: u8 = 1;
@@ -74,7 +74,7 @@ pub struct LedgerEvent {
     /// The delivery that this one follows; 0 for none.
     pub previous: DeliveryId,
     /// The cluster time of the event.
-    pub time: ClusterTime,
+    pub time: TopicTime,
     /// The wall clock time, for display.
     pub wall: WallTime,
     /// The command, or the last applied command if no command caused the event.
@@ -182,7 +182,7 @@ impl LedgerEvent {
             attempt: Attempt::new(bytes.get_u32()),
             member: MemberId::new(bytes.get_u64()),
             previous: DeliveryId::new(bytes.get_u64()),
-            time: ClusterTime::new(bytes.get_u64()),
+            time: TopicTime::new(bytes.get_u64()),
             wall: WallTime::new(bytes.get_u64()),
             commit_index: CommitIndex::new(bytes.get_u64()),
             epoch: Epoch::new(bytes.get_u64()),
@@ -247,9 +247,7 @@ const FIXED_BYTES: usize = 3 + 8 + 8 + 4 + 8 + 4 + 8 + 8 + 8 + 8 + 8 + 8;
 mod tests {
     use super::{LedgerEvent, LedgerKind};
     use mortarmq_delivery::{Death, DropReason};
-    use mortarmq_types::{
-        Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, WallTime,
-    };
+    use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, PathId, Seq, TopicTime, WallTime};
 
     fn event(seq: u64, delivery: u64) -> LedgerEvent {
         LedgerEvent {
@@ -261,7 +259,7 @@ mod tests {
             attempt: Attempt::FIRST,
             member: MemberId::new(5),
             previous: DeliveryId::ZERO,
-            time: ClusterTime::new(6),
+            time: TopicTime::new(6),
             wall: WallTime::new(7),
             commit_index: CommitIndex::new(8),
             epoch: Epoch::new(9),

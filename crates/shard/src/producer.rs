@@ -4,7 +4,7 @@
 //! remembers where each message was stored and a hash of its content, so that a retry gets the original response and two
 //! producers that share an id are detected.
 
-use mortarmq_types::{ClusterTime, Mutant, Partition, ProducerId, ProducerSeq, Seq};
+use mortarmq_types::{Mutant, Partition, ProducerId, ProducerSeq, Seq, TopicTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -52,14 +52,14 @@ pub enum Standing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producers {
     buckets: Vec<Arc<Bucket>>,
-    oldest: BTreeSet<(ClusterTime, usize)>,
+    oldest: BTreeSet<(TopicTime, usize)>,
     entries: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Bucket {
     lines: BTreeMap<StreamKey, Arc<ProducerStream>>,
-    idle: BTreeSet<(ClusterTime, StreamKey)>,
+    idle: BTreeSet<(TopicTime, StreamKey)>,
 }
 
 /// The deduplication state of one producer stream.
@@ -70,7 +70,7 @@ pub(crate) struct ProducerStream {
     /// The newest publishes, oldest first; the last one is that of `last`.
     pub(crate) window: VecDeque<Remembered>,
     /// When it was last used, to within [`FILED_EVERY_MS`]. It is reindexed at most that often.
-    pub(crate) filed: ClusterTime,
+    pub(crate) filed: TopicTime,
 }
 
 /// An active stream is reindexed in the idle order at most this often, which keeps publishing cheap.
@@ -120,7 +120,7 @@ impl Producers {
     ///
     /// # Panics
     /// If the number is not the next one. The caller must check [`Self::standing`] first.
-    pub fn remember(&mut self, key: StreamKey, number: ProducerSeq, what: Remembered, window: usize, now: ClusterTime) {
+    pub fn remember(&mut self, key: StreamKey, number: ProducerSeq, what: Remembered, window: usize, now: TopicTime) {
         let place = bucket_of(key);
         let bucket = Arc::make_mut(&mut self.buckets[place]);
         let before = bucket.earliest();
@@ -131,7 +131,7 @@ impl Producers {
     }
 
     /// Evicts at most `limit` producer streams that were idle for `idle_ms`, oldest first. Returns how many.
-    pub fn forget_idle(&mut self, now: ClusterTime, idle_ms: u64, limit: usize) -> usize {
+    pub fn forget_idle(&mut self, now: TopicTime, idle_ms: u64, limit: usize) -> usize {
         let mut gone = 0;
         while gone < limit {
             let Some(&(filed, place)) = self.oldest.first() else { break };
@@ -165,7 +165,7 @@ impl Producers {
     }
 
     /// The `filed` time of the longest-idle stream.
-    pub(crate) fn oldest_filed(&self) -> Option<ClusterTime> {
+    pub(crate) fn oldest_filed(&self) -> Option<TopicTime> {
         self.oldest.first().map(|(filed, _)| *filed)
     }
 
@@ -217,13 +217,13 @@ impl Producers {
         assert_eq!(self.oldest, self.earliest_of_buckets(), "invariant 3");
     }
 
-    fn earliest_of_buckets(&self) -> BTreeSet<(ClusterTime, usize)> {
+    fn earliest_of_buckets(&self) -> BTreeSet<(TopicTime, usize)> {
         let earliest = |(place, bucket): (usize, &Arc<Bucket>)| Some((bucket.earliest()?, place));
         self.buckets.iter().enumerate().filter_map(earliest).collect()
     }
 
     /// Updates `oldest` for a bucket whose earliest time may have changed.
-    fn reorder(&mut self, place: usize, before: Option<ClusterTime>, after: Option<ClusterTime>) {
+    fn reorder(&mut self, place: usize, before: Option<TopicTime>, after: Option<TopicTime>) {
         if before == after {
             return;
         }
@@ -238,7 +238,7 @@ impl Producers {
 
 impl Bucket {
     /// The earliest `filed` time of the bucket's streams.
-    fn earliest(&self) -> Option<ClusterTime> {
+    fn earliest(&self) -> Option<TopicTime> {
         self.idle.first().map(|(filed, _)| *filed)
     }
 
@@ -249,7 +249,7 @@ impl Bucket {
         number: ProducerSeq,
         what: Remembered,
         window: usize,
-        now: ClusterTime,
+        now: TopicTime,
     ) -> u64 {
         let line = self.lines.entry(key).or_insert_with(|| {
             self.idle.insert((now, key));
@@ -288,7 +288,7 @@ const _: () = assert!(BUCKETS.is_power_of_two());
 #[cfg(test)]
 mod tests {
     use super::{Producers, Remembered, Standing};
-    use mortarmq_types::{ClusterTime, Partition, ProducerId, ProducerSeq, Seq};
+    use mortarmq_types::{Partition, ProducerId, ProducerSeq, Seq, TopicTime};
 
     const KEY: super::StreamKey = (Partition::ANY, ProducerId::new(7));
 
@@ -299,7 +299,7 @@ mod tests {
     fn filled(numbers: u64, window: usize) -> Producers {
         let mut producers = Producers::default();
         for number in 1..=numbers {
-            producers.remember(KEY, ProducerSeq::new(number), at(number), window, ClusterTime::ZERO);
+            producers.remember(KEY, ProducerSeq::new(number), at(number), window, TopicTime::ZERO);
             producers.check();
         }
         producers
@@ -323,8 +323,8 @@ mod tests {
     #[test]
     fn idle_lines_go_only_after_their_time() {
         let mut producers = filled(3, 4);
-        assert_eq!(producers.forget_idle(ClusterTime::new(600_000), 600_000, 8), 0);
-        assert_eq!(producers.forget_idle(ClusterTime::new(660_000), 600_000, 8), 1);
+        assert_eq!(producers.forget_idle(TopicTime::new(600_000), 600_000, 8), 0);
+        assert_eq!(producers.forget_idle(TopicTime::new(660_000), 600_000, 8), 1);
         assert_eq!(producers.entries(), 0);
         producers.check();
     }
@@ -334,13 +334,13 @@ mod tests {
         let mut producers = Producers::default();
         for id in 1..=1000 {
             let key = (Partition::ANY, ProducerId::new(id));
-            producers.remember(key, ProducerSeq::new(1), at(1), 4, ClusterTime::new(2000 - id));
+            producers.remember(key, ProducerSeq::new(1), at(1), 4, TopicTime::new(2000 - id));
         }
         producers.check();
         let fullest = producers.buckets.iter().map(|bucket| bucket.lines.len()).max();
         assert!(fullest < Some(40), "{fullest:?} of 1000 lines in one bucket of 64");
-        assert_eq!(producers.forget_idle(ClusterTime::new(661_000), 600_000, 600), 1);
-        assert_eq!(producers.forget_idle(ClusterTime::new(661_500), 600_000, 200), 200);
+        assert_eq!(producers.forget_idle(TopicTime::new(661_000), 600_000, 600), 1);
+        assert_eq!(producers.forget_idle(TopicTime::new(661_500), 600_000, 200), 200);
         producers.check();
         let left = |id: u64| producers.knows((Partition::ANY, ProducerId::new(id)));
         assert!(left(799) && !left(800) && !left(1000), "those filed earliest go first");

@@ -22,9 +22,9 @@ use crate::names::source_name;
 use crate::settings::{Defaults, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, State, Topic};
-use delays::DueTimes;
-use mortarmq_delivery::Delayed;
-use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
+use delays::{DueTimes, has_expired_in_delay};
+use mortarmq_delivery::{Delayed, Now};
+use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime};
 use unfinished::{TtlRun, first_unsettled};
 
 /// A topic's retention settings.
@@ -55,7 +55,7 @@ pub struct Kept {
     /// The bytes of trimmed records, counted up to the last mark at or below `first_seq`.
     pub gone_bytes: u64,
     /// When the last message was stored; 0 before the first. Under apply version 2, no earlier than any due time.
-    pub stored_at: ClusterTime,
+    pub stored_at: TopicTime,
     /// A sparse index of the age and cumulative size of the messages.
     pub marks: Marks,
     /// When the messages that have left the schedule fell due.
@@ -96,7 +96,7 @@ impl Default for Kept {
         Self {
             first_seq: Seq::FIRST,
             gone_bytes: 0,
-            stored_at: ClusterTime::ZERO,
+            stored_at: TopicTime::ZERO,
             marks: Marks::default(),
             due_times: DueTimes::default(),
             abandoned_below: Seq::ZERO,
@@ -109,20 +109,20 @@ impl Default for Kept {
 impl Kept {
     /// Records a message that follows `bytes_before` bytes of records, and that ages from `start` on.
     #[inline]
-    pub(crate) fn note(&mut self, seq: Seq, bytes_before: u64, start: ClusterTime, steps: MarkSteps) {
+    pub(crate) fn note(&mut self, seq: Seq, bytes_before: u64, start: TopicTime, steps: MarkSteps) {
         let start = start.max(self.stored_at);
         self.marks.note(Mark { seq, before: self.stored_at, bytes_before }, start, steps);
         self.stored_at = start;
     }
 
     /// Lets the messages from `seq` on age no earlier than from `start`.
-    pub(crate) fn postpone(&mut self, seq: Seq, start: ClusterTime) {
+    pub(crate) fn postpone(&mut self, seq: Seq, start: TopicTime) {
         self.marks.postpone(seq, start);
         self.stored_at = self.stored_at.max(start);
     }
 
     /// Lets every message age no later than from `start`.
-    pub(crate) fn cap(&mut self, start: ClusterTime) {
+    pub(crate) fn cap(&mut self, start: TopicTime) {
         self.marks.cap(start);
         self.stored_at = self.stored_at.min(start);
     }
@@ -170,7 +170,7 @@ impl Retention {
     }
 
     /// The sequence below which a partition's messages exceed the age limit; `None` if no retained message does.
-    fn beyond_age(&self, partition: &PartitionState, now: ClusterTime) -> Option<Seq> {
+    fn beyond_age(&self, partition: &PartitionState, now: TopicTime) -> Option<Seq> {
         if self.ms == 0 {
             return None;
         }
@@ -194,8 +194,8 @@ impl PartitionState {
     }
 
     /// A sequence below which every message is at least `age_ms` old, as the marks count it.
-    fn older_than(&self, age_ms: u64, now: ClusterTime) -> Option<Seq> {
-        let time = ClusterTime::new(now.get().checked_sub(age_ms)?);
+    fn older_than(&self, age_ms: u64, now: TopicTime) -> Option<Seq> {
+        let time = TopicTime::new(now.get().checked_sub(age_ms)?);
         if self.kept.stored_at <= time { Some(self.last_seq.next()) } else { self.kept.marks.stored_by(time) }
     }
 }
@@ -257,19 +257,20 @@ impl State {
         self.retention(topic).mark_steps(defaults.segment_max_bytes)
     }
 
-    /// The sequence below which a partition's messages may be trimmed at `now`; `None` if there is nothing new to trim.
+    /// The sequence below which a partition's messages may be trimmed at `time`; `None` if there is nothing new to trim.
     #[must_use]
     pub fn trim_target(
         &self,
         topic: TopicIncarnation,
         partition: Partition,
-        now: ClusterTime,
+        time: ClusterTime,
         pace: TrimPace,
     ) -> Option<Seq> {
         let found = self.topics.get(&topic)?;
         let retention = self.retention(found);
         let number = partition.index();
         let state = found.partitions.get(number)?;
+        let now = self.now_at(found, time);
 
         let beyond = self.age_target(found, number, now).max(retention.beyond_bytes(state));
         let settled = (!retention.keep_settled).then(|| self.settled_target(found, number, now, pace)).flatten();
@@ -278,17 +279,17 @@ impl State {
         beyond.max(settled).map(|below| uncopied.fold(below, Seq::min)).filter(|below| *below > state.kept.first_seq)
     }
 
-    /// The target of a `Trim` of a partition at `now`; `None` if it would change nothing. A group's purge or seek must
+    /// The target of a `Trim` of a partition at `time`; `None` if it would change nothing. A group's purge or seek must
     /// finish first.
     #[must_use]
     pub fn trimmable(
         &self,
         topic: TopicIncarnation,
         partition: Partition,
-        now: ClusterTime,
+        time: ClusterTime,
         pace: TrimPace,
     ) -> Option<Seq> {
-        let below = self.trim_target(topic, partition, now, pace)?;
+        let below = self.trim_target(topic, partition, time, pace)?;
         let (found, number) = (&self.topics[&topic], partition.index());
         let mut lowest = below;
         for id in found.paths.values() {
@@ -314,8 +315,8 @@ impl State {
     }
 
     /// The sequence below which messages may be trimmed for their age.
-    fn age_target(&self, topic: &Topic, number: usize, now: ClusterTime) -> Option<Seq> {
-        let aged = self.retention(topic).beyond_age(&topic.partitions[number], now)?;
+    fn age_target(&self, topic: &Topic, number: usize, now: Now) -> Option<Seq> {
+        let aged = self.retention(topic).beyond_age(&topic.partitions[number], now.cluster)?;
         if self.defaults().apply_version < 3 {
             return Some(aged);
         }
@@ -326,19 +327,19 @@ impl State {
 
     /// The last mark below which every group has settled everything, or the end of a fully settled partition. A topic
     /// without groups has settled nothing.
-    fn settled_target(&self, topic: &Topic, number: usize, now: ClusterTime, pace: TrimPace) -> Option<Seq> {
+    fn settled_target(&self, topic: &Topic, number: usize, now: Now, pace: TrimPace) -> Option<Seq> {
         let state = &topic.partitions[number];
         let paths = topic.paths.values().map(|id| &self.paths[id].partitions[number]);
         let settled = if self.defaults().apply_version >= 3 {
             // Until its TTL has ended, a message that would expire during its delay can still be run now.
-            let is_expendable = |it: &Delayed| !topic.keeps_expired() && self.has_expired_in_delay(it, now);
+            let is_expendable = |it: &Delayed| !topic.keeps_expired() && has_expired_in_delay(it, now);
             let unsettled = |path| first_unsettled(state, path, is_expendable);
             paths.map(|path| unsettled(path).map_or(state.last_seq.next(), Stop::seq)).min()?
         } else {
             paths.map(|path| state.settled_below(path)).min()?
         };
 
-        let is_idle = now.since_ms(state.kept.stored_at) >= IDLE_MS;
+        let is_idle = now.cluster.since_ms(state.kept.stored_at) >= IDLE_MS;
         let is_urgent = pace == TrimPace::Urgent && self.defaults().apply_version >= 2;
         if settled > state.last_seq && (is_idle || is_urgent) {
             return Some(settled);
@@ -348,7 +349,7 @@ impl State {
 }
 
 /// The time that the marks record for a delayed message.
-pub(crate) const fn marked_time(now: ClusterTime, delay_ms: u64, apply_version: u32) -> ClusterTime {
+pub(crate) const fn marked_time(now: TopicTime, delay_ms: u64, apply_version: u32) -> TopicTime {
     if apply_version == 2 { now.after_ms(delay_ms) } else { now }
 }
 

@@ -10,7 +10,7 @@
 //! messages cost little more than their metadata, and a snapshot shares the chunks.
 
 use mortarmq_delivery::{ChunkedMap, Delayed, DuePosition, MessageMeta};
-use mortarmq_types::{ClusterTime, Seq};
+use mortarmq_types::{Seq, TopicTime};
 use std::ops::{Bound, Range, RangeBounds};
 
 /// The delayed messages of a partition.
@@ -19,9 +19,9 @@ pub struct Schedule {
     /// The messages in due order.
     order: ChunkedMap<DuePosition, ()>,
     /// Each message's due time and index entry.
-    messages: ChunkedMap<Seq, (ClusterTime, MessageMeta)>,
+    messages: ChunkedMap<Seq, (TopicTime, MessageMeta)>,
     /// The time up to which due messages have been announced. Once notified, groups find them on their own.
-    told: ClusterTime,
+    told: TopicTime,
 }
 
 impl Schedule {
@@ -39,7 +39,7 @@ impl Schedule {
 
     /// A message's due time, if it is scheduled.
     #[must_use]
-    pub fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
+    pub fn due_of(&self, seq: Seq) -> Option<TopicTime> {
         self.messages.get(&seq).map(|(due, _)| *due)
     }
 
@@ -92,7 +92,7 @@ impl Schedule {
     }
 
     /// The due time of the message that is due last.
-    pub(crate) fn latest_due(&self) -> Option<ClusterTime> {
+    pub(crate) fn latest_due(&self) -> Option<TopicTime> {
         self.order.last().map(|(at, ())| at.due)
     }
 
@@ -120,19 +120,19 @@ impl Schedule {
 
     /// The earliest due time that has not been announced.
     #[must_use]
-    pub fn next_due(&self) -> Option<ClusterTime> {
+    pub fn next_due(&self) -> Option<TopicTime> {
         self.next_after(all_until(self.told)).map(|delayed| delayed.at.due)
     }
 
     /// Whether anything is due at this time.
     #[must_use]
-    pub fn has_due(&self, now: ClusterTime) -> bool {
+    pub fn has_due(&self, now: TopicTime) -> bool {
         self.order.first().is_some_and(|(at, ())| at.due <= now)
     }
 
     /// The time up to which due messages have been announced.
     #[must_use]
-    pub fn told(&self) -> ClusterTime {
+    pub fn told(&self) -> TopicTime {
         self.told
     }
 
@@ -144,13 +144,13 @@ impl Schedule {
     }
 
     /// Records that all messages due by `now` have been announced.
-    pub(crate) fn tell(&mut self, now: ClusterTime) {
+    pub(crate) fn tell(&mut self, now: TopicTime) {
         self.told = self.told.max(now);
     }
 
     /// Resets the announced time, so that due messages are announced again.
     pub(crate) fn tell_again(&mut self) {
-        self.told = ClusterTime::ZERO;
+        self.told = TopicTime::ZERO;
     }
 
     /// Removes up to `most` messages at or before the due position `last`. Returns the number removed.
@@ -180,7 +180,7 @@ impl Schedule {
     }
 
     /// Rebuilds a schedule from the output of [`Self::iter`]; `None` if a message occurs twice.
-    pub(crate) fn restore(told: ClusterTime, delayed: Vec<Delayed>) -> Option<Self> {
+    pub(crate) fn restore(told: TopicTime, delayed: Vec<Delayed>) -> Option<Self> {
         let count = delayed.len();
         let order: ChunkedMap<_, _> = delayed.iter().map(|one| (one.at, ())).collect();
         // Inserting in sequence order fills each chunk completely.
@@ -205,7 +205,7 @@ impl Schedule {
 }
 
 /// The due position after every message that is due by `time`.
-pub(crate) const fn all_until(time: ClusterTime) -> DuePosition {
+pub(crate) const fn all_until(time: TopicTime) -> DuePosition {
     DuePosition { due: time, seq: Seq::MAX }
 }
 
@@ -213,10 +213,10 @@ pub(crate) const fn all_until(time: ClusterTime) -> DuePosition {
 mod tests {
     use super::{Schedule, all_until};
     use mortarmq_delivery::{Delayed, DuePosition, MessageMeta};
-    use mortarmq_types::{ClusterTime, KeyHash, Seq};
+    use mortarmq_types::{KeyHash, Seq, TopicTime};
 
     fn at(due: u64, seq: u64) -> DuePosition {
-        DuePosition { due: ClusterTime::new(due), seq: Seq::new(seq) }
+        DuePosition { due: TopicTime::new(due), seq: Seq::new(seq) }
     }
 
     fn schedule() -> Schedule {
@@ -239,9 +239,9 @@ mod tests {
         let order: Vec<u64> = schedule.places().map(|at| at.seq.get()).collect();
         assert_eq!(order, [2, 3, 1, 4]);
         assert_eq!(schedule.next_after(at(10, 2)).map(|next| (next.at, next.fact.size_bytes)), Some((at(10, 3), 3)));
-        assert_eq!(schedule.due_of(Seq::new(1)), Some(ClusterTime::new(30)));
+        assert_eq!(schedule.due_of(Seq::new(1)), Some(TopicTime::new(30)));
         assert_eq!(schedule.forget_to(at(10, 2), 9), 1);
-        assert_eq!(schedule.forget_to(all_until(ClusterTime::new(30)), 1), 1, "as many as are asked for");
+        assert_eq!(schedule.forget_to(all_until(TopicTime::new(30)), 1), 1, "as many as are asked for");
         assert_eq!((schedule.len(), schedule.due_of(Seq::new(3))), (2, None));
         schedule.check(Seq::new(4));
     }
@@ -249,19 +249,19 @@ mod tests {
     #[test]
     fn what_is_due_is_told_once() {
         let mut schedule = schedule();
-        assert_eq!(schedule.next_due(), Some(ClusterTime::new(10)));
-        schedule.tell(ClusterTime::new(10));
-        assert_eq!(schedule.next_due(), Some(ClusterTime::new(30)), "also while they stay for a path that lags");
-        schedule.tell(ClusterTime::new(35));
-        assert_eq!(schedule.next_due(), Some(ClusterTime::new(40)));
-        assert!(schedule.has_due(ClusterTime::new(10)) && !schedule.has_due(ClusterTime::new(9)));
+        assert_eq!(schedule.next_due(), Some(TopicTime::new(10)));
+        schedule.tell(TopicTime::new(10));
+        assert_eq!(schedule.next_due(), Some(TopicTime::new(30)), "also while they stay for a path that lags");
+        schedule.tell(TopicTime::new(35));
+        assert_eq!(schedule.next_due(), Some(TopicTime::new(40)));
+        assert!(schedule.has_due(TopicTime::new(10)) && !schedule.has_due(TopicTime::new(9)));
     }
 
     #[test]
     fn p11_a_message_that_is_there_twice_is_not_taken_back() {
         let messages: Vec<_> = schedule().iter().collect();
-        assert_eq!(Schedule::restore(ClusterTime::ZERO, messages.clone()), Some(schedule()));
+        assert_eq!(Schedule::restore(TopicTime::ZERO, messages.clone()), Some(schedule()));
         let twice = [messages.clone(), vec![Delayed { at: at(50, 1), ..messages[0] }]].concat();
-        assert_eq!(Schedule::restore(ClusterTime::ZERO, twice), None);
+        assert_eq!(Schedule::restore(TopicTime::ZERO, twice), None);
     }
 }

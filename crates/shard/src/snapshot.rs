@@ -275,15 +275,17 @@ impl Loading {
             return Err(body.wrong("name", id.get()));
         }
         body.finish()?;
+
+        let now = self.head.now(found.clock);
         for number in 0..partitions {
             let mut body = reader.section(Section::Partition(id, Partition::new(number)))?;
-            found.partitions.push(Arc::new(topic::take_partition(&mut body, &self.head)?));
+            found.partitions.push(Arc::new(topic::take_partition(&mut body, &self.head, now)?));
             body.finish()?;
         }
         let mut body = reader.section(Section::Producers(id))?;
         let last_seqs: Vec<_> = found.partitions.iter().map(|partition| partition.last_seq).collect();
-        found.producers = topic::take_producers(&mut body, &last_seqs, &self.head)?;
-        found.keys = topic::take_keys(&mut body, &last_seqs, &self.head)?;
+        found.producers = topic::take_producers(&mut body, &last_seqs, now)?;
+        found.keys = topic::take_keys(&mut body, &last_seqs, &self.head, now)?;
         body.finish()?;
         self.catalog.list(found.name.clone(), Listing { id, ..Listing::default() });
         self.topics.insert(id, found);
@@ -320,9 +322,11 @@ impl Loading {
         if let Some(number) = path::left_out(of_topic, &numbers) {
             return Err(body.wrong("omitted partition", number as u64));
         }
+
+        let now = self.head.now(of_topic.clock);
         for number in numbers {
             let mut body = reader.section(Section::PathPartition(id, number))?;
-            let taken = path::take_partition(&mut body, &of_topic.partitions[number.index()], &self.head)?;
+            let taken = path::take_partition(&mut body, &of_topic.partitions[number.index()], &self.head, now)?;
             body.finish()?;
             found.partitions.push(number.index(), taken);
         }

@@ -17,4 +17,4 @@ pub use cause::{Cause, DropReason};
 pub use identity::{ConnectionId, KeyHash, MemberId, NodeId, Partition, PathId, ProducerId, ShardId, TopicIncarnation};
 pub use mutants::Mutant;
 pub use position::{Attempt, CommitIndex, DeliveryId, Epoch, Position, ProducerSeq, Seq};
-pub use time::{ClusterTime, LeaseTime, MonotonicTime, WallTime};
+pub use time::{ClusterTime, LeaseTime, MonotonicTime, TopicTime, WallTime};

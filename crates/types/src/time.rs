@@ -1,4 +1,4 @@
-//! Timestamp types for four clocks that must never be mixed. All are in milliseconds.
+//! Timestamp types for five clocks that must never be mixed. All are in milliseconds.
 
 use crate::numbers::number;
 
@@ -11,7 +11,15 @@ number! {
 }
 
 number! {
-    /// Cluster time minus all downtime. Leases and sessions use this clock, so they do not expire during an outage.
+    /// A topic's cluster time. It equals its shard's until the topic moves, and then continues from where it was.
+    ///
+    /// # Units
+    /// Milliseconds.
+    TopicTime(u64)
+}
+
+number! {
+    /// A topic's cluster time minus all downtime. Leases and sessions use this clock, so they do not expire during an outage.
     ///
     /// # Units
     /// Milliseconds.
@@ -53,6 +61,7 @@ macro_rules! duration {
 }
 
 duration!(ClusterTime);
+duration!(TopicTime);
 duration!(LeaseTime);
 duration!(MonotonicTime);
 duration!(WallTime);

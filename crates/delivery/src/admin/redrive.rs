@@ -8,7 +8,7 @@
 //! has no TTL, because a redrive is an explicit request to deliver it. Its payload is read from its dead letter, which
 //! [`PathPartition::sources`] lists until the message is settled in any way; [`PathPartition::take_freed`] then returns it.
 
-use mortarmq_types::{ClusterTime, DeliveryId, KeyHash, Seq};
+use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
 
 use crate::admin::drop_reason::DropReason;
 use crate::counters::end_of;
@@ -144,7 +144,7 @@ impl PathPartition {
             }
             let Some(fact) = facts.fact(seq) else { return };
             self.advance_to(seq.next());
-            self.enqueue(seq, Entry::new(fact, ClusterTime::ZERO), rules);
+            self.enqueue(seq, Entry::new(fact, TopicTime::ZERO), rules);
         }
     }
 
@@ -211,7 +211,7 @@ impl PathPartition {
         self.again += 1;
         self.join_key(key_hash, seq);
         self.wait(seq);
-        assert_eq!(self.entry(seq).fell_due(), ClusterTime::ZERO, "invariant 8: {seq} was delivered before");
+        assert_eq!(self.entry(seq).fell_due(), TopicTime::ZERO, "invariant 8: {seq} was delivered before");
         Ok(())
     }
 

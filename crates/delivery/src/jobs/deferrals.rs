@@ -9,7 +9,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use mortarmq_types::{Cause, ClusterTime, KeyHash, Seq};
+use mortarmq_types::{Cause, KeyHash, Seq, TopicTime};
 
 use super::Jobs;
 use crate::entry::{Entry, State};
@@ -32,14 +32,14 @@ pub enum Phase {
     /// The message is not due yet.
     Pending {
         /// When it is due, in delay time.
-        due: ClusterTime,
+        due: TopicTime,
         /// Whether it has no entry, and must stay outside its key's order when it gets one (P8).
         joins_late: bool,
     },
     /// The message is due.
     Ended {
         /// Since when, in cluster time.
-        at: ClusterTime,
+        at: TopicTime,
     },
 }
 
@@ -100,7 +100,7 @@ impl PathPartition {
 
     /// The delay time until which a message is deferred.
     #[must_use]
-    pub fn deferred_until(&self, seq: Seq) -> Option<ClusterTime> {
+    pub fn deferred_until(&self, seq: Seq) -> Option<TopicTime> {
         match self.deferral(seq)?.phase {
             Phase::Pending { due, .. } => Some(due),
             Phase::Ended { .. } => None,
@@ -234,7 +234,7 @@ impl PathPartition {
     }
 
     /// Defers an entry that is not leased. Its place in its key's queue does not change.
-    pub(super) fn defer(&mut self, seq: Seq, due: ClusterTime) {
+    pub(super) fn defer(&mut self, seq: Seq, due: TopicTime) {
         if !self.entry(seq).is_deferred() {
             self.unindex(seq);
             self.entries.set_state(seq, State::Deferred { later_key: KeyHash::NONE });
@@ -243,7 +243,7 @@ impl PathPartition {
     }
 
     /// Defers a new entry, which joins its key's queue only when it is due.
-    pub(super) fn defer_outside_key(&mut self, seq: Seq, due: ClusterTime) {
+    pub(super) fn defer_outside_key(&mut self, seq: Seq, due: TopicTime) {
         let later_key = std::mem::replace(&mut self.entry_mut(seq).key_hash, KeyHash::NONE);
         self.entries.set_state(seq, State::Deferred { later_key });
         self.defer(seq, due);
@@ -258,7 +258,7 @@ impl PathPartition {
             panic!("jobs invariant 2: message {seq} has a timer but is {:?}", entry.state);
         };
         if entry.cause == Cause::First {
-            self.entries.set_state(seq, State::Waiting { fell_due: due.max(ClusterTime::new(1)), requeued: None });
+            self.entries.set_state(seq, State::Waiting { fell_due: due.max(TopicTime::new(1)), requeued: None });
         }
         if later_key.is_some() {
             self.entry_mut(seq).key_hash = later_key;

@@ -14,7 +14,7 @@ mod deferrals;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use mortarmq_types::{ClusterTime, DeliveryId, Mutant, Seq, mutant};
+use mortarmq_types::{DeliveryId, Mutant, Seq, TopicTime, mutant};
 
 use crate::admin::drop_reason::DropReason;
 use crate::admin::redrive::{MARKS_MAX, Refused};
@@ -33,11 +33,11 @@ pub struct JobStatus {
     /// Its state.
     pub state: JobState,
     /// When a delayed or retrying message is due, in cluster time.
-    pub due: Option<ClusterTime>,
+    pub due: Option<TopicTime>,
     /// The attempts that have failed, plus the one in progress. 0 once it is settled.
     pub attempts: u32,
     /// When its TTL ends, if it has one and that is known without reading the index.
-    pub expires_at: Option<ClusterTime>,
+    pub expires_at: Option<TopicTime>,
 }
 
 /// The state of one message in one group.
@@ -98,14 +98,14 @@ impl PathPartition {
             Some(entry) => entry.expires_at_ms,
             None => index.scheduled_fact(seq).or_else(|| index.fact(seq)).map_or(0, |fact| fact.expires_at_ms),
         };
-        let expires_at = (expires_at_ms != 0).then_some(ClusterTime::new(expires_at_ms));
+        let expires_at = (expires_at_ms != 0).then_some(TopicTime::new(expires_at_ms));
         JobStatus { state, due, attempts, expires_at }
     }
 
     /// The delay time until which an unsettled message is [delayed](JobState::Delayed). `scheduled` is its due time in the
     /// partition's schedule.
     #[must_use]
-    pub fn delayed_until(&self, seq: Seq, scheduled: Option<ClusterTime>, now: Now) -> Option<ClusterTime> {
+    pub fn delayed_until(&self, seq: Seq, scheduled: Option<TopicTime>, now: Now) -> Option<TopicTime> {
         if self.deferral(seq).is_some() {
             return self.deferred_until(seq);
         }
@@ -159,7 +159,7 @@ impl PathPartition {
         let due = now.delay.after_ms(delay.ms);
         if self.withdraw(seq, index) {
             let fact = index.scheduled_fact(seq).expect("a skipped message is scheduled");
-            self.entries.insert(seq, Entry::new(fact, ClusterTime::ZERO));
+            self.entries.insert(seq, Entry::new(fact, TopicTime::ZERO));
             self.defer_outside_key(seq, due);
         } else if self.is_passed(seq) {
             self.unpack(seq);
@@ -267,7 +267,7 @@ impl PathPartition {
     fn end_backoff(&mut self, seq: Seq) {
         if self.entries.get(&seq).is_some_and(|entry| entry.previous != DeliveryId::ZERO) {
             self.unindex(seq);
-            self.entries.set_state(seq, State::Waiting { fell_due: ClusterTime::ZERO, requeued: None });
+            self.entries.set_state(seq, State::Waiting { fell_due: TopicTime::ZERO, requeued: None });
             self.wait(seq);
         }
     }

@@ -214,7 +214,7 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
-    use mortarmq_types::{Attempt, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
+    use mortarmq_types::{Attempt, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
     use crate::{
         Grant, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta, Now, Order, PathPartition,
@@ -233,7 +233,7 @@ mod tests {
         max_attempts: 0,
         queue_end: None,
     };
-    const NOW: Now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO, delay: ClusterTime::ZERO };
+    const NOW: Now = Now { cluster: TopicTime::ZERO, lease: LeaseTime::ZERO, delay: TopicTime::ZERO };
 
     struct OneKey;
 
@@ -278,7 +278,7 @@ mod tests {
             attempt: Attempt::new(2),
             cause: Cause::Nacked,
             previous: DeliveryId::new(5),
-            ..Entry::new(waiting.fact, ClusterTime::ZERO)
+            ..Entry::new(waiting.fact, TopicTime::ZERO)
         };
         path.entries.insert(Seq::new(7), entry);
         path.join_key(KeyHash::new(7), Seq::new(7));

@@ -4,7 +4,7 @@
 //! To find a key's later messages, the position runs ahead of the oldest ready message. Each message is offered only once, whereas
 //! searching the index would repeat that work, and the index entries in the log, for every receive.
 
-use mortarmq_types::{ClusterTime, Seq};
+use mortarmq_types::{Seq, TopicTime};
 
 use crate::lease::{Call, LeaseOutcome};
 use crate::message_index::MessageIndex;
@@ -26,7 +26,7 @@ impl PathPartition {
         }
 
         // Delayed messages sort last, so they would starve if the position kept running ahead of them.
-        let delayed = self.ready.range((ClusterTime::new(1), Seq::ZERO)..).next();
+        let delayed = self.ready.range((TopicTime::new(1), Seq::ZERO)..).next();
         let oldest = self.ready.first().into_iter().chain(delayed).map(|(_, seq)| seq).fold(self.position, Seq::min);
         oldest.plus(LOOKAHEAD).above(self.position)
     }

@@ -3,7 +3,7 @@
 
 use std::num::NonZeroU32;
 
-use mortarmq_types::{ClusterTime, DeliveryId, Seq};
+use mortarmq_types::{DeliveryId, Seq, TopicTime};
 
 use crate::entry::{Entry, Requeued, State};
 use crate::path_partition::PathPartition;
@@ -31,7 +31,7 @@ impl Turn {
 /// The set that holds a ready message, and its key there.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadySlot {
-    InOrder(ClusterTime, Seq),
+    InOrder(TopicTime, Seq),
     Requeued(Turn),
     Isolated(Turn),
 }
@@ -59,7 +59,7 @@ impl PathPartition {
         {
             let distance = NonZeroU32::new(u32::try_from(end.above(seq)).unwrap_or(u32::MAX));
             let requeued = distance.map(|distance| Requeued { distance, acks });
-            self.entries.set_state(seq, State::Waiting { fell_due: ClusterTime::ZERO, requeued });
+            self.entries.set_state(seq, State::Waiting { fell_due: TopicTime::ZERO, requeued });
         }
 
         self.wait(seq);

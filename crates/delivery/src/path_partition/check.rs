@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, Seq};
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, Seq, TopicTime};
 
 use super::PathPartition;
 use crate::collections::pair_set::PairSet;
@@ -121,7 +121,7 @@ impl PathPartition {
             ready += usize::from(is_free);
             assert_eq!(self.is_in_ready_set(*seq), is_free, "invariant 5, P8: message {seq} in its ready set");
             let was_delivered = entry.previous != DeliveryId::ZERO;
-            let is_late = entry.fell_due() != ClusterTime::ZERO;
+            let is_late = entry.fell_due() != TopicTime::ZERO;
             assert!(!is_late || !was_delivered, "invariant 8: {seq} was delivered but still has its due time");
             if let Some(before) = before {
                 assert!(
@@ -154,7 +154,7 @@ impl PathPartition {
                     "invariant 8, P5: two leases have delivery id {}",
                     lease.delivery_id
                 );
-                let settled = self.runs.kind_of(*seq, lease.delivery_id, ClusterTime::ZERO);
+                let settled = self.runs.kind_of(*seq, lease.delivery_id, TopicTime::ZERO);
                 assert_eq!(settled, None, "invariant 9, P6: the live delivery {} was settled", lease.delivery_id);
             }
         }

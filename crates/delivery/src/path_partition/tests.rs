@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
 use super::PathPartition;
 use crate::admin::moves::{MoveKind, Moving};
@@ -38,7 +38,7 @@ fn path() -> PathPartition {
         max_attempts: 0,
         queue_end: None,
     };
-    let now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO, delay: ClusterTime::ZERO };
+    let now = Now { cluster: TopicTime::ZERO, lease: LeaseTime::ZERO, delay: TopicTime::ZERO };
     let limits = LeaseLimits { messages: 8, bytes: 100, steps: 100, first_may_exceed_bytes: false };
     let request = LeaseRequest {
         member: MemberId::new(1),
@@ -124,16 +124,16 @@ fn check_finds_a_lease_that_would_never_end_or_that_nobody_has() {
 #[test]
 fn check_finds_a_retry_without_a_time_and_a_time_without_a_retry() {
     assert_found("invariant 3", |path| path.schedule = PairSet::new());
-    assert_found("invariant 3", |path| assert!(path.schedule.insert((ClusterTime::ZERO, seq(3)))));
+    assert_found("invariant 3", |path| assert!(path.schedule.insert((TopicTime::ZERO, seq(3)))));
 }
 
 #[test]
 fn check_finds_queues_and_ready_messages_that_are_wrong() {
     assert_found("invariant 4", |path| assert!(path.keyed.remove(&(KeyHash::new(2), seq(8)))));
     assert_found("invariant 4", |path| assert!(path.keyed.insert((KeyHash::new(9), seq(8)))));
-    assert_found("invariant 5, P8", |path| assert!(path.ready.insert((ClusterTime::ZERO, seq(8)))));
-    assert_found("invariant 5, P8", |path| assert!(path.ready.remove(&(ClusterTime::ZERO, seq(3)))));
-    assert_found("invariant 5", |path| assert!(path.ready.insert((ClusterTime::ZERO, seq(2)))));
+    assert_found("invariant 5, P8", |path| assert!(path.ready.insert((TopicTime::ZERO, seq(8)))));
+    assert_found("invariant 5, P8", |path| assert!(path.ready.remove(&(TopicTime::ZERO, seq(3)))));
+    assert_found("invariant 5", |path| assert!(path.ready.insert((TopicTime::ZERO, seq(2)))));
 }
 
 #[test]
@@ -141,13 +141,13 @@ fn check_finds_a_message_that_overtook_its_key() {
     assert_found("invariant 6, P8", |path| {
         let held = *path.entry(seq(1)).lease().expect("it is leased");
         path.forget_lease(seq(1), &held);
-        path.entry_mut(seq(1)).state = State::Waiting { fell_due: ClusterTime::ZERO, requeued: None };
+        path.entry_mut(seq(1)).state = State::Waiting { fell_due: TopicTime::ZERO, requeued: None };
     });
 }
 
 #[test]
 fn check_finds_a_delayed_message_that_was_lost_or_came_twice() {
-    let at = DuePosition { due: ClusterTime::new(5), seq: seq(7) };
+    let at = DuePosition { due: TopicTime::new(5), seq: seq(7) };
     catch_unwind(|| path().check_delayed([at].into_iter())).expect_err("invariant 13, P4: it was never skipped");
     assert_found("invariant 7, P9", |path| path.delayed = 1);
     let behind = DuePosition { seq: seq(12), ..at };
@@ -158,8 +158,8 @@ fn check_finds_a_delayed_message_that_was_lost_or_came_twice() {
     assert_found("invariant 13", |path| path.due_start = seq(12));
     assert_found("invariant 8", |path| {
         path.ready = PairSet::new();
-        path.entry_mut(seq(3)).state = State::Waiting { fell_due: ClusterTime::new(5), requeued: None };
-        path.ready.insert((ClusterTime::new(5), seq(3)));
+        path.entry_mut(seq(3)).state = State::Waiting { fell_due: TopicTime::new(5), requeued: None };
+        path.ready.insert((TopicTime::new(5), seq(3)));
     });
 }
 
@@ -167,7 +167,7 @@ fn check_finds_a_delayed_message_that_was_lost_or_came_twice() {
 fn check_finds_a_message_that_is_packed_where_it_cannot_be() {
     let packed = |path: &mut PathPartition, number: u64, key: u64| {
         let fact = MessageMeta { key_hash: KeyHash::new(key), size_bytes: 1, expires_at_ms: 0 };
-        path.packed.insert(Waiting { seq: seq(number), fact, due: ClusterTime::ZERO, is_replay: false });
+        path.packed.insert(Waiting { seq: seq(number), fact, due: TopicTime::ZERO, is_replay: false });
     };
     assert_found("invariant 17", |path| packed(path, 3, 1));
     assert_found("invariant 17", |path| packed(path, 2, 9));
@@ -191,7 +191,5 @@ fn check_finds_deliveries_without_a_past() {
 
 #[test]
 fn check_finds_a_live_delivery_that_was_settled() {
-    assert_found("invariant 9, P6", |path| {
-        path.runs.remember(seq(6), DeliveryId::new(6), Kind::Ack, ClusterTime::ZERO)
-    });
+    assert_found("invariant 9, P6", |path| path.runs.remember(seq(6), DeliveryId::new(6), Kind::Ack, TopicTime::ZERO));
 }

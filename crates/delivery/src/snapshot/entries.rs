@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{
-    Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Position, Seq,
+    Attempt, Cause, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime,
 };
 
 use super::{Fields, NUMBER_MAX, SnapshotError};
@@ -67,7 +67,7 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
 pub(super) fn take(
     fields: &mut Bytes,
     range: Range<Seq>,
-    last_due: ClusterTime,
+    last_due: TopicTime,
 ) -> Result<(Vec<(Seq, Entry)>, Tenures), SnapshotError> {
     let count = fields.count("entries", ENTRY_LEAST_BYTES)?;
     let mut entries = Vec::with_capacity(count);
@@ -81,11 +81,11 @@ pub(super) fn take(
     Ok((entries, tenures))
 }
 
-fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) -> Result<Entry, SnapshotError> {
+fn take_entry(fields: &mut Bytes, last_due: TopicTime, tenures: &mut Tenures) -> Result<Entry, SnapshotError> {
     let key_hash = KeyHash::new(fields.try_get_u64()?);
     let size_bytes = fields.try_get_u32()?;
     let expires_at_ms = fields.try_get_u64()?;
-    let due = ClusterTime::new(fields.u64_in("fell_due", 0, last_due.get())?);
+    let due = TopicTime::new(fields.u64_in("fell_due", 0, last_due.get())?);
     let attempt = Attempt::new(fields.try_get_u32()?);
     let number = fields.try_get_u8()?;
     let cause = Cause::from_number(number).ok_or(SnapshotError::Field { field: "cause", found: u64::from(number) })?;
@@ -98,7 +98,7 @@ fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) 
     if (previous == DeliveryId::ZERO) != previous_is_none(cause) {
         return Err(SnapshotError::Field { field: "previous", found: previous.get() });
     }
-    if due != ClusterTime::ZERO && previous != DeliveryId::ZERO {
+    if due != TopicTime::ZERO && previous != DeliveryId::ZERO {
         return Err(SnapshotError::Field { field: "fell_due", found: due.get() });
     }
     let given_back = fields.try_get_u16()?;
@@ -108,7 +108,7 @@ fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) 
     let (alone, first_received) = take_flags(fields, attempt, cause)?;
     let state = match fields.try_get_u8()? {
         0 => State::Waiting { fell_due: due, requeued: None },
-        1 => State::Scheduled { due: ClusterTime::new(fields.try_get_u64()?) },
+        1 => State::Scheduled { due: TopicTime::new(fields.try_get_u64()?) },
         2 => State::Leased(take_lease(fields, previous, tenures)?),
         // Only a delivery can find a message unreadable.
         3 if previous != DeliveryId::ZERO => State::Held,
@@ -120,7 +120,7 @@ fn take_entry(fields: &mut Bytes, last_due: ClusterTime, tenures: &mut Tenures) 
         }
         found => return Err(SnapshotError::Field { field: "state", found: u64::from(found) }),
     };
-    if due != ClusterTime::ZERO && !matches!(state, State::Waiting { .. }) {
+    if due != TopicTime::ZERO && !matches!(state, State::Waiting { .. }) {
         return Err(SnapshotError::Field { field: "fell_due", found: due.get() });
     }
     Ok(Entry {

@@ -12,7 +12,7 @@
 //! | requests | n × 8 | ids of the latest changes, oldest first, not 0 | a change applied twice |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_types::{ClusterTime, Seq};
+use mortarmq_types::{Seq, TopicTime};
 
 use super::{Fields, NUMBER_MAX, SnapshotError, take_due_position};
 use crate::jobs::{Deferral, Jobs, Phase, REQUESTS_MAX};
@@ -70,7 +70,7 @@ pub(super) fn take(fields: &mut Bytes, due_position: DuePosition) -> Result<Jobs
 
 fn take_deferral(fields: &mut Bytes) -> Result<Deferral, SnapshotError> {
     let flags = fields.try_get_u8()?;
-    let time = ClusterTime::new(fields.try_get_u64()?);
+    let time = TopicTime::new(fields.try_get_u64()?);
 
     let phase = match flags & !FLAG_EXEMPT {
         0 => Phase::Pending { due: time, joins_late: false },

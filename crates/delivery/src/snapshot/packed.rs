@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_types::{ClusterTime, KeyHash, Seq};
+use mortarmq_types::{KeyHash, Seq, TopicTime};
 
 use super::{Fields, SnapshotError};
 use crate::message_index::MessageMeta;
@@ -15,7 +15,7 @@ pub(super) fn put(out: &mut BytesMut, packed: &Packed) {
         out.put_u64(key.get());
         out.put_u64(packed.of_key(key).count() as u64);
         for Waiting { seq, fact, due, is_replay } in packed.of_key(key) {
-            let (expires, was_delayed) = (fact.expires_at_ms != 0, due != ClusterTime::ZERO);
+            let (expires, was_delayed) = (fact.expires_at_ms != 0, due != TopicTime::ZERO);
             out.put_u64(seq.get());
             out.put_u32(fact.size_bytes);
             out.put_u8(u8::from(expires) | u8::from(was_delayed) << 1 | u8::from(is_replay) << 2);
@@ -29,7 +29,7 @@ pub(super) fn put(out: &mut BytesMut, packed: &Packed) {
     }
 }
 
-pub(super) fn take(fields: &mut Bytes, range: Range<Seq>, last_due: ClusterTime) -> Result<Packed, SnapshotError> {
+pub(super) fn take(fields: &mut Bytes, range: Range<Seq>, last_due: TopicTime) -> Result<Packed, SnapshotError> {
     let mut packed = Packed::default();
     let mut lowest_key = 1;
     for _ in 0..fields.count("packed keys", 8 + 8 + WAITING_LEAST_BYTES)? {
@@ -57,7 +57,7 @@ fn take_waiting(
     fields: &mut Bytes,
     key_hash: KeyHash,
     seq: Seq,
-    last_due: ClusterTime,
+    last_due: TopicTime,
 ) -> Result<Waiting, SnapshotError> {
     let size_bytes = fields.try_get_u32()?;
     let flags = fields.try_get_u8()?;
@@ -68,7 +68,7 @@ fn take_waiting(
     let expires_at_ms = if flags & 1 == 0 { 0 } else { fields.u64_in("expires_at", 1, u64::MAX)? };
     let due = if flags & 2 == 0 { 0 } else { fields.u64_in("fell_due", 1, last_due.get())? };
     let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
-    Ok(Waiting { seq, fact, due: ClusterTime::new(due), is_replay })
+    Ok(Waiting { seq, fact, due: TopicTime::new(due), is_replay })
 }
 
 const WAITING_LEAST_BYTES: usize = 8 + 4 + 1;

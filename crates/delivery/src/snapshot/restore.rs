@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, Position, Seq};
+use mortarmq_types::{Cause, DeliveryId, KeyHash, Position, Seq, TopicTime};
 
 use super::SnapshotError;
 use crate::entries::Entries;
@@ -36,8 +36,8 @@ impl PathPartition {
 
     /// When the newest remembered settle run was opened, or 0 if none. Visits every run.
     #[must_use]
-    pub fn latest_run(&self) -> ClusterTime {
-        self.runs.iter().map(|(_, run)| run.opened).max().unwrap_or(ClusterTime::ZERO)
+    pub fn latest_run(&self) -> TopicTime {
+        self.runs.iter().map(|(_, run)| run.opened).max().unwrap_or(TopicTime::ZERO)
     }
 
     /// Installs the entries, which must be in ascending sequence order, and the replay marks.

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_types::{
-    Attempt, Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Position, Seq,
+    Attempt, Cause, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime,
 };
 
 use super::{NUMBER_MAX, PathPartition, SNAPSHOT_VERSION, SnapshotError};
@@ -37,7 +37,7 @@ const RULES: PathRules = PathRules {
     max_attempts: 0,
     queue_end: None,
 };
-const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40), delay: ClusterTime::new(50) };
+const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
 const LAST_SEQ: Seq = Seq::new(10);
 const GRANTED_AT: Position = Position { epoch: Epoch::new(3), commit_index: CommitIndex::new(77) };
 
@@ -102,7 +102,7 @@ fn crowded() -> PathPartition {
     for (seq, expires_at_ms, due, is_replay) in [(4, 0, 0, true), (7, 5000, 0, false), (10, 9000, 0, false)] {
         let waiting = path.packed.take(Seq::new(seq)).expect("it is packed");
         let fact = MessageMeta { expires_at_ms, ..waiting.fact };
-        path.packed.insert(Waiting { fact, due: ClusterTime::new(due), is_replay, ..waiting });
+        path.packed.insert(Waiting { fact, due: TopicTime::new(due), is_replay, ..waiting });
     }
     path.check(LAST_SEQ);
     assert_eq!(path.packed(), 3);
@@ -157,7 +157,7 @@ fn lease_of(path: &mut PathPartition, seq: u64) -> &mut Lease {
 
 /// Marks a message as delayed and now due.
 fn fell_due(path: &mut PathPartition, seq: u64) {
-    path.entry_mut(Seq::new(seq)).state = State::Waiting { fell_due: ClusterTime::new(5), requeued: None };
+    path.entry_mut(Seq::new(seq)).state = State::Waiting { fell_due: TopicTime::new(5), requeued: None };
 }
 
 /// Moves a lease to another consumer.
@@ -173,7 +173,7 @@ fn p6_a_repeated_ack_is_ok_after_a_restart() {
     let mut restored = PathPartition::decode(&mut encoded(&path())).expect("just written");
     assert_eq!(restored, path());
     restored.check(LAST_SEQ);
-    let (seq, id, now) = (Seq::new(4), DeliveryId::new(4), Now { cluster: ClusterTime::new(60_000), ..NOW });
+    let (seq, id, now) = (Seq::new(4), DeliveryId::new(4), Now { cluster: TopicTime::new(60_000), ..NOW });
     assert_eq!(restored.settle(seq, id, Settle::Ack, &RULES, now, &mut Vec::new()), Ok(Settled::Again));
     assert_eq!(restored.latest_delivery(), DeliveryId::new(9));
     assert_eq!(restored.latest_run(), NOW.cluster);
@@ -202,11 +202,11 @@ fn damage_that_a_checksum_would_not_show_is_named_by_field() {
     assert_eq!(refused(|path| path.delayed = 10), "delayed");
     assert_eq!(refused(|path| path.due_start = Seq::ZERO), "due_start");
     assert_eq!(refused(|path| path.due_start = Seq::new(11)), "due_start");
-    assert_eq!(refused(|path| path.due_position.due = ClusterTime::new(5)), "due_seq");
+    assert_eq!(refused(|path| path.due_position.due = TopicTime::new(5)), "due_seq");
     assert_eq!(refused(|path| path.due_position.seq = Seq::FIRST), "due_seq");
     assert_eq!(refused(|path| fell_due(path, 3)), "fell_due", "nothing did");
     let delivered_before = |path: &mut PathPartition| {
-        path.due_position = DuePosition { due: ClusterTime::new(5), seq: Seq::FIRST };
+        path.due_position = DuePosition { due: TopicTime::new(5), seq: Seq::FIRST };
         fell_due(path, 3);
     };
     assert_eq!(refused(delivered_before), "fell_due");
@@ -328,7 +328,7 @@ fn p8_what_is_packed_where_it_cannot_be_is_refused() {
     assert_eq!(refused(acked), "packed", "P6");
     let late = |path: &mut PathPartition| {
         let waiting = path.packed.take(Seq::new(7)).expect("it is packed");
-        path.packed.insert(Waiting { due: ClusterTime::new(60), ..waiting });
+        path.packed.insert(Waiting { due: TopicTime::new(60), ..waiting });
     };
     assert_eq!(refused(late), "fell_due", "nothing has fallen due so late");
 }
@@ -375,7 +375,7 @@ fn damage_everywhere(whole: &Bytes) -> u32 {
             changed.check(last_seq);
             changed.go_on(&Keys, &mut 100, &mut Vec::new(), &mut Vec::new());
             changed.check(last_seq);
-            let late = Now { cluster: ClusterTime::MAX, lease: LeaseTime::MAX, delay: ClusterTime::MAX };
+            let late = Now { cluster: TopicTime::MAX, lease: LeaseTime::MAX, delay: TopicTime::MAX };
             changed.end_due(late, &mut 100, &RULES, &mut Vec::new());
             changed.check(last_seq);
         }

@@ -8,7 +8,7 @@ use mortarmq_delivery::{
     Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta,
     MoveCount, Moved, Now, Order, PathPartition, PathRules, Settle,
 };
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 use mortarmq_util::Rng;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -25,7 +25,7 @@ impl MessageIndex for Messages {
         self.facts.get(usize::try_from(seq.get() - 1).ok()?).copied()
     }
 
-    fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
+    fn due_of(&self, seq: Seq) -> Option<TopicTime> {
         self.schedule.keys().find(|at| at.seq == seq).map(|at| at.due)
     }
 
@@ -85,11 +85,8 @@ impl TestRun {
 
     /// Runs a step with `budget` per call and returns the number of calls.
     fn take(&mut self, step: Step, budget: u32, messages: &Messages, time_ms: u64) -> u32 {
-        let now = Now {
-            cluster: ClusterTime::new(time_ms),
-            lease: LeaseTime::new(time_ms),
-            delay: ClusterTime::new(time_ms),
-        };
+        let now =
+            Now { cluster: TopicTime::new(time_ms), lease: LeaseTime::new(time_ms), delay: TopicTime::new(time_ms) };
         let last_seq = Seq::new(messages.facts.len() as u64);
         let (mut moved, mut calls) = (Vec::new(), 1);
         self.ended.clear();
@@ -184,7 +181,7 @@ fn publish(random: &mut Rng, messages: &mut Messages, time_ms: u64) {
         let fact = MessageMeta { key_hash: KeyHash::new(random.below(3)), size_bytes: 10, expires_at_ms };
         messages.facts.push(fact);
         if random.below(5) == 0 {
-            let due = ClusterTime::new(time_ms + 1 + random.below(900));
+            let due = TopicTime::new(time_ms + 1 + random.below(900));
             messages.schedule.insert(DuePosition { due, seq: Seq::new(messages.facts.len() as u64) }, fact);
         }
     }

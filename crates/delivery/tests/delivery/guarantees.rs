@@ -11,7 +11,7 @@ use mortarmq_delivery::{
     LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta, MoveInProgress, Moved, Now, Order, PathPartition,
     PathRules, Settle, SettleError, Settled, State,
 };
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
 /// A group with the messages of its partition. Sequences start at 1.
 struct Bench {
@@ -40,7 +40,7 @@ impl MessageIndex for Bench {
         self.facts[..self.known.min(self.facts.len())].get(place).copied()
     }
 
-    fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
+    fn due_of(&self, seq: Seq) -> Option<TopicTime> {
         self.schedule.keys().find(|at| at.seq == seq).map(|at| at.due)
     }
 
@@ -97,7 +97,7 @@ impl Bench {
     /// Sets when messages fall due, in milliseconds.
     fn delay(&mut self, dues: &[(u64, u64)]) {
         for (seq, due) in dues {
-            let at = DuePosition { due: ClusterTime::new(*due), seq: Seq::new(*seq) };
+            let at = DuePosition { due: TopicTime::new(*due), seq: Seq::new(*seq) };
             self.schedule.insert(at, self.facts[usize::try_from(seq - 1).unwrap()]);
         }
     }
@@ -117,9 +117,9 @@ impl Bench {
 
     fn now(&self) -> Now {
         Now {
-            cluster: ClusterTime::new(self.cluster_ms),
+            cluster: TopicTime::new(self.cluster_ms),
             lease: LeaseTime::new(self.cluster_ms - self.gaps_ms),
-            delay: ClusterTime::new(self.cluster_ms),
+            delay: TopicTime::new(self.cluster_ms),
         }
     }
 
@@ -275,7 +275,7 @@ fn p5_a_leased_message_is_given_to_nobody_else_until_its_lease_ends() {
     bench.cluster_ms = 999;
     bench.end_due(9);
     assert_eq!(bench.lease(B, 9), [0; 0]);
-    assert_eq!(bench.path.next_due(0), Some(ClusterTime::new(1000)));
+    assert_eq!(bench.path.next_due(0), Some(TopicTime::new(1000)));
     bench.cluster_ms = 1000;
     assert_eq!(bench.lease(B, 9), [0; 0], "only end_due ends a lease that nobody uses");
     bench.end_due(9);
@@ -290,7 +290,7 @@ fn p5_no_gap_however_long_ends_a_lease() {
     (bench.cluster_ms, bench.gaps_ms) = (3_600_500, 3_600_000);
     bench.end_due(9);
     assert_eq!(bench.path.in_flight(), 1);
-    assert_eq!(bench.path.next_due(bench.gaps_ms), Some(ClusterTime::new(3_601_000)));
+    assert_eq!(bench.path.next_due(bench.gaps_ms), Some(TopicTime::new(3_601_000)));
     bench.settle(1, Settle::Ack);
 }
 
@@ -314,7 +314,7 @@ fn p5_an_extension_sets_the_lease_to_its_length_from_now() {
     bench.lease(A, 9);
     bench.cluster_ms = 600;
     bench.settle(1, Settle::Extend);
-    assert_eq!(bench.path.next_due(0), Some(ClusterTime::new(1600)));
+    assert_eq!(bench.path.next_due(0), Some(TopicTime::new(1600)));
     bench.cluster_ms = 1599;
     bench.end_due(9);
     bench.settle(1, Settle::Ack);
@@ -655,7 +655,7 @@ fn ending_goes_on_where_its_budget_ran_out() {
     bench.cluster_ms = 1000;
     assert_eq!(bench.end_due(4), 0);
     assert_eq!((bench.path.in_flight(), bench.path.scheduled()), (5, 4));
-    assert_eq!(bench.path.next_due(0), Some(ClusterTime::new(1000)), "what is left is still due");
+    assert_eq!(bench.path.next_due(0), Some(TopicTime::new(1000)), "what is left is still due");
     assert_eq!(bench.end_due(6), 1);
     bench.cluster_ms = 1100;
     assert_eq!(bench.end_due(4), 0);
@@ -996,7 +996,7 @@ fn p4_p9_a_purge_drops_all_of_any_backlog_by_arithmetic_and_what_was_offered_ste
     assert_eq!(refused, Err(MoveInProgress));
     let id = bench.live_id(5);
     assert_eq!(bench.settle_as(5, id, Settle::Ack), Err(SettleError::Unknown));
-    assert_eq!(bench.path.next_due(0), Some(ClusterTime::ZERO));
+    assert_eq!(bench.path.next_due(0), Some(TopicTime::ZERO));
     let (mut path, mut ended) = (bench.path.clone(), Vec::new());
     path.go_on(&bench, &mut 9, &mut Vec::new(), &mut ended);
     bench.path = path;

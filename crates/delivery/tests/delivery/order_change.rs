@@ -5,7 +5,7 @@ use mortarmq_delivery::{
     Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex, MessageMeta, Now, Order, PathPartition,
     PathRules, Settle,
 };
-use mortarmq_types::{ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 use proptest::{collection::vec, prelude::*};
 
 /// Message n has key (n mod 3), 0 being none.
@@ -18,7 +18,7 @@ impl MessageIndex for Keys {
 }
 
 const LAST: Seq = Seq::new(60);
-const NOW: Now = Now { cluster: ClusterTime::new(5000), lease: LeaseTime::new(5000), delay: ClusterTime::new(5000) };
+const NOW: Now = Now { cluster: TopicTime::new(5000), lease: LeaseTime::new(5000), delay: TopicTime::new(5000) };
 
 const fn rules(order: Order, max_passed_over: u32) -> PathRules {
     PathRules {
@@ -99,7 +99,7 @@ fn p8_a_change_of_order_takes_a_step_for_each_message_and_nothing_is_leased_mean
     life.rules = rules(Order::None, 1000);
     life.path.check(LAST);
     assert_eq!((budget, life.path.is_moving()), (0, true), "ten of thirty");
-    assert_eq!(life.path.next_due(0), Some(ClusterTime::ZERO), "it goes on with the next batch");
+    assert_eq!(life.path.next_due(0), Some(TopicTime::ZERO), "it goes on with the next batch");
     assert_eq!(life.lease(2, 9, 5), (vec![], LeaseStop::StepsSpent), "a lease pays for it, too");
     life.restore();
     life.go_on(100);
@@ -204,7 +204,7 @@ proptest! {
                 life.settle(0, Settle::Ack);
             }
             life.path.end_due(
-                Now { cluster: ClusterTime::new(1_000_000), ..NOW }, &mut 100, &life.rules, &mut Vec::new(),
+                Now { cluster: TopicTime::new(1_000_000), ..NOW }, &mut 100, &life.rules, &mut Vec::new(),
             );
             rounds += 1;
             prop_assert!(rounds < 200, "P4: {} messages never come", life.path.counters(LAST).depth);

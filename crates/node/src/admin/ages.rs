@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::GroupStats;
 use mortarmq_shard::{Path, State};
-use mortarmq_types::{ClusterTime, MonotonicTime, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation, TopicTime};
 
 /// A partition of a topic.
 type TopicPartition = (TopicIncarnation, Partition);
@@ -102,14 +102,16 @@ impl Ages {
     pub(crate) fn fill_ages(&self, state: &State, path: &Path, lease_scan_limit: usize, stats: &mut GroupStats) {
         let now = self.now;
         let topic = &state.topics[&path.topic];
-        let (mut ready_ms, mut leased_ms) = (0, 0);
+        let clocks = state.now(topic);
+
+        let mut ready_ms = 0;
+        let mut leased_ms = 0;
         for (number, (partition, found)) in path.partitions_of(topic).enumerate() {
             let timeline = self.partitions.get(&(path.topic, Partition::from_index(number)));
             for (seq, fell_due) in partition.longest_ready(found.last_seq) {
                 let seen = timeline.map_or(0, |timeline| timeline.age_ms(seq.get(), now));
-                let marked = found.kept.marks.stored_before(seq).map_or(0, |stored| state.time.since_ms(stored));
-                let since_due =
-                    if fell_due == ClusterTime::ZERO { u64::MAX } else { state.now().delay.since_ms(fell_due) };
+                let marked = found.kept.marks.stored_before(seq).map_or(0, |stored| clocks.cluster.since_ms(stored));
+                let since_due = if fell_due == TopicTime::ZERO { u64::MAX } else { clocks.delay.since_ms(fell_due) };
                 ready_ms = ready_ms.max(seen.max(marked).min(since_due));
             }
             if let Some(granted) = partition.first_granted(lease_scan_limit) {

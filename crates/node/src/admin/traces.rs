@@ -95,8 +95,9 @@ pub(super) fn trace_response(
 fn add_due_times(base: &Base, view: &mut TraceView, at: mortarmq_shard::MessageLocation) {
     let state = base.state();
     let Some(topic) = state.topics.get(&at.topic) else { return };
-    let due_in =
-        |group: &str| jobs::due_at_ms(state, state.job(at.topic, group, at.partition, at.seq, base.time()).ok()?);
+    let due_in = |group: &str| {
+        jobs::due_at_ms(state, at.topic, state.job(at.topic, group, at.partition, at.seq, base.time()).ok()?)
+    };
 
     if topic.paths.is_empty() {
         view.due_at_ms = due_in(QUEUE_GROUP);

@@ -11,7 +11,7 @@ use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_delivery::Now;
 use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, Replica, Snapshot};
 use mortarmq_shard::{Shard, State};
-use mortarmq_types::{ClusterTime, Epoch, NodeId, Position, WallTime};
+use mortarmq_types::{ClusterTime, Epoch, NodeId, Position, TopicIncarnation, WallTime};
 
 use crate::api::config::{NodeConfig, node_of};
 use crate::api::output::Output;
@@ -119,14 +119,10 @@ impl Base {
         self.clock.time(self.clock.last_turn())
     }
 
-    pub(crate) fn state_time(&self) -> Now {
-        let Now { cluster, lease, delay } = self.state().now();
-        let elapsed_ms = self.time().since_ms(cluster);
-        Now {
-            cluster: cluster.after_ms(elapsed_ms),
-            lease: lease.after_ms(elapsed_ms),
-            delay: delay.after_ms(elapsed_ms),
-        }
+    /// A topic's clocks at that time.
+    pub(crate) fn topic_now(&self, id: TopicIncarnation) -> Now {
+        let state = self.state();
+        state.read_clock(state.clock_of(id)).after_ms(self.time().since_ms(state.time))
     }
 
     pub(crate) fn reply(&mut self, query_id: u64, result: Result<QueryResponse, Failure>) {

@@ -70,7 +70,8 @@ impl Consumers {
         pull: Option<u64>,
     ) {
         let state = engine.base.state();
-        let (now, begun) = (state.now(), engine.base.clock.monotonic(state.time));
+        let now = state.read_clock(state.clock_of(deliver.topic));
+        let begun = engine.base.clock.monotonic(state.time);
         let unread = |lease: Leased| {
             // A lease that is reported a second time has already partly elapsed.
             let left_ms = lease.deadline.since_ms(now.lease);

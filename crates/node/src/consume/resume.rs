@@ -150,7 +150,7 @@ impl Consumers {
         for (number, partition) in path.partitions.made() {
             for (seq, entry) in partition.held_by(member) {
                 let Some(lease) = entry.lease().filter(|lease| !is_held(lease.delivery_id)) else { continue };
-                let left_ms = lease.deadline.since_ms(state.now().lease);
+                let left_ms = lease.deadline.since_ms(state.path_now(id).lease);
                 if left_ms == 0 {
                     // The lease has expired; the next batch ends it.
                     continue;

@@ -192,7 +192,8 @@ impl Consumers {
         // Only a command counts as activity, so a group that is polled but empty needs one now and then.
         let may_expire = path.map(|path| &state.paths[&path]).is_some_and(|path| {
             let after_ms = path.settings.get(Setting::ExpireIdleMs);
-            let idle_ms = path.idle_since.map_or(0, |since| engine.base.clock.time(now.monotonic).since_ms(since));
+            let time = state.now_at(&state.topics[&path.topic], engine.base.clock.time(now.monotonic)).cluster;
+            let idle_ms = path.idle_since.map_or(0, |since| time.since_ms(since));
             after_ms != 0 && !path.is_paused && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
         });
         // The log must show that the group has had a consumer, because retention depends on it.

@@ -83,8 +83,8 @@ impl Feeds {
         if state.links.is_empty() || !may_copy(&engine.base) {
             return;
         }
-        let time = state.delay_time(engine.base.clock.time(now.monotonic));
-        let mut lagging: Vec<PathId> = state.links.due(time).filter(|id| self.is_ready(*id, now.monotonic)).collect();
+        let time = engine.base.clock.time(now.monotonic);
+        let mut lagging: Vec<PathId> = state.due_links(time).filter(|id| self.is_ready(*id, now.monotonic)).collect();
         lagging.sort_by_key(|id| self.links.get(id).map(|rounds| rounds.served));
         let is_link = |id| state.links.get(id).is_some();
         let held_entries = if lagging.is_empty() { 0 } else { engine.reads.index_entries_held(is_link) };
@@ -133,10 +133,10 @@ impl Feeds {
     fn start_round(&mut self, engine: &mut Engine, id: PathId, now: MonotonicTime, budget: &mut Budget) -> u64 {
         self.rounds(id).has_copied = false;
         let state = engine.base.state();
-        let time = state.delay_time(engine.base.clock.time(now));
         let link = &state.links[id];
         let (topic, mut cached, mut uncached) = (link.parent, 0, Vec::new());
         let parent = &state.topics[&topic];
+        let time = state.now_at(parent, engine.base.clock.time(now)).delay;
         for number in link.visiting_order() {
             let due = link.partitions[number].position..link.due_below(parent, number, time);
             if due.start >= parent.partitions[number].facts.base() {

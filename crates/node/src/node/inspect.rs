@@ -3,7 +3,7 @@
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Conflict, Promise};
 use mortarmq_shard::{DefaultKey, Shard};
-use mortarmq_types::{ConnectionId, MemberId, NodeId, Partition, PathId, Position};
+use mortarmq_types::{ConnectionId, MemberId, NodeId, Partition, PathId, Position, TopicIncarnation};
 
 use crate::api::address::Address;
 use crate::base::fence::PeerFindings;
@@ -67,10 +67,10 @@ impl Node {
         self.engine.base.has_peers()
     }
 
-    /// The state's clocks as a batch without downtime would set them now. The state's own stand still between batches.
+    /// A topic's clocks as a batch without downtime would set them now. The state's own stand still between batches.
     #[must_use]
-    pub fn state_time(&self) -> mortarmq_delivery::Now {
-        self.engine.base.state_time()
+    pub fn topic_now(&self, topic: TopicIncarnation) -> mortarmq_delivery::Now {
+        self.engine.base.topic_now(topic)
     }
 
     /// Whether apply version 2 is in force, which all calls but queries and the older admin operations need.

@@ -95,7 +95,7 @@ impl Node {
             return Err(self.refuse_or_defer(secret, &refusal));
         }
 
-        if !is_status || state.needs_touch(topic, self.engine.base.state_time().lease) {
+        if !is_status || state.needs_touch(topic, self.engine.base.topic_now(id).lease) {
             return Ok(None);
         }
         queue_status(state, id).map(Some)

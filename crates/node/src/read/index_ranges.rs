@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mortarmq_delivery::{MessageMeta, PathPartition, PathRules};
 use mortarmq_shard::IndexRange;
 use mortarmq_shard::command::STEPS_MAX;
-use mortarmq_types::{ClusterTime, Mutant, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation, TopicTime};
 
 use crate::api::output::ReadJob;
 use crate::base::Base;
@@ -78,7 +78,7 @@ impl IndexRanges {
         key: PathPartitionId,
         position: Seq,
         most: usize,
-        now: ClusterTime,
+        now: TopicTime,
     ) -> Option<IndexRange> {
         let ahead = self.partitions.get_mut(&key)?;
         ahead.drop_below(position);
@@ -193,7 +193,7 @@ impl IndexRanges {
 
 /// Takes enough index entries to cover `most` leasable messages, up to the step limit of one command. Expired messages
 /// do not count toward `most`, because the command only drops them.
-fn take_leasable(entries: impl Iterator<Item = MessageMeta>, most: usize, now: ClusterTime) -> Vec<MessageMeta> {
+fn take_leasable(entries: impl Iterator<Item = MessageMeta>, most: usize, now: TopicTime) -> Vec<MessageMeta> {
     let mut left = most;
     let is_wanted = |entry: &MessageMeta| {
         let is_wanted = left > 0;
@@ -283,7 +283,8 @@ impl Reads {
     pub(crate) fn ranges_among(&mut self, base: &mut Base, request: RangeRequest<'_>) -> Vec<IndexRange> {
         let RangeRequest { path: id, turn, messages: mut most, ranges_max, lagging } = request;
         let path = &base.state().paths[&id];
-        let (topic, now) = (path.topic, base.state().time);
+        let topic = path.topic;
+        let now = base.state().path_now(id).cluster;
         let rules = path.settings.rules();
         let stored = &base.state().topics[&topic].partitions;
         let describe = |partition: &Partition| {
@@ -367,7 +368,7 @@ const RANGE_MIN: usize = 16;
 #[cfg(test)]
 mod tests {
     use mortarmq_storage::IndexEntry;
-    use mortarmq_types::{ClusterTime, KeyHash, Partition, PathId, Seq};
+    use mortarmq_types::{KeyHash, Partition, PathId, Seq, TopicTime};
 
     use super::{FailedRead, IndexRanges};
 
@@ -380,7 +381,7 @@ mod tests {
 
     fn keys(ranges: &mut IndexRanges, position: u64) -> Option<(u64, Vec<u64>)> {
         let key = (PathId::new(1), Partition::ZERO);
-        let range = ranges.range(key, Seq::new(position), 10, ClusterTime::ZERO)?;
+        let range = ranges.range(key, Seq::new(position), 10, TopicTime::ZERO)?;
         Some((range.first.get(), range.facts.iter().map(|entry| entry.key_hash.get()).collect()))
     }
 

@@ -9,8 +9,9 @@ use std::ops::Range;
 use mortarmq_delivery::{Front, MessageMeta};
 use mortarmq_shard::command::{Evict, STEPS_MAX};
 use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::state::clock::ClockOffsets;
 use mortarmq_shard::{Command, IndexRange, Topic};
-use mortarmq_types::{ClusterTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{ClusterTime, Partition, PathId, Seq, TopicIncarnation, TopicTime};
 
 use crate::api::config::Now;
 use crate::base::Base;
@@ -127,9 +128,9 @@ impl Work {
     }
 
     /// Accounts for the TTL of a partition's first message. Many more may have expired with it.
-    fn note_expiry(&mut self, expires_at_ms: u64, time: ClusterTime) {
-        if expires_at_ms > time.get() {
-            self.check_by(ClusterTime::new(expires_at_ms));
+    fn note_expiry(&mut self, expires_at_ms: u64, now: TopicTime, clock: ClockOffsets) {
+        if expires_at_ms > now.get() {
+            self.check_by(clock.cluster_time(TopicTime::new(expires_at_ms)));
         } else if expires_at_ms != 0 {
             self.steps = self.steps.max(READ_ENTRIES.into());
         }
@@ -197,6 +198,9 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Work {
         return Work { steps: topic.needs_queue().into(), ..retry };
     };
 
+    let clock = topic.clock;
+    let now = state.now_at(topic, time).cluster;
+
     let mut excess = state.overflow(topic);
     let mut work = Work::default();
     let mut lagging = Vec::new();
@@ -205,7 +209,7 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Work {
             // Each batch of a purge or seek wakes the queue.
             Front::Moving => return retry,
             Front::Obstructed => work.steps += 1,
-            Front::Ready { expires_at_ms, .. } => work.note_expiry(expires_at_ms, time),
+            Front::Ready { expires_at_ms, .. } => work.note_expiry(expires_at_ms, now, clock),
             Front::Empty | Front::Unknown(_) => {}
         }
 
@@ -226,7 +230,7 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Work {
     for (partition, uncached, is_unknown) in lagging {
         let first = uncached.start;
         let facts = read_entries(engine, id, (queue, partition), uncached).take(most);
-        let facts = take_evictable(facts, excess.messages, time);
+        let facts = take_evictable(facts, excess.messages, now);
 
         let is_deferred =
             engine.base.state().paths[&queue].partitions[partition.index()].deferred_until(first).is_some();
@@ -234,7 +238,7 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Work {
             // A read that succeeds wakes the queue.
             None => work.check_by(time.after_ms(RETRY_MS)),
             Some(_) if is_unknown && is_deferred => work.steps += 1,
-            Some(fact) if is_unknown => work.note_expiry(fact.expires_at_ms, time),
+            Some(fact) if is_unknown => work.note_expiry(fact.expires_at_ms, now, clock),
             Some(_) => {}
         }
         work.ranges.push(IndexRange { partition, first, facts });
@@ -261,10 +265,10 @@ fn read_entries(
 }
 
 /// Takes the expired entries at the front, and enough live ones for an excess of this many messages.
-fn take_evictable(entries: impl Iterator<Item = MessageMeta>, excess: u64, time: ClusterTime) -> Vec<MessageMeta> {
+fn take_evictable(entries: impl Iterator<Item = MessageMeta>, excess: u64, now: TopicTime) -> Vec<MessageMeta> {
     let mut live = 0;
     let is_wanted = |entry: &MessageMeta| {
-        live += u64::from(!entry.has_expired(time));
+        live += u64::from(!entry.has_expired(now));
         live <= excess + RANGE_MARGIN
     };
     entries.take_while(is_wanted).collect()

@@ -128,7 +128,7 @@ impl<'a> Demand<'a> {
 fn reached_limit(diagnosis: &Diagnosis<'_>, path: &Path) -> Option<(WaitReason, Option<u64>)> {
     if path.is_paused {
         Some((WaitReason::Paused, None))
-    } else if path.rate_limited_until(diagnosis.engine.base.state_time()).is_some() {
+    } else if path.rate_limited_until(diagnosis.engine.base.topic_now(path.topic)).is_some() {
         Some((WaitReason::RateLimit, Some(path.settings.get(Setting::RateLimit))))
     } else if path.lease_allowance(0) == 0 {
         Some((WaitReason::MaxLeases, Some(path.settings.get(Setting::MaxLeases))))

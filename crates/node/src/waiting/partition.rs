@@ -130,7 +130,8 @@ impl<'a> PartitionDiagnosis<'a> {
             Some(MessageState::Held) => Some(WaitReason::Unreadable),
             Some(MessageState::Waiting { .. }) => None,
             Some(MessageState::Deferred { .. }) | None => {
-                let due = self.deliveries.delayed_until(seq, self.stored.schedule.due_of(seq), self.state.now());
+                let due =
+                    self.deliveries.delayed_until(seq, self.stored.schedule.due_of(seq), self.state.path_now(self.id));
                 due.map(|_| WaitReason::Delayed)
             }
         }
@@ -272,7 +273,7 @@ impl<'a> PartitionDiagnosis<'a> {
     }
 
     fn is_due(&self, at: DuePosition) -> bool {
-        at.due <= self.state.now().delay
+        at.due <= self.state.path_now(self.id).delay
     }
 
     fn wait(&self, reason: WaitReason, seq: Option<Seq>) -> Wait {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{WaitView, group_command, group_set_command};
 use mortarmq_delivery::State as MessageState;
 use mortarmq_shard::{Path, State};
-use mortarmq_types::{ClusterTime, KeyHash, LeaseTime, MemberId, Partition, PathId, Seq};
+use mortarmq_types::{ClusterTime, KeyHash, MemberId, Partition, PathId, Seq};
 
 use super::consumers::Demand;
 use super::partition::PartitionDiagnosis;
@@ -88,40 +88,41 @@ impl Awaited {
     fn new(state: &State, path: &Path, wait: &Wait) -> Self {
         let number = wait.partition.index();
         let untimed = |status| Self { status, due: None, member: wait.member };
-        let timed = |status, due| Self { status, due: Some(due), member: wait.member };
-        let cluster_time = |time: LeaseTime| ClusterTime::new(time.get()).after_ms(state.gaps_ms);
+        let topic = &state.topics[&path.topic];
+        let now = state.now(topic);
+        let timed = |status, due| Self { status, due: Some(topic.clock.cluster_time(due)), member: wait.member };
 
         if wait.reason == WaitReason::RateLimit
-            && let Some(until) = path.rate_limited_until(state.now())
+            && let Some(until) = path.rate_limited_until(now)
         {
             return timed("; the next one is allowed in ", until);
         }
 
         let Some(seq) = wait.seq else {
             return match path.assignment.as_ref().and_then(|assignment| assignment.owners[number]?.ends_at) {
-                Some(end) if wait.reason == WaitReason::Handover => timed(" for at most ", cluster_time(end)),
+                Some(end) if wait.reason == WaitReason::Handover => timed(" for at most ", now.when_lease(end)),
                 _ => untimed(""),
             };
         };
 
         let deliveries = &path.partitions[number];
         if let Some(due) = deliveries.deferred_until(seq) {
-            return timed(" is due in ", state.time.after_ms(due.since_ms(state.now().delay)));
+            return timed(" is due in ", now.when_delay(due).max(now.cluster));
         }
 
         match deliveries.lease_of(seq).map(|entry| &entry.state) {
             Some(MessageState::Leased(lease)) => {
                 let member = Some(deliveries.granted(lease).member);
-                Self { member, ..timed(" is leased for another ", cluster_time(lease.deadline)) }
+                Self { member, ..timed(" is leased for another ", now.when_lease(lease.deadline)) }
             }
             Some(MessageState::Scheduled { due }) => timed(" is retried in ", *due),
             Some(MessageState::Held) => untimed(" is unreadable"),
             Some(MessageState::Waiting { .. } | MessageState::Deferred { .. }) => {
                 untimed(" is waiting to be delivered")
             }
-            None => match state.topics[&path.topic].partitions[number].schedule.due_of(seq) {
+            None => match topic.partitions[number].schedule.due_of(seq) {
                 Some(due) if wait.reason == WaitReason::Delayed => {
-                    timed(" is due in ", state.time.after_ms(due.since_ms(state.now().delay)))
+                    timed(" is due in ", now.when_delay(due).max(now.cluster))
                 }
                 _ => untimed(" is next"),
             },

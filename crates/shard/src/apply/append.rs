@@ -17,7 +17,8 @@ pub(super) fn copy(
 ) -> Seq {
     let (has_room, mark_steps) = (state.has_room(), state.mark_steps(&state.topics[&id]));
     let apply_version = state.defaults().apply_version;
-    let start = marked_time(state.time, delay_ms, apply_version);
+    let now = state.now(&state.topics[&id]).cluster;
+    let start = marked_time(now, delay_ms, apply_version);
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
     // At the shard's limit, no index entry is kept: it can be read again.
     let wanted = has_room && !(topic.paths.is_empty() && topic.children.is_empty());
@@ -26,7 +27,7 @@ pub(super) fn copy(
     found.last_seq = seq;
     found.kept.note(seq, found.bytes, start, mark_steps);
     if apply_version >= 3 {
-        found.kept.note_expiry(seq, fact.expires_at_ms, state.time);
+        found.kept.note_expiry(seq, fact.expires_at_ms, now);
     }
     found.bytes += u64::from(fact.size_bytes) + RECORD_OVERHEAD_BYTES as u64;
     let before = found.facts.len();

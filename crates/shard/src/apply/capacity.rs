@@ -66,45 +66,47 @@ fn drop_facts(state: &mut State) -> bool {
 
 fn forget_producers(state: &mut State, steps: u32) -> Option<u32> {
     let id = state.entries.producer_ages.due(state.time)?;
-    let producers = &mut topic_of(&mut state.topics, id)?.producers;
+    let now = state.now(&state.topics[&id]).cluster;
+    let topic = topic_of(&mut state.topics, id)?;
+    let producers = &mut topic.producers;
     let before = producers.entries();
-    let lines = producers.forget_idle(state.time, IDLE_LEAST_MS, FORGET_MAX.min(steps as usize));
-    mutant!(ProducerEvictedEarly, producers.forget_idle(state.time, IDLE_LEAST_MS - 65_000, usize::MAX));
+    let lines = producers.forget_idle(now, IDLE_LEAST_MS, FORGET_MAX.min(steps as usize));
+    mutant!(ProducerEvictedEarly, producers.forget_idle(now, IDLE_LEAST_MS - 65_000, usize::MAX));
     state.producer_entries -= before - producers.entries();
-    state.entries.producer_ages.set(id, producers.oldest_filed());
+    state.entries.age_producers(id, topic);
     (lines > 0).then(|| u32::try_from(lines).unwrap_or(u32::MAX))
 }
 
 fn forget_keys(state: &mut State, steps: u32) -> Option<u32> {
     let id = state.entries.key_ages.due(state.time)?;
-    let keys = &mut topic_of(&mut state.topics, id)?.keys;
-    let mut gone = keys.forget(state.time, KEEP_LEAST_MS, steps.max(1));
-    mutant!(KeyEvictedEarly, gone += keys.forget(state.time, KEEP_LEAST_MS - 5000, u32::MAX));
+    let now = state.now(&state.topics[&id]).cluster;
+    let topic = topic_of(&mut state.topics, id)?;
+    let keys = &mut topic.keys;
+    let mut gone = keys.forget(now, KEEP_LEAST_MS, steps.max(1));
+    mutant!(KeyEvictedEarly, gone += keys.forget(now, KEEP_LEAST_MS - 5000, u32::MAX));
     state.entries.keys -= u64::from(gone);
-    state.entries.key_ages.set(id, keys.oldest());
+    state.entries.age_keys(id, topic);
     (gone > 0).then_some(gone)
 }
 
 fn forget_route_producers(state: &mut State, steps: u32) -> Option<u32> {
-    let now = state.time;
-    let id = state.routing.producer_ages.due(now)?;
+    let id = state.routing.producer_ages.due(state.time)?;
     let limit = FORGET_MAX.min(steps as usize);
 
-    let gone = state.change_route_producers(id, |producers| producers.forget_idle(now, IDLE_LEAST_MS, limit));
+    let gone = state.change_route_producers(id, |producers, now| producers.forget_idle(now, IDLE_LEAST_MS, limit));
     (gone > 0).then_some(gone as u32)
 }
 
 fn forget_route_keys(state: &mut State, steps: u32) -> Option<u32> {
-    let now = state.time;
-    let id = state.routing.key_ages.due(now)?;
+    let id = state.routing.key_ages.due(state.time)?;
 
-    let gone = state.change_route_keys(id, |keys| keys.forget(now, KEEP_LEAST_MS, steps.max(1)));
+    let gone = state.change_route_keys(id, |keys, now| keys.forget(now, KEEP_LEAST_MS, steps.max(1)));
     (gone > 0).then_some(gone)
 }
 
 fn forget_runs(state: &mut State, steps: u32) -> Option<u32> {
     let (_, (id, number)) = state.entries.run_ages.due(state.time)?;
-    let now = state.time;
+    let now = state.path_now(id).cluster;
     let partition = state.path_mut(id)?.partitions.get_mut(number.index())?;
     let before = partition.settled_runs();
     partition.forget_settles(now, steps.max(1) as usize);

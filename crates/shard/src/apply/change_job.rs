@@ -25,7 +25,7 @@ impl State {
         group: &str,
         partition: Partition,
         seq: Seq,
-        now: ClusterTime,
+        time: ClusterTime,
     ) -> Result<JobStatus, Refusal> {
         let topic = self.topics.get(&topic).ok_or(Refusal::UnknownTopic)?;
         let Some(stored) = topic.partitions.get(partition.index()) else {
@@ -42,8 +42,7 @@ impl State {
             return Err(Refusal::UnknownJob);
         }
 
-        let cluster = now.max(self.time);
-        Ok(own.job(seq, &stored.facts(), Now { cluster, delay: self.delay_time(cluster), ..self.now() }))
+        Ok(own.job(seq, &stored.facts(), Now { lease: self.now(topic).lease, ..self.now_at(topic, time) }))
     }
 }
 
@@ -94,7 +93,7 @@ fn change_message(state: &mut State, id: PathId, change: &ChangeJob, effects: &m
     };
     let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
 
-    let now = state.now();
+    let now = state.path_now(id);
     let number = change.partition.index();
     let rules = state.rules(&state.paths[&id], number);
     let index = state.topics[&change.topic].partitions[number].facts();

@@ -90,7 +90,6 @@ pub(super) fn insert(
     state.last_path = state.last_path.next();
     let topic = topic_of(&mut state.topics, incarnation).expect("looked up by the caller");
     topic.paths.insert(group.clone(), state.last_path);
-    let (members, reserved, idle_since) = (BTreeMap::new(), None, Some(state.time));
     let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
     let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
     let is_unread = state.defaults().apply_version >= 3;
@@ -99,15 +98,15 @@ pub(super) fn insert(
         group,
         settings,
         partitions,
-        members,
+        members: BTreeMap::new(),
         consumers: BTreeSet::new(),
-        idle_since,
+        idle_since: None,
         is_unread,
         is_spared: false,
         is_paused: false,
         rate: RateWindow::default(),
         cursor: 0,
-        reserved,
+        reserved: None,
         assignment,
     };
     if path.counts(&state.topics[&incarnation]) {

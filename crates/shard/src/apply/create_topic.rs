@@ -10,6 +10,7 @@ use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Preset, Setting, SettingsPatch, TopicSettings};
+use crate::state::clock::ClockOffsets;
 use crate::state::index_window::IndexWindow;
 use crate::state::path_partitions::ChangedPartitions;
 use crate::state::queues::lifetime::Lifetime;
@@ -85,6 +86,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         settings,
         created_epoch: state.epoch,
         created_at: state.wall,
+        clock: ClockOffsets::default(),
         lifetime: Lifetime::default(),
         partitions: vec![empty; partitions],
         paths: BTreeMap::new(),

@@ -9,9 +9,9 @@ use mortarmq_types::{Partition, TopicIncarnation};
 /// Notifies the groups of topics whose delayed messages are due. A topic without groups removes them from its schedule
 /// instead, so later groups see ordinary messages. Work beyond the budget continues in the next batch.
 pub(super) fn tell_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Effect>) {
-    let now = state.now().delay;
     while *budget > 0 {
-        let Some((id, number)) = state.delays.due(now) else { return };
+        let Some((id, number)) = state.delays.due(state.delay_time(state.time)) else { return };
+        let now = state.now(&state.topics[&id]).delay;
         *budget -= 1;
         let has_paths = !state.topics[&id].paths.is_empty();
         if !has_paths {

@@ -49,7 +49,7 @@ pub(super) fn lease_next(
     mut budget: Budget,
     effects: &mut Vec<Effect>,
 ) -> Outcome {
-    let now = state.now();
+    let now = state.path_now(deliver.path);
     let allowance = state.paths[&deliver.path].allowance(now, 0);
     budget.messages = budget.messages.min(u32::try_from(allowance).unwrap_or(u32::MAX));
 
@@ -182,7 +182,7 @@ impl Budget {
 }
 
 fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budget) -> LeaseOutcome {
-    let now = state.now();
+    let now = state.path_now(deliver.path);
     let may_pass_over = state.has_room();
     let path = &state.paths[&deliver.path];
     if !path.may_receive(deliver.member, number) {

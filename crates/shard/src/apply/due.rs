@@ -40,12 +40,12 @@ pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
 /// Handles due timers and continues purges and seeks, for at most [`STEPS_MAX`] steps. The rest continues in the next
 /// batch.
 pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
-    let now = state.now();
     let mut budget = STEPS_MAX;
     finish_ending(state, &mut budget, effects);
     while budget > 0 {
         let Some((_, (id, number))) = state.timers.due(state.time) else { break };
         budget -= 1;
+        let now = state.path_now(id);
         let rules = state.rules(&state.paths[&id], number.index());
         let path = state.paths.get_mut(&id).expect("invariant 5: timers are removed with their group");
         let found = &state.topics[&path.topic].partitions[number.index()];
@@ -91,13 +91,13 @@ fn expire_idle(state: &mut State, budget: u32, effects: &mut Vec<Effect>) {
 
 /// Continues ending the leases of members whose sessions have ended.
 pub(super) fn finish_ending(state: &mut State, budget: &mut u32, effects: &mut Vec<Effect>) {
-    let now = state.now();
     while *budget > 0 {
         let Some(&(id, member, cause)) = state.ending.front() else { return };
         let Some(path) = state.paths.get(&id) else {
             state.ending.pop_front();
             continue;
         };
+        let now = state.path_now(id);
         let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
         let mut all_done = true;
         for number in partitions {

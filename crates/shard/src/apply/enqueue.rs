@@ -23,7 +23,8 @@ pub(super) fn for_links(state: &mut State, effects: &[Effect]) {
     }
     for (topic, numbers) in written {
         numbers.iter().for_each(|number| deliver::forget_facts(state, topic, *number));
-        let (now, marks_max) = (state.now().delay, if state.has_room() { MARKS_MAX } else { MARKS_AT_LIMIT });
+        let now = state.now(&state.topics[&topic]).delay;
+        let marks_max = if state.has_room() { MARKS_MAX } else { MARKS_AT_LIMIT };
         for id in state.topics[&topic].children.clone() {
             state.change_link(id, |link, parent| {
                 let (due, interval_ms) =

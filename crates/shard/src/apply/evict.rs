@@ -124,7 +124,7 @@ struct Walk<'a> {
 impl<'a> Walk<'a> {
     /// Removes and passes messages until a live one is at the front of a partition, as far as the steps allow.
     fn live_front(&mut self, state: &mut State, number: usize, mut reach: Reach) -> Front {
-        let now = state.now();
+        let now = state.path_now(self.id);
         loop {
             let stored = &state.topics[&self.command.topic].partitions[number];
             let own = &state.paths[&self.id].partitions[number];
@@ -192,7 +192,7 @@ impl<'a> Walk<'a> {
     }
 
     fn remove(&mut self, state: &mut State, number: usize, seq: Seq, reason: DropReason) {
-        let now = state.now();
+        let now = state.path_now(self.id);
         let (own, index) = self.step(state, number);
         let dropped = own.evict(seq, reason, &self.rules, &index, now);
         self.changed.entry(number).or_default().dropped.push(dropped);

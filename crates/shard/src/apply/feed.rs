@@ -1,6 +1,7 @@
 //! `Feed`: copies a link's next messages into its child. The same command assigns each copy its sequence and moves the link past
 //! the original, so no crash can skip a message or copy one twice (P4).
 
+use super::publish::EXPIRY_MAX_MS;
 use super::{append, capacity, deliver};
 use crate::command::{Feed, IndexRange, STEPS_MAX};
 use crate::effect::{Effect, FeedEffect, LinkEffect, MessageLocation, PlacedCopy};
@@ -10,7 +11,7 @@ use crate::settings::Setting;
 use crate::state::index_window::IndexView;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DuePosition, MessageIndex as _, MessageMeta};
-use mortarmq_types::{ClusterTime, KeyHash, Partition, PathId, TopicIncarnation, mutant};
+use mortarmq_types::{KeyHash, Partition, PathId, TopicIncarnation, TopicTime, mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -81,9 +82,12 @@ fn copy_run(
     range: Option<&IndexRange>,
     progress: &mut Progress<'_>,
 ) -> Option<FeedEffect> {
-    let (link, now) = (&state.links[id], state.now().delay);
-    let (parent, child) = (&state.topics[&link.parent], link.child);
-    let (position, due_below) = (link.partitions[number].position, link.due_below(parent, number, now));
+    let link = &state.links[id];
+    let parent = &state.topics[&link.parent];
+    let child = link.child;
+    let now = state.now(parent);
+    let position = link.partitions[number].position;
+    let due_below = link.due_below(parent, number, now.delay);
     if position >= due_below || progress.is_spent() {
         return None;
     }
@@ -92,10 +96,15 @@ fn copy_run(
     let priority = state.topics[&child].priority_of_copy(parent, from.partition).map(Partition::index);
     let source = Arc::clone(&parent.partitions[number]);
     let index = IndexView { range, window: &source.facts, schedule: &source.schedule };
-    let (mut copies, mut seq) = (Vec::new(), position);
+    let child_now = state.now(&state.topics[&child]);
+
+    let mut copies = Vec::new();
+    let mut seq = position;
     while seq < due_below && !progress.is_spent() {
-        let Some(fact) = index.fact(seq) else { break };
-        let due = index.due_of(seq).filter(|due| *due > now);
+        let Some(mut fact) = index.fact(seq) else { break };
+        fact.expires_at_ms = convert_expiry(fact.expires_at_ms, now.cluster, child_now.cluster);
+        let delay_ms = index.due_of(seq).map_or(0, |due| due.since_ms(now.delay));
+
         let mut fixed = match priority {
             None if fact.key_hash == KeyHash::NONE => same_index,
             None => Some(state.topics[&child].partition_of_key(fact.key_hash)),
@@ -103,7 +112,7 @@ fn copy_run(
         };
         mutant!(LinkIgnoresKeys, fixed = priority.or(same_index));
 
-        let Some(copy) = store(state, child, fixed, fact, due) else {
+        let Some(copy) = store(state, child, fixed, fact, delay_ms) else {
             progress.is_blocked = true;
             break;
         };
@@ -116,18 +125,28 @@ fn copy_run(
     (!copies.is_empty()).then_some(FeedEffect { from, child, commit_index: state.commit_index, copies })
 }
 
+/// Converts an expiry time from one topic's clock to another's, given what both show now. 0 means never.
+fn convert_expiry(expires_at_ms: u64, from: TopicTime, to: TopicTime) -> u64 {
+    if expires_at_ms == 0 || from == to {
+        return expires_at_ms;
+    }
+
+    let converted = expires_at_ms.saturating_add(to.get()).saturating_sub(from.get()).max(1);
+    if converted > EXPIRY_MAX_MS { 0 } else { converted }
+}
+
 /// Stores one copy: in the partition `fixed`, else round-robin. Returns `None`, and stores nothing, if the message
-/// is delayed until `due` and the child cannot schedule it, or if it is due and the child's queue is full.
+/// is delayed and the child cannot schedule it, or if it is due and the child's queue is full.
 fn store(
     state: &mut State,
     child: TopicIncarnation,
     fixed: Option<usize>,
     fact: MessageMeta,
-    due: Option<ClusterTime>,
+    delay_ms: u64,
 ) -> Option<PlacedCopy> {
     let topic = &state.topics[&child];
     let number = fixed.unwrap_or_else(|| (topic.round_robin as usize + 1) % topic.partitions.len());
-    if due.is_some() {
+    if delay_ms > 0 {
         let is_full = topic.partitions[number].schedule.len() as u64 >= state.defaults().max_delayed_per_partition;
         capacity::make(state, 1);
         if is_full || !state.has_room() {
@@ -143,9 +162,9 @@ fn store(
     if fixed.is_none() {
         topic_of(&mut state.topics, child).expect("looked up above").round_robin = number as u64;
     }
-    let delay_ms = due.map_or(0, |due| due.since_ms(state.now().delay));
     let seq = append::copy(state, child, partition, fact, delay_ms);
-    if let Some(due) = due {
+    if delay_ms > 0 {
+        let due = state.now(&state.topics[&child]).delay.after_ms(delay_ms);
         let topic = topic_of(&mut state.topics, child).expect("looked up above");
         topic.partition_mut(number).expect("chosen above").schedule.add(DuePosition { due, seq }, fact);
         topic.delayed += 1;

@@ -13,8 +13,12 @@ use crate::state::assignment::Assignment;
 use mortarmq_types::{Cause, MemberId, Mutant, Partition, PathId};
 
 pub(super) fn end_revocation(state: &mut State, end: EndRevocation, effects: &mut Vec<Effect>) -> Outcome {
-    let now = state.now().lease;
-    let Some(path) = state.path_mut(end.path) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    if !state.paths.contains_key(&end.path) {
+        return Outcome::Refused(Refusal::UnknownGroup);
+    }
+
+    let now = state.path_now(end.path).lease;
+    let path = state.path_mut(end.path).expect("checked above");
     let owner = path.assignment.as_mut().and_then(|assignment| {
         let (partition, _) = assignment.find(end.member, end.ownership_epoch)?;
         assignment.owners[partition].as_mut()
@@ -49,7 +53,8 @@ pub(super) fn end_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Eff
 }
 
 fn rebalance(state: &mut State, id: PathId, budget: &mut u32, effects: &mut Vec<Effect>) {
-    let (now, path) = (state.now().lease, &state.paths[&id]);
+    let now = state.path_now(id).lease;
+    let path = &state.paths[&id];
     let members: Vec<MemberId> = path.members.keys().copied().collect();
     let ends_at = now.after_ms(path.settings.get(Setting::SessionMs));
     let revoked = assignment_of(state, id).revoke_excess(&members, ends_at);
@@ -82,7 +87,7 @@ fn release(
     budget: &mut u32,
     effects: &mut Vec<Effect>,
 ) -> bool {
-    let now = state.now();
+    let now = state.path_now(id);
     let rules = state.rules(&state.paths[&id], number);
     let Some(partition) = state.path_mut(id).and_then(|path| path.partitions.get_mut(number)) else { return true };
     let mut ended = Vec::new();

@@ -33,7 +33,8 @@ pub(super) enum Share {
 
 /// Decides which messages the member may receive, and updates the reservation.
 pub(super) fn share(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Share {
-    let (now, has_room) = (state.now().lease, state.has_room());
+    let now = state.path_now(deliver.path).lease;
+    let has_room = state.has_room();
     let lowest = state.lowest_isolating(&state.paths[&deliver.path]);
     let path = state.path_mut(deliver.path).expect("looked up by the caller");
     let before = path.reserved.map(|reserved| reserved.member);

@@ -115,7 +115,7 @@ pub(super) fn messages(
 
 /// Makes due messages below `end` visible, as a receive would. Returns the lowest of them.
 fn offer_due(state: &mut State, id: PathId, partition: Partition, end: Seq, effects: &mut Vec<Effect>) -> Option<Seq> {
-    let now = state.now();
+    let now = state.path_now(id);
     let queue = state.paths.get_mut(&id).expect("looked up by the caller");
     let topic = queue.topic;
     let rules = queue.settings.rules();

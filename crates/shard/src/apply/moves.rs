@@ -82,7 +82,7 @@ fn tell(state: &State, id: PathId, partition: Partition, moved: &Moved, effects:
             attempt: Attempt::ZERO,
             member: MemberId::ZERO,
             previous: DeliveryId::ZERO,
-            time: state.time,
+            time: state.now(&state.topics[&topic]).cluster,
             wall: state.wall,
             commit_index: state.commit_index,
             epoch: state.epoch,

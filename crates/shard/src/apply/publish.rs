@@ -16,10 +16,8 @@ use crate::state::paths::Paths;
 use crate::state::ready::Volume;
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
-use mortarmq_delivery::{DuePosition, MessageMeta};
-use mortarmq_types::{
-    ClusterTime, CommitIndex, Mutant, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant,
-};
+use mortarmq_delivery::{DuePosition, MessageMeta, Now};
+use mortarmq_types::{CommitIndex, Mutant, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
 // This is the hot path. Its second caller, the move task, would otherwise keep it from being inlined.
@@ -185,8 +183,7 @@ struct Admission<'a> {
     requested: Partition,
     producer_id: ProducerId,
     limits: &'a Defaults,
-    now: ClusterTime,
-    missed_ms: &'a u64,
+    now: Now,
     commit_index: CommitIndex,
     /// The number of messages that this command has stored with an idempotency key.
     keyed: u16,
@@ -202,6 +199,7 @@ impl<'a> Admission<'a> {
     ) -> Result<Self, Refusal> {
         let found = state.topics.get(&incarnation).ok_or(Refusal::UnknownTopic)?;
         let mark_steps = state.mark_steps(found);
+        let now = state.now(found);
         let topic = topic_of(&mut state.topics, incarnation).expect("looked up above");
         topic.check_publishable()?;
         Ok(Self {
@@ -215,8 +213,7 @@ impl<'a> Admission<'a> {
             requested,
             producer_id,
             limits: state.defaults.as_ref().unwrap_or(&Defaults::BUILD),
-            now: state.time,
-            missed_ms: &state.missed_ms,
+            now,
             commit_index: state.commit_index,
             keyed: 0,
             mark_steps,
@@ -263,7 +260,7 @@ impl<'a> Admission<'a> {
 
     /// The first publish with the record's idempotency key or its alternate, if it is within the window.
     fn first_use(&self, record: &PublishRecord) -> Option<FirstUse> {
-        let find = |key| self.topic.keys.find(key, self.now, self.limits.idempotency_window_ms);
+        let find = |key| self.topic.keys.find(key, self.now.cluster, self.limits.idempotency_window_ms);
         let own = find(record.idempotency_key?);
         let alternate = record.alternate_key.as_deref().copied().and_then(find);
         own.into_iter().chain(alternate).min_by_key(|first| first.commit_index)
@@ -356,7 +353,7 @@ impl<'a> Admission<'a> {
                 added.bytes += u64::from(record.payload_bytes);
             }
         }
-        self.topic.check_ready_room(self.paths, self.now.after_ms(*self.missed_ms), added)
+        self.topic.check_ready_room(self.paths, self.now.delay, added)
     }
 
     /// Stores a record, or returns the original result if its idempotency key was used within the window. Either way, the
@@ -383,11 +380,14 @@ impl<'a> Admission<'a> {
         let seq = state.last_seq.next();
         state.last_seq = seq;
         let is_delayed = record.times.delay_ms != 0;
-        let start =
-            if is_delayed { marked_time(self.now, record.times.delay_ms, self.limits.apply_version) } else { self.now };
+        let start = if is_delayed {
+            marked_time(self.now.cluster, record.times.delay_ms, self.limits.apply_version)
+        } else {
+            self.now.cluster
+        };
         state.kept.note(seq, state.bytes, start, self.mark_steps);
         if self.limits.apply_version >= 3 {
-            state.kept.note_expiry(seq, expires_at_ms, self.now);
+            state.kept.note_expiry(seq, expires_at_ms, self.now.cluster);
         }
         state.bytes += record.record.len() as u64;
         let mut fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
@@ -397,10 +397,11 @@ impl<'a> Admission<'a> {
         let facts = state.facts.len();
         self.entries.count_facts((self.incarnation, partition), facts_before, facts);
         if is_delayed {
-            let mut due = self.now.after_ms(record.times.delay_ms).after_ms(*self.missed_ms);
-            mutant!(DelayHalved, due = self.now.after_ms(record.times.delay_ms.div_ceil(2)));
+            let mut due = self.now.delay.after_ms(record.times.delay_ms);
+            mutant!(DelayHalved, due = self.now.cluster.after_ms(record.times.delay_ms.div_ceil(2)));
             state.schedule.add(DuePosition { due, seq }, fact);
-            self.delays.set(self.incarnation, partition, state.schedule.next_due());
+            let next_due = state.schedule.next_due();
+            self.delays.set(self.incarnation, partition, self.topic.clock.delay_timer(next_due));
             *self.delayed += 1;
             self.topic.delayed += 1;
         }
@@ -426,7 +427,7 @@ impl<'a> Admission<'a> {
     /// The expiry time of a message stored now. 0 means never, and is also used for times too large for the index.
     fn expiry(&self, ttl_ms: u64) -> u64 {
         let ttl_ms = if ttl_ms == 0 { self.topic.settings.get(Setting::TtlMs) } else { ttl_ms };
-        let expires_at_ms = self.now.after_ms(ttl_ms).get();
+        let expires_at_ms = self.now.cluster.after_ms(ttl_ms).get();
         if ttl_ms == 0 || expires_at_ms > EXPIRY_MAX_MS { 0 } else { expires_at_ms }
     }
 
@@ -442,12 +443,15 @@ impl<'a> Admission<'a> {
         let producers = &mut self.topic.producers;
         let before = producers.entries();
         let what = Remembered { partition, seq, content_hash: record.content_hash };
-        producers.remember((self.requested, self.producer_id), record.producer_seq, what, window, self.now);
+        producers.remember((self.requested, self.producer_id), record.producer_seq, what, window, self.now.cluster);
         // Evict only after the update: before it, the stream in use could itself be the longest idle.
-        producers.forget_idle(self.now, self.limits.producer_idle_ms.max(IDLE_LEAST_MS), 1);
-        mutant!(ProducerForgottenEarly, producers.forget_idle(self.now, self.limits.producer_idle_ms / 100 * 99, 1));
+        producers.forget_idle(self.now.cluster, self.limits.producer_idle_ms.max(IDLE_LEAST_MS), 1);
+        mutant!(
+            ProducerForgottenEarly,
+            producers.forget_idle(self.now.cluster, self.limits.producer_idle_ms / 100 * 99, 1)
+        );
         *self.producer_entries = *self.producer_entries + producers.entries() - before;
-        self.entries.producer_ages.set(self.incarnation, producers.oldest_filed());
+        self.entries.age_producers(self.incarnation, self.topic);
     }
 
     fn remember_key(&mut self, record: &PublishRecord, partition: Partition, seq: Seq) {
@@ -455,19 +459,19 @@ impl<'a> Admission<'a> {
         let keys = &mut self.topic.keys;
         let before = keys.len();
         // Evict up to two keys for each new one, so that expired keys do not accumulate.
-        keys.forget(self.now, self.limits.idempotency_window_ms.max(KEEP_LEAST_MS), 2);
-        let (commit_index, at, place) = (self.commit_index, self.now, self.keyed);
+        keys.forget(self.now.cluster, self.limits.idempotency_window_ms.max(KEEP_LEAST_MS), 2);
+        let (commit_index, at, place) = (self.commit_index, self.now.cluster, self.keyed);
         keys.remember(key, FirstUse { partition, seq, commit_index, at, place });
         self.keyed += 1;
         self.entries.keys = self.entries.keys + keys.len() - before;
-        self.entries.key_ages.set(self.incarnation, keys.oldest());
+        self.entries.age_keys(self.incarnation, self.topic);
     }
 }
 
 /// A record may need one entry each for its sequence number, its idempotency key and its delay.
 const ENTRIES_PER_RECORD: u64 = 3;
 /// The index stores an expiry time in 48 bits.
-const EXPIRY_MAX_MS: u64 = (1 << 48) - 1;
+pub(super) const EXPIRY_MAX_MS: u64 = (1 << 48) - 1;
 /// The publishes remembered per producer stream when the shard is at its entry limit.
 pub(super) const WINDOW_AT_LIMIT: usize = 64;
 

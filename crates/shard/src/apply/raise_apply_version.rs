@@ -36,9 +36,10 @@ fn free_emptied_partitions(state: &State, effects: &mut Vec<Effect>) {
 /// Under version 2, the marks held future due times, even of purged messages. The schedule has those that still matter.
 fn unmark_due_times(state: &mut State) {
     for topic in state.topics.values_mut() {
+        let now = topic.clock.read(state.time, state.gaps_ms, state.missed_ms).cluster;
         for number in 0..topic.partitions.len() {
-            if topic.partitions[number].kept.stored_at > state.time {
-                Arc::make_mut(topic).partition_mut(number).expect("counted above").kept.cap(state.time);
+            if topic.partitions[number].kept.stored_at > now {
+                Arc::make_mut(topic).partition_mut(number).expect("counted above").kept.cap(now);
             }
         }
     }

@@ -3,7 +3,7 @@
 use crate::effect::{Effect, LedgerEffect};
 use crate::ledger::{DETAIL_MAX_BYTES, LedgerEvent, LedgerKind, longest_start};
 use crate::state::State;
-use mortarmq_types::{Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Seq};
+use mortarmq_types::{Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Seq, TopicTime};
 
 /// An event in the history of one delivery.
 pub(super) struct Happened<'a> {
@@ -28,12 +28,13 @@ pub(super) fn record<'a>(
     effects: &mut Vec<Effect>,
 ) {
     let topic = state.paths[&path].topic;
+    let time = state.now(&state.topics[&topic]).cluster;
     let start = effects.len();
     for one in happened {
         if Mutant::RetryNotInLedger.is_on() && one.attempt > Attempt::FIRST {
             continue;
         }
-        let event = event(state, path, &one);
+        let event = event(state, path, time, &one);
         if let [.., Effect::Ledger(last)] = &mut effects[start..]
             && last.event.absorb(&event)
         {
@@ -43,7 +44,7 @@ pub(super) fn record<'a>(
     }
 }
 
-fn event(state: &State, path: PathId, happened: &Happened<'_>) -> LedgerEvent {
+fn event(state: &State, path: PathId, time: TopicTime, happened: &Happened<'_>) -> LedgerEvent {
     LedgerEvent {
         path,
         kind: happened.kind,
@@ -53,7 +54,7 @@ fn event(state: &State, path: PathId, happened: &Happened<'_>) -> LedgerEvent {
         attempt: happened.attempt,
         member: happened.member,
         previous: happened.previous,
-        time: state.time,
+        time,
         wall: state.wall,
         commit_index: state.commit_index,
         epoch: state.epoch,

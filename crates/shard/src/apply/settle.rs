@@ -37,9 +37,10 @@ fn apply_item(
     let is_postponed = matches!(item.kind, SettleKind::Postpone { delay_ms: 1.. });
     let deferrals_max = if is_postponed { change_job::deferrals_max(state) } else { 0 };
 
-    let now = state.now();
     let path = &state.paths[&id];
-    let is_dead_letter = state.topics[&path.topic].holds_dead_letters();
+    let topic = &state.topics[&path.topic];
+    let now = state.now(topic);
+    let is_dead_letter = topic.holds_dead_letters();
     let rules = state.rules(path, item.partition.index());
     let path = state.path_mut(id).expect("checked by the caller; settling removes no group");
     let rules = match item.kind {
@@ -100,7 +101,7 @@ pub(super) fn was_applied(state: &State, id: PathId, item: &SettleItem) -> bool 
     let Some(partition) = path.partitions.get(item.partition.index()) else { return false };
 
     let how = action(&item.kind, Action::Ack, state.topics[&path.topic].holds_dead_letters(), 0);
-    partition.answer_settled(item.first_seq, item.first_delivery, how, state.now()).is_ok()
+    partition.answer_settled(item.first_seq, item.first_delivery, how, state.path_now(id)).is_ok()
 }
 
 /// Records in the ledger that these deliveries have a new deadline.

@@ -48,7 +48,8 @@ fn lease_new(state: &mut State, deliver: &Deliver, take: Take, effects: &mut Vec
 /// Restarts the leases of a repeated take.
 fn restart(state: &mut State, id: PathId, holder: MemberId, take: Take, effects: &mut Vec<Effect>) {
     let path = &state.paths[&id];
-    let deadline = state.now().lease.after_ms(take.lease_ms.map_or(path.settings.get(Setting::LeaseMs), u64::from));
+    let deadline =
+        state.path_now(id).lease.after_ms(take.lease_ms.map_or(path.settings.get(Setting::LeaseMs), u64::from));
     for number in partitions_held(path, holder) {
         let partition = state.path_mut(id).expect("extending removes no group").partitions.make(number.index());
         let extended = partition.restart_leases(holder, deadline);
@@ -70,7 +71,8 @@ fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), 
         let partitions = u16::try_from(partitions).expect("at most 1024 partitions");
         return Err(Refusal::UnknownPartition { requested, partitions });
     }
-    let has_changed = || path.partitions.leased().any(|(_, partition)| !partition.may_repeat(holder, state.now()));
+    let has_changed =
+        || path.partitions.leased().any(|(_, partition)| !partition.may_repeat(holder, state.path_now(id)));
     let is_member = path.members.contains_key(&holder) || state.is_ending(id, holder);
     if holder == MemberId::ZERO || is_member || (take.style == LeaseStyle::Repeatable && has_changed()) {
         return Err(Refusal::HolderInUse);
@@ -97,7 +99,7 @@ fn has_isolated(state: &State, id: PathId, take: Take) -> bool {
 
 /// Expires the leases that were just granted for 0 ms. Their messages are available again at once.
 fn expire(state: &mut State, id: PathId, holder: MemberId, effects: &mut Vec<Effect>) {
-    let now = state.now();
+    let now = state.path_now(id);
     let mut steps = STEPS_MAX;
     for number in partitions_held(&state.paths[&id], holder) {
         let rules = state.rules(&state.paths[&id], number.index()).without_backoff();

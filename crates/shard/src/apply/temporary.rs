@@ -21,7 +21,7 @@ pub(super) fn apply(state: &mut State, command: QueueCommand, effects: &mut Vec<
             Ok(Outcome::Done)
         }
         QueueAction::Expire => {
-            let is_due = state.deletion_due(topic).is_some_and(|due| due <= state.now().lease);
+            let is_due = state.deletion_due(topic).is_some_and(|due| due <= state.now(topic).lease);
             Ok(if is_due { delete_topic::apply_to(state, id, effects) } else { Outcome::Done })
         }
         QueueAction::Purge { secret_hash } => {

@@ -85,16 +85,21 @@ fn split(settle: &Settle) -> impl Iterator<Item = Settle> {
 
 /// Checks that each item names a live lease of its own. An acked delivery fails too, or its output would be stored twice.
 fn check_leases(state: &State, acks: &Settle) -> Result<(), Refusal> {
-    let (now, path) = (state.now(), state.paths.get(&acks.path));
-    let partition = |number: Partition| path?.partitions.get(number.index());
+    let group = state.paths.get(&acks.path).map(|path| (path, state.now(&state.topics[&path.topic])));
+    let partition = |number: Partition| {
+        let (path, now) = group?;
+        Some((path.partitions.get(number.index())?, now))
+    };
+
     let mut named = BTreeSet::new();
     let is_single = matches!(&acks.items[..], [item] if item.count == 1);
     let is_gone = |(number, seq, id)| {
-        !partition(number).is_some_and(|found| found.is_live(seq, id, now)) || !(is_single || named.insert(id))
+        !partition(number).is_some_and(|(found, now)| found.is_live(seq, id, now)) || !(is_single || named.insert(id))
     };
     let Some(item) = deliveries(acks).position(is_gone) else { return Ok(()) };
-    let was_acked = |(number, seq, id)| partition(number).is_some_and(|found| found.was_acked(seq, id, now));
-    let was_committed = |(number, seq, id)| partition(number).is_some_and(|found| found.was_committed(seq, id, now));
+    let was_acked = |(number, seq, id)| partition(number).is_some_and(|(found, now)| found.was_acked(seq, id, now));
+    let was_committed =
+        |(number, seq, id)| partition(number).is_some_and(|(found, now)| found.was_committed(seq, id, now));
 
     // A delivery without a salt is older than apply version 3, when a transaction was remembered as a plain ack.
     let is_known = deliveries(acks).all(|(.., id)| state.catalog.lineage.delivery_salt(id) != 0);

@@ -9,13 +9,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 use serde::{Deserialize, Serialize};
 
 use super::{COPIES_MAX, ExchangeId};
 use crate::idempotency::Keys;
 use crate::producer::Producers;
 use crate::state::State;
+use crate::state::clock::ClockOffsets;
 use crate::state::timers::Timers;
 
 /// The response to a route that has used up its sequence number.
@@ -73,6 +74,8 @@ pub(crate) struct Traffic {
     pub(crate) counters: RouteCounters,
     pub(crate) producers: Producers,
     pub(crate) keys: Keys,
+    /// The offsets of the clock that both age by, as for a topic.
+    pub(crate) clock: ClockOffsets,
 }
 
 impl RouteResult {
@@ -129,26 +132,30 @@ impl State {
         self.routing.traffic.get(&id).map(|traffic| traffic.counters).unwrap_or_default()
     }
 
-    /// Changes an exchange's producer streams, and accounts for their entries.
-    pub(crate) fn change_route_producers<T>(&mut self, id: ExchangeId, change: impl FnOnce(&mut Producers) -> T) -> T {
-        let producers = &mut self.routing.traffic_mut(id).producers;
+    /// Changes an exchange's producer streams at its current time, and accounts for their entries.
+    pub(crate) fn change_route_producers<T>(
+        &mut self,
+        id: ExchangeId,
+        change: impl FnOnce(&mut Producers, TopicTime) -> T,
+    ) -> T {
+        let Traffic { producers, clock, .. } = self.routing.traffic_mut(id);
         self.producer_entries -= producers.entries();
-        let result = change(producers);
+        let result = change(producers, clock.read(self.time, self.gaps_ms, self.missed_ms).cluster);
         self.producer_entries += producers.entries();
 
-        let oldest = producers.oldest_filed();
+        let oldest = clock.timer(producers.oldest_filed());
         self.routing.producer_ages.set(id, oldest);
         result
     }
 
-    /// Changes an exchange's idempotency keys, and accounts for their entries.
-    pub(crate) fn change_route_keys<T>(&mut self, id: ExchangeId, change: impl FnOnce(&mut Keys) -> T) -> T {
-        let keys = &mut self.routing.traffic_mut(id).keys;
+    /// Changes an exchange's idempotency keys at its current time, and accounts for their entries.
+    pub(crate) fn change_route_keys<T>(&mut self, id: ExchangeId, change: impl FnOnce(&mut Keys, TopicTime) -> T) -> T {
+        let Traffic { keys, clock, .. } = self.routing.traffic_mut(id);
         self.entries.keys -= keys.len();
-        let result = change(keys);
+        let result = change(keys, clock.read(self.time, self.gaps_ms, self.missed_ms).cluster);
         self.entries.keys += keys.len();
 
-        let oldest = keys.oldest();
+        let oldest = clock.timer(keys.oldest());
         self.routing.key_ages.set(id, oldest);
         result
     }
@@ -179,8 +186,8 @@ impl State {
             traffic.producers.check();
             traffic.keys.check();
 
-            producer_ages.set(*id, traffic.producers.oldest_filed());
-            key_ages.set(*id, traffic.keys.oldest());
+            producer_ages.set(*id, traffic.clock.timer(traffic.producers.oldest_filed()));
+            key_ages.set(*id, traffic.clock.timer(traffic.keys.oldest()));
         }
 
         assert_eq!(self.routing.producer_ages, producer_ages, "traffic, invariant 3");

@@ -7,8 +7,8 @@
 //! # Invariants
 //! 1. [`DueTimes`] ascend in sequence and in time, and there are at most [`DUE_TIMES_MAX`].
 
-use mortarmq_delivery::{Delayed, DuePosition, PathPartition, Phase};
-use mortarmq_types::{ClusterTime, Seq, TopicIncarnation};
+use mortarmq_delivery::{Delayed, DuePosition, Now, PathPartition, Phase};
+use mortarmq_types::{Seq, TopicIncarnation, TopicTime};
 
 use super::Stop;
 use crate::state::{State, Topic, topic_of};
@@ -34,15 +34,15 @@ impl DueTimes {
     }
 
     /// A lower bound on the messages that fell due after `time`.
-    fn first_after(&self, time: ClusterTime) -> Option<Seq> {
+    fn first_after(&self, time: TopicTime) -> Option<Seq> {
         self.0.iter().find(|entry| entry.due > time).map(|entry| entry.seq)
     }
 }
 
 impl State {
     /// Lowers `below` to the first delayed message that has not been due for the topic's retention.
-    pub(super) fn bound_by_delays(&self, topic: &Topic, number: usize, below: Seq, now: ClusterTime) -> Seq {
-        let cutoff = ClusterTime::new(now.get().saturating_sub(self.retention(topic).ms));
+    pub(super) fn bound_by_delays(&self, topic: &Topic, number: usize, below: Seq, now: Now) -> Seq {
+        let cutoff = TopicTime::new(now.cluster.get().saturating_sub(self.retention(topic).ms));
         let unscheduled = topic.partitions[number].kept.due_times.first_after(cutoff);
         let scheduled = self.first_due_after(topic, number, cutoff, now).map(Stop::seq);
 
@@ -50,50 +50,16 @@ impl State {
     }
 
     /// The lowest scheduled or deferred message that is due after `cutoff` and can still be received.
-    pub(super) fn first_due_after(
-        &self,
-        topic: &Topic,
-        number: usize,
-        cutoff: ClusterTime,
-        now: ClusterTime,
-    ) -> Option<Stop> {
+    pub(super) fn first_due_after(&self, topic: &Topic, number: usize, cutoff: TopicTime, now: Now) -> Option<Stop> {
         let scheduled = topic.partitions[number].schedule.messages_from(self.awaited_from(topic, number));
         let groups = || topic.paths.values().map(|id| &self.paths[id].partitions[number]);
         let is_awaited = |at| topic.paths.is_empty() || groups().any(|own| own.follows_schedule(at));
         let holds = |message: &Delayed| {
-            self.due_time(message) > cutoff && !self.expires_first(message, now) && is_awaited(message.at)
+            now.when_delay(message.at.due) > cutoff && !expires_first(message, now) && is_awaited(message.at)
         };
 
         let first = Stop::find(scheduled.map(|message| (message.at.seq, holds(&message))));
-        groups()
-            .filter_map(|own| self.first_deferred_after(own, cutoff, now))
-            .chain(first)
-            .min_by_key(|stop| stop.seq())
-    }
-
-    /// The same among one group's deferrals. A redriven message holds nothing, because it is read from its dead letter.
-    fn first_deferred_after(&self, own: &PathPartition, cutoff: ClusterTime, now: ClusterTime) -> Option<Stop> {
-        let holds = |seq: Seq, phase: Phase| {
-            let due_ms = match phase {
-                Phase::Pending { due, .. } => due.get().saturating_sub(self.missed_ms).max(now.get()),
-                Phase::Ended { at } => at.get(),
-            };
-            let expires_at_ms = own.lease_of(seq).map_or(0, |entry| entry.expires_at_ms);
-            let expires_first = (1..=due_ms.max(now.get())).contains(&expires_at_ms);
-            due_ms > cutoff.get() && !expires_first && own.source_of(seq).is_none()
-        };
-
-        Stop::find(own.deferrals(own.kept_from()..Seq::MAX).map(|(seq, phase)| (seq, holds(seq, phase))))
-    }
-
-    /// Whether a message's TTL has ended, while its delay has not.
-    pub(crate) fn has_expired_in_delay(&self, message: &Delayed, now: ClusterTime) -> bool {
-        self.due_time(message) > now && (1..=now.get()).contains(&message.fact.expires_at_ms)
-    }
-
-    /// Whether a message's TTL ends before it can be delivered.
-    pub(super) fn expires_first(&self, message: &Delayed, now: ClusterTime) -> bool {
-        (1..=self.due_time(message).max(now).get()).contains(&message.fact.expires_at_ms)
+        groups().filter_map(|own| first_deferred_after(own, cutoff, now)).chain(first).min_by_key(|stop| stop.seq())
     }
 
     /// Records the due times of the first `most` scheduled messages up to `last`, before they leave the schedule.
@@ -103,12 +69,13 @@ impl State {
         }
 
         let topic = &self.topics[&id];
+        let now = self.now(topic);
         let awaited_from = self.awaited_from(topic, number);
         let leaving = topic.partitions[number].schedule.iter().take(most as usize);
         let due: Vec<DuePosition> = leaving
             .take_while(|message| message.at <= last)
-            .filter(|message| message.at.seq >= awaited_from && !self.expires_first(message, self.time))
-            .map(|message| DuePosition { due: self.due_time(&message), seq: message.at.seq })
+            .filter(|message| message.at.seq >= awaited_from && !expires_first(message, now))
+            .map(|message| DuePosition { due: now.when_delay(message.at.due), seq: message.at.seq })
             .collect();
 
         self.note_due(id, number, &due);
@@ -122,17 +89,18 @@ impl State {
 
         let mut overdue = Vec::new();
         for (id, topic) in &self.topics {
+            let now = self.now(topic);
             for (number, partition) in topic.partitions.iter().enumerate() {
-                if partition.schedule.has_due(self.now().delay)
+                if partition.schedule.has_due(now.delay)
                     && let Some(first) = partition.schedule.from_seq(self.awaited_from(topic, number)).next()
                 {
-                    overdue.push((*id, number, first.seq));
+                    overdue.push((*id, number, DuePosition { due: now.cluster, seq: first.seq }));
                 }
             }
         }
 
-        for (id, number, seq) in overdue {
-            self.note_due(id, number, &[DuePosition { due: self.time, seq }]);
+        for (id, number, entry) in overdue {
+            self.note_due(id, number, &[entry]);
         }
     }
 
@@ -151,11 +119,32 @@ impl State {
         let starts = topic.paths.values().map(|id| self.paths[id].partitions[number].due_start());
         starts.min().unwrap_or(topic.partitions[number].kept.abandoned_below)
     }
+}
 
-    /// When a message is due, in cluster time.
-    fn due_time(&self, message: &Delayed) -> ClusterTime {
-        ClusterTime::new(message.at.due.get().saturating_sub(self.missed_ms))
-    }
+/// The lowest of a group's deferrals that is due after `cutoff` and can still be received. A redriven message holds nothing, because
+/// it is read from its dead letter.
+fn first_deferred_after(own: &PathPartition, cutoff: TopicTime, now: Now) -> Option<Stop> {
+    let holds = |seq: Seq, phase: Phase| {
+        let due = match phase {
+            Phase::Pending { due, .. } => now.when_delay(due).max(now.cluster),
+            Phase::Ended { at } => at,
+        };
+        let expires_at_ms = own.lease_of(seq).map_or(0, |entry| entry.expires_at_ms);
+        let expires_first = (1..=due.max(now.cluster).get()).contains(&expires_at_ms);
+        due > cutoff && !expires_first && own.source_of(seq).is_none()
+    };
+
+    Stop::find(own.deferrals(own.kept_from()..Seq::MAX).map(|(seq, phase)| (seq, holds(seq, phase))))
+}
+
+/// Whether a message's TTL has ended, while its delay has not.
+pub(crate) fn has_expired_in_delay(message: &Delayed, now: Now) -> bool {
+    now.when_delay(message.at.due) > now.cluster && message.fact.has_expired(now.cluster)
+}
+
+/// Whether a message's TTL ends before it can be delivered.
+pub(super) fn expires_first(message: &Delayed, now: Now) -> bool {
+    message.fact.has_expired(now.when_delay(message.at.due).max(now.cluster))
 }
 
 /// The steps of two retention periods, so that merging the oldest entries keeps nothing longer (2 KiB).
@@ -169,7 +158,7 @@ mod tests {
 
     #[test]
     fn due_times_are_bounded_and_never_early() {
-        let entry = |n: u64| DuePosition { due: ClusterTime::new(n * 3), seq: Seq::new(n ^ 5) };
+        let entry = |n: u64| DuePosition { due: TopicTime::new(n * 3), seq: Seq::new(n ^ 5) };
         let all: Vec<_> = (8..2000).map(entry).collect();
         let mut times = DueTimes::default();
         for new in &all {
@@ -179,7 +168,7 @@ mod tests {
 
         let exact = |time: u64| all.iter().filter(|it| it.due.get() > time).map(|it| it.seq).min().unwrap_or(Seq::MAX);
         for time in (0..6010).step_by(7) {
-            let found = times.first_after(ClusterTime::new(time)).unwrap_or(Seq::MAX);
+            let found = times.first_after(TopicTime::new(time)).unwrap_or(Seq::MAX);
             assert!(found <= exact(time), "early at {time}");
             assert!(time < 5000 || found >= exact(time - 10), "more than a step late at {time}");
         }

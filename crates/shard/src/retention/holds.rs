@@ -28,14 +28,15 @@ pub enum HoldReason {
 impl State {
     /// The holds on one of a topic's partitions.
     #[must_use]
-    pub fn retention_holds(&self, topic: &Topic, number: usize, now: ClusterTime) -> Vec<Hold> {
+    pub fn retention_holds(&self, topic: &Topic, number: usize, time: ClusterTime) -> Vec<Hold> {
+        let now = self.now_at(topic, time);
         let partition = &topic.partitions[number];
-        let Some(aged) = self.retention(topic).beyond_age(partition, now) else { return Vec::new() };
+        let Some(aged) = self.retention(topic).beyond_age(partition, now.cluster) else { return Vec::new() };
         let hold =
             |reason, seq| Hold { reason, seq, bytes: bytes_before(partition, aged) - bytes_before(partition, seq) };
 
         let mut holds = Vec::new();
-        if let Some(Stop::Found(seq)) = self.first_due_after(topic, number, now, now)
+        if let Some(Stop::Found(seq)) = self.first_due_after(topic, number, now.cluster, now)
             && seq < aged
         {
             holds.push(hold(HoldReason::Delayed, seq));

@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
-use mortarmq_delivery::{Delayed, PathPartition};
-use mortarmq_types::{ClusterTime, PathId, Seq, mutant};
+use mortarmq_delivery::{Delayed, Now, PathPartition};
+use mortarmq_types::{PathId, Seq, TopicTime, mutant};
 
+use super::delays::expires_first;
 use super::{Kept, Stop};
 use crate::settings::{Setting, Source};
 use crate::state::{PartitionState, Path, State, Topic};
@@ -23,7 +24,7 @@ pub(crate) struct TtlRun {
 impl Kept {
     /// Records the expiry of a new message; 0 means never.
     #[inline]
-    pub(crate) fn note_expiry(&mut self, seq: Seq, expires_at_ms: u64, now: ClusterTime) {
+    pub(crate) fn note_expiry(&mut self, seq: Seq, expires_at_ms: u64, now: TopicTime) {
         if expires_at_ms == 0 {
             self.ttl_run = None;
             return;
@@ -57,7 +58,7 @@ impl State {
     }
 
     /// Where each group stops the default retention of a partition. Dead letters in a topic without groups wait for its first.
-    pub(super) fn unfinished(&self, topic: &Topic, number: usize, now: ClusterTime) -> Vec<(Option<PathId>, Stop)> {
+    pub(super) fn unfinished(&self, topic: &Topic, number: usize, now: Now) -> Vec<(Option<PathId>, Stop)> {
         if !self.has_default_retention(topic) {
             return Vec::new();
         }
@@ -66,10 +67,12 @@ impl State {
             return vec![(None, Stop::Found(partition.kept.first_seq))];
         }
 
-        let expired =
-            partition.kept.ttl_run.and_then(|run| Some(run.first_seq..partition.older_than(run.longest_ms, now)?));
+        let expired = partition
+            .kept
+            .ttl_run
+            .and_then(|run| Some(run.first_seq..partition.older_than(run.longest_ms, now.cluster)?));
         let expired = if topic.keeps_expired() { Range::default() } else { expired.unwrap_or_default() };
-        let is_expendable = |it: &Delayed| !topic.keeps_expired() && self.expires_first(it, now);
+        let is_expendable = |it: &Delayed| !topic.keeps_expired() && expires_first(it, now);
 
         let mut stops = Vec::new();
         for id in topic.paths.values() {

@@ -127,10 +127,11 @@ fn take_traffic(body: &mut Body, state: &mut State) -> Result<(), SnapshotError>
         let received = routed + unroutable + rejected;
         state.routing.traffic_mut(id).counters = RouteCounters { received, routed, unroutable, rejected, copies };
 
-        let producers = topic::take_producers(body, &limits, &head)?;
-        state.change_route_producers(id, |stored| *stored = producers);
-        let keys = topic::take_keys(body, &limits, &head)?;
-        state.change_route_keys(id, |stored| *stored = keys);
+        let now = head.now(state.routing.traffic[&id].clock);
+        let producers = topic::take_producers(body, &limits, now)?;
+        state.change_route_producers(id, |stored, _| *stored = producers);
+        let keys = topic::take_keys(body, &limits, &head, now)?;
+        state.change_route_keys(id, |stored, _| *stored = keys);
     }
     Ok(())
 }

@@ -29,8 +29,10 @@ use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_settings};
 use crate::nodes::NodeTable;
 use crate::settings::{Defaults, TopicSettings};
+use crate::state::clock::ClockOffsets;
 use crate::state::{PATHS_MAX, State};
 use bytes::{BufMut, BytesMut};
+use mortarmq_delivery::Now;
 use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, MemberId, PathId, TopicIncarnation, WallTime,
 };
@@ -65,9 +67,9 @@ impl Head {
         }
     }
 
-    /// The state's delay time.
-    pub(super) fn delay_time(&self) -> ClusterTime {
-        self.time.after_ms(self.missed_ms)
+    /// The clocks with these offsets.
+    pub(super) const fn now(&self, clock: ClockOffsets) -> Now {
+        clock.read(self.time, self.gaps_ms, self.missed_ms)
     }
 
     pub(super) fn of(state: &State) -> Self {

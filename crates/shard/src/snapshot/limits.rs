@@ -10,7 +10,7 @@
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::Now;
-use mortarmq_types::{ClusterTime, LeaseTime, PathId};
+use mortarmq_types::{LeaseTime, PathId, TopicTime};
 
 use super::section::{self, Body, Reader, Section};
 use super::{SnapshotError, StateSnapshot};
@@ -40,13 +40,16 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
 
 pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
     let Some(mut body) = reader.optional_section(Section::Limits)? else { return Ok(()) };
-    let now = state.now();
 
     let mut id = PathId::ZERO;
     for _ in 0..body.count("groups", 17)? {
         id = PathId::new(body.u64_in("path", id.get() + 1, state.last_path.get())?);
-        let Some(path) = state.path_mut(id) else { return Err(body.wrong("path", id.get())) };
+        if !state.paths.contains_key(&id) {
+            return Err(body.wrong("path", id.get()));
+        }
 
+        let now = state.path_now(id);
+        let path = state.path_mut(id).expect("checked above");
         path.is_paused = match body.u8()? {
             flag @ (0 | 1) => flag == 1,
             found => return Err(body.wrong("is_paused", found.into())),
@@ -65,7 +68,7 @@ fn take_window(body: &mut Body, now: Now) -> Result<RateWindow, SnapshotError> {
     for _ in 0..body.u64_in("buckets", 0, BUCKETS_MAX as u64)? {
         let previous = window.buckets.last().copied().unwrap_or_default();
         window.buckets.push(Bucket {
-            time: ClusterTime::new(body.u64_in("time", previous.time.get(), now.cluster.get())?),
+            time: TopicTime::new(body.u64_in("time", previous.time.get(), now.cluster.get())?),
             lease_time: LeaseTime::new(body.u64_in("lease_time", previous.lease_time.get(), now.lease.get())?),
             deliveries: body.u64_in("deliveries", 1, u32::MAX.into())?,
         });

@@ -17,7 +17,7 @@ use super::section::{Body, NUMBER_MAX, put_text};
 use crate::state::links::{CHILDREN_MAX, DueMark, EndedLink, LINK_DELAY_MAX_MS, Link, LinkPartition, Links};
 use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, PartitionState, State};
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::{ClusterTime, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation, TopicTime};
 use std::sync::Arc;
 
 pub(super) fn put(out: &mut BytesMut, links: &Links) {
@@ -81,7 +81,7 @@ fn take_link(body: &mut Body, state: &State) -> Result<Link, SnapshotError> {
     if cursor >= source.partitions.len() {
         return Err(body.wrong("cursor", cursor as u64));
     }
-    let take = |of: &Arc<PartitionState>| take_partition(body, of, delay_ms, state.now().delay);
+    let take = |of: &Arc<PartitionState>| take_partition(body, of, delay_ms, state.now(source).delay);
     let partitions: Vec<_> = source.partitions.iter().map(take).collect::<Result<_, _>>()?;
     let copied = partitions.iter().map(|own| own.position.above(own.start)).sum();
     Ok(Link { parent, child, delay_ms, copied, partitions, cursor })
@@ -91,7 +91,7 @@ fn take_partition(
     body: &mut Body,
     of: &PartitionState,
     delay_ms: u64,
-    now: ClusterTime,
+    now: TopicTime,
 ) -> Result<LinkPartition, SnapshotError> {
     let end = of.last_seq.next().get();
     let mut own = LinkPartition::new(Seq::new(body.u64_in("start", 1, end)?));
@@ -99,7 +99,7 @@ fn take_partition(
     let (mut unmarked, mut earliest) = (own.position, 0);
     for _ in 0..body.count("due marks", 16)? {
         let last_seq = Seq::new(body.u64_in("mark", unmarked.get(), of.last_seq.get())?);
-        let due = ClusterTime::new(body.u64_in("mark due", earliest, now.after_ms(delay_ms).get())?);
+        let due = TopicTime::new(body.u64_in("mark due", earliest, now.after_ms(delay_ms).get())?);
         own.marks.push_back(DueMark { last_seq, due });
         (unmarked, earliest) = (last_seq.next(), due.get().saturating_add(1));
     }

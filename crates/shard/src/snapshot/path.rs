@@ -36,10 +36,8 @@ use crate::state::path::limits::RateWindow;
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{MEMBERS_MAX, Member, MemberTerms, PartitionState, Path, Pulled, Reserved, Role, Topic};
 use bytes::{BufMut, BytesMut};
-use mortarmq_delivery::PathPartition;
-use mortarmq_types::{
-    ClusterTime, CommitIndex, Epoch, LeaseTime, MemberId, Partition, Position, Seq, TopicIncarnation,
-};
+use mortarmq_delivery::{Now, PathPartition};
+use mortarmq_types::{CommitIndex, Epoch, LeaseTime, MemberId, Partition, Position, Seq, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -47,7 +45,7 @@ pub(super) fn put(out: &mut BytesMut, path: &Path, numbers: impl ExactSizeIterat
     out.put_u64(path.topic.get());
     put_text(out, &path.group);
     put_settings(out, |setting| path.settings.get(setting));
-    out.put_u64(path.idle_since.map_or(0, ClusterTime::get));
+    out.put_u64(path.idle_since.map_or(0, TopicTime::get));
     out.put_u64(path.cursor as u64);
     out.put_u64(path.reserved.map_or(0, |reserved| reserved.member.get()));
     if let Some(reserved) = path.reserved {
@@ -95,7 +93,7 @@ pub(super) fn take(
         return Err(body.wrong("group", group.len() as u64));
     }
     let settings = GroupSettings::new(&topic.settings, &body.settings()?);
-    let idle_since = ClusterTime::new(body.u64_in("idle_since", 0, head.time.get())?);
+    let idle_since = TopicTime::new(body.u64_in("idle_since", 0, head.now(topic.clock).cluster.get())?);
     let cursor = body.u64_in("cursor", 0, topic.partitions.len() as u64 - 1)?;
     let cursor = usize::try_from(cursor).expect("less than 1024 partitions");
     let reserved = match MemberId::new(body.u64()?) {
@@ -104,7 +102,7 @@ pub(super) fn take(
     };
     let numbers = take_numbers(body, topic.partitions.len())?;
     let members = take_members(body, head)?;
-    if !members.is_empty() && idle_since != ClusterTime::ZERO {
+    if !members.is_empty() && idle_since != TopicTime::ZERO {
         return Err(body.wrong("idle_since", idle_since.get()));
     }
     let idle_since = members.is_empty().then_some(idle_since);
@@ -219,6 +217,7 @@ pub(super) fn take_partition(
     body: &mut Body,
     found: &PartitionState,
     head: &Head,
+    now: Now,
 ) -> Result<PathPartition, SnapshotError> {
     let partition = body.deliveries()?;
     if partition.reached() > found.last_seq.next() {
@@ -242,14 +241,14 @@ pub(super) fn take_partition(
         return Err(body.wrong("granted_at", partition.latest_grant().commit_index.get()));
     }
     let last = partition.due_position();
-    if last.due > head.delay_time() || last.seq > found.last_seq {
+    if last.due > now.delay || last.seq > found.last_seq {
         return Err(body.wrong("due", last.due.get()));
     }
     let skipped = partition.skipped(found.schedule.places()).map_err(|seq| body.wrong("delayed", seq.get()))?;
     if skipped != partition.delayed() {
         return Err(body.wrong("delayed", partition.delayed()));
     }
-    if partition.latest_run() > head.time {
+    if partition.latest_run() > now.cluster {
         return Err(body.wrong("opened", partition.latest_run().get()));
     }
     Ok(partition)

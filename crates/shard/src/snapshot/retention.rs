@@ -18,10 +18,9 @@
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::DuePosition;
-use mortarmq_types::{ClusterTime, Seq};
+use mortarmq_types::{Seq, TopicTime};
 
 use super::SnapshotError;
-use super::head::Head;
 use super::section::Body;
 use crate::retention::Kept;
 use crate::retention::delays::DUE_TIMES_MAX;
@@ -48,7 +47,7 @@ pub(super) fn take_partition(
     body: &mut Body,
     kept: &mut Kept,
     last_seq: Seq,
-    head: &Head,
+    now: TopicTime,
 ) -> Result<(), SnapshotError> {
     kept.abandoned_below = Seq::new(body.u64_in("abandoned_below", 0, last_seq.next().get())?);
     kept.has_dead_letters = take_flag(body, "has_dead_letters")?;
@@ -60,7 +59,7 @@ pub(super) fn take_partition(
 
     let mut entry = DuePosition::default();
     for _ in 0..body.u64_in("due times", 0, DUE_TIMES_MAX as u64)? {
-        entry.due = ClusterTime::new(body.u64_in("due time", entry.due.get(), head.time.get())?);
+        entry.due = TopicTime::new(body.u64_in("due time", entry.due.get(), now.get())?);
         entry.seq = Seq::new(body.u64_in("due seq", entry.seq.next().get(), last_seq.get())?);
         kept.due_times.0.push(entry);
     }
@@ -94,7 +93,7 @@ mod tests {
     fn partition_keeps_its_encoding() {
         let ttl_run = Some(TtlRun { first_seq: Seq::new(3), longest_ms: 4 });
         let mut kept = Kept { abandoned_below: Seq::new(2), has_dead_letters: true, ttl_run, ..Kept::default() };
-        kept.due_times.0.push(DuePosition { due: ClusterTime::new(5), seq: Seq::new(6) });
+        kept.due_times.0.push(DuePosition { due: TopicTime::new(5), seq: Seq::new(6) });
 
         let mut bytes = BytesMut::new();
         put_partition(&mut bytes, &kept);

@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DuePosition, MessageMeta};
 use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, ProducerId, ProducerSeq,
-    Seq, TopicIncarnation, WallTime,
+    Seq, TopicIncarnation, TopicTime, WallTime,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -403,13 +403,11 @@ fn what_is_kept_of_a_partition_is_refused_where_it_contradicts_itself() {
     assert_eq!(kept(|kept| kept.first_seq = Seq::new(2)), (section, "mark"), "1 is marked and not kept");
     assert_eq!(kept(|kept| kept.gone_bytes = 1), (section, "mark bytes"));
     assert_eq!(kept(|kept| kept.gone_bytes = u64::MAX), (section, "gone_bytes"));
-    assert_eq!(kept(|kept| kept.stored_at = ClusterTime::new(1001)), (section, "stored_at"));
+    assert_eq!(kept(|kept| kept.stored_at = TopicTime::new(1001)), (section, "stored_at"));
     let marked = |kept: &mut Kept| {
-        kept.marks = Marks::restore(
-            vec![Mark { seq: Seq::new(1), before: ClusterTime::new(1001), bytes_before: 0 }],
-            Seq::new(1),
-        )
-        .expect("one rises");
+        kept.marks =
+            Marks::restore(vec![Mark { seq: Seq::new(1), before: TopicTime::new(1001), bytes_before: 0 }], Seq::new(1))
+                .expect("one rises");
     };
     assert_eq!(kept(marked), (section, "mark time"));
     let emptied =
@@ -535,14 +533,14 @@ fn p4_a_schedule_that_contradicts_its_partition_or_its_paths_is_refused() {
     };
     fn add(schedule: &mut Schedule, due: u64, seq: u64) {
         let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 };
-        schedule.add(DuePosition { due: ClusterTime::new(due), seq: Seq::new(seq) }, fact);
+        schedule.add(DuePosition { due: TopicTime::new(due), seq: Seq::new(seq) }, fact);
     }
     let (partition, path) = (Section::Partition(TOPIC, Partition::ZERO), Section::PathPartition(PATH, Partition::ZERO));
-    assert_eq!(change(|schedule| schedule.tell(ClusterTime::new(1001))), (partition, "told"));
+    assert_eq!(change(|schedule| schedule.tell(TopicTime::new(1001))), (partition, "told"));
     assert_eq!(change(|schedule| add(schedule, 2000, 5)), (partition, "delayed seq"), "there is no such message");
     assert_eq!(change(|schedule| add(schedule, 2000, 2)), (path, "delayed"), "the path has it among the passed");
     assert_eq!(change(|schedule| add(schedule, 2000, 1)), (path, "delayed"), "it is settled");
-    let forgotten = change(|schedule| _ = schedule.forget_to(crate::schedule::all_until(ClusterTime::MAX), 9));
+    let forgotten = change(|schedule| _ = schedule.forget_to(crate::schedule::all_until(TopicTime::MAX), 9));
     assert_eq!(forgotten, (path, "delayed"), "the path has skipped it");
 }
 

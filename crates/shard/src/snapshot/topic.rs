@@ -1,5 +1,5 @@
 //! The snapshot sections of a topic: the topic itself, its partitions and its producers. Its groups are derived from the paths,
-//! as are its pinned dead letters, which are the sources of the paths' redriven messages. Times are cluster time in ms unless
+//! as are its pinned dead letters, which are the sources of the paths' redriven messages. Times are the topic's cluster time in ms unless
 //! noted; `told` and due times are delay time.
 //!
 //! # Topic
@@ -54,6 +54,7 @@ use crate::producer::{ProducerStream, Producers, Remembered, StreamKey};
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Setting, TopicSettings};
+use crate::state::clock::ClockOffsets;
 use crate::state::index_window::IndexWindow;
 use crate::state::marks::{Mark, Marks};
 use crate::state::path_partitions::ChangedPartitions;
@@ -61,9 +62,9 @@ use crate::state::queues::lifetime::Lifetime;
 use crate::state::{PartitionState, Topic};
 use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
-use mortarmq_delivery::{Delayed, DuePosition, MessageMeta};
+use mortarmq_delivery::{Delayed, DuePosition, MessageMeta, Now};
 use mortarmq_types::{
-    ClusterTime, CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, WallTime, mutant,
+    CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, TopicTime, WallTime, mutant,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -88,6 +89,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         settings,
         created_epoch: Epoch::new(body.u64_in("created_epoch", 0, head.epoch.get())?),
         created_at: WallTime::new(body.u64()?),
+        clock: ClockOffsets::default(),
         lifetime: Lifetime::default(),
         partitions: Vec::with_capacity(usize::from(partitions)),
         paths: BTreeMap::new(),
@@ -143,23 +145,23 @@ fn put_kept(out: &mut BytesMut, kept: &Kept) {
     }
 }
 
-fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head) -> Result<Kept, SnapshotError> {
+fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head, now: Now) -> Result<Kept, SnapshotError> {
     let first_seq = Seq::new(body.u64_in("first_seq", 1, last_seq.next().get())?);
     let gone_bytes = body.u64_in("gone_bytes", 0, bytes)?;
-    let latest = if head.layout_version() >= 2 { u64::MAX } else { head.time.get() };
-    let stored_at = ClusterTime::new(body.u64_in("stored_at", 0, latest)?);
+    let latest = if head.layout_version() >= 2 { u64::MAX } else { now.cluster.get() };
+    let stored_at = TopicTime::new(body.u64_in("stored_at", 0, latest)?);
     let count = body.count("marks", MARK_BYTES)?;
     let mut marks = Vec::with_capacity(count);
     for _ in 0..count {
         let seq = Seq::new(body.u64_in("mark", first_seq.get(), last_seq.get())?);
-        let before = ClusterTime::new(body.u64_in("mark time", 0, stored_at.get())?);
+        let before = TopicTime::new(body.u64_in("mark time", 0, stored_at.get())?);
         marks.push(Mark { seq, before, bytes_before: body.u64_in("mark bytes", gone_bytes, bytes)? });
     }
     let marks = Marks::restore(marks, last_seq).ok_or_else(|| body.wrong("marks", count as u64))?;
 
     let mut kept = Kept { first_seq, gone_bytes, stored_at, marks, ..Kept::default() };
     if head.layout_version() >= 3 {
-        super::retention::take_partition(body, &mut kept, last_seq, head)?;
+        super::retention::take_partition(body, &mut kept, last_seq, now.cluster)?;
     }
     Ok(kept)
 }
@@ -174,12 +176,12 @@ fn take_fact(body: &mut Body) -> Result<MessageMeta, SnapshotError> {
     Ok(MessageMeta { key_hash: KeyHash::new(body.u64()?), size_bytes: body.u32()?, expires_at_ms: body.u64()? })
 }
 
-fn take_schedule(body: &mut Body, last_seq: Seq, head: &Head) -> Result<Schedule, SnapshotError> {
-    let told = ClusterTime::new(body.u64_in("told", 0, head.delay_time().get())?);
+fn take_schedule(body: &mut Body, last_seq: Seq, now: Now) -> Result<Schedule, SnapshotError> {
+    let told = TopicTime::new(body.u64_in("told", 0, now.delay.get())?);
     let count = body.count("delayed", DELAYED_BYTES)?;
     let mut messages: Vec<Delayed> = Vec::with_capacity(count);
     for _ in 0..count {
-        let due = ClusterTime::new(body.u64_in("due", 1, u64::MAX)?);
+        let due = TopicTime::new(body.u64_in("due", 1, u64::MAX)?);
         let at = DuePosition { due, seq: Seq::new(body.u64_in("delayed seq", 1, last_seq.get())?) };
         if messages.last().is_some_and(|before| before.at >= at) {
             return Err(body.wrong("due", due.get()));
@@ -189,7 +191,7 @@ fn take_schedule(body: &mut Body, last_seq: Seq, head: &Head) -> Result<Schedule
     Schedule::restore(told, messages).ok_or_else(|| body.wrong("delayed", count as u64))
 }
 
-pub(super) fn take_partition(body: &mut Body, head: &Head) -> Result<PartitionState, SnapshotError> {
+pub(super) fn take_partition(body: &mut Body, head: &Head, now: Now) -> Result<PartitionState, SnapshotError> {
     let last_seq = Seq::new(body.u64_in("last_seq", 0, NUMBER_MAX)?);
     let bytes = body.u64_in("bytes", 0, NUMBER_MAX)?;
     let limit = body.u64_in("index entry limit", 1, u64::from(u32::MAX))?;
@@ -201,8 +203,8 @@ pub(super) fn take_partition(body: &mut Body, head: &Head) -> Result<PartitionSt
     let limit = usize::try_from(limit).map_err(|_| body.wrong("index entry limit", limit))?;
     let facts =
         IndexWindow::restore(last_seq, limit, facts).ok_or_else(|| body.wrong("index entries", count as u64))?;
-    let schedule = take_schedule(body, last_seq, head)?;
-    let kept = take_kept(body, last_seq, bytes, head)?;
+    let schedule = take_schedule(body, last_seq, now)?;
+    let kept = take_kept(body, last_seq, bytes, head, now)?;
     if let Some(gone) = schedule.first_among(Seq::ZERO..kept.first_seq) {
         return Err(body.wrong("first_seq", gone.seq.get()));
     }
@@ -242,7 +244,7 @@ pub(super) fn put_keys(out: &mut BytesMut, keys: &Keys) {
 }
 
 /// Decodes the idempotency keys, given the last sequence of each partition.
-pub(super) fn take_keys(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Result<Keys, SnapshotError> {
+pub(super) fn take_keys(body: &mut Body, last_seqs: &[Seq], head: &Head, now: Now) -> Result<Keys, SnapshotError> {
     let count = body.count("keys", KEY_BYTES)?;
     let mut keys = Keys::default();
     let (mut before, mut earliest) = (None, 0);
@@ -255,7 +257,7 @@ pub(super) fn take_keys(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Resu
         let seq = Seq::new(body.u64_in("key seq", 1, last_seq.get())?);
         let commit_index = CommitIndex::new(body.u64_in("key commit_index", 1, head.commit_index.get())?);
         let place = body.u16()?;
-        let at = ClusterTime::new(body.u64_in("key at", earliest, head.time.get())?);
+        let at = TopicTime::new(body.u64_in("key at", earliest, now.cluster.get())?);
         let is_known = keys.find(key, at, u64::MAX).is_some();
         if is_known || before.replace((commit_index, place)).is_some_and(|before| before >= (commit_index, place)) {
             return Err(body.wrong("key position", u64::from(place)));
@@ -267,7 +269,7 @@ pub(super) fn take_keys(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Resu
 }
 
 /// Decodes the producers, given the last sequence of each partition.
-pub(super) fn take_producers(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Result<Producers, SnapshotError> {
+pub(super) fn take_producers(body: &mut Body, last_seqs: &[Seq], now: Now) -> Result<Producers, SnapshotError> {
     let count = body.count("producer streams", LINE_LEAST_BYTES)?;
     let mut lines: Vec<(StreamKey, ProducerStream)> = Vec::with_capacity(count);
     for _ in 0..count {
@@ -279,14 +281,14 @@ pub(super) fn take_producers(body: &mut Body, last_seqs: &[Seq], head: &Head) ->
         if lines.last().is_some_and(|(before, _)| *before >= key) {
             return Err(body.wrong("producer", key.1.get()));
         }
-        lines.push((key, take_line(body, last_seqs, head)?));
+        lines.push((key, take_line(body, last_seqs, now)?));
     }
     Ok(Producers::restore(lines))
 }
 
-fn take_line(body: &mut Body, last_seqs: &[Seq], head: &Head) -> Result<ProducerStream, SnapshotError> {
+fn take_line(body: &mut Body, last_seqs: &[Seq], now: Now) -> Result<ProducerStream, SnapshotError> {
     let last = ProducerSeq::new(body.u64_in("last", 1, NUMBER_MAX)?);
-    let filed = ClusterTime::new(body.u64_in("filed", 0, head.time.get())?);
+    let filed = TopicTime::new(body.u64_in("filed", 0, now.cluster.get())?);
     let count = body.count("window", REMEMBERED_BYTES)?;
     if count == 0 || count as u64 > last.get() {
         return Err(body.wrong("window", count as u64));

@@ -33,7 +33,7 @@ impl State {
                 assert_eq!(lowest, None, "retention, invariant 2: a delayed message is not retained");
                 let place = (*incarnation, Partition::from_index(number));
                 let due = self.delays.time(place.0, place.1);
-                assert_eq!(due, partition.schedule.next_due(), "invariant 6: {place:?}");
+                assert_eq!(due, topic.clock.delay_timer(partition.schedule.next_due()), "invariant 6: {place:?}");
             }
             assert_eq!(dead_letters_fault(topic, &self.topics, &self.names, &self.paths), None, "invariant 7");
         }
@@ -97,10 +97,9 @@ impl State {
         let places = (path.settings.get(Setting::Type) == 1).then_some(topic.partitions.len());
         assert_eq!(path.assignment.as_ref().map(|it| it.owners.len()), places, "invariant 13: {id}");
         assert_eq!(path.assignment.as_ref().and_then(|it| it.fault(path)), None, "P5: the owners of {id}");
-        assert_eq!(self.handovers.time(path.topic, id), path.next_handover(self.gaps_ms), "invariant 13: {id}");
+        assert_eq!(self.handovers.time(path.topic, id), path.handover_timer(topic, self.gaps_ms), "invariant 13: {id}");
         assert_eq!(path.idle_since.is_some(), path.members.is_empty(), "invariant 9: {id}");
-        let expires_at = path.expires_at().filter(|_| path.counts(topic));
-        assert_eq!(self.idle.time(path.topic, id), expires_at, "invariant 9: {id} expires");
+        assert_eq!(self.idle.time(path.topic, id), path.expiry_timer(topic), "invariant 9: {id} expires");
         let held: u64 = path.partitions.made().map(|(_, partition)| partition.in_flight()).sum();
         let pushed: u64 = path.members.values().map(|member| u64::from(member.held_messages)).sum();
         assert!(pushed <= held, "invariant 3: consumers hold {pushed} pushed messages, but {held} are leased");
@@ -111,7 +110,7 @@ impl State {
             let due = self.timers.time(path.topic, place);
             assert_eq!(
                 due,
-                super::derive::next_timer(partition, self.gaps_ms, self.missed_ms),
+                super::derive::next_timer(partition, topic.clock, self.gaps_ms, self.missed_ms),
                 "invariant 5: {place:?}"
             );
         }
@@ -144,8 +143,9 @@ impl State {
             let of_paths = self.entries.of_paths.get(id).copied().unwrap_or_default();
             let marks: u64 = self.links_from(topic).map(Link::marks).sum();
             assert_eq!(of_paths, paths + marks, "invariant 10: state entries of the groups of {id}");
-            assert_eq!(self.entries.key_ages.time(*id), topic.keys.oldest(), "invariant 10: keys of {id}");
-            let filed = topic.producers.oldest_filed();
+            let used = topic.clock.timer(topic.keys.oldest());
+            assert_eq!(self.entries.key_ages.time(*id), used, "invariant 10: keys of {id}");
+            let filed = topic.clock.timer(topic.producers.oldest_filed());
             assert_eq!(self.entries.producer_ages.time(*id), filed, "invariant 10: producers of {id}");
             for (number, partition) in topic.partitions.iter().enumerate() {
                 let with_facts = self.entries.with_facts.get(id);

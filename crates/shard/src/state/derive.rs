@@ -1,9 +1,10 @@
 //! Keeps derived state (timers and entry counts) consistent with the rest of the state.
 
-use super::{State, topic_of};
+use super::clock::ClockOffsets;
+use super::{State, Topic, topic_of};
 use crate::catalog::Listing;
 use mortarmq_delivery::PathPartition;
-use mortarmq_types::{ClusterTime, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{ClusterTime, Partition, PathId, TopicIncarnation, TopicTime};
 use std::sync::Arc;
 
 impl State {
@@ -14,11 +15,15 @@ impl State {
         let (place, number) = ((path, partition), partition.index());
         let Some(path) = self.paths.get_mut(&path) else { return };
         let Some(partition) = path.partitions.get(number) else { return };
-        let (topic, now) = (path.topic, partition.kept_entries());
-        self.timers.set(topic, place, next_timer(partition, self.gaps_ms, self.missed_ms));
-        self.entries.run_ages.set(topic, place, partition.oldest_run());
-        let before = path.partitions.count(number, now);
-        self.entries.count_paths(topic, before, now);
+
+        let topic = path.topic;
+        let clock = self.topics[&topic].clock;
+        self.timers.set(topic, place, next_timer(partition, clock, self.gaps_ms, self.missed_ms));
+        self.entries.run_ages.set(topic, place, clock.timer(partition.oldest_run()));
+
+        let entries = partition.kept_entries();
+        let before = path.partitions.count(number, entries);
+        self.entries.count_paths(topic, before, entries);
     }
 
     /// Removes a group's entries from the counts, before the group is deleted.
@@ -32,26 +37,25 @@ impl State {
 
     /// Sets the delay timer of a partition.
     pub(crate) fn retime_delays(&mut self, topic: TopicIncarnation, partition: Partition) {
-        let due = self
-            .topics
-            .get(&topic)
-            .and_then(|found| found.partitions.get(partition.index()))
-            .and_then(|found| found.schedule.next_due());
-        self.delays.set(topic, partition, due);
+        let timer =
+            |found: &Arc<Topic>| found.clock.delay_timer(found.partitions.get(partition.index())?.schedule.next_due());
+        self.delays.set(topic, partition, self.topics.get(&topic).and_then(timer));
     }
 
     /// Updates a group's idle state and expiry timer. The `default` group of a dead-letter topic never expires.
     pub(crate) fn retime_idle(&mut self, id: PathId) {
         let Some(path) = self.paths.get_mut(&id) else { return };
-        path.idle_since = if path.members.is_empty() { path.idle_since.or(Some(self.time)) } else { None };
-        let due = path.expires_at().filter(|_| path.counts(&self.topics[&path.topic]));
-        self.idle.set(path.topic, id, due);
+        let topic = &self.topics[&path.topic];
+        let now = topic.clock.read(self.time, self.gaps_ms, self.missed_ms).cluster;
+
+        path.idle_since = if path.members.is_empty() { path.idle_since.or(Some(now)) } else { None };
+        self.idle.set(path.topic, id, path.expiry_timer(topic));
     }
 
     /// Updates the timer of an exclusive group. Must be called after every change to its members or owners.
     pub(crate) fn retime_handover(&mut self, id: PathId) {
         if let Some(path) = self.paths.get(&id).filter(|path| path.assignment.is_some()) {
-            self.handovers.set(path.topic, id, path.next_handover(self.gaps_ms));
+            self.handovers.set(path.topic, id, path.handover_timer(&self.topics[&path.topic], self.gaps_ms));
         }
     }
 
@@ -96,7 +100,7 @@ impl State {
         topic.allowed_sources = listing.profile.allowed_sources();
         topic.dead_letter_topic.clone_from(&listing.profile.dead_letter_topic);
         topic.keys.is_strict = listing.profile.has_strict_keys;
-        self.entries.key_ages.set(id, topic.keys.oldest());
+        self.entries.age_keys(id, topic);
         Arc::make_mut(&mut self.catalog).list(topic.name.clone(), listing);
     }
 
@@ -107,8 +111,8 @@ impl State {
             topic.facts = topic.partitions.iter().map(|partition| partition.facts.len() as u64).sum();
             topic.delayed = topic.partitions.iter().map(|partition| partition.schedule.len() as u64).sum();
             self.entries.keys += topic.keys.len();
-            self.entries.key_ages.set(*id, topic.keys.oldest());
-            self.entries.producer_ages.set(*id, topic.producers.oldest_filed());
+            self.entries.age_keys(*id, topic);
+            self.entries.age_producers(*id, topic);
             for (number, partition) in topic.partitions.iter().enumerate() {
                 self.entries.count_facts((*id, Partition::from_index(number)), 0, partition.facts.len());
             }
@@ -116,11 +120,16 @@ impl State {
     }
 }
 
-/// The cluster time at which a group next has work in a partition.
-pub(super) fn next_timer(partition: &PathPartition, gaps_ms: u64, missed_ms: u64) -> Option<ClusterTime> {
-    let other = partition.next_due(gaps_ms);
-    let Some(deferred) = partition.next_deferred() else { return other };
+/// When a group next has work in a partition, given the shard's downtime and missed time.
+pub(super) fn next_timer(
+    partition: &PathPartition,
+    clock: ClockOffsets,
+    gaps_ms: u64,
+    missed_ms: u64,
+) -> Option<ClusterTime> {
+    let other = partition.next_due(clock.gaps_ms(gaps_ms));
+    let Some(deferred) = partition.next_deferred() else { return clock.timer(other) };
 
-    let due = ClusterTime::new(deferred.due.get().saturating_sub(missed_ms));
-    Some(other.map_or(due, |other| other.min(due)))
+    let due = TopicTime::new(deferred.due.get().saturating_sub(clock.missed_ms(missed_ms)));
+    Some(clock.cluster_time(other.map_or(due, |other| other.min(due))))
 }

@@ -1,6 +1,7 @@
 //! Accounting of the state that counts toward `state_entries_max` (failure rule 9), which excludes the topics and groups
 //! themselves, and of which entries are oldest. All of it is derived from the rest of the state.
 
+use super::Topic;
 use super::timers::{ByTopic, PathPartitionId, Timers};
 use mortarmq_types::{Partition, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,16 @@ impl Entries {
         if *of_topic == 0 {
             self.of_paths.remove(&topic);
         }
+    }
+
+    /// Records a change in a topic's idempotency keys.
+    pub(crate) fn age_keys(&mut self, id: TopicIncarnation, topic: &Topic) {
+        self.key_ages.set(id, topic.clock.timer(topic.keys.oldest()));
+    }
+
+    /// Records a change in a topic's producer streams.
+    pub(crate) fn age_producers(&mut self, id: TopicIncarnation, topic: &Topic) {
+        self.producer_ages.set(id, topic.clock.timer(topic.producers.oldest_filed()));
     }
 
     /// The first partition with cached index entries.

@@ -4,7 +4,7 @@ use crate::command::IndexRange;
 use crate::schedule::Schedule;
 use imbl::Vector;
 use mortarmq_delivery::{Delayed, DuePosition, MessageIndex, MessageMeta};
-use mortarmq_types::{ClusterTime, Seq};
+use mortarmq_types::{Seq, TopicTime};
 use std::ops::Range;
 
 /// Cached index entries of a partition's newest messages, consecutive up to its last sequence.
@@ -135,7 +135,7 @@ impl MessageIndex for IndexView<'_> {
         })
     }
 
-    fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
+    fn due_of(&self, seq: Seq) -> Option<TopicTime> {
         self.schedule.due_of(seq)
     }
 

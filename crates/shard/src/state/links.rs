@@ -1,4 +1,4 @@
-//! Links: each copies the messages of a parent topic into a child topic. Their times are delay time.
+//! Links: each copies the messages of a parent topic into a child topic. Their times are the parent's delay time.
 //!
 //! A link reads its parent as a consumer group does. It takes its id from the same counter, and counts toward the same limits.
 //!
@@ -12,7 +12,7 @@
 use super::timers::Timers;
 use super::{State, Topic};
 use imbl::Vector;
-use mortarmq_types::{ClusterTime, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{ClusterTime, PathId, Seq, TopicIncarnation, TopicTime};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ pub struct LinkPartition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DueMark {
     pub(crate) last_seq: Seq,
-    pub(crate) due: ClusterTime,
+    pub(crate) due: TopicTime,
 }
 
 /// The final counters of a link.
@@ -97,11 +97,6 @@ impl Links {
         self.ended.get(&child).map(Arc::as_ref)
     }
 
-    /// The links that have a message to copy at `now`.
-    pub fn due(&self, now: ClusterTime) -> impl Iterator<Item = PathId> {
-        self.timers.all_due(now)
-    }
-
     /// Mutable access to a link that exists.
     pub(crate) fn make(&mut self, id: PathId) -> &mut Link {
         Arc::make_mut(self.live.get_mut(&id).expect("looked up by the caller"))
@@ -131,7 +126,7 @@ impl Link {
 
     /// The sequence below which the messages of a partition may be copied at `now`.
     #[must_use]
-    pub fn due_below(&self, parent: &Topic, number: usize, now: ClusterTime) -> Seq {
+    pub fn due_below(&self, parent: &Topic, number: usize, now: TopicTime) -> Seq {
         if self.delay_ms == 0 {
             return parent.partitions[number].last_seq.next();
         }
@@ -150,12 +145,14 @@ impl Link {
     }
 
     /// The time from which there is a message to copy; `None` if all are copied.
-    fn next_due(&self, parent: &Topic) -> Option<ClusterTime> {
+    fn timer(&self, parent: &Topic) -> Option<ClusterTime> {
         if self.delay_ms == 0 {
             let mut pairs = self.partitions.iter().zip(&parent.partitions);
             return pairs.any(|(own, of)| own.position <= of.last_seq).then_some(ClusterTime::ZERO);
         }
-        self.partitions.iter().filter_map(|own| own.marks.front()).map(|mark| mark.due).min()
+
+        let marks = self.partitions.iter().filter_map(|own| own.marks.front());
+        parent.clock.delay_timer(marks.map(|mark| mark.due).min())
     }
 }
 
@@ -169,7 +166,7 @@ impl LinkPartition {
     ///
     /// Messages that are due in the same interval share the latest of their due times, so none is copied early and none more
     /// than one interval late. Marks that are already due are merged too, which bounds the list while the link is paused.
-    pub(crate) fn mark(&mut self, mark: DueMark, interval_ms: u64, now: ClusterTime) {
+    pub(crate) fn mark(&mut self, mark: DueMark, interval_ms: u64, now: TopicTime) {
         if let Some(merged) = self.due_marks(now).checked_sub(1).filter(|merged| *merged > 0) {
             self.marks = self.marks.split_off(merged);
         }
@@ -191,7 +188,7 @@ impl LinkPartition {
     }
 
     /// The number of marks that are due at `now`.
-    fn due_marks(&self, now: ClusterTime) -> usize {
+    fn due_marks(&self, now: TopicTime) -> usize {
         self.marks.binary_search_by(|mark| mark.due.cmp(&now)).map_or_else(|after| after, |at| at + 1)
     }
 }
@@ -200,6 +197,11 @@ impl State {
     /// The links from a topic to its children, in attach order.
     pub fn links_from<'a>(&'a self, topic: &'a Topic) -> impl Iterator<Item = &'a Link> {
         topic.children.iter().map(|id| &self.links[*id])
+    }
+
+    /// The links that have a message to copy at this time.
+    pub fn due_links(&self, time: ClusterTime) -> impl Iterator<Item = PathId> {
+        self.links.timers.all_due(self.delay_time(time))
     }
 
     /// The topic that a group or link reads.
@@ -214,7 +216,7 @@ impl State {
         let (parent, before) = (&self.topics[&link.parent], link.marks());
         change(link, parent);
         self.entries.count_paths(link.parent, before, link.marks());
-        let due = link.next_due(parent);
+        let due = link.timer(parent);
         self.links.timers.set(id, due);
     }
 
@@ -227,7 +229,7 @@ impl State {
         self.paths_total += 1;
         self.path_partitions_total += link.partitions.len();
         self.entries.count_paths(link.parent, 0, link.marks());
-        self.links.timers.set(id, link.next_due(parent));
+        self.links.timers.set(id, link.timer(parent));
         self.links.ended.remove(&link.child);
         self.links.live.insert(id, Arc::new(link));
     }
@@ -261,7 +263,7 @@ impl State {
                 assert_eq!(own.marks.back().map(|mark| mark.last_seq), waiting, "link invariant 4: {id}");
             }
             assert_eq!(link.enqueued(parent), link.copied + link.lag(parent), "link invariant 3: {id}");
-            assert_eq!(self.links.timers.time(*id), link.next_due(parent), "link invariant 5: {id}");
+            assert_eq!(self.links.timers.time(*id), link.timer(parent), "link invariant 5: {id}");
         }
         let children: usize = self.topics.values().map(|topic| topic.children.len()).sum();
         let parents = self.topics.values().filter(|topic| topic.parent.is_some()).count();
@@ -273,14 +275,14 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterTime, DueMark, LinkPartition, Seq};
+    use super::{DueMark, LinkPartition, Seq, TopicTime};
 
     #[test]
     fn p4_a_delay_shorter_than_an_interval_does_not_postpone_messages_that_are_due() {
         let mut own = LinkPartition::new(Seq::FIRST);
         for (seq, now) in [(1, 0), (2, 995), (3, 1002)] {
-            own.mark(DueMark { last_seq: Seq::new(seq), due: ClusterTime::new(now + 5) }, 10, ClusterTime::new(now));
+            own.mark(DueMark { last_seq: Seq::new(seq), due: TopicTime::new(now + 5) }, 10, TopicTime::new(now));
         }
-        assert_eq!(own.marks.front(), Some(&DueMark { last_seq: Seq::new(2), due: ClusterTime::new(1000) }));
+        assert_eq!(own.marks.front(), Some(&DueMark { last_seq: Seq::new(2), due: TopicTime::new(1000) }));
     }
 }

@@ -9,7 +9,7 @@
 //! 2. There are at most [`MARKS_MAX`] marks; beyond that, the least useful one is removed.
 
 use imbl::Vector;
-use mortarmq_types::{ClusterTime, Seq};
+use mortarmq_types::{Seq, TopicTime};
 
 /// The marks of one partition, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Mark {
     /// The message.
     pub seq: Seq,
     /// By when every message before it was stored and, under apply version 2, due; 0 for the first.
-    pub before: ClusterTime,
+    pub before: TopicTime,
     /// Bytes of all records before it, trimmed ones included.
     pub bytes_before: u64,
 }
@@ -43,7 +43,7 @@ pub const MARKS_MAX: usize = 256;
 impl Marks {
     /// Records that a message is stored at `now`, and marks it if it is at least one step past the last mark.
     #[inline]
-    pub fn note(&mut self, mark: Mark, now: ClusterTime, steps: MarkSteps) {
+    pub fn note(&mut self, mark: Mark, now: TopicTime, steps: MarkSteps) {
         let is_due = self.marks.last().is_none_or(|last| {
             (steps.ms > 0 && now.since_ms(last.before) >= steps.ms)
                 || (steps.bytes > 0 && mark.bytes_before - last.bytes_before >= steps.bytes)
@@ -58,12 +58,12 @@ impl Marks {
     }
 
     /// Raises the time of every mark after `seq` to at least `time`.
-    pub(crate) fn postpone(&mut self, seq: Seq, time: ClusterTime) {
+    pub(crate) fn postpone(&mut self, seq: Seq, time: TopicTime) {
         self.marks.iter_mut().filter(|mark| mark.seq > seq).for_each(|mark| mark.before = mark.before.max(time));
     }
 
     /// Lowers the time of every mark to at most `time`.
-    pub(crate) fn cap(&mut self, time: ClusterTime) {
+    pub(crate) fn cap(&mut self, time: TopicTime) {
         for mark in self.marks.iter_mut() {
             mark.before = mark.before.min(time);
         }
@@ -80,7 +80,7 @@ impl Marks {
 
     /// The highest marked sequence before which every message was stored at or before `time`, if any.
     #[must_use]
-    pub fn stored_by(&self, time: ClusterTime) -> Option<Seq> {
+    pub fn stored_by(&self, time: TopicTime) -> Option<Seq> {
         let older = self.marks.iter().take_while(|mark| mark.before <= time);
         older.last().map(|mark| mark.seq)
     }
@@ -100,7 +100,7 @@ impl Marks {
 
     /// An upper bound on the time when a message was stored; `None` if there is no later mark.
     #[must_use]
-    pub fn stored_before(&self, seq: Seq) -> Option<ClusterTime> {
+    pub fn stored_before(&self, seq: Seq) -> Option<TopicTime> {
         self.marks.iter().find(|mark| mark.seq > seq).map(|mark| mark.before)
     }
 
@@ -145,11 +145,11 @@ impl Marks {
 #[cfg(test)]
 mod tests {
     use super::{MARKS_MAX, Mark, MarkSteps, Marks};
-    use mortarmq_types::{ClusterTime, Seq};
+    use mortarmq_types::{Seq, TopicTime};
 
     /// The mark of a 100-byte message whose predecessor was stored at `before_ms`.
     fn mark(seq: u64, before_ms: u64) -> Mark {
-        Mark { seq: Seq::new(seq), before: ClusterTime::new(before_ms), bytes_before: (seq - 1) * 100 }
+        Mark { seq: Seq::new(seq), before: TopicTime::new(before_ms), bytes_before: (seq - 1) * 100 }
     }
 
     const BY_TIME: MarkSteps = MarkSteps { ms: 1000, bytes: 0 };
@@ -166,11 +166,11 @@ mod tests {
                 _ => 100 * (seq % 3),
             };
             let before = *stored_at.last().expect("one per message");
-            marks.note(mark(seq, before), ClusterTime::new(now), BY_TIME);
+            marks.note(mark(seq, before), TopicTime::new(now), BY_TIME);
             stored_at.push(now);
         }
         for time in 0..now + 5000 {
-            let below = marks.stored_by(ClusterTime::new(time)).map_or(1, Seq::get);
+            let below = marks.stored_by(TopicTime::new(time)).map_or(1, Seq::get);
             assert!(stored_at[below as usize - 1] <= time, "{below} goes too early at {time}");
             let last = *stored_at.last().expect("200");
             let late = stored_at[below as usize] + BY_TIME.ms;
@@ -182,7 +182,7 @@ mod tests {
     fn by_bytes_at_least_what_is_to_be_kept_stays() {
         let mut marks = Marks::default();
         for seq in 1..=100 {
-            marks.note(mark(seq, 0), ClusterTime::ZERO, MarkSteps { ms: 0, bytes: 500 });
+            marks.note(mark(seq, 0), TopicTime::ZERO, MarkSteps { ms: 0, bytes: 500 });
         }
         for keep in [0, 1, 499, 500, 5000, 9_999, 10_000, 20_000] {
             let below = marks.beyond_bytes(10_000, keep).map_or(1, Seq::get);
@@ -196,7 +196,7 @@ mod tests {
     fn marks_are_bounded_and_thinned_evenly() {
         let mut marks = Marks::default();
         for seq in 1..=10_000 {
-            marks.note(mark(seq, (seq - 1) * 1000), ClusterTime::new(seq * 1000), BY_TIME);
+            marks.note(mark(seq, (seq - 1) * 1000), TopicTime::new(seq * 1000), BY_TIME);
             assert!(marks.iter().len() <= MARKS_MAX);
         }
         let gaps: Vec<u64> =
@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn without_steps_nothing_is_marked() {
         let mut marks = Marks::default();
-        marks.note(mark(1, 0), ClusterTime::ZERO, MarkSteps { ms: 0, bytes: 0 });
+        marks.note(mark(1, 0), TopicTime::ZERO, MarkSteps { ms: 0, bytes: 0 });
         assert_eq!(marks.iter().len(), 0);
-        assert_eq!((marks.stored_by(ClusterTime::MAX), marks.beyond_bytes(9, 0)), (None, None));
+        assert_eq!((marks.stored_by(TopicTime::MAX), marks.beyond_bytes(9, 0)), (None, None));
     }
 }

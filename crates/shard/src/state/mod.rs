@@ -24,6 +24,7 @@
 
 pub mod assignment;
 mod check;
+pub mod clock;
 mod derive;
 pub mod entries;
 pub mod index_window;
@@ -53,12 +54,13 @@ use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSettings};
 use crate::state::index_window::{IndexView, IndexWindow};
+use clock::ClockOffsets;
 use entries::Entries;
 use imbl::OrdMap;
 use links::Links;
-use mortarmq_delivery::{Counters, DuePosition, Now, PathPartition};
+use mortarmq_delivery::{Counters, DuePosition, PathPartition};
 use mortarmq_types::{
-    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, Position, Seq,
+    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, MemberId, Partition, PathId, Position, Seq,
     TopicIncarnation, WallTime, mutant,
 };
 use path_partitions::ChangedPartitions;
@@ -126,7 +128,7 @@ pub struct State {
     pub(crate) last_path: PathId,
     pub(crate) routing: Routing,
     pub(crate) timers: ByTopic<PathPartitionId>,
-    /// The next due time of each partition's delayed messages.
+    /// The next due time of each partition's delayed messages, in the shard's delay time.
     pub(crate) delays: ByTopic<Partition>,
     /// The number of delayed messages in all partitions.
     pub(crate) delayed: u64,
@@ -134,7 +136,7 @@ pub struct State {
     pub(crate) idle: ByTopic<PathId>,
     /// When a partition of each exclusive group next needs to change hands.
     pub(crate) handovers: ByTopic<PathId>,
-    /// When each temporary topic is to be deleted.
+    /// When each temporary topic is to be deleted, in the shard's lease time.
     pub(crate) deletions: Timers<TopicIncarnation>,
     /// The number of groups that have expired.
     pub groups_expired: u64,
@@ -164,6 +166,8 @@ pub struct Topic {
     pub created_epoch: Epoch,
     /// The wall clock at creation, for display.
     pub created_at: WallTime,
+    /// The offsets of its clocks.
+    pub clock: ClockOffsets,
     /// Its lock, and the times that lead to its automatic deletion.
     pub lifetime: Lifetime,
     /// Its partitions.
@@ -215,19 +219,6 @@ impl State {
     /// The least time that delays count as missed. A smaller difference between wall time and cluster time is rounding, or skew
     /// between the clocks of two leaders.
     pub const MISSED_MIN_MS: u64 = 1000;
-
-    /// Cluster time and lease time as of the last batch.
-    #[must_use]
-    pub fn now(&self) -> Now {
-        let lease = LeaseTime::new(self.time.get() - self.gaps_ms);
-        Now { cluster: self.time, lease, delay: self.delay_time(self.time) }
-    }
-
-    /// Converts a cluster time to delay time, in which delayed messages and links are due.
-    #[must_use]
-    pub fn delay_time(&self, time: ClusterTime) -> ClusterTime {
-        time.after_ms(self.missed_ms)
-    }
 
     /// The cluster defaults, or this build's defaults until the first leader has written them.
     #[must_use]

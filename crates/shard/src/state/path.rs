@@ -9,7 +9,7 @@ use super::{Member, PartitionState, Seniority, Topic};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::settings::{GroupSettings, Setting};
 use mortarmq_delivery::PathPartition;
-use mortarmq_types::{ClusterTime, LeaseTime, MemberId, TopicIncarnation};
+use mortarmq_types::{ClusterTime, LeaseTime, MemberId, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The durable state of one consumer group.
@@ -28,7 +28,7 @@ pub struct Path {
     /// The members that count as consumers.
     pub consumers: BTreeSet<Seniority>,
     /// When the group became idle; `None` while it has members.
-    pub idle_since: Option<ClusterTime>,
+    pub idle_since: Option<TopicTime>,
     /// Whether it has never had a consumer. A group from before apply version 3 is assumed to have had one.
     pub is_unread: bool,
     /// Whether only its unfinished work has kept it from expiring since its last consumer.
@@ -72,10 +72,10 @@ impl Path {
         }
     }
 
-    /// When a partition next needs to change hands, given the downtime so far.
-    pub(crate) fn next_handover(&self, gaps_ms: u64) -> Option<ClusterTime> {
+    /// When a partition next needs to change hands, given the shard's downtime so far.
+    pub(crate) fn handover_timer(&self, topic: &Topic, gaps_ms: u64) -> Option<ClusterTime> {
         let due = self.assignment.as_ref()?.next_due(!self.members.is_empty())?;
-        Some(ClusterTime::new(due.get()).after_ms(gaps_ms))
+        Some(topic.clock.cluster_time(TopicTime::new(due.get()).after_ms(topic.clock.gaps_ms(gaps_ms))))
     }
 
     /// Whether the group counts toward the catalog limits. All do, except the `default` group of a dead-letter topic.
@@ -84,14 +84,14 @@ impl Path {
     }
 
     /// The time at which the group expires, if it is idle and `expire_idle_ms` is set.
-    pub(crate) fn expires_at(&self) -> Option<ClusterTime> {
+    pub(crate) fn expiry_timer(&self, topic: &Topic) -> Option<ClusterTime> {
         let after_ms = self.settings.get(Setting::ExpireIdleMs);
-        if after_ms == 0 || self.is_paused {
+        if after_ms == 0 || self.is_paused || !self.counts(topic) {
             return None;
         }
 
         let wait_ms = if self.is_spared { after_ms.max(SPARED_MIN_MS) } else { after_ms };
-        self.idle_since.map(|since| since.after_ms(wait_ms))
+        topic.clock.timer(self.idle_since.map(|since| since.after_ms(wait_ms)))
     }
 
     /// A copy of the group without its partitions, which a snapshot stores separately.

@@ -10,7 +10,7 @@
 use super::entries::Entries;
 use super::timers::{PathPartitionId, Timers};
 use super::{Path, State, Topic};
-use mortarmq_types::{ClusterTime, MemberId, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{MemberId, Partition, PathId, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Index};
 use std::sync::Arc;
@@ -240,7 +240,7 @@ impl Topic {
     fn take_apart(&mut self, limit: usize) -> usize {
         let mut gone = self.producers.take_apart(limit);
         let keys = u32::try_from(limit - gone).unwrap_or(u32::MAX);
-        gone += self.keys.forget(ClusterTime::MAX, 0, keys) as usize;
+        gone += self.keys.forget(TopicTime::MAX, 0, keys) as usize;
         while gone < limit && self.paths.pop_first().is_some() {
             gone += 1;
         }

@@ -1,7 +1,7 @@
 //! Priorities: a topic with `max_priority` has one partition for each priority, and delivers from the highest down.
 
 use mortarmq_delivery::{PathPartition, PathRules};
-use mortarmq_types::{ClusterTime, Partition};
+use mortarmq_types::{Partition, TopicTime};
 
 use super::{PartitionState, Path, State, Topic};
 use crate::command::STEPS_MAX;
@@ -52,7 +52,7 @@ impl State {
         }
 
         let rules = path.settings.rules();
-        let now = self.now().delay;
+        let now = self.now(topic).delay;
         let goes_first =
             |number: &usize| may_deliver(&path.partitions[*number], &topic.partitions[*number], &rules, now);
         path.pending_partitions(topic).descending().find(goes_first).unwrap_or(0)
@@ -60,7 +60,7 @@ impl State {
 }
 
 /// Whether a partition may have a message to lease that is not isolated. If it has none, a `Deliver` finds that out.
-fn may_deliver(deliveries: &PathPartition, stored: &PartitionState, rules: &PathRules, now: ClusterTime) -> bool {
+fn may_deliver(deliveries: &PathPartition, stored: &PartitionState, rules: &PathRules, now: TopicTime) -> bool {
     if deliveries.is_moving() {
         return true;
     }

@@ -49,7 +49,7 @@ impl State {
     #[must_use]
     pub fn queue_counts(&self, topic: &Topic) -> QueueCounts {
         let queue = topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]);
-        let (due, mut counts) = (all_until(self.now().delay), QueueCounts::default());
+        let (due, mut counts) = (all_until(self.now(topic).delay), QueueCounts::default());
         for (number, found) in topic.partitions.iter().enumerate() {
             let future = PathPartition::new(found.kept.first_seq);
             let own = queue.map_or(&future, |queue| &queue.partitions[number]);
@@ -75,7 +75,7 @@ impl State {
         let index = topic.partitions[partition.index()].facts();
 
         let own = &queue.partitions[partition.index()];
-        own.next_due_below(range.end, &queue.settings.rules(), &index, self.now()).map(|next| next.at.seq)
+        own.next_due_below(range.end, &queue.settings.rules(), &index, self.now(topic)).map(|next| next.at.seq)
     }
 
     /// A group's delivery rules in a partition. A queue whose dead letters cannot reach their topic keeps its messages instead.

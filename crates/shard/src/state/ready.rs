@@ -1,7 +1,7 @@
 //! The ready messages of a topic's queue, and the limits on them. A message is ready if it is unsettled, due and not leased.
 
 use mortarmq_delivery::{Front, MessageMeta, PathPartition, Reach};
-use mortarmq_types::{ClusterTime, Partition};
+use mortarmq_types::{Partition, TopicTime};
 
 use super::paths::Paths;
 use super::{Path, State, Topic};
@@ -76,7 +76,7 @@ impl Topic {
     }
 
     /// Checks that its queue can take more ready messages at the delay time `now`.
-    pub(crate) fn check_ready_room(&self, paths: &Paths, now: ClusterTime, added: Volume) -> Result<(), Refusal> {
+    pub(crate) fn check_ready_room(&self, paths: &Paths, now: TopicTime, added: Volume) -> Result<(), Refusal> {
         let rejects = !self.evicts_overflow();
         if added.messages == 0 || !(rejects || self.limits_bytes()) {
             return Ok(());
@@ -100,7 +100,7 @@ impl Topic {
     }
 
     /// The ready messages at the delay time `now`. Their bytes are complete only under a byte limit.
-    fn ready(&self, paths: &Paths, now: ClusterTime) -> Volume {
+    fn ready(&self, paths: &Paths, now: TopicTime) -> Volume {
         let due = all_until(now);
         let mut ready = Volume::default();
 
@@ -138,13 +138,13 @@ impl State {
     /// The number of ready messages in a topic's queue.
     #[must_use]
     pub fn ready_messages(&self, topic: &Topic) -> u64 {
-        topic.ready(&self.paths, self.now().delay).messages
+        topic.ready(&self.paths, self.now(topic).delay).messages
     }
 
     /// Their total size, if the topic has a byte limit.
     #[must_use]
     pub fn ready_bytes(&self, topic: &Topic) -> Option<u64> {
-        topic.limits_bytes().then(|| topic.ready(&self.paths, self.now().delay).bytes)
+        topic.limits_bytes().then(|| topic.ready(&self.paths, self.now(topic).delay).bytes)
     }
 
     /// Checks that a topic can take this many more ready messages.
@@ -156,7 +156,7 @@ impl State {
         if !topic.limits_ready() {
             return Ok(());
         }
-        topic.check_ready_room(&self.paths, self.now().delay, Volume { messages, bytes })
+        topic.check_ready_room(&self.paths, self.now(topic).delay, Volume { messages, bytes })
     }
 
     /// How far a topic that evicts overflow exceeds its limits.
@@ -166,7 +166,7 @@ impl State {
             return Volume::default();
         }
 
-        let ready = topic.ready(&self.paths, self.now().delay);
+        let ready = topic.ready(&self.paths, self.now(topic).delay);
         Volume {
             messages: ready.messages.saturating_sub(topic.settings.get(Setting::MaxReady)),
             bytes: ready.bytes.saturating_sub(topic.settings.get(Setting::MaxReadyBytes)),
@@ -177,7 +177,7 @@ impl State {
     pub fn fronts(&self, path: &Path) -> impl Iterator<Item = (Partition, Front)> {
         let topic = &self.topics[&path.topic];
         let rules = path.settings.rules();
-        let now = self.now();
+        let now = self.now(topic);
 
         path.pending_partitions(topic).numbers().map(move |number| {
             let stored = &topic.partitions[number];

@@ -10,7 +10,8 @@ use mortarmq_shard::{
     Times, Trim,
 };
 use mortarmq_types::{
-    Cause, ClusterTime, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime,
+    Cause, ClusterTime, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, TopicTime,
+    WallTime,
 };
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
@@ -199,7 +200,7 @@ fn full_shard_defers_nothing() {
     assert!(matches!(outcomes[2], Outcome::Job { code: JobCode::Done, .. }), "{outcomes:?}");
 
     let status = queue.shard.state().job(TOPIC, "default", Partition::ZERO, lease.seq, queue.stamp.time).unwrap();
-    assert_eq!((status.state, status.due, status.attempts), (JobState::Retrying, Some(ClusterTime::new(101)), 0));
+    assert_eq!((status.state, status.due, status.attempts), (JobState::Retrying, Some(TopicTime::new(101)), 0));
 }
 
 #[test]

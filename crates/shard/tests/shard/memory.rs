@@ -203,7 +203,7 @@ fn spread_over_a_delay(has_link: bool) -> u64 {
     let bytes = resident_bytes().saturating_sub(before);
     let (state, parent) = (shard.state(), &shard.state().topics[&TOPIC]);
     let waiting: u64 = state.links_from(parent).map(|link| link.lag(parent)).sum();
-    assert_eq!((waiting, state.links.due(state.time).next()), (if has_link { 1 << 20 } else { 0 }, None));
+    assert_eq!((waiting, state.due_links(state.time).next()), (if has_link { 1 << 20 } else { 0 }, None));
     shard.check();
     bytes
 }

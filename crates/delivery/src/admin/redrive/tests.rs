@@ -1,7 +1,7 @@
 //! Tests of dropping and redriving single messages: counters, ordering, and how long marks and sources are kept.
 
 use bytes::BytesMut;
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
 
 use super::{Redriven, Refused};
 use crate::admin::drop_reason::DropReason;
@@ -34,7 +34,7 @@ const RULES: PathRules = PathRules {
     max_attempts: 1,
     queue_end: None,
 };
-const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40), delay: ClusterTime::new(50) };
+const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
 const LAST: Seq = Seq::new(9);
 
 struct Rig {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use imbl::OrdMap;
-use mortarmq_types::{ClusterTime, KeyHash, Seq};
+use mortarmq_types::{KeyHash, Seq, TopicTime};
 
 use crate::collections::seq_set::SeqSet;
 use crate::message_index::MessageMeta;
@@ -32,7 +32,7 @@ pub(crate) struct Waiting {
     pub(crate) seq: Seq,
     pub(crate) fact: MessageMeta,
     /// When it became due, if it was delayed; 0 otherwise.
-    pub(crate) due: ClusterTime,
+    pub(crate) due: TopicTime,
     /// Whether it is being replayed.
     pub(crate) is_replay: bool,
 }
@@ -48,7 +48,7 @@ struct Chunk {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Extra {
     expires_at_ms: u64,
-    due: ClusterTime,
+    due: TopicTime,
     is_replay: bool,
 }
 
@@ -303,7 +303,7 @@ fn offset(base: Seq, seq: Seq) -> Option<u32> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use mortarmq_types::{ClusterTime, KeyHash, Seq};
+    use mortarmq_types::{KeyHash, Seq, TopicTime};
     use proptest::prelude::*;
 
     use super::{Packed, Waiting};
@@ -312,7 +312,7 @@ mod tests {
     fn waiting(key: u64, seq: u64) -> Waiting {
         let rare = |number: u64| if seq.is_multiple_of(50) { number } else { 0 };
         let fact = MessageMeta { key_hash: KeyHash::new(key), size_bytes: seq as u32, expires_at_ms: rare(seq) };
-        Waiting { seq: Seq::new(seq), fact, due: ClusterTime::new(rare(7)), is_replay: rare(1) == 1 }
+        Waiting { seq: Seq::new(seq), fact, due: TopicTime::new(rare(7)), is_replay: rare(1) == 1 }
     }
 
     proptest! {
@@ -354,7 +354,7 @@ mod tests {
         for seq in 1..=1_000_000 {
             packed.insert(Waiting {
                 fact: MessageMeta { expires_at_ms: 0, ..waiting(1, seq).fact },
-                due: ClusterTime::ZERO,
+                due: TopicTime::ZERO,
                 is_replay: false,
                 ..waiting(1, seq)
             });

@@ -1,7 +1,7 @@
 //! Cancel, reschedule and postpone in the naive model, and the histories that use them.
 
 use mortarmq_delivery::{Delay, DropReason, JobState, PathRules, Refused, Settle};
-use mortarmq_types::{Cause, ClusterTime, KeyHash, Mutant, Seq, mutants};
+use mortarmq_types::{Cause, KeyHash, Mutant, Seq, TopicTime, mutants};
 use proptest::prelude::{Just, Strategy, any};
 use proptest::prop_oneof;
 use proptest::test_runner::Config;
@@ -214,7 +214,7 @@ impl Pair<'_> {
         let index = Known { model: &self.model, to: 0 };
         for seq in 1..=self.model.last_seq() {
             let status = self.real.job(Seq::new(seq), &index, self.now());
-            let found = (status.state, status.due.map(ClusterTime::get));
+            let found = (status.state, status.due.map(TopicTime::get));
             assert_eq!(found, self.model.job(seq, self.cluster_ms), "the status of job {seq}");
         }
 

@@ -16,7 +16,7 @@ use mortarmq_delivery::{
     MessageIndex, MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle,
     SettleError, Settled, State, Visibility,
 };
-use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, WallTime};
+use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, WallTime};
 use naive::{Model, Status, Why};
 use proptest::{
     collection::vec,
@@ -105,9 +105,9 @@ impl MessageIndex for Known<'_> {
         (seq.get() <= self.to).then(|| self.model.message(seq.get()).fact)
     }
 
-    fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
+    fn due_of(&self, seq: Seq) -> Option<TopicTime> {
         let due = self.model.message(seq.get()).due;
-        due.filter(|_| self.model.stands(seq.get())).map(ClusterTime::new)
+        due.filter(|_| self.model.stands(seq.get())).map(TopicTime::new)
     }
 
     fn first_delayed(&self, among: Range<Seq>) -> Option<DuePosition> {
@@ -121,7 +121,7 @@ impl MessageIndex for Known<'_> {
     fn next_delayed(&self, after: DuePosition) -> Option<Delayed> {
         let messages = (1..).zip(&self.model.messages);
         let delayed = messages.filter_map(|(seq, message)| {
-            let at = DuePosition { due: ClusterTime::new(message.due?), seq: Seq::new(seq) };
+            let at = DuePosition { due: TopicTime::new(message.due?), seq: Seq::new(seq) };
             Some(Delayed { at, fact: message.fact })
         });
         delayed.filter(|delayed| delayed.at > after).min_by_key(|delayed| delayed.at)
@@ -132,7 +132,7 @@ impl MessageIndex for Known<'_> {
 fn places(model: &Model) -> Vec<DuePosition> {
     let place = |seq: u64| {
         let due = model.message(seq).due.filter(|_| model.stands(seq))?;
-        Some(DuePosition { due: ClusterTime::new(due), seq: Seq::new(seq) })
+        Some(DuePosition { due: TopicTime::new(due), seq: Seq::new(seq) })
     };
     (1..=model.last_seq()).filter_map(place).collect()
 }
@@ -164,9 +164,9 @@ struct Pair<'a> {
 impl Pair<'_> {
     fn now(&self) -> Now {
         Now {
-            cluster: ClusterTime::new(self.cluster_ms),
+            cluster: TopicTime::new(self.cluster_ms),
             lease: LeaseTime::new(self.cluster_ms - self.gaps_ms),
-            delay: ClusterTime::new(self.cluster_ms),
+            delay: TopicTime::new(self.cluster_ms),
         }
     }
 
@@ -191,7 +191,7 @@ impl Pair<'_> {
                 self.gaps_ms += if *is_gap { *ms } else { 0 };
             }
             Command::PassToNextDue => {
-                let due = self.real.next_due(self.gaps_ms).map(ClusterTime::get);
+                let due = self.real.next_due(self.gaps_ms).map(TopicTime::get);
                 let delayed = self.model.delayed().first().map(|(due, _)| *due);
                 self.cluster_ms = self.cluster_ms.max(due.into_iter().chain(delayed).min().unwrap_or(0));
             }
@@ -474,7 +474,7 @@ impl Pair<'_> {
             assert_eq!(real.retries_by(*cause), retries, "retries by {cause}");
         }
         let is_owed = |seq: &u64| model.message(*seq).is_owed();
-        let dues: BTreeMap<u64, ClusterTime> = places(model).iter().map(|at| (at.seq.get(), at.due)).collect();
+        let dues: BTreeMap<u64, TopicTime> = places(model).iter().map(|at| (at.seq.get(), at.due)).collect();
         let owes = |seq: u64| real.owes(Seq::new(seq), dues.get(&seq).copied());
         assert!((model.start..=model.last_seq()).all(|seq| owes(seq) == is_owed(&seq)));
         let unsettled = (model.start..=model.last_seq()).filter(is_owed).count() as u64;
@@ -496,7 +496,7 @@ impl Pair<'_> {
         let next_retry = model.scheduled().first().map(|(due, _)| *due);
         let moving = model.moving.map(|_| 0);
         let next_due = moving.into_iter().chain(next_lease).chain(next_retry).min();
-        assert_eq!(real.next_due(self.gaps_ms).map(ClusterTime::get), next_due);
+        assert_eq!(real.next_due(self.gaps_ms).map(TopicTime::get), next_due);
         for seq in 1..=model.last_seq() {
             assert_eq!(
                 real.is_packed(Seq::new(seq)),

@@ -5,7 +5,7 @@ use mortarmq_delivery::{
     Death, DropReason, Dropped, End, Ended, Grant, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageMeta, Now,
     Order, PathPartition, PathRules, Settle, SettleError, Settled, State,
 };
-use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, LeaseTime, MemberId, Seq};
+use mortarmq_types::{Attempt, Cause, DeliveryId, LeaseTime, MemberId, Seq, TopicTime};
 
 use super::jobs::Job;
 
@@ -955,7 +955,7 @@ fn backed_off(now: u64, wait: u64, rules: &PathRules, seq: u64, real: &PathParti
     let full = wait.min(rules.backoff_max_ms);
     match &real.lease_of(Seq::new(seq)).expect("a failed message stays").state {
         State::Scheduled { due } => {
-            let range = ClusterTime::new(now + full / 2)..ClusterTime::new(now + full);
+            let range = TopicTime::new(now + full / 2)..TopicTime::new(now + full);
             assert!(range.contains(due), "message {seq} is due at {due}, not in {range:?}");
             Status::Scheduled(due.get())
         }

@@ -202,7 +202,9 @@ pub(crate) fn job_summaries(base: &Base, first: &JobAddress, count: u32) -> Resu
     let job = Job::resolve(state, first)?;
 
     let summary = |seq| match state.job(job.topic, &job.group, job.partition, Seq::new(seq), base.time()) {
-        Ok(status) => JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, status) },
+        Ok(status) => {
+            JobSummary { state: view::name(status.state).into(), due_at_ms: due_at_ms(state, job.topic, status) }
+        }
         Err(_) => JobSummary { state: "not_owed".into(), due_at_ms: None },
     };
     let end = job.seq.get().saturating_add(count.min(PEEK_MAX).into());

@@ -4,7 +4,7 @@ use mortarmq_admin_api::{JobView, TraceStanding, WaitView};
 use mortarmq_calls::JobResponse;
 use mortarmq_delivery::{JobState, JobStatus, MessageIndex as _, Order};
 use mortarmq_shard::State;
-use mortarmq_types::KeyHash;
+use mortarmq_types::{KeyHash, TopicIncarnation};
 
 use crate::api::views::trace;
 use crate::consume::Consumers;
@@ -16,6 +16,8 @@ use crate::write::waiter::Job;
 pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status: JobStatus) -> JobResponse {
     let state = engine.base.state();
     let now = engine.base.time();
+    let clock = state.clock_of(job.topic);
+    let due = clock.timer(status.due);
 
     let mut view = JobView {
         topic: job.topic_name.clone(),
@@ -24,8 +26,8 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
         offset: job.offset(),
         sequence: job.seq.get(),
         state: name(status.state).to_owned(),
-        due_at_ms: due_at_ms(state, status),
-        due_in_ms: status.due.map(|due| due.since_ms(now)),
+        due_at_ms: due_at_ms(state, job.topic, status),
+        due_in_ms: due.map(|due| due.since_ms(now)),
         attempts: status.attempts,
         others: others(engine, job),
         ..JobView::default()
@@ -36,7 +38,7 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
 
     let mut warnings = Vec::new();
     let is_waiting = !matches!(status.state, JobState::Leased | JobState::Settled);
-    if is_waiting && status.expires_at.is_some_and(|end| end <= status.due.unwrap_or(now)) {
+    if is_waiting && clock.timer(status.expires_at).is_some_and(|end| end <= due.unwrap_or(now)) {
         warnings.push("the job's TTL ends before it can run, so it will be dropped".to_owned());
     }
     JobResponse { view, is_conflict: false, warnings }
@@ -153,8 +155,9 @@ pub(super) fn scope_warning(state: &State, job: &Job, view: &JobView) -> Option<
 }
 
 /// The wall time at which a scheduled job is due.
-pub(crate) fn due_at_ms(state: &State, status: JobStatus) -> Option<u64> {
-    status.due.map(|due| state.wall.after_ms(due.since_ms(state.time)).get())
+pub(crate) fn due_at_ms(state: &State, topic: TopicIncarnation, status: JobStatus) -> Option<u64> {
+    let due = state.clock_of(topic).cluster_time(status.due?);
+    Some(state.wall.after_ms(due.since_ms(state.time)).get())
 }
 
 /// A state's name in the HTTP API.

@@ -36,7 +36,7 @@ pub(crate) fn balance(state: &State, id: TopicIncarnation, child: &Topic, now: C
         });
     };
     let parent = &state.topics[&link.parent];
-    let now = state.delay_time(now);
+    let now = state.now_at(parent, now).delay;
     let due = |number: usize| link.due_below(parent, number, now).above(link.partitions[number].position);
     Some(LinkBalance {
         parent: parent.name.clone(),

@@ -3,7 +3,7 @@
 use mortarmq_admin_api::{TraceEvent, TraceStanding, link_name};
 use mortarmq_delivery::{PathPartition, State as Standing};
 use mortarmq_shard::{Link, State};
-use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, mutant};
+use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime, mutant};
 
 /// The state only knows that a message is settled; this looks up how in its history.
 pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is_kept: bool) {
@@ -35,7 +35,7 @@ pub(crate) fn statuses(
     let in_link = |link: &Link| match &link.partitions[number] {
         own if seq < own.start => "not_owed",
         own if seq < own.position => "copied",
-        _ if seq < link.due_below(topic, number, state.delay_time(now)) => "pending",
+        _ if seq < link.due_below(topic, number, state.now_at(topic, now).delay) => "pending",
         _ => "scheduled",
     };
     let name = |link: &Link| link_name(&topic.name, &state.topics[&link.child].name);
@@ -48,7 +48,7 @@ pub(crate) fn statuses(
 
 /// A message's status in one group; `acked` for every settled message. `due` is its due time, if it is in the
 /// partition's schedule.
-pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<ClusterTime>) -> &'static str {
+pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<TopicTime>) -> &'static str {
     match path.lease_of(seq).map(|entry| &entry.state) {
         Some(Standing::Waiting { .. }) => "pending",
         Some(Standing::Scheduled { .. } | Standing::Deferred { .. }) => "scheduled",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mortarmq_shard::Command;
 use mortarmq_shard::command::members::{QueueAction, QueueCommand};
 use mortarmq_shard::forwarding::DELETE_WAIT_MS;
-use mortarmq_types::{LeaseTime, PathId, TopicIncarnation};
+use mortarmq_types::{PathId, TopicIncarnation};
 
 use crate::base::Base;
 use crate::consume::Consumers;
@@ -27,7 +27,7 @@ impl Consumers {
         let state = base.state();
         if let Some(dispatch) = &mut self.dispatch
             && let Some(path) = state.paths.get(&path)
-            && state.needs_touch(&state.topics[&path.topic], base.state_time().lease)
+            && state.needs_touch(&state.topics[&path.topic], base.topic_now(path.topic).lease)
         {
             dispatch.expiries.used.insert(path.topic);
         }
@@ -44,9 +44,8 @@ impl Consumers {
         let mut commands: Vec<_> =
             used.into_iter().map(|topic| QueueCommand { topic, action: QueueAction::Touch }).collect();
 
-        let now = base.state_time().lease;
-        for topic in base.state().due_deletions(now).take(DELETIONS_MAX) {
-            if let Some(action) = self.action_when_due(base, topic, now) {
+        for topic in base.state().due_deletions(base.time()).take(DELETIONS_MAX) {
+            if let Some(action) = self.action_when_due(base, topic) {
                 commands.push(QueueCommand { topic, action });
             }
         }
@@ -60,8 +59,9 @@ impl Consumers {
         }
     }
 
-    fn action_when_due(&self, base: &Base, id: TopicIncarnation, now: LeaseTime) -> Option<QueueAction> {
+    fn action_when_due(&self, base: &Base, id: TopicIncarnation) -> Option<QueueAction> {
         let state = base.state();
+        let now = base.topic_now(id).lease;
         let topic = &state.topics[&id];
         let is_polled = topic.paths.values().any(|path| self.dispatch().takes.has_queued(*path));
         if is_polled && topic.lifetime.ended_at.is_none() {

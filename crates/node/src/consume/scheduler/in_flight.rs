@@ -66,7 +66,7 @@ impl Consumers {
 
         for (path, found) in applied {
             // Downtime that the batch declared may have kept the rate window full for longer than was expected.
-            self.set_rate_timer(base, path, base.state().now());
+            self.set_rate_timer(base, path, base.state().time);
 
             if self.dispatch().woken.contains(&path) {
                 continue;

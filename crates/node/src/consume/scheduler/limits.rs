@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_delivery::Now;
 use mortarmq_shard::{DeliverEffect, Grant, Path};
-use mortarmq_types::{MemberId, MonotonicTime, Partition, PathId};
+use mortarmq_types::{ClusterTime, MemberId, MonotonicTime, Partition, PathId};
 
 use super::receivers::Receiver;
 use super::{DELIVERS_MAX, Round, wanted_receivers};
@@ -28,7 +27,7 @@ impl Consumers {
         let allowance = allowance(engine, id);
         if allowance == 0 {
             // A resume, a changed limit and the end of a lease all wake the group when they are applied.
-            self.set_rate_timer(&engine.base, id, engine.base.state_time());
+            self.set_rate_timer(&engine.base, id, engine.base.time());
             self.dispatch_mut().pulls.mark_checked(id);
             return 0;
         }
@@ -122,9 +121,13 @@ impl Consumers {
         }
     }
 
-    /// Has a group woken when its rate allows the next delivery, if it allows none at `now`.
-    pub(in crate::consume) fn set_rate_timer(&mut self, base: &Base, id: PathId, now: Now) {
-        let until = base.state().paths.get(&id).and_then(|path| path.rate_limited_until(now));
+    /// Has a group woken when its rate allows the next delivery, if it allows none at `time`.
+    pub(in crate::consume) fn set_rate_timer(&mut self, base: &Base, id: PathId, time: ClusterTime) {
+        let state = base.state();
+        let until = state.paths.get(&id).and_then(|path| {
+            let topic = &state.topics[&path.topic];
+            topic.clock.timer(path.rate_limited_until(state.now_at(topic, time)))
+        });
         self.dispatch_mut().rate_timers.set(id, until);
     }
 
@@ -147,5 +150,5 @@ impl Consumers {
 /// The number of messages that a group's limits are expected to allow once the open batch is applied.
 pub(in crate::consume) fn allowance(engine: &Engine, id: PathId) -> u64 {
     let freed = engine.writes.batch().settled().get(&id).map_or(0, |settles| settles.by_partition.values().sum());
-    engine.base.state().paths.get(&id).map_or(0, |path| path.allowance(engine.base.state_time(), freed))
+    engine.base.state().paths.get(&id).map_or(0, |path| path.allowance(engine.base.topic_now(path.topic), freed))
 }

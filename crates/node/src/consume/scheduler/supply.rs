@@ -84,7 +84,7 @@ fn supply_in(engine: &Engine, id: PathId, path: &Path, number: usize) -> Option<
 
     let mut messages = own.ready_messages();
     if own.has_room(&rules) {
-        let now = state.now().delay;
+        let now = state.now(&state.topics[&path.topic]).delay;
         let due = stored.schedule.places_after(own.due_position()).take_while(|at| at.due <= now);
         messages += due.take(STEPS_MAX as usize).count() as u64;
     }

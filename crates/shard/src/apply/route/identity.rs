@@ -76,8 +76,10 @@ impl Identity {
         let Some((holder, key)) = self.key else { return Ok(None) };
         let defaults = state.defaults();
 
-        let traffic = state.routing.traffic.get(&holder);
-        match traffic.and_then(|traffic| traffic.keys.find(key, state.time, defaults.idempotency_window_ms)) {
+        let first = state.routing.traffic.get(&holder).and_then(|traffic| {
+            traffic.keys.find(key, state.read_clock(traffic.clock).cluster, defaults.idempotency_window_ms)
+        });
+        match first {
             Some(first) => Ok(Some(RouteResult::unpack(first.partition, first.seq))),
             None if state.has_room() => Ok(None),
             None => Err(Refusal::KeyQuota { limit: defaults.state_entries_max }),
@@ -91,8 +93,7 @@ impl Identity {
 
         // Nobody continues a session's stream after a long pause.
         let idle_ms = if holder == ExchangeId::DEFAULT { 0 } else { state.defaults().producer_idle_ms };
-        let now = state.time;
-        state.change_route_producers(holder, |producers| {
+        state.change_route_producers(holder, |producers, now| {
             producers.remember(stream, self.number, remembered, self.window, now);
             producers.forget_idle(now, idle_ms.max(IDLE_LEAST_MS), 2);
         });
@@ -106,11 +107,11 @@ impl Identity {
         }
 
         let (partition, seq) = result.pack();
-        let first = FirstUse { partition, seq, commit_index: state.commit_index, at: state.time, place: 0 };
+        let commit_index = state.commit_index;
         let window_ms = state.defaults().idempotency_window_ms.max(KEEP_LEAST_MS);
-        state.change_route_keys(holder, |keys| {
-            keys.forget(first.at, window_ms, 2);
-            keys.remember(key, first);
+        state.change_route_keys(holder, |keys, now| {
+            keys.forget(now, window_ms, 2);
+            keys.remember(key, FirstUse { partition, seq, commit_index, at: now, place: 0 });
         });
     }
 }

@@ -54,7 +54,7 @@ impl Bench {
             self.time_ms += step_ms;
             self.publish_sized(1, 1);
             let (state, link) = (self.shard.state(), self.first_link());
-            let due = link.due_below(&state.topics[&TOPIC], 0, state.time).get() - 1;
+            let due = link.due_below(&state.topics[&TOPIC], 0, state.now(&state.topics[&TOPIC]).delay).get() - 1;
             let older_than = |ms| self.time_ms.saturating_sub(ms) / step_ms;
             let allowed = older_than(DELAY_MS + late_ms)..=older_than(DELAY_MS);
             assert!(allowed.contains(&due), "{due} messages are due at {}, expected {allowed:?}", self.time_ms);

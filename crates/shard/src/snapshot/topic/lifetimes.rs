@@ -47,8 +47,10 @@ pub(in crate::snapshot) fn take(reader: &mut Reader, state: &mut State) -> Resul
     let mut id = TopicIncarnation::ZERO;
     for _ in 0..body.count("topics", 32)? {
         id = TopicIncarnation::new(body.u64_in("topic", id.get() + 1, state.last_topic.get())?);
-        let lifetime = take_lifetime(&mut body, state.now().lease)?;
-        if lifetime == Lifetime::default() || state.topics.get(&id).is_none_or(|topic| topic.holds_dead_letters()) {
+        let Some(topic) = state.topics.get(&id) else { return Err(body.wrong("topic", id.get())) };
+
+        let lifetime = take_lifetime(&mut body, state.now(topic).lease)?;
+        if lifetime == Lifetime::default() || topic.holds_dead_letters() {
             return Err(body.wrong("topic", id.get()));
         }
         state.set_lifetime(id, lifetime);

@@ -8,7 +8,7 @@
 //! 2. Buckets ascend in time, and there are at most `BUCKETS_MAX`.
 
 use mortarmq_delivery::Now;
-use mortarmq_types::{ClusterTime, LeaseTime, mutant};
+use mortarmq_types::{LeaseTime, TopicTime, mutant};
 
 use super::Path;
 use crate::settings::Setting;
@@ -23,7 +23,7 @@ pub(crate) struct RateWindow {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bucket {
     /// The time of the last one.
-    pub(crate) time: ClusterTime,
+    pub(crate) time: TopicTime,
     /// The same moment on the clock that excludes downtime.
     pub(crate) lease_time: LeaseTime,
     pub(crate) deliveries: u64,
@@ -71,7 +71,7 @@ impl Path {
 
     /// When `rate_limit` allows the next delivery; `None` if it allows one at `now`.
     #[must_use]
-    pub fn rate_limited_until(&self, now: Now) -> Option<ClusterTime> {
+    pub fn rate_limited_until(&self, now: Now) -> Option<TopicTime> {
         self.rate.full_until(self.rate_limit()?, now)
     }
 
@@ -95,7 +95,7 @@ impl RateWindow {
         rate.limit.saturating_sub(self.live(rate, now).map(|bucket| bucket.deliveries).sum())
     }
 
-    fn full_until(&self, rate: Rate, now: Now) -> Option<ClusterTime> {
+    fn full_until(&self, rate: Rate, now: Now) -> Option<TopicTime> {
         let mut deliveries = 0;
         for bucket in self.live(rate, now).rev() {
             deliveries += bucket.deliveries;
@@ -147,10 +147,10 @@ const DOWNTIME_MAX_MS: u64 = 10_000;
 
 #[cfg(test)]
 mod tests {
-    use super::{BUCKETS_MAX, ClusterTime, LeaseTime, Now, Rate, RateWindow};
+    use super::{BUCKETS_MAX, LeaseTime, Now, Rate, RateWindow, TopicTime};
 
     fn at(time_ms: u64, downtime_ms: u64) -> Now {
-        let cluster = ClusterTime::new(time_ms);
+        let cluster = TopicTime::new(time_ms);
         Now { cluster, lease: LeaseTime::new(time_ms - downtime_ms), delay: cluster }
     }
 
@@ -196,7 +196,7 @@ mod tests {
         window.record(rate, at(0, 0), 1);
 
         for (downtime_ms, until_ms) in [(0, 60_000), (800, 60_800), (50_000, 70_000)] {
-            assert_eq!(window.full_until(rate, at(50_000, downtime_ms)), Some(ClusterTime::new(until_ms)));
+            assert_eq!(window.full_until(rate, at(50_000, downtime_ms)), Some(TopicTime::new(until_ms)));
             assert_eq!(window.full_until(rate, at(until_ms, downtime_ms)), None);
         }
     }

@@ -8,7 +8,7 @@
 //! 1. Each set, together with the changed partitions, contains every partition that meets its condition.
 
 use mortarmq_delivery::{Now, Order, PathPartition, PathRules};
-use mortarmq_types::{ClusterTime, LeaseTime, MemberId, PathId};
+use mortarmq_types::{LeaseTime, MemberId, PathId, TopicTime};
 
 use super::{PartitionSet, PathPartitions};
 use crate::state::{PartitionState, Path, State, Topic, topic_of};
@@ -141,7 +141,7 @@ fn is_pending(partition: &PathPartition, stored: &PartitionState, rules: &PathRu
 
 fn has_work(partition: &PathPartition, stored: &PartitionState, rules: &PathRules) -> bool {
     // Time passes without marking a partition, so messages that become due later count already.
-    let end_of_time = Now { cluster: ClusterTime::MAX, lease: LeaseTime::MAX, delay: ClusterTime::MAX };
+    let end_of_time = Now { cluster: TopicTime::MAX, lease: LeaseTime::MAX, delay: TopicTime::MAX };
     partition.is_moving() || partition.may_lease(stored.last_seq, rules, &stored.facts(), end_of_time)
 }
 

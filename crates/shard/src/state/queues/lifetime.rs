@@ -85,8 +85,8 @@ impl State {
     }
 
     /// The topics whose deletion is due, earliest first.
-    pub fn due_deletions(&self, now: LeaseTime) -> impl Iterator<Item = TopicIncarnation> {
-        self.deletions.all_due(as_timer(now))
+    pub fn due_deletions(&self, time: ClusterTime) -> impl Iterator<Item = TopicIncarnation> {
+        self.deletions.all_due(ClusterTime::new(time.max(self.time).get() - self.gaps_ms))
     }
 
     /// Records a use of a topic, or a change of its consumers or settings.
@@ -97,7 +97,7 @@ impl State {
             return;
         }
 
-        let mut lifetime = Lifetime { used_at: expires.then_some(self.now().lease), ..topic.lifetime };
+        let mut lifetime = Lifetime { used_at: expires.then_some(self.now(topic).lease), ..topic.lifetime };
         if lifetime.lock.is_none() && !self.is_abandoned(topic) {
             lifetime.ended_at = None;
         }
@@ -114,37 +114,37 @@ impl State {
 
     /// Makes the deletion of a topic due.
     pub(crate) fn end_lifetime(&mut self, id: TopicIncarnation) {
-        let mut lifetime = self.topics[&id].lifetime;
-        lifetime.ended_at.get_or_insert(self.now().lease);
+        let topic = &self.topics[&id];
+        let mut lifetime = topic.lifetime;
+        lifetime.ended_at.get_or_insert(self.now(topic).lease);
         self.set_lifetime(id, lifetime);
     }
 
     pub(crate) fn set_lifetime(&mut self, id: TopicIncarnation, lifetime: Lifetime) {
         topic_of(&mut self.topics, id).expect("looked up by the caller").lifetime = lifetime;
-        self.deletions.set(id, self.deletion_due(&self.topics[&id]).map(as_timer));
+        self.deletions.set(id, self.deletion_timer(&self.topics[&id]));
     }
 
     /// Asserts invariant 1.
     pub(crate) fn check_lifetimes(&self) {
         self.deletions.check();
-        assert!(self.due_deletions(LeaseTime::MAX).all(|id| self.topics.contains_key(&id)), "lifetimes, invariant 1");
+        assert!(
+            self.deletions.all_due(ClusterTime::MAX).all(|id| self.topics.contains_key(&id)),
+            "lifetimes, invariant 1"
+        );
         for (id, topic) in &self.topics {
-            assert_eq!(
-                self.deletions.time(*id),
-                self.deletion_due(topic).map(as_timer),
-                "lifetimes, invariant 1: {id}"
-            );
+            assert_eq!(self.deletions.time(*id), self.deletion_timer(topic), "lifetimes, invariant 1: {id}");
         }
+    }
+
+    /// The timers hold lease times, so that downtime moves none of them.
+    fn deletion_timer(&self, topic: &Topic) -> Option<ClusterTime> {
+        topic.clock.lease_timer(self.deletion_due(topic))
     }
 
     fn is_abandoned(&self, topic: &Topic) -> bool {
         topic.settings.get(Setting::AutoDelete) != 0 && !topic.holds_dead_letters() && !self.has_consumer(topic)
     }
-}
-
-/// The timers hold lease times unconverted, so that downtime moves none of them.
-const fn as_timer(time: LeaseTime) -> ClusterTime {
-    ClusterTime::new(time.get())
 }
 
 /// Limits the commands of a topic with a very short `delete_idle_ms` to ten per second.

@@ -2,8 +2,8 @@
 
 use crate::contract::model::{Fate, Model, Obligation, Open, Path, Stands, Verdict, allowed};
 use mortarmq_delivery::{Counters, DropReason, DuePosition, Entry, Grant, PathPartition};
-use mortarmq_shard::{Effect, Listing, Setting, State};
-use mortarmq_types::{Cause, ClusterTime, KeyHash, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_shard::{Effect, Listing, Setting, State, Topic};
+use mortarmq_types::{Cause, ClusterTime, KeyHash, Partition, PathId, Seq, TopicIncarnation, TopicTime};
 use std::collections::BTreeMap;
 
 /// The most messages that one command adds, including dead letters.
@@ -65,7 +65,7 @@ fn compare_links(model: &Model, state: &State) -> Verdict {
         allowed!(counters == (link.delay_ms, link.copied + lag, link.copied, lag), "P9: {found:?}, expected {link:?}");
         let positions = (0..parent.partitions.len()).map(|number| model.link_position(link, number));
         allowed!(positions.eq(found.partitions.iter().map(|it| it.position.get())), "P4: {found:?}, expected {link:?}");
-        let is_due = state.links.due(state.time).any(|due| due == *id);
+        let is_due = state.due_links(state.time).any(|due| due == *id);
         allowed!(model.has_due(link).allows(is_due), "P4: due is {is_due} for {found:?}");
     }
     Ok(())
@@ -158,7 +158,7 @@ fn compare_pairs(
     path: &mut Path,
     number: usize,
     partition: &PathPartition,
-    due_of: impl Fn(Seq) -> Option<ClusterTime>,
+    due_of: impl Fn(Seq) -> Option<TopicTime>,
     last: Seq,
 ) -> Verdict {
     let obligation = &mut path.partitions[number];
@@ -170,7 +170,7 @@ fn compare_pairs(
         let at = Seq::new(*seq);
         let owes = partition.owes(at, due_of(at));
         allowed!(owes == pair.open.is_some(), "P4, P6: message {seq} is owed: {owes}; {pair:?}");
-        let due = partition.deferred_until(at).map(ClusterTime::get);
+        let due = partition.deferred_until(at).map(TopicTime::get);
         allowed!(due == pair.open.as_ref().and_then(|open| open.job.due), "P4: {seq} is due at {due:?}; {pair:?}");
         let is_packed = pair.open.as_ref().is_some_and(|open| open.packed);
         allowed!(partition.is_packed(at) == is_packed, "message {seq} is packed: {}; {pair:?}", !is_packed);
@@ -305,7 +305,7 @@ pub(crate) fn compare_words(before: &State, after: &State, effects: &[Effect]) -
         "segments of {segment_bytes}, and nobody is told"
     );
     for (id, topic) in &after.topics {
-        let due = |at: DuePosition| before.time < at.due && at.due <= after.time;
+        let due = |at: DuePosition| before.now(topic).delay < at.due && at.due <= after.now(topic).delay;
         let fell_due = topic.partitions.iter().any(|partition| partition.schedule.places().any(due));
         let told = topic.paths.is_empty() || effects.contains(&Effect::TopicMoved(*id));
         allowed!(told || !fell_due, "P4: messages of topic {id} fell due, and nobody is told");
@@ -361,9 +361,8 @@ fn compare_next_due(model: &Model, state: &State) -> Verdict {
     let (found, expected) = (state.next_due().map(ClusterTime::get), dues.into_iter().min());
     // After the last group is deleted, due messages are reported again and dropped with the next batch.
     let is_told_anew = model.group_went && found.is_some_and(|due| due <= model.time);
-    if is_told_anew
-        && state.topics.values().any(|topic| topic.partitions.iter().any(|it| it.schedule.has_due(state.time)))
-    {
+    let has_due = |topic: &Topic| topic.partitions.iter().any(|it| it.schedule.has_due(state.now(topic).delay));
+    if is_told_anew && state.topics.values().any(|topic| has_due(topic)) {
         return Ok(());
     }
     allowed!(found == expected, "woken at {found:?}, expected {expected:?}");

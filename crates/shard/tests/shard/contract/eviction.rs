@@ -17,7 +17,7 @@ use mortarmq_shard::{
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
-    WallTime,
+    TopicTime, WallTime,
 };
 use mortarmq_util::Rng;
 
@@ -201,7 +201,7 @@ impl History {
         let mut evicted = Messages::new();
         for (at, kind) in removed {
             if matches!(kind, LedgerKind::Dropped(DropReason::Ttl) | LedgerKind::Dead(Death::Expired)) {
-                assert!(before[&at].has_expired(self.now), "P4: {at:?} has not expired");
+                assert!(before[&at].has_expired(self.now.get().into()), "P4: {at:?} has not expired");
             } else {
                 evicted.insert(at, before[&at]);
             }
@@ -226,7 +226,7 @@ impl History {
         // Delayed and requeued messages have other places than their sequences.
         let has_place = |&(partition, seq): &(Partition, Seq)| {
             let entry = self.shard.state().paths[&QUEUE].partitions[partition.index()].lease_of(seq);
-            !had_delays && entry.is_none_or(|entry| entry.requeued().is_none() && entry.fell_due() == ClusterTime::ZERO)
+            !had_delays && entry.is_none_or(|entry| entry.requeued().is_none() && entry.fell_due() == TopicTime::ZERO)
         };
         for (gone, kept) in evicted.keys().flat_map(|gone| after.keys().map(move |kept| (gone, kept))) {
             let is_ordered = if gone.0 == kept.0 { has_place(kept) } else { self.topic().has_priorities() };
@@ -265,7 +265,7 @@ impl History {
     fn has_passed_due(&self) -> bool {
         let mut partitions = self.shard.state().paths[&QUEUE].partitions_of(self.topic());
         partitions.all(|(own, stored)| {
-            stored.schedule.next_after(own.due_position()).is_none_or(|next| next.at.due > self.now)
+            stored.schedule.next_after(own.due_position()).is_none_or(|next| next.at.due.get() > self.now.get())
         })
     }
 

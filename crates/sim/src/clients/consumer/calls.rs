@@ -52,7 +52,10 @@ impl World {
         if consumer.incarnation != Some(topic) {
             self.be_another(number);
         }
-        let sent = (self.now_ns(), self.newest_state().map_or(LeaseTime::ZERO, |state| state.now().lease));
+        let sent = (
+            self.now_ns(),
+            self.newest_state().map_or(LeaseTime::ZERO, |state| state.read_clock(state.clock_of(topic)).lease),
+        );
         let is_short = self.settings.short_leases > 0 && !self.is_healing;
         let consumer = &mut self.consumers[number];
         (consumer.incarnation, consumer.is_joined) = (Some(topic), true);

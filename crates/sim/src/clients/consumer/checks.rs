@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use mortarmq_delivery::DropReason;
 use mortarmq_node::{Delivery, ErrorCode, Failure};
 use mortarmq_shard::{Path, State};
-use mortarmq_types::{Cause, ClusterTime, CommitIndex, LeaseTime, Position, TopicIncarnation};
+use mortarmq_types::{Cause, CommitIndex, LeaseTime, Position, TopicIncarnation, TopicTime};
 
 use super::{PendingSettle, What};
 use crate::clients::is_transient;
@@ -19,7 +19,7 @@ pub(super) struct Expectations {
     /// How the consumer ended each delivery whose successor has not arrived yet.
     ends: BTreeMap<u64, End>,
     /// The commit index and cluster time when it last sent a settle.
-    clock: (CommitIndex, ClusterTime),
+    clock: (CommitIndex, TopicTime),
 }
 
 enum End {
@@ -38,13 +38,19 @@ enum End {
 
 impl World {
     /// Notes a settle that is about to be sent, and returns a lease time that is not after it.
-    pub(super) fn note_settle(&mut self, number: usize, delivery_id: u64, what: &What) -> LeaseTime {
+    pub(super) fn note_settle(
+        &mut self,
+        number: usize,
+        delivery_id: u64,
+        topic: TopicIncarnation,
+        what: &What,
+    ) -> LeaseTime {
         if matches!(what, What::Ack | What::AckLate | What::AckTwice | What::AckMessage | What::AckHidden) {
             self.deliveries.note_ack(delivery_id, None);
         }
 
         let call_ns = self.now_ns();
-        let now = self.newest_state().map(|state| (state.commit_index, state.now()));
+        let now = self.newest_state().map(|state| (state.commit_index, state.read_clock(state.clock_of(topic))));
         let expected = &mut self.consumers[number].expected;
         if let What::Nack { delay_ms } = *what {
             expected.ends.entry(delivery_id).or_insert(End::Nacked { call_ns, delay_ms });

@@ -215,7 +215,7 @@ impl World {
         let mut said = Vec::new();
         for (delivery_id, what) in all {
             let Some(held) = self.consumers[number].held.get(&delivery_id).cloned() else { continue };
-            let lease_time = self.note_settle(number, delivery_id, &what);
+            let lease_time = self.note_settle(number, delivery_id, held.topic, &what);
             let handle = self.note_handle(number, delivery_id, &held, &what);
             said.push(PendingSettle { delivery_id, held, what, call, lease_time, handle, txn: None });
         }

@@ -44,11 +44,12 @@ impl World {
 
 /// The number of ready messages, and the state of every other unsettled one.
 fn unsettled(state: &State, queue: &Path) -> (u64, BTreeMap<(usize, Seq), JobState>) {
+    let topic = &state.topics[&queue.topic];
     let mut ready = 0;
     let mut others = BTreeMap::new();
-    for (number, (own, stored)) in queue.partitions_of(&state.topics[&queue.topic]).enumerate() {
+    for (number, (own, stored)) in queue.partitions_of(topic).enumerate() {
         for seq in (stored.floor(own).get()..=stored.last_seq.get()).map(Seq::new) {
-            match own.job(seq, &stored.facts(), state.now()).state {
+            match own.job(seq, &stored.facts(), state.now(topic)).state {
                 JobState::Ready => ready += 1,
                 JobState::Settled => {}
                 other => _ = others.insert((number, seq), other),

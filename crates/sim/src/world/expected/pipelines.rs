@@ -102,7 +102,8 @@ impl World {
         // The state's time is that of its last batch, so the lease has at most this much left.
         let (state, path) = self.group_with(subscription.member)?;
         let lease = path.partitions.get(delivery.partition.index())?.lease_of(delivery.seq)?.lease()?;
-        let left_ms = lease.deadline.since_ms(state.now().lease);
+        let now = state.now(&state.topics[&path.topic]).lease;
+        let left_ms = lease.deadline.since_ms(now);
         if lease.delivery_id == delivery.delivery_id && lease_ms > left_ms + CLOCK_ERROR_MS {
             return Some(format!("promises a lease of {lease_ms} ms, but only {left_ms} are left (failure rule 7)"));
         }
@@ -113,7 +114,7 @@ impl World {
         }
         let held = subscription.held.as_ref()?;
         let entries = path.partitions.made().flat_map(|(_, partition)| partition.held_by(subscription.member));
-        let live = entries.filter_map(|(_, entry)| entry.lease()).filter(|lease| lease.deadline > state.now().lease);
+        let live = entries.filter_map(|(_, entry)| entry.lease()).filter(|lease| lease.deadline > now);
         let between = last.next()..delivery.delivery_id;
         let skipped = live.map(|lease| lease.delivery_id).find(|id| between.contains(id) && !held.contains(id))?;
         Some(format!("is out of lease order: it skips {skipped}"))

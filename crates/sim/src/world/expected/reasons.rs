@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_delivery::{Entry, Order, PathPartition, State as MessageState};
+use mortarmq_delivery::{Entry, Now, Order, PathPartition, State as MessageState};
 use mortarmq_node::{Node, Wait, WaitReason};
 use mortarmq_shard::state::PartitionState;
 use mortarmq_shard::{Path, Setting};
@@ -44,7 +44,7 @@ impl Waiter<'_> {
             WaitReason::Paused => self.path.is_paused,
             WaitReason::RateLimit => {
                 // The shard's model checks the window itself.
-                wait.limit == Some(setting(Setting::RateLimit)) && self.path.rate_limited_until(state.now()).is_some()
+                wait.limit == Some(setting(Setting::RateLimit)) && self.path.rate_limited_until(self.now()).is_some()
             }
             WaitReason::MaxLeases => {
                 let limit = setting(Setting::MaxLeases);
@@ -61,12 +61,14 @@ impl Waiter<'_> {
             WaitReason::Isolation => self.is_excluded_by_isolation(wait.seq.is_some()),
             WaitReason::KeyOrder => wait.seq.is_some_and(|seq| self.blocks_key(seq)),
             WaitReason::Backoff => {
-                let has_timer = |due| state.next_due().is_some_and(|timer| timer <= due);
+                let has_timer = |due| {
+                    state.next_due().is_some_and(|timer| timer <= state.clock_of(self.path.topic).cluster_time(due))
+                };
                 matches!(named, Some(MessageState::Scheduled { due }) if has_timer(*due))
             }
             WaitReason::Delayed => {
                 let due = |seq| self.deliveries.deferred_until(seq).or_else(|| self.stored.schedule.due_of(seq));
-                wait.seq.and_then(due) > Some(state.now().delay)
+                wait.seq.and_then(due) > Some(self.now().delay)
             }
             WaitReason::Leased => matches!(named, Some(MessageState::Leased(_))),
             // The leader is idle, and this consumer is connected and asks for messages.
@@ -100,7 +102,7 @@ impl Waiter<'_> {
             }
         }
 
-        let now = self.node.shard().state().now().delay;
+        let now = self.now().delay;
         let is_new = |seq: &Seq| {
             let is_offered = self.deliveries.lease_of(*seq).is_some() || self.deliveries.is_packed(*seq);
             let is_due =
@@ -129,6 +131,11 @@ impl Waiter<'_> {
         let Some((oldest, _)) = self.deliveries.unsettled().next() else { return 0 };
         let passed = (oldest.get()..self.deliveries.position().get()).map(Seq::new);
         passed.filter(|seq| !self.deliveries.owes(*seq, self.stored.schedule.due_of(*seq))).count() as u64
+    }
+
+    fn now(&self) -> Now {
+        let state = self.node.shard().state();
+        state.now(&state.topics[&self.path.topic])
     }
 
     /// Whether another message of the same key waits. The keys of packed messages are not visible here.

@@ -37,7 +37,7 @@ impl World {
             !is_corrupt || path.partitions[number].position() >= stored(state, path, number).facts.base()
         };
         let starved = consumers.iter().find_map(|&(id, member, only)| {
-            let path = state.paths.get(&id).filter(|path| path.allowance(process.node.state_time(), 0) > 0)?;
+            let path = state.paths.get(&id).filter(|path| path.allowance(process.node.topic_now(path.topic), 0) > 0)?;
             let topic = &state.topics[&path.topic];
             let is_stuck = |number: &usize| !is_readable(path, *number) || path.partitions[*number].is_moving();
             let priorities = if only == Partition::ANY { topic.settings.max_priority() } else { 0 };
@@ -115,8 +115,8 @@ fn is_deliverable(state: &State, path: &Path, number: usize, member: Option<Memb
     {
         return false;
     }
-    let is_due =
-        stored.schedule.places_after(partition.due_position()).next().is_some_and(|at| at.due <= state.now().delay);
+    let now = state.now(&state.topics[&path.topic]);
+    let is_due = stored.schedule.places_after(partition.due_position()).next().is_some_and(|at| at.due <= now.delay);
     partition.ready_messages() > partition.ready_alone()
         || (partition.position() <= stored.last_seq && partition.may_offer(&rules))
         || (is_due && partition.has_room(&rules))

@@ -3,7 +3,7 @@
 use mortarmq_delivery::{DropReason, JobState};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, SettleKind};
-use mortarmq_types::{Cause, ClusterTime, PathId, TopicIncarnation};
+use mortarmq_types::{Cause, PathId, TopicIncarnation, TopicTime};
 
 use super::ends::Failure;
 use super::{LedgerRow, Message, Model, Obligation, Open, Seen, Stands, Verdict, allowed};
@@ -229,7 +229,7 @@ impl Model {
     }
 
     /// A message's state, its due time if it is delayed, and its attempts.
-    fn status(&self, (id, number, seq): Place) -> (JobState, Option<ClusterTime>, u32) {
+    fn status(&self, (id, number, seq): Place) -> (JobState, Option<TopicTime>, u32) {
         let Some(open) = self.paths[&id].partitions[number].open(seq) else { return (JobState::Settled, None, 0) };
         let due = open.delayed_until(self.topic_of(id).partitions[number].get(seq), self.time);
 
@@ -240,6 +240,6 @@ impl Model {
             Stands::Waiting if due.is_none() => JobState::Ready,
             Stands::Waiting | Stands::Deferred => JobState::Delayed,
         };
-        (state, due.map(ClusterTime::new), open.attempt - 1)
+        (state, due.map(TopicTime::new), open.attempt - 1)
     }
 }

@@ -1,0 +1,106 @@
+//! The clocks of topics.
+//!
+//! Every stored time is on its topic's clocks, which run at the pace of the shard's. They differ from them only by offsets, which are
+//! zero until the topic moves. A move therefore rewrites no time, neither in the state nor in the index files.
+//!
+//! Timers compare different topics, so they hold the shard's times.
+
+use mortarmq_delivery::Now;
+use mortarmq_types::{ClusterTime, LeaseTime, PathId, TopicIncarnation, TopicTime};
+
+use super::{State, Topic};
+
+/// How far a topic's clocks are ahead of its shard's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockOffsets {
+    pub(crate) cluster_ms: i64,
+    pub(crate) lease_ms: i64,
+    pub(crate) delay_ms: i64,
+}
+
+impl ClockOffsets {
+    /// The shard's cluster time at a cluster time of the topic.
+    #[must_use]
+    pub const fn cluster_time(self, time: TopicTime) -> ClusterTime {
+        ClusterTime::new(time.get().saturating_sub_signed(self.cluster_ms))
+    }
+
+    /// The same for a time that may be absent, as a timer takes it.
+    #[must_use]
+    pub fn timer(self, time: Option<TopicTime>) -> Option<ClusterTime> {
+        time.map(|time| self.cluster_time(time))
+    }
+
+    /// The shard's delay time at a delay time of the topic.
+    pub(crate) fn delay_timer(self, time: Option<TopicTime>) -> Option<ClusterTime> {
+        time.map(|time| ClusterTime::new(time.get().saturating_sub_signed(self.delay_ms)))
+    }
+
+    /// The shard's lease time at a lease time of the topic.
+    pub(crate) fn lease_timer(self, time: Option<LeaseTime>) -> Option<ClusterTime> {
+        time.map(|time| ClusterTime::new(time.get().saturating_sub_signed(self.lease_ms)))
+    }
+
+    /// The topic's total downtime, given the shard's.
+    pub(crate) const fn gaps_ms(self, shard_ms: u64) -> u64 {
+        shard_ms.saturating_add_signed(self.cluster_ms.saturating_sub(self.lease_ms))
+    }
+
+    /// The total time that the topic's cluster time has missed, given the shard's.
+    pub(crate) const fn missed_ms(self, shard_ms: u64) -> u64 {
+        shard_ms.saturating_add_signed(self.delay_ms.saturating_sub(self.cluster_ms))
+    }
+
+    /// Reads the topic's clocks, given the shard's cluster time, downtime and missed time.
+    #[inline]
+    pub(crate) const fn read(self, time: ClusterTime, gaps_ms: u64, missed_ms: u64) -> Now {
+        Now {
+            cluster: TopicTime::new(time.get().saturating_add_signed(self.cluster_ms)),
+            lease: LeaseTime::new((time.get() - gaps_ms).saturating_add_signed(self.lease_ms)),
+            delay: TopicTime::new(time.after_ms(missed_ms).get().saturating_add_signed(self.delay_ms)),
+        }
+    }
+}
+
+impl State {
+    /// A topic's clocks as of the last batch.
+    #[must_use]
+    #[inline]
+    pub const fn now(&self, topic: &Topic) -> Now {
+        self.read_clock(topic.clock)
+    }
+
+    /// A topic's clocks at a later cluster time, if there is no downtime until then.
+    #[must_use]
+    pub const fn now_at(&self, topic: &Topic, time: ClusterTime) -> Now {
+        self.now(topic).after_ms(time.since_ms(self.time))
+    }
+
+    /// The clocks of a group's topic, as of the last batch.
+    ///
+    /// # Panics
+    /// If the group does not exist.
+    #[must_use]
+    #[inline]
+    pub fn path_now(&self, id: PathId) -> Now {
+        self.now(&self.topics[&self.paths[&id].topic])
+    }
+
+    /// The offsets of a topic's clocks; zero if it has been deleted.
+    #[must_use]
+    pub fn clock_of(&self, id: TopicIncarnation) -> ClockOffsets {
+        self.topics.get(&id).map(|topic| topic.clock).unwrap_or_default()
+    }
+
+    /// The clocks with these offsets, as of the last batch.
+    #[must_use]
+    #[inline]
+    pub const fn read_clock(&self, clock: ClockOffsets) -> Now {
+        clock.read(self.time, self.gaps_ms, self.missed_ms)
+    }
+
+    /// Converts a cluster time to the shard's delay time.
+    pub(crate) const fn delay_time(&self, time: ClusterTime) -> ClusterTime {
+        time.after_ms(self.missed_ms)
+    }
+}
