@@ -16,7 +16,7 @@ use crate::exchange::Exchanges;
 use crate::lineage::Lineage;
 use crate::names::source_name;
 use crate::outcome::Refusal;
-use crate::profile::{PROFILE_BYTES_MAX, PROFILES_BYTES_MAX, Profile};
+use crate::profile::{PROFILES_BYTES_MAX, Profile};
 
 /// Topics, exchanges and users by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,8 +27,8 @@ pub struct Catalog {
     pub exchanges: Exchanges,
     topics: OrdMap<String, Arc<Listing>>,
     users: OrdMap<String, Arc<StoredUser>>,
-    schema_bytes: usize,
-    profile_bytes: usize,
+    pub(crate) schema_bytes: usize,
+    pub(crate) profile_bytes: usize,
 }
 
 /// The catalog entry of a topic.
@@ -120,36 +120,6 @@ impl Catalog {
         self.profile_bytes -= listing.profile.bytes();
     }
 
-    /// Checks that one profile can replace another.
-    pub(crate) fn check_profile_room(&self, current: &Profile, next: &Profile) -> Result<(), Refusal> {
-        let limits = [
-            (next.bytes(), PROFILE_BYTES_MAX, "bytes of attributes and tags per topic"),
-            (self.profile_bytes - current.bytes() + next.bytes(), PROFILES_BYTES_MAX, "bytes of attributes and tags"),
-        ];
-        let exceeded = limits.into_iter().find(|(needed, limit, _)| needed > limit);
-        exceeded.map_or(Ok(()), |(_, limit, what)| Err(Refusal::CatalogQuota { what, limit }))
-    }
-
-    /// Checks that a topic with this listing can take one more schema.
-    pub(crate) fn check_schema_room(&self, listing: &Listing, document: &str) -> Result<(), Refusal> {
-        let limits = [
-            (listing.schemas.len() + 1, SCHEMA_VERSIONS_MAX, "schema versions per topic"),
-            (listing.schema_bytes() + document.len(), TOPIC_SCHEMA_BYTES_MAX, "bytes of schemas per topic"),
-        ];
-        match limits.into_iter().find(|(needed, limit, _)| needed > limit) {
-            Some((_, limit, what)) => Err(Refusal::SchemaQuota { what, limit }),
-            None => self.check_total_schema_room(document.len()),
-        }
-    }
-
-    /// Checks that the cluster can take this many more bytes of schemas. A child's count in addition to its parent's.
-    pub(crate) fn check_total_schema_room(&self, bytes: usize) -> Result<(), Refusal> {
-        if self.schema_bytes + bytes <= SCHEMA_BYTES_MAX {
-            return Ok(());
-        }
-        Err(Refusal::SchemaQuota { what: "bytes of schemas in the cluster", limit: SCHEMA_BYTES_MAX })
-    }
-
     /// Stores a user, or removes it if `user` is `None`.
     pub(crate) fn set_user(&mut self, name: String, user: Option<StoredUser>) {
         match user {
@@ -175,6 +145,16 @@ impl Listing {
         u32::try_from(self.schemas.len()).expect("at most SCHEMA_VERSIONS_MAX")
     }
 
+    /// Checks that the topic can take one more schema, apart from the shard's quota.
+    pub(crate) fn check_schema_room(&self, document: &str) -> Result<(), Refusal> {
+        let limits = [
+            (self.schemas.len() + 1, SCHEMA_VERSIONS_MAX, "schema versions per topic"),
+            (self.schema_bytes() + document.len(), TOPIC_SCHEMA_BYTES_MAX, "bytes of schemas per topic"),
+        ];
+        let exceeded = limits.into_iter().find(|(needed, limit, _)| needed > limit);
+        exceeded.map_or(Ok(()), |(_, limit, what)| Err(Refusal::SchemaQuota { what, limit }))
+    }
+
     pub(crate) fn schema_bytes(&self) -> usize {
         self.schemas.iter().map(|schema| schema.len()).sum()
     }
@@ -192,6 +172,6 @@ pub const USERS_MAX: usize = 4096;
 /// The most bytes of one user's grants, as JSON.
 pub const GRANTS_BYTES_MAX: usize = 16 << 10;
 /// The most bytes of all schemas. Every checkpoint contains all of them.
-const SCHEMA_BYTES_MAX: usize = 16 << 20;
+pub(crate) const SCHEMA_BYTES_MAX: usize = 16 << 20;
 const TOPIC_SCHEMA_BYTES_MAX: usize = 4 << 20;
 const SCHEMA_VERSIONS_MAX: usize = 1000;

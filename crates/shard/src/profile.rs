@@ -8,6 +8,10 @@ use mortarmq_types::WallTime;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::outcome::Refusal;
+use crate::state::State;
+use crate::state::quota::Quota;
+
 /// The profile of one topic. The default is that of a topic without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Profile {
@@ -45,6 +49,17 @@ impl Profile {
         let pairs = self.attributes.iter().chain(&self.tags);
         let pairs: usize = pairs.map(|(name, value)| name.len() + value.len() + PAIR_BYTES).sum();
         pairs + self.dead_letter_topic.as_ref().map_or(0, String::len)
+    }
+}
+
+impl State {
+    /// Checks that one profile can replace another.
+    pub(crate) fn check_profile_room(&self, current: &Profile, next: &Profile) -> Result<(), Refusal> {
+        if next.bytes() > PROFILE_BYTES_MAX {
+            let what = "bytes of attributes and tags per topic";
+            return Err(Refusal::CatalogQuota { what, limit: PROFILE_BYTES_MAX });
+        }
+        self.check_quota(Quota::ProfileBytes, next.bytes().saturating_sub(current.bytes()))
     }
 }
 

@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::{LinkError, Refusal};
 use crate::settings::Setting;
-use crate::state::Topic;
+use crate::state::quota::Quota;
+use crate::state::{State, Topic};
 
 /// All recurring messages of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub struct RecurringMessages {
     /// By the topic's name and their own.
     by_name: OrdMap<(String, String), Arc<Recurring>>,
     by_turn: OrdMap<Turn, Arc<Recurring>>,
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// A schedule and its progress.
@@ -185,26 +186,6 @@ impl RecurringMessages {
         }
     }
 
-    /// Checks that a schedule can be added or replaced within the limits.
-    pub(crate) fn check_capacity(&self, new: &Recurring) -> Result<(), Refusal> {
-        let old = self.get(&new.topic, &new.name);
-        let added = usize::from(old.is_none());
-        let grown = |bytes: usize| bytes + new.definition.bytes() - old.map_or(0, |old| old.definition.bytes());
-        let topic_bytes = self.of_topic(&new.topic).map(|found| found.definition.bytes()).sum();
-
-        for (needed, limit, what) in [
-            (self.of_topic(&new.topic).count() + added, PER_TOPIC_MAX, "schedules per topic"),
-            (self.by_name.len() + added, TOTAL_MAX, "schedules"),
-            (grown(topic_bytes), TOPIC_BYTES_MAX, "bytes of schedules' messages per topic"),
-            (grown(self.bytes), TOTAL_BYTES_MAX, "bytes of schedules' messages"),
-        ] {
-            if needed > limit {
-                return Err(Refusal::CatalogQuota { what, limit });
-            }
-        }
-        Ok(())
-    }
-
     /// Asserts the invariants.
     pub(crate) fn check(&self, is_topic: impl Fn(&str) -> bool) {
         assert_eq!(self.by_turn.len(), self.by_name.len(), "recurring invariant 1");
@@ -215,6 +196,29 @@ impl RecurringMessages {
 
         let bytes: usize = self.all().map(|found| found.definition.bytes()).sum();
         assert_eq!(self.bytes, bytes, "recurring invariant 3");
+    }
+}
+
+impl State {
+    /// Checks that a schedule can be added or replaced within the limits.
+    pub(crate) fn check_schedule_room(&self, new: &Recurring) -> Result<(), Refusal> {
+        let old = self.recurring.get(&new.topic, &new.name);
+        let added = usize::from(old.is_none());
+        let added_bytes = new.definition.bytes().saturating_sub(old.map_or(0, |old| old.definition.bytes()));
+
+        let of_topic = || self.recurring.of_topic(&new.topic);
+        let topic_bytes: usize = of_topic().map(|found| found.definition.bytes()).sum();
+        for (needed, limit, what) in [
+            (of_topic().count() + added, PER_TOPIC_MAX, "schedules per topic"),
+            (topic_bytes + added_bytes, TOPIC_BYTES_MAX, "bytes of schedules' messages per topic"),
+        ] {
+            if needed > limit {
+                return Err(Refusal::CatalogQuota { what, limit });
+            }
+        }
+
+        self.check_quota(Quota::Schedules, added)?;
+        self.check_quota(Quota::ScheduleBytes, added_bytes)
     }
 }
 
@@ -268,6 +272,6 @@ pub const PER_TOPIC_MAX: usize = 1000;
 /// The most bytes of one topic's definitions. One response lists them all.
 pub const TOPIC_BYTES_MAX: usize = 4 << 20;
 /// Every checkpoint contains all schedules, and every scrape of the metrics lists them.
-const TOTAL_MAX: usize = 10_000;
-const TOTAL_BYTES_MAX: usize = 16 << 20;
+pub(crate) const TOTAL_MAX: usize = 10_000;
+pub(crate) const TOTAL_BYTES_MAX: usize = 16 << 20;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;

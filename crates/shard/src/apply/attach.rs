@@ -5,6 +5,7 @@ use crate::command::NewLink;
 use crate::outcome::{LinkError, Outcome, Refusal};
 use crate::settings::Setting;
 use crate::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, Link, LinkPartition, RETENTION_MARGIN_MS};
+use crate::state::quota::Quota;
 use crate::state::{State, Topic};
 use mortarmq_types::TopicIncarnation;
 
@@ -60,7 +61,7 @@ fn check_child(child: &Topic) -> Result<(), LinkError> {
 pub(super) fn check_schemas(state: &State, link: NewLink, versions: u32) -> Result<(), Refusal> {
     let parent = state.listing(link.parent);
     match versions {
-        0 => state.catalog.check_total_schema_room(parent.schema_bytes()),
+        0 => state.check_quota(Quota::SchemaBytes, parent.schema_bytes()),
         _ if versions == parent.schema_version() && versions == link.equal_schemas => Ok(()),
         _ => Err(LinkError::SchemasDiffer.into()),
     }

@@ -13,7 +13,8 @@ use crate::outcome::{Outcome, Refusal};
 use crate::queue::QueueSettingError;
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::links::LinkPartition;
-use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, State, Topic, topic_of};
+use crate::state::quota::Quota;
+use crate::state::{State, Topic, topic_of};
 use mortarmq_types::{Seq, TopicIncarnation};
 use std::sync::Arc;
 
@@ -94,13 +95,8 @@ fn check_room(state: &State, groups: usize, added: usize) -> Result<(), Refusal>
     if added == 0 {
         return Ok(());
     }
-    if state.partitions_total + added > PARTITIONS_MAX {
-        return Err(Refusal::CatalogQuota { what: "partitions", limit: PARTITIONS_MAX });
-    }
-    if state.path_partitions_total + added * groups > PATH_PARTITIONS_MAX {
-        return Err(Refusal::CatalogQuota { what: "group partitions", limit: PATH_PARTITIONS_MAX });
-    }
-    Ok(())
+    state.check_quota(Quota::Partitions, added)?;
+    state.check_quota(Quota::GroupPartitions, added * groups)
 }
 
 fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {

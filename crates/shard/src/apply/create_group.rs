@@ -8,6 +8,7 @@ use crate::settings::{GroupSettings, Setting};
 use crate::state::assignment::Assignment;
 use crate::state::path::limits::RateWindow;
 use crate::state::path_partitions::PathPartitions;
+use crate::state::quota::Quota;
 use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, Path, State, Topic, topic_of};
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::{Mutant, Partition, PathId, Seq, TopicIncarnation};
@@ -70,13 +71,8 @@ fn check_quota(state: &State, topic: &Topic) -> Result<(), Refusal> {
 
 /// Checks that the catalog can take this many more groups or links, with this many partitions in total.
 pub(super) fn check_room(state: &State, groups: usize, partitions: usize) -> Result<(), Refusal> {
-    if state.paths_total + groups > PATHS_MAX {
-        return Err(Refusal::CatalogQuota { what: "groups", limit: PATHS_MAX });
-    }
-    if state.path_partitions_total + partitions > PATH_PARTITIONS_MAX {
-        return Err(Refusal::CatalogQuota { what: "group partitions", limit: PATH_PARTITIONS_MAX });
-    }
-    Ok(())
+    state.check_quota(Quota::Groups, groups)?;
+    state.check_quota(Quota::GroupPartitions, partitions)
 }
 
 /// Adds a group to an existing topic, without validation.

@@ -14,7 +14,8 @@ use crate::state::clock::ClockOffsets;
 use crate::state::index_window::IndexWindow;
 use crate::state::path_partitions::ChangedPartitions;
 use crate::state::queues::lifetime::Lifetime;
-use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
+use crate::state::quota::Quota;
+use crate::state::{PartitionState, State, Topic};
 use imbl::OrdMap;
 use mortarmq_types::{Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
@@ -68,9 +69,8 @@ pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>
 /// Creates a topic that [`find`] did not find, if its settings and the partition limit allow it.
 pub(super) fn add(state: &mut State, name: String, settings: TopicSettings) -> Result<TopicIncarnation, Refusal> {
     settings.check_dead_letter_route()?;
-    if state.partitions_total + settings.partitions() > PARTITIONS_MAX {
-        return Err(Refusal::CatalogQuota { what: "partitions", limit: PARTITIONS_MAX });
-    }
+    state.check_quota(Quota::Partitions, settings.partitions())?;
+
     state.partitions_total += settings.partitions();
     Ok(insert(state, name, settings))
 }

@@ -50,7 +50,7 @@ fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, 
     }
 
     let exchange = Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into());
-    state.exchanges_mut().insert(exchange)?;
+    state.add_exchange(exchange)?;
     Ok(Outcome::Exchange { existed: false })
 }
 

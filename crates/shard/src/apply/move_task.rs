@@ -4,12 +4,13 @@ use super::record::record;
 use super::{delayed, drop_dead, evict, publish, queue};
 use crate::command::{EndMove, MoveMessages, MovedMessage, Publish, PublishRecord, STEPS_MAX, StartMove, Times};
 use crate::effect::Effect;
-use crate::move_task::{MoveFault, MoveStatus, MoveTask, RUNNING_MAX};
+use crate::move_task::{MoveFault, MoveStatus, MoveTask};
 use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::settings::SettingsPatch;
 use crate::state::State;
+use crate::state::quota::Quota;
 use mortarmq_delivery::{DropReason, LeaseOutcome, Refused};
 use mortarmq_types::{Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 
@@ -22,9 +23,7 @@ pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refu
     if state.move_tasks.running_of(id).is_some() {
         return Err(Refusal::MoveTaskRunning);
     }
-    if state.move_tasks.running().len() >= RUNNING_MAX {
-        return Err(Refusal::CatalogQuota { what: "running move tasks", limit: RUNNING_MAX });
-    }
+    state.check_quota(Quota::MoveTasks, 1)?;
     if !topic.paths.contains_key(QUEUE_GROUP) {
         queue::add_queue(state, id, SettingsPatch::default())?;
     }

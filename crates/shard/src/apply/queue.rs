@@ -11,6 +11,7 @@ use crate::profile::Profile;
 use crate::queue::{QUEUE_GROUP, complete_v2};
 use crate::settings::{Preset, Setting, SettingsPatch};
 use crate::state::State;
+use crate::state::quota::Quota;
 use mortarmq_types::TopicIncarnation;
 use std::sync::Arc;
 
@@ -49,7 +50,8 @@ pub(super) fn add(state: &mut State, create: CreateQueue) -> Result<Outcome, Ref
     let groups = queues + usize::from(link.is_some());
     create_group::check_room(state, groups, queues * settings.partitions() + link_partitions.unwrap_or(0))?;
     if let Some(document) = &schema {
-        state.catalog.check_schema_room(&Listing::default(), document)?;
+        Listing::default().check_schema_room(document)?;
+        state.check_quota(Quota::SchemaBytes, document.len())?;
     }
     if let Some(profile) = &profile {
         check_profile(state, &Profile::default(), profile)?;
@@ -130,7 +132,7 @@ fn check_profile(state: &State, current: &Profile, next: &Profile) -> Result<(),
     if next.version != current.version {
         return Err(Refusal::ProfileVersion);
     }
-    state.catalog.check_profile_room(current, next)
+    state.check_profile_room(current, next)
 }
 
 /// Stores the next version of a topic's profile.
@@ -153,8 +155,8 @@ fn check_schema(state: &State, id: TopicIncarnation, schema: &NextSchema) -> Res
     if topics.iter().any(|id| state.catalog.exchanges.is_bound(*id)) {
         return Err(LinkError::Bound.into());
     }
-    topics.iter().try_for_each(|id| state.catalog.check_schema_room(state.listing(*id), &schema.document))?;
-    state.catalog.check_total_schema_room(topics.len() * schema.document.len())
+    topics.iter().try_for_each(|id| state.listing(*id).check_schema_room(&schema.document))?;
+    state.check_quota(Quota::SchemaBytes, topics.len() * schema.document.len())
 }
 
 /// A topic and its children, which share its schemas.

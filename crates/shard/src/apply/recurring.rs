@@ -78,7 +78,7 @@ fn set(state: &mut State, editor: &Editor, mut new: Recurring, old: Option<Recur
         new = Recurring { owner: old.owner, last: old.last, published: old.published, missed: old.missed, ..new };
     }
 
-    state.recurring.check_capacity(&new)?;
+    state.check_schedule_room(&new)?;
     state.recurring.insert(new);
     Ok(Outcome::RecurringSet { existed })
 }

@@ -11,12 +11,10 @@ use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{TopicIncarnation, WallTime};
 
 use super::index::{Index, Target};
-use super::{
-    BINDINGS_MAX, Binding, Destination, EXCHANGES_MAX, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeType,
-    HeaderMatch, TABLE_BYTES_MAX,
-};
+use super::{Binding, Destination, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeType, HeaderMatch};
 use crate::outcome::{LinkError, Refusal};
 use crate::state::State;
+use crate::state::quota::Quota;
 
 /// The exchanges of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +23,7 @@ pub struct Exchanges {
     /// Each target with the exchanges that have a binding to it.
     sources: OrdSet<(Target, Arc<str>)>,
     binding_count: usize,
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// An exchange and the bindings that start at it.
@@ -120,42 +118,28 @@ impl Exchanges {
         self.first_source(&Target::Topic(topic)).is_some()
     }
 
-    /// Adds an exchange without bindings, under a name that is free.
-    pub(crate) fn insert(&mut self, exchange: Exchange) -> Result<(), Refusal> {
-        if self.len() >= EXCHANGES_MAX {
-            return Err(Refusal::CatalogQuota { what: "exchanges", limit: EXCHANGES_MAX });
+    /// Adds an exchange and its bindings, under a name that is free.
+    pub(crate) fn insert(&mut self, exchange: Exchange) {
+        let name: Arc<str> = exchange.definition.name.as_str().into();
+        self.binding_count += exchange.bindings.len();
+        self.bytes += exchange.definition.bytes();
+        for (binding, target) in &exchange.bindings {
+            self.bytes += binding.bytes(exchange.definition.settings.kind);
+            self.sources.insert((target.clone(), Arc::clone(&name)));
         }
-        self.reserve(exchange.definition.bytes())?;
 
-        self.by_name.insert(exchange.definition.name.as_str().into(), Arc::new(exchange));
-        Ok(())
+        self.by_name.insert(name, Arc::new(exchange));
     }
 
-    fn bind(&mut self, source: &str, binding: Binding, target: Target) -> Result<(), Refusal> {
-        let kind = self.find(source)?.definition.settings.kind;
-        if kind != ExchangeType::Headers && binding.header_match != HeaderMatch::default() {
-            return Err(ExchangeError::Invalid("only a headers exchange takes a match; leave it out").into());
-        }
-        if self.binding_count >= BINDINGS_MAX {
-            return Err(Refusal::CatalogQuota { what: "bindings", limit: BINDINGS_MAX });
-        }
-        self.reserve(binding.bytes(kind))?;
+    fn bind(&mut self, source: &str, binding: Binding, target: Target) {
+        let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("looked up by the caller"));
+        let kind = exchange.definition.settings.kind;
+        self.bytes += binding.bytes(kind);
 
-        let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("looked up above"));
         exchange.index.count(kind, &binding.key, &target, 1);
         exchange.bindings.insert(Arc::new(binding), target.clone());
         self.sources.insert((target, source.into()));
         self.binding_count += 1;
-        Ok(())
-    }
-
-    fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
-        if self.bytes + bytes > TABLE_BYTES_MAX {
-            return Err(Refusal::CatalogQuota { what: "bytes of bindings and exchanges", limit: TABLE_BYTES_MAX });
-        }
-
-        self.bytes += bytes;
-        Ok(())
     }
 
     /// Removes a binding that exists. Adds its source to `unused` if that must now be deleted.
@@ -208,10 +192,27 @@ impl State {
         &mut Arc::make_mut(&mut self.catalog).exchanges
     }
 
+    /// Adds an exchange without bindings, under a name that is free.
+    pub(crate) fn add_exchange(&mut self, exchange: Exchange) -> Result<(), Refusal> {
+        self.check_quota(Quota::Exchanges, 1)?;
+        self.check_quota(Quota::TableBytes, exchange.definition.bytes())?;
+
+        self.exchanges_mut().insert(exchange);
+        Ok(())
+    }
+
     /// Adds a binding that its source does not have yet.
     pub(crate) fn bind(&mut self, source: &str, binding: Binding) -> Result<(), Refusal> {
         let target = self.resolve(&binding.destination)?;
-        self.exchanges_mut().bind(source, binding, target)
+        let kind = self.catalog.exchanges.find(source)?.definition.settings.kind;
+        if kind != ExchangeType::Headers && binding.header_match != HeaderMatch::default() {
+            return Err(ExchangeError::Invalid("only a headers exchange takes a match; leave it out").into());
+        }
+        self.check_quota(Quota::Bindings, 1)?;
+        self.check_quota(Quota::TableBytes, binding.bytes(kind))?;
+
+        self.exchanges_mut().bind(source, binding, target);
+        Ok(())
     }
 
     /// Removes a binding that exists.
@@ -258,14 +259,17 @@ impl State {
         let mut rebuilt = Exchanges::default();
         for exchange in self.catalog.exchanges.iter() {
             let unbound = Exchange::new(exchange.id, exchange.created_at, Arc::clone(&exchange.definition));
-            rebuilt.insert(unbound).expect("exchanges, invariant 2");
+            rebuilt.insert(unbound);
 
             for binding in exchange.bindings(None) {
                 let target = self.resolve(&binding.destination).expect("exchanges, invariant 1");
-                rebuilt.bind(&exchange.definition.name, binding.clone(), target).expect("exchanges, invariant 2");
+                rebuilt.bind(&exchange.definition.name, binding.clone(), target);
             }
         }
 
         assert_eq!(self.catalog.exchanges, rebuilt, "exchanges, invariant 2");
+        for quota in [Quota::Exchanges, Quota::Bindings, Quota::TableBytes] {
+            self.check_quota(quota, 0).expect("exchanges, invariant 2");
+        }
     }
 }

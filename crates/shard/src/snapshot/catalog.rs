@@ -12,6 +12,7 @@
 use super::SnapshotError;
 use super::section::{Body, put_text};
 use crate::catalog::{Catalog, Listing, StoredUser, USERS_MAX};
+use crate::state::quota::Quota;
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::WallTime;
 
@@ -39,7 +40,9 @@ pub(super) fn take(body: &mut Body, catalog: &mut Catalog) -> Result<(), Snapsho
         let mut listing = Listing { id: bare.id, owner, ..Listing::default() };
         for _ in 0..body.count("schemas", 9)? {
             let document = body.long_text("schema")?;
-            if document.is_empty() || catalog.check_schema_room(&listing, &document).is_err() {
+            let total = catalog.schema_bytes + document.len();
+            if document.is_empty() || listing.check_schema_room(&document).and(Quota::SchemaBytes.check(total)).is_err()
+            {
                 return Err(body.wrong("schema", document.len() as u64));
             }
             listing.schemas.push(document.into());

@@ -92,7 +92,7 @@ fn take_exchanges(body: &mut Body, state: &mut State) -> Result<Vec<String>, Sna
 
         names.push(definition.name.clone());
         let exchange = Exchange::new(id, created_at, definition.into());
-        state.exchanges_mut().insert(exchange).map_err(|_| body.wrong("exchanges", index))?;
+        state.add_exchange(exchange).map_err(|_| body.wrong("exchanges", index))?;
     }
     Ok(names)
 }

@@ -60,7 +60,7 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
         let version = body.u64_in("profile version", 0, NUMBER_MAX)?;
         if version != 0 {
             let profile = take_profile(body, version)?;
-            if state.catalog.check_profile_room(&Profile::default(), &profile).is_err() {
+            if state.check_profile_room(&Profile::default(), &profile).is_err() {
                 return Err(body.wrong("profile", profile.bytes() as u64));
             }
             state.relist(id, |listing| listing.profile = Arc::new(profile));

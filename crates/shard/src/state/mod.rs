@@ -37,6 +37,7 @@ pub mod paths;
 pub(crate) mod pins;
 mod priority;
 pub mod queues;
+pub(crate) mod quota;
 pub mod ready;
 pub mod timers;
 

@@ -1,0 +1,75 @@
+//! The limits on a shard's catalog as a whole. Every checkpoint contains all of it.
+
+use super::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, PATHS_MAX, State};
+use crate::catalog::SCHEMA_BYTES_MAX;
+use crate::exchange::{BINDINGS_MAX, EXCHANGES_MAX, TABLE_BYTES_MAX};
+use crate::move_task::RUNNING_MAX;
+use crate::outcome::Refusal;
+use crate::profile::PROFILES_BYTES_MAX;
+use crate::recurring::{TOTAL_BYTES_MAX, TOTAL_MAX};
+
+/// A quantity that is limited per shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
+pub(crate) enum Quota {
+    Partitions,
+    /// Groups and links.
+    Groups,
+    GroupPartitions,
+    SchemaBytes,
+    ProfileBytes,
+    Exchanges,
+    Bindings,
+    TableBytes,
+    Schedules,
+    ScheduleBytes,
+    MoveTasks,
+}
+
+impl Quota {
+    /// Checks that a total is within the limit.
+    pub(crate) const fn check(self, total: usize) -> Result<(), Refusal> {
+        let (limit, what) = match self {
+            Self::Partitions => (PARTITIONS_MAX, "partitions"),
+            Self::Groups => (PATHS_MAX, "groups"),
+            Self::GroupPartitions => (PATH_PARTITIONS_MAX, "group partitions"),
+            Self::SchemaBytes => (SCHEMA_BYTES_MAX, "bytes of schemas in the cluster"),
+            Self::ProfileBytes => (PROFILES_BYTES_MAX, "bytes of attributes and tags"),
+            Self::Exchanges => (EXCHANGES_MAX, "exchanges"),
+            Self::Bindings => (BINDINGS_MAX, "bindings"),
+            Self::TableBytes => (TABLE_BYTES_MAX, "bytes of bindings and exchanges"),
+            Self::Schedules => (TOTAL_MAX, "schedules"),
+            Self::ScheduleBytes => (TOTAL_BYTES_MAX, "bytes of schedules' messages"),
+            Self::MoveTasks => (RUNNING_MAX, "running move tasks"),
+        };
+
+        match self {
+            _ if total <= limit => Ok(()),
+            Self::SchemaBytes => Err(Refusal::SchemaQuota { what, limit }),
+            _ => Err(Refusal::CatalogQuota { what, limit }),
+        }
+    }
+}
+
+impl State {
+    /// Checks that the shard can take this much more.
+    pub(crate) fn check_quota(&self, quota: Quota, added: usize) -> Result<(), Refusal> {
+        quota.check(self.used(quota) + added)
+    }
+
+    /// The amount that counts toward a limit.
+    pub(crate) fn used(&self, quota: Quota) -> usize {
+        match quota {
+            Quota::Partitions => self.partitions_total,
+            Quota::Groups => self.paths_total,
+            Quota::GroupPartitions => self.path_partitions_total,
+            Quota::SchemaBytes => self.catalog.schema_bytes,
+            Quota::ProfileBytes => self.catalog.profile_bytes,
+            Quota::Exchanges => self.catalog.exchanges.len(),
+            Quota::Bindings => self.catalog.exchanges.binding_count(),
+            Quota::TableBytes => self.catalog.exchanges.bytes,
+            Quota::Schedules => self.recurring.all().len(),
+            Quota::ScheduleBytes => self.recurring.bytes,
+            Quota::MoveTasks => self.move_tasks.running().len(),
+        }
+    }
+}
