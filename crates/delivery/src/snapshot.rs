@@ -288,8 +288,8 @@ impl PathPartition {
         let delayed = fields.u64_in("delayed", 0, position.above(due_start))?;
         let delivered = fields.u64_in("delivered", 0, NUMBER_MAX)?;
         let mut dropped_by = [0; DropReason::ALL.len()];
-        for dropped in &mut dropped_by[..drop_reasons(version)] {
-            *dropped = fields.u64_in("dropped", 0, NUMBER_MAX / drop_reasons(version) as u64)?;
+        for reason in 0..drop_reasons(version) {
+            dropped_by[reason] = fields.u64_in("dropped", 0, NUMBER_MAX - dropped_by.iter().sum::<u64>())?;
         }
         let dlq = fields.u64_in("dlq", 0, NUMBER_MAX)?;
         let again = fields.u64_in("again", 0, NUMBER_MAX)?;

@@ -226,6 +226,16 @@ fn damage_that_a_checksum_would_not_show_is_named_by_field() {
 }
 
 #[test]
+fn drops_are_limited_only_in_total() {
+    let mut path = PathPartition::new(Seq::FIRST);
+    path.again = NUMBER_MAX;
+    path.dropped_by[3] = NUMBER_MAX;
+    assert_eq!(PathPartition::decode(&mut encoded(&path)).as_ref(), Ok(&path));
+
+    assert_eq!(refused_of(path, |path| path.dropped_by[0] = 1), "dropped");
+}
+
+#[test]
 fn lost_isolation_flag_is_refused() {
     let third_attempt = |alone| {
         let mut path = path();
