@@ -24,7 +24,7 @@ impl State {
     #[must_use]
     pub fn is_forwarding(&self, source: TopicIncarnation) -> bool {
         let Some(topic) = self.topics.get(&source) else { return false };
-        if self.dead_letters_of(source).is_some_and(|id| self.first_forwarding(id).is_some()) {
+        if self.dead_letters_of(source).is_some_and(|id| self.forwarding_of(id).next().is_some()) {
             return true;
         }
 
@@ -42,7 +42,7 @@ impl State {
 
     /// Forgets the positions in a deleted topic.
     pub(crate) fn end_forwarding(&mut self, dead_letters: TopicIncarnation) {
-        while let Some(key) = self.first_forwarding(dead_letters) {
+        for (key, _) in self.forwarding_of(dead_letters).collect::<Vec<_>>() {
             self.forwarding.remove(&key);
         }
     }
@@ -62,9 +62,9 @@ impl State {
         }
     }
 
-    fn first_forwarding(&self, topic: TopicIncarnation) -> Option<ForwardKey> {
-        let (key, _) = self.forwarding.get_next(&(topic, Partition::ZERO))?;
-        (key.0 == topic).then_some(*key)
+    /// The positions in a dead-letter topic.
+    pub(crate) fn forwarding_of(&self, topic: TopicIncarnation) -> impl Iterator<Item = (ForwardKey, Seq)> {
+        self.forwarding.range((topic, Partition::ZERO)..=(topic, Partition::MAX)).map(|(key, seq)| (*key, *seq))
     }
 }
 

@@ -6,8 +6,8 @@
 //! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
-//! (the parts of a queue that SQS clients need), [`exchange`] (routing), [`nodes`] (the node table),
-//! [`lineage`] (identifiers across restores).
+//! (the parts of a queue that SQS clients need), [`exchange`] (routing), [`family`] (moves between shards),
+//! [`nodes`] (the node table), [`lineage`] (identifiers across restores).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -19,6 +19,7 @@ pub mod deaths;
 pub mod defaults;
 pub mod effect;
 pub mod exchange;
+pub mod family;
 pub mod forwarding;
 pub mod idempotency;
 pub mod ledger;

@@ -34,6 +34,7 @@
 pub mod assignment;
 pub mod catalog;
 pub mod exchanges;
+pub mod families;
 pub mod forwarding;
 pub mod head;
 pub mod limits;
@@ -51,6 +52,8 @@ use crate::apply::Shard;
 use crate::catalog::{Catalog, Listing};
 use crate::exchange::ExchangeId;
 use crate::exchange::traffic::{Routing, Traffic};
+use crate::family::Move;
+use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
 use crate::recurring::RecurringMessages;
@@ -62,7 +65,7 @@ use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, Path, State, Topic, dead
 use bytes::{BufMut, Bytes, BytesMut};
 use head::Head;
 use mortarmq_delivery::{Granted, PathPartition, PathPartitionSnapshot};
-use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Mutant, Partition, PathId, TopicIncarnation};
+use mortarmq_types::{CommitIndex, DeliveryId, MemberId, MoveId, Mutant, Partition, PathId, TopicIncarnation};
 use section::{Body, Reader, Section};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -87,6 +90,8 @@ pub struct StateSnapshot {
     forwarding: Forwarding,
     move_tasks: MoveTasks,
     recurring: RecurringMessages,
+    ties: Ties,
+    moves: BTreeMap<MoveId, Move>,
 }
 
 /// A snapshot of a group and its per-partition state.
@@ -164,7 +169,9 @@ impl StateSnapshot {
             exchanges::put(out, self);
             recurring::put(out, &self.recurring);
             topic::lifetimes::put(out, self);
+            families::put_ties(out, &self.ties);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
+            families::put_moves(out, &self.moves);
         }
     }
 }
@@ -190,6 +197,8 @@ impl Shard {
             forwarding: state.forwarding.clone(),
             move_tasks: state.move_tasks.clone(),
             recurring: state.recurring.clone(),
+            ties: state.ties.clone(),
+            moves: state.moves.clone(),
         }
     }
 
@@ -199,50 +208,61 @@ impl Shard {
     /// If the bytes are corrupt or not a snapshot of a known version. The error names the section, offset and field (P11).
     pub fn from_snapshot(bytes: Bytes) -> Result<Self, SnapshotError> {
         let mut reader = Reader::open(bytes)?;
-        let mut body = reader.section(Section::Shard)?;
-        let (head, topic_ids, path_ids) = head::take(&mut body)?;
-        if reader.version != head.layout_version() {
-            return Err(body.wrong("version", u64::from(reader.version)));
-        }
-        body.finish()?;
-        let mut loading = Loading { head, ..Loading::default() };
-        for id in topic_ids {
-            loading.take_topic(&mut reader, id)?;
-        }
-        for id in path_ids {
-            loading.take_path(&mut reader, id)?;
-        }
-        if reader.version >= 2 {
-            loading.take_catalog(&mut reader)?;
-        }
-        loading.check_deliveries()?;
-        loading.check_dead_letters()?;
-        loading.pin()?;
-        let mut state = loading.into_state();
-        if reader.version >= 2 {
-            let mut body = reader.section(Section::Links)?;
-            links::take(&mut body, &mut state)?;
-            body.finish()?;
-            let mut body = reader.section(Section::Queues)?;
-            queues::take(&mut body, &mut state)?;
-            body.finish()?;
-        }
+        let mut state = take_state(&mut reader)?;
         if reader.version >= 3 {
-            let mut body = reader.section(Section::Sources)?;
-            sources::take(&mut body, &mut state)?;
-            body.finish()?;
-            forwarding::take(&mut reader, &mut state)?;
-            limits::take(&mut reader, &mut state)?;
-            exchanges::take(&mut reader, &mut state)?;
-            recurring::take(&mut reader, &mut state)?;
-            topic::lifetimes::take(&mut reader, &mut state)?;
-            let mut body = reader.section(Section::Lineage)?;
-            Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
-            body.finish()?;
+            families::take_moves(&mut reader, &mut state)?;
         }
+
         reader.finish()?;
         Ok(Self::of(state))
     }
+}
+
+/// Decodes every section but that of the moves.
+fn take_state(reader: &mut Reader) -> Result<State, SnapshotError> {
+    let mut body = reader.section(Section::Shard)?;
+    let (head, topic_ids, path_ids) = head::take(&mut body)?;
+    if reader.version != head.layout_version() {
+        return Err(body.wrong("version", u64::from(reader.version)));
+    }
+    body.finish()?;
+    let mut loading = Loading { head, ..Loading::default() };
+    for id in topic_ids {
+        loading.take_topic(reader, id)?;
+    }
+    for id in path_ids {
+        loading.take_path(reader, id)?;
+    }
+    if reader.version >= 2 {
+        loading.take_catalog(reader)?;
+    }
+    loading.check_deliveries()?;
+    loading.check_dead_letters()?;
+    loading.pin()?;
+    let mut state = loading.into_state();
+    if reader.version >= 2 {
+        let mut body = reader.section(Section::Links)?;
+        links::take(&mut body, &mut state)?;
+        body.finish()?;
+        let mut body = reader.section(Section::Queues)?;
+        queues::take(&mut body, &mut state)?;
+        body.finish()?;
+    }
+    if reader.version >= 3 {
+        let mut body = reader.section(Section::Sources)?;
+        sources::take(&mut body, &mut state)?;
+        body.finish()?;
+        forwarding::take(reader, &mut state)?;
+        limits::take(reader, &mut state)?;
+        exchanges::take(reader, &mut state)?;
+        recurring::take(reader, &mut state)?;
+        topic::lifetimes::take(reader, &mut state)?;
+        families::take_ties(reader, &mut state)?;
+        let mut body = reader.section(Section::Lineage)?;
+        Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
+        body.finish()?;
+    }
+    Ok(state)
 }
 
 /// A state that is being restored from a snapshot.
@@ -257,7 +277,7 @@ struct Loading {
     paths_total: usize,
     path_partitions_total: usize,
     /// The live deliveries of all groups.
-    live: Vec<DeliveryId>,
+    live: Vec<(DeliveryId, PathId)>,
 }
 
 impl Loading {
@@ -360,7 +380,7 @@ impl Loading {
         for (partition, entry) in of_all {
             let Some(lease) = entry.lease() else { continue };
             let Granted { member, grant, .. } = partition.granted(lease);
-            self.live.push(lease.delivery_id);
+            self.live.push((lease.delivery_id, id));
             if !path.members.contains_key(&member) {
                 if leaving.contains(&member) || (has_takes && grant == mortarmq_delivery::Grant::Pull) {
                     continue;
@@ -385,11 +405,11 @@ impl Loading {
         Ok(())
     }
 
-    /// Checks that no two live deliveries of the shard have the same id (P5).
+    /// Checks that no two live deliveries of a group have the same id (P5). Those of two shards may, and can meet in a move.
     fn check_deliveries(&mut self) -> Result<(), SnapshotError> {
         self.live.sort_unstable();
         match self.live.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(SnapshotError::DeliveredTwice { delivery: pair[0] }),
+            Some(pair) => Err(SnapshotError::DeliveredTwice { delivery: pair[0].0 }),
             None => Ok(()),
         }
     }
@@ -427,7 +447,7 @@ impl Loading {
             gaps_ms: head.gaps_ms,
             missed_ms: head.missed_ms,
             last_delivery: match self.live.last() {
-                live if Mutant::DeliveryIdReused.is_on() => live.copied().unwrap_or_default(),
+                live if Mutant::DeliveryIdReused.is_on() => live.map(|(id, _)| *id).unwrap_or_default(),
                 _ => head.last_delivery,
             },
             defaults: head.defaults,
@@ -440,6 +460,8 @@ impl Loading {
             forwarding: Forwarding::default(),
             move_tasks: MoveTasks::default(),
             recurring: RecurringMessages::default(),
+            moves: BTreeMap::new(),
+            ties: Ties::default(),
             nodes: head.nodes,
             last_topic: head.last_topic,
             last_path: head.last_path,

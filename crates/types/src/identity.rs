@@ -8,6 +8,11 @@ number! {
 }
 
 number! {
+    /// The number of a move between shards. Later moves have higher ones.
+    MoveId(u64)
+}
+
+number! {
     /// The ID of a cluster node, as set in its configuration.
     NodeId(u16)
 }
@@ -54,7 +59,7 @@ impl Partition {
 }
 
 number! {
-    /// Identifies one incarnation of a consumer group. Never reused within a shard.
+    /// Identifies one incarnation of a consumer group. Never reused; the top 16 bits are the shard that created it.
     PathId(u64)
 }
 step!(PathId(u64));

@@ -14,7 +14,9 @@ pub mod priority;
 pub mod time;
 
 pub use cause::{Cause, DropReason};
-pub use identity::{ConnectionId, KeyHash, MemberId, NodeId, Partition, PathId, ProducerId, ShardId, TopicIncarnation};
+pub use identity::{
+    ConnectionId, KeyHash, MemberId, MoveId, NodeId, Partition, PathId, ProducerId, ShardId, TopicIncarnation,
+};
 pub use mutants::Mutant;
 pub use position::{Attempt, CommitIndex, DeliveryId, Epoch, Position, ProducerSeq, Seq};
 pub use time::{ClusterTime, LeaseTime, MonotonicTime, TopicTime, WallTime};

@@ -319,6 +319,18 @@ mutants! {
     RoutePartial = "route-partial";
     /// A repeated route is stored again (P3).
     RepeatRoutedAgain = "repeat-routed-again";
+    /// A shard exports a family for a move that is no longer open.
+    LateExport = "late-export";
+    /// An export takes the copied topics, although others have joined their family.
+    ExportSplitsFamily = "export-splits-family";
+    /// An image lacks the idempotency keys (P3).
+    ImageOmitsKeys = "image-omits-keys";
+    /// An adopted topic keeps the clock offsets that it had in its old shard (P5).
+    AdoptKeepsClock = "adopt-keeps-clock";
+    /// A shard continues with its own delivery ids after an adoption (P10).
+    AdoptKeepsCounters = "adopt-keeps-counters";
+    /// An aborted move leaves the placement version unchanged.
+    AbortKeepsVersion = "abort-keeps-version";
     /// A partition goes to its next owner while the previous one may still settle its leases.
     AssignedBeforeRevoked = "assigned-before-revoked";
     /// An only voter that restarts forgets the timestamps of its uncommitted entries, so leases end early (P5).

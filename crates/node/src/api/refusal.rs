@@ -22,7 +22,7 @@ pub fn failure(refusal: &Refusal) -> Failure {
         Refusal::UnknownUser => ErrorCode::UnknownUser,
         Refusal::UserExists => ErrorCode::UserExists,
         Refusal::Recurring(error) => schedule_code(error),
-        Refusal::MoveUnderWay | Refusal::ProfileVersion | Refusal::NodeTableVersion => {
+        Refusal::MoveUnderWay | Refusal::Move(_) | Refusal::ProfileVersion | Refusal::NodeTableVersion => {
             return back_pressure(&format!("{refusal}: retry later"));
         }
         Refusal::Exchange(error) => exchange_code(error),

@@ -3,6 +3,7 @@
 use super::{create_group, queue};
 use crate::catalog::Listing;
 use crate::command::CreateTopic;
+use crate::family::MoveError;
 use crate::idempotency::Keys;
 use crate::names::{NameError, check_topic_name_at, is_reply_queue};
 use crate::outcome::{Outcome, Refusal};
@@ -17,7 +18,7 @@ use crate::state::queues::lifetime::Lifetime;
 use crate::state::quota::Quota;
 use crate::state::{PartitionState, State, Topic};
 use imbl::OrdMap;
-use mortarmq_types::{Seq, TopicIncarnation, mutant};
+use mortarmq_types::{MoveId, Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -61,7 +62,13 @@ pub(super) fn check_unreserved(name: &str) -> Result<(), Refusal> {
 /// Validates the name of a new topic, and returns the topic that already has it.
 pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>, Refusal> {
     check_topic_name_at(state.defaults().apply_version, name).map_err(Refusal::Name)?;
-    let Some(incarnation) = state.names.get(&name.to_ascii_lowercase()) else { return Ok(None) };
+
+    let key = name.to_ascii_lowercase();
+    if state.images().any(|image| image.names.contains_key(&key)) {
+        return Err(MoveError::Moving.into());
+    }
+
+    let Some(incarnation) = state.names.get(&key) else { return Ok(None) };
     let existing = &state.topics[incarnation].name;
     if existing == name { Ok(Some(*incarnation)) } else { Err(Refusal::NameCase { existing: existing.clone() }) }
 }
@@ -71,12 +78,16 @@ pub(super) fn add(state: &mut State, name: String, settings: TopicSettings) -> R
     settings.check_dead_letter_route()?;
     state.check_quota(Quota::Partitions, settings.partitions())?;
 
-    state.partitions_total += settings.partitions();
-    Ok(insert(state, name, settings))
+    Ok(insert(state, name, settings, ClockOffsets::default()))
 }
 
 /// Creates a topic whose name and settings are already validated.
-pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -> TopicIncarnation {
+pub(super) fn insert(
+    state: &mut State,
+    name: String,
+    settings: TopicSettings,
+    clock: ClockOffsets,
+) -> TopicIncarnation {
     let partitions = settings.partitions();
     state.last_topic = state.last_topic.next();
     // All partitions share one empty state. Each gets its own copy with its first message.
@@ -86,7 +97,8 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         settings,
         created_epoch: state.epoch,
         created_at: state.wall,
-        clock: ClockOffsets::default(),
+        placement_version: MoveId::ZERO,
+        clock,
         lifetime: Lifetime::default(),
         partitions: vec![empty; partitions],
         paths: BTreeMap::new(),
@@ -106,8 +118,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
     };
     let listing = Listing { id: state.last_topic, max_priority: topic.settings.max_priority(), ..Listing::default() };
     Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);
-    state.names.insert(topic.name.to_ascii_lowercase(), state.last_topic);
-    state.topics.insert(state.last_topic, Arc::new(topic));
+    state.insert_topic(state.last_topic, topic);
     state.touch(state.last_topic);
     state.last_topic
 }

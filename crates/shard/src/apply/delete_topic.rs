@@ -24,9 +24,7 @@ pub(super) fn apply_to(state: &mut State, incarnation: TopicIncarnation, effects
     if is_reserved(&topic.name) {
         return Outcome::Refused(Refusal::DeadLetterTopic);
     }
-    let partitions = topic.partitions.len();
     let dead_letters = state.dead_letters_of(incarnation);
-    state.partitions_total -= partitions;
     detach::all_of(state, incarnation, effects);
     remove(state, incarnation, effects);
     if let Some(dead_letters) = dead_letters {
@@ -36,13 +34,6 @@ pub(super) fn apply_to(state: &mut State, incarnation: TopicIncarnation, effects
 }
 
 fn remove(state: &mut State, incarnation: TopicIncarnation, effects: &mut Vec<Effect>) {
-    let topic = state.unlink(incarnation);
-    state.producer_entries -= topic.producers.entries();
-    state.entries.keys -= topic.keys.len();
-    state.entries.facts -= topic.facts;
-    state.delayed -= topic.delayed;
-    let paths = topic.counted_paths();
-    state.paths_total -= paths;
-    state.path_partitions_total -= paths * topic.partitions.len();
+    state.remove_topic(incarnation);
     effects.push(Effect::TopicDeleted(incarnation));
 }

@@ -2,6 +2,7 @@
 
 use crate::command::ExchangeCommand;
 use crate::exchange::{Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId};
+use crate::family::MoveError;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 
@@ -47,6 +48,10 @@ fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, 
     if let Some(existing) = state.catalog.exchanges.get(&definition.name) {
         existing.definition.settings.check_same(&definition.settings)?;
         return Ok(Outcome::Exchange { existed: true });
+    }
+
+    if state.images().any(|image| image.catalog.exchanges.get(&definition.name).is_some()) {
+        return Err(MoveError::Moving.into());
     }
 
     let exchange = Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into());

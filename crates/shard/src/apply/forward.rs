@@ -27,6 +27,10 @@ pub(super) fn apply(state: &mut State, forward: Forward, effects: &mut Vec<Effec
             Step::Stay => {}
             Step::Route(plan) => {
                 let detail = describe(state, &hop, &plan);
+                if hop.route.exchange().is_empty() {
+                    state.ties.tie(plan.targets.iter().copied().chain([topic]));
+                }
+
                 route::store(state, hop.route, plan, effects);
                 mutant!(
                     ForwardedTwice,

@@ -26,6 +26,7 @@ mod ends;
 mod enqueue;
 mod evict;
 mod exchange;
+mod family;
 mod feed;
 mod forward;
 mod handover;
@@ -59,6 +60,7 @@ mod trim;
 
 use crate::command::{Batch, BatchTime, Command, CommandError, Grant, STEPS_MAX};
 use crate::effect::Effect;
+use crate::family::MoveError;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::state::paths::Gone;
@@ -117,6 +119,7 @@ impl Shard {
         due::end_due(&mut self.state, &mut applied.effects);
         self.free_for_topics(newest, &mut applied.gone);
         let mut copy_bytes_left = BATCH_COPY_BYTES;
+        let is_single = batch.left == 1;
         while let Some(command) = batch.next_command()? {
             // Update both together: an empty batch takes no commit index, so it must not change the epoch of the last one.
             self.state.commit_index = self.state.commit_index.next();
@@ -126,14 +129,16 @@ impl Shard {
                 self.state.free(&mut command.pieces_max(), &mut applied.gone);
             }
             let newest = self.state.last_topic;
-            let outcome = run(&mut self.state, command, &mut copy_bytes_left, &mut applied.effects);
+            let outcome = if command.is_adoption() && !is_single {
+                Outcome::Refused(MoveError::NotAlone.into())
+            } else {
+                run(&mut self.state, command, &mut copy_bytes_left, &mut applied.effects)
+            };
             self.free_for_topics(newest, &mut applied.gone);
             applied.outcomes.push(outcome);
         }
-        if !self.state.links.is_empty() {
-            enqueue::for_links(&mut self.state, &applied.effects);
-        }
-        trim::let_unpinned_go(&mut self.state, &mut applied.effects);
+
+        finish_batch(&mut self.state, &mut applied.effects);
         self.free(&mut applied.gone);
         Ok(applied)
     }
@@ -178,6 +183,14 @@ impl Shard {
     }
 }
 
+/// Does the work that commands leave until the end of their batch. Doing it twice changes nothing.
+fn finish_batch(state: &mut State, effects: &mut Vec<Effect>) {
+    if !state.links.is_empty() {
+        enqueue::for_links(state, effects);
+    }
+    trim::let_unpinned_go(state, effects);
+}
+
 fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: &mut Vec<Effect>) -> Outcome {
     match command {
         // Publishes are the hot path, so they skip the version check. Nothing depends on it: under version 1, no topic has a schema.
@@ -186,6 +199,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         _ if let Some(refusal) = refusal_for_version(state, &command) => Outcome::Refused(refusal),
         Command::Route(route) => route::apply(state, route, effects).unwrap_or_else(Outcome::Refused),
         Command::Exchange(command) => exchange::apply(state, *command).unwrap_or_else(Outcome::Refused),
+        Command::Family(command) => family::apply(state, *command, effects).unwrap_or_else(Outcome::Refused),
         Command::SetDefaults(defaults) => set_defaults::apply(state, *defaults, effects),
         Command::CreateTopic(create) => create_topic::apply(state, create).unwrap_or_else(Outcome::Refused),
         Command::DeleteTopic { name } => delete_topic::apply(state, &name, effects),

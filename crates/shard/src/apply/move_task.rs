@@ -174,6 +174,10 @@ fn move_one(
         Outcome::Refused(refusal) if refusal.is_full_for_now(size_bytes) => return Step::Blocked { at: seq },
         _ => return Step::Failed(MoveFault::Rejected),
     };
+    // Without a destination, a task names no topic, so its ties do not follow from the state.
+    if state.defaults().apply_version >= 3 {
+        state.ties.tie([source, to]);
+    }
     mutant!(MoveKeepsSource, return Step::Moved);
 
     let found = &state.topics[&source].partitions[number];

@@ -128,6 +128,11 @@ pub(super) fn store(state: &mut State, route: Route, mut plan: Plan, effects: &m
     counters.routed += 1;
     counters.copies += u64::from(copies);
 
+    // The default exchange has no bindings that would keep these topics together.
+    if plan.entry == ExchangeId::DEFAULT {
+        state.ties.tie(plan.targets.iter().copied());
+    }
+
     mutant!(RoutePartial, plan.targets.truncate(1));
     for id in plan.targets {
         store_copy(state, id, &route, plan.delay_ms, effects);

@@ -19,6 +19,7 @@ use mortarmq_types::{
 mod catalog;
 mod changes;
 mod dead_letters;
+mod families;
 mod idempotency;
 mod links;
 mod pulls;

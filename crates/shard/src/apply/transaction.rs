@@ -23,6 +23,10 @@ pub(super) fn apply(state: &mut State, both: Transaction, effects: &mut Vec<Effe
     }
     check_leases(state, &acks)?;
     publish::check_room(state, &batch)?;
+    if state.defaults().apply_version >= 3 {
+        state.ties.tie(state.topic_read_by(acks.path).into_iter().chain([batch.topic]));
+    }
+
     let ack = if state.defaults().apply_version >= 3 { Action::Commit } else { Action::Ack };
     settle::apply_with_ack(state, acks, ack, effects);
     if Mutant::AckWithoutPublish.is_on() {
@@ -41,6 +45,10 @@ pub(super) fn commit(state: &mut State, commit: Commit, effects: &mut Vec<Effect
     let mut singles: Vec<Settle> = settles.iter().flat_map(split).collect();
     check_settles(state, &singles, &routes)?;
     let plans = route::check_all(state, &routes)?;
+
+    let settled = settles.iter().filter_map(|settle| state.topic_read_by(settle.path));
+    let topics: Vec<_> = settled.chain(plans.iter().flat_map(|plan| plan.targets.iter().copied())).collect();
+    state.ties.tie(topics);
 
     singles.retain(|single| check_leases(state, single).is_ok());
     // A failure also ends the later leases of its key, so those are settled first.
@@ -66,7 +74,7 @@ fn check_settles(state: &State, singles: &[Settle], routes: &[Route]) -> Result<
         let takes_effect = item.kind != SettleKind::Resume && check_leases(state, single).is_ok();
         // Without routes, nothing can be stored twice, and only the settles show that the command is a repeat.
         let is_repeat = routes.is_empty() && settle::was_applied(state, single.path, item);
-        if !named.insert(item.first_delivery) || !(takes_effect || is_repeat) {
+        if !named.insert((single.path, item.first_delivery)) || !(takes_effect || is_repeat) {
             return Err(Refusal::LeaseGone { item: index, are_all_acked: false, is_committed: None });
         }
     }
@@ -118,7 +126,7 @@ fn deliveries_of(item: &SettleItem) -> impl Iterator<Item = (Partition, Seq, Del
     })
 }
 
-/// Delivery ids are unique in the shard, so they identify the acks. Sequences must not count: a client that has lost its
+/// Delivery ids are unique in their group, so they identify the acks. Sequences must not count: a client that has lost its
 /// session repeats a transaction without them.
 fn hash(acks: &Settle) -> u64 {
     deliveries(acks).fold(1, |hash, (.., id)| xxh3_64_with_seed(&id.get().to_be_bytes(), hash))

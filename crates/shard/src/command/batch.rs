@@ -69,6 +69,7 @@ pub(super) const KIND_ROUTE: u8 = 52;
 pub(super) const KIND_COMMIT: u8 = 55;
 pub(super) const KIND_MEMBER: u8 = 61;
 pub(super) const KIND_QUEUE: u8 = 62;
+pub(super) const KIND_FAMILY: u8 = 63;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 

@@ -10,7 +10,7 @@ use super::batch::{
     KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM,
     close_command, open_command,
 };
-use super::batch::{KIND_MEMBER, KIND_QUEUE};
+use super::batch::{KIND_FAMILY, KIND_MEMBER, KIND_QUEUE};
 use super::deliver::{get_deliver, put_deliver};
 use super::evict::Evict;
 use super::job::ChangeJob;
@@ -63,11 +63,12 @@ pub enum CommandError {
 pub(super) fn encode(out: &mut BytesMut, command: &Command) {
     match command {
         Command::Publish(_) | Command::PublishBatch(_) | Command::Transaction(_) => {
-            panic!("publishes are encoded by the connection and added as a run")
+            panic!("a publish is added as a run")
         }
         Command::Route(route) => route.encode(out),
         Command::Commit(commit) => framed(out, super::batch::KIND_COMMIT, |out| commit.encode(out)),
         Command::Exchange(command) => framed(out, KIND_EXCHANGE, |out| command.encode(out)),
+        Command::Family(command) => framed(out, KIND_FAMILY, |out| command.encode(out)),
         Command::SetDefaults(defaults) => framed(out, KIND_SET_DEFAULTS, |out| put_defaults(out, defaults)),
         Command::CreateTopic(create) => framed(out, KIND_CREATE_TOPIC, |out| {
             put_text(out, &create.name);
@@ -127,10 +128,14 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::SetNodes(table) => framed(out, KIND_SET_NODES, |out| table.encode(out)),
         Command::Restored => framed(out, KIND_RESTORED, |_| ()),
         Command::SetClusterId(id) => framed(out, KIND_SET_CLUSTER_ID, |out| out.put_slice(id)),
-        Command::EndRevocation(end) => framed(out, KIND_END_REVOCATION, |out| {
-            [end.path.get(), end.member.get(), end.ownership_epoch].into_iter().for_each(|field| out.put_u64(field));
-        }),
+        Command::EndRevocation(end) => framed(out, KIND_END_REVOCATION, |out| put_end_revocation(out, end)),
     }
+}
+
+fn put_end_revocation(out: &mut BytesMut, end: &EndRevocation) {
+    out.put_u64(end.path.get());
+    out.put_u64(end.member.get());
+    out.put_u64(end.ownership_epoch);
 }
 
 fn put_end_member(out: &mut BytesMut, end: &EndMember) {
@@ -182,6 +187,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_PUBLISH_BATCH => Command::PublishBatch(publish::decode_publish_batch(&mut fields)?),
         KIND_ROUTE => Command::Route(super::Route::decode(&mut fields)?),
         KIND_EXCHANGE => Command::Exchange(super::ExchangeCommand::decode(&mut fields)?.into()),
+        KIND_FAMILY => Command::Family(super::FamilyCommand::decode(&mut fields)?.into()),
         KIND_JOIN_GROUP => Command::JoinGroup(get_join(&mut fields)?),
         KIND_END_MEMBER => Command::EndMember(EndMember {
             path: PathId::new(fields.u64()?),

@@ -11,6 +11,7 @@ pub mod dead_letters;
 mod deliver;
 mod evict;
 mod exchange;
+mod family;
 mod forward;
 mod job;
 mod links;
@@ -41,6 +42,7 @@ pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
 pub use evict::Evict;
 pub use exchange::ExchangeCommand;
+pub use family::{FamilyCommand, MoveStep};
 pub use forward::{Forward, Hop};
 pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
@@ -188,14 +190,22 @@ pub enum Command {
     Commit(Box<Commit>),
     /// Ends the revocation of a partition before its deadline. Needs apply version 2.
     EndRevocation(EndRevocation),
+    /// Ties topics, or takes a step in moving a family. Needs apply version 3.
+    Family(Box<FamilyCommand>),
 }
 
 impl Command {
+    pub(crate) fn is_adoption(&self) -> bool {
+        matches!(self, Self::Family(command) if matches!(**command, FamilyCommand::Move(_, MoveStep::Adopt)))
+    }
+
     /// An upper bound on the objects that the command can allocate for an existing topic, in the units in which
     /// [`crate::state::paths`] frees them.
     pub(crate) fn pieces_max(&self) -> usize {
         let all = STEPS_MAX as usize;
         match self {
+            // Any number, and their ids must not be in use by the remains of a deleted topic.
+            _ if self.is_adoption() => usize::MAX,
             // The group's partitions, its name, the member and the idle timer.
             Self::JoinGroup(_)
             | Self::CreateGroup(_)
@@ -230,6 +240,7 @@ impl Command {
             | Self::ChangeUser(_)
             | Self::Owner(_)
             | Self::Exchange(_)
+            | Self::Family(_)
             | Self::Detach { .. }
             | Self::EndMove(_)
             | Self::EndMember(_)

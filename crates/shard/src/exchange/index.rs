@@ -5,7 +5,6 @@
 //! takes constant time, and equal bindings give equal indexes whatever their history.
 
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
 
 use imbl::shared_ptr::DefaultSharedPtr;
 use imbl::{GenericHashMap, OrdMap};
@@ -13,13 +12,7 @@ use mortarmq_types::TopicIncarnation;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{ExchangeError, ExchangeType, MATCH_STEPS_MAX};
-
-/// A resolved [`Destination`](super::Destination).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Target {
-    Topic(TopicIncarnation),
-    Exchange(Arc<str>),
-}
+use crate::family::Entity;
 
 /// Everything in it is counted, and is removed with the last binding that needs it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +20,7 @@ pub(super) struct Index {
     /// It is never iterated, so its order cannot affect `apply`. A sorted map would slow down with the number of bindings.
     nodes: GenericHashMap<NodeId, Node, BuildHasherDefault<IdHasher>, DefaultSharedPtr>,
     /// The number of bindings that end at a node and lead to a target.
-    ends: OrdMap<(NodeId, Target), i32>,
+    ends: OrdMap<(NodeId, Entity), i32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,7 +52,7 @@ struct Live {
 
 impl Index {
     /// Adds a binding if `change` is 1, or removes one if it is -1.
-    pub(super) fn count(&mut self, kind: ExchangeType, key: &str, target: &Target, change: i32) {
+    pub(super) fn count(&mut self, kind: ExchangeType, key: &str, target: &Entity, change: i32) {
         let end = match kind {
             ExchangeType::Direct => NodeId::ROOT.child(key.as_bytes()),
             ExchangeType::Fanout => NodeId::ROOT,
@@ -74,7 +67,7 @@ impl Index {
         };
 
         let only_topic = match self.targets(end).take(2).collect::<Vec<_>>()[..] {
-            [Target::Topic(topic)] => Some(*topic),
+            [Entity::Topic(topic)] => Some(*topic),
             _ => None,
         };
         self.update(end, |node| *node = Node { end: node.end + change, only_topic, ..*node });
@@ -114,8 +107,8 @@ impl Index {
     }
 
     /// The targets of the bindings that end at a node.
-    pub(super) fn targets(&self, id: NodeId) -> impl Iterator<Item = &Target> {
-        let ends = self.ends.range((id, Target::Topic(TopicIncarnation::ZERO))..);
+    pub(super) fn targets(&self, id: NodeId) -> impl Iterator<Item = &Entity> {
+        let ends = self.ends.range((id, Entity::Topic(TopicIncarnation::ZERO))..);
         ends.map_while(move |((end, target), _)| (*end == id).then_some(target))
     }
 

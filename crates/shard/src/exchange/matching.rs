@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use mortarmq_types::TopicIncarnation;
 
-use super::index::{NodeId, Target, spend};
+use super::index::{NodeId, spend};
 use super::{Exchange, ExchangeError, ExchangeType};
 use crate::command::Route;
+use crate::family::Entity;
 use crate::outcome::Refusal;
 use crate::record;
 use crate::state::State;
@@ -126,10 +127,10 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    fn reach(&mut self, target: &'a Target) {
+    fn reach(&mut self, target: &'a Entity) {
         match target {
-            Target::Topic(topic) => self.topics.push(*topic),
-            Target::Exchange(name) => self.pending.push(name),
+            Entity::Topic(topic) => self.topics.push(*topic),
+            Entity::Exchange(name) => self.pending.push(name),
         }
     }
 }

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{TopicIncarnation, WallTime};
 
-use super::index::{Index, Target};
+use super::index::Index;
 use super::{Binding, Destination, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeType, HeaderMatch};
+use crate::family::Entity;
 use crate::outcome::{LinkError, Refusal};
 use crate::state::State;
 use crate::state::quota::Quota;
@@ -21,7 +22,7 @@ use crate::state::quota::Quota;
 pub struct Exchanges {
     by_name: OrdMap<Arc<str>, Arc<Exchange>>,
     /// Each target with the exchanges that have a binding to it.
-    sources: OrdSet<(Target, Arc<str>)>,
+    sources: OrdSet<(Entity, Arc<str>)>,
     binding_count: usize,
     pub(crate) bytes: usize,
 }
@@ -35,7 +36,7 @@ pub struct Exchange {
     pub created_at: WallTime,
     /// Its name, owner and settings.
     pub definition: Arc<ExchangeDefinition>,
-    pub(super) bindings: OrdMap<Arc<Binding>, Target>,
+    pub(super) bindings: OrdMap<Arc<Binding>, Entity>,
     pub(super) index: Index,
 }
 
@@ -115,7 +116,12 @@ impl Exchanges {
     /// Whether any binding leads to the topic.
     #[must_use]
     pub fn is_bound(&self, topic: TopicIncarnation) -> bool {
-        self.first_source(&Target::Topic(topic)).is_some()
+        self.first_source(&Entity::Topic(topic)).is_some()
+    }
+
+    /// Each destination with each exchange that has a binding to it.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = &(Entity, Arc<str>)> {
+        self.sources.iter()
     }
 
     /// Adds an exchange and its bindings, under a name that is free.
@@ -131,7 +137,7 @@ impl Exchanges {
         self.by_name.insert(name, Arc::new(exchange));
     }
 
-    fn bind(&mut self, source: &str, binding: Binding, target: Target) {
+    fn bind(&mut self, source: &str, binding: Binding, target: Entity) {
         let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("looked up by the caller"));
         let kind = exchange.definition.settings.kind;
         self.bytes += binding.bytes(kind);
@@ -160,7 +166,7 @@ impl Exchanges {
     }
 
     /// Removes every binding that leads to a destination.
-    fn unbind_all(&mut self, destination: &Destination, target: &Target, unused: &mut Vec<Arc<str>>) {
+    fn unbind_all(&mut self, destination: &Destination, target: &Entity, unused: &mut Vec<Arc<str>>) {
         while let Some(source) = self.first_source(target) {
             let binding = self.by_name[&source].first_binding_to(destination).expect("invariant 2: it is a source");
             self.unbind(&source, &binding, unused);
@@ -177,11 +183,11 @@ impl Exchanges {
             self.sources.remove(&(target.clone(), Arc::clone(&name)));
         }
 
-        self.unbind_all(&Destination::Exchange(name.to_string()), &Target::Exchange(name), unused);
+        self.unbind_all(&Destination::Exchange(name.to_string()), &Entity::Exchange(name), unused);
         Some(exchange.id)
     }
 
-    fn first_source(&self, target: &Target) -> Option<Arc<str>> {
+    fn first_source(&self, target: &Entity) -> Option<Arc<str>> {
         let (found, source) = self.sources.range((target.clone(), Arc::<str>::default())..).next()?;
         (found == target).then(|| Arc::clone(source))
     }
@@ -225,7 +231,7 @@ impl State {
     /// Removes the bindings of a topic that is being deleted.
     pub(crate) fn unbind_topic(&mut self, id: TopicIncarnation, name: &str) {
         let mut unused = Vec::new();
-        self.exchanges_mut().unbind_all(&Destination::Topic(name.to_owned()), &Target::Topic(id), &mut unused);
+        self.exchanges_mut().unbind_all(&Destination::Topic(name.to_owned()), &Entity::Topic(id), &mut unused);
         self.delete_exchanges(unused);
     }
 
@@ -238,18 +244,18 @@ impl State {
         }
     }
 
-    fn resolve(&self, destination: &Destination) -> Result<Target, Refusal> {
+    fn resolve(&self, destination: &Destination) -> Result<Entity, Refusal> {
         match destination {
             Destination::Exchange(name) => {
                 self.catalog.exchanges.find(name)?;
-                Ok(Target::Exchange(name.as_str().into()))
+                Ok(Entity::Exchange(name.as_str().into()))
             }
             Destination::Topic(name) => {
                 let (id, topic) = self.topic_by_name(name).ok_or(Refusal::UnknownTopic)?;
                 if topic.schema_version != 0 || topic.is_delay_child || topic.holds_dead_letters() {
                     return Err(LinkError::Unbindable.into());
                 }
-                Ok(Target::Topic(id))
+                Ok(Entity::Topic(id))
             }
         }
     }

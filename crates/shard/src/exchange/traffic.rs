@@ -160,6 +160,15 @@ impl State {
         result
     }
 
+    /// Adds the traffic of an exchange that has none, and accounts for its entries.
+    pub(crate) fn insert_traffic(&mut self, id: ExchangeId, traffic: Traffic) {
+        self.producer_entries += traffic.producers.entries();
+        self.entries.keys += traffic.keys.len();
+        self.routing.producer_ages.set(id, traffic.clock.timer(traffic.producers.oldest_filed()));
+        self.routing.key_ages.set(id, traffic.clock.timer(traffic.keys.oldest()));
+        self.routing.traffic.insert(id, Arc::new(traffic));
+    }
+
     pub(super) fn remove_traffic(&mut self, id: ExchangeId) {
         let Some(traffic) = self.routing.traffic.remove(&id) else { return };
         self.producer_entries -= traffic.producers.entries();

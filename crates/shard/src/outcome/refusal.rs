@@ -1,6 +1,7 @@
 //! The reasons for which apply rejects a command.
 
 use crate::exchange::ExchangeError;
+use crate::family::MoveError;
 use crate::names::NameError;
 use crate::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, RETENTION_MARGIN_MS};
 use mortarmq_types::{MemberId, Partition, PathId, ProducerSeq};
@@ -34,6 +35,9 @@ pub enum Refusal {
     /// The command breaks a rule of exchanges.
     #[error(transparent)]
     Exchange(#[from] ExchangeError),
+    /// The command breaks a rule of moves between shards.
+    #[error(transparent)]
+    Move(#[from] MoveError),
     /// An earlier purge, seek or change of order is still in progress for the group.
     #[error("a purge, seek or change of order is still in progress for this group; nothing was changed")]
     MoveUnderWay,

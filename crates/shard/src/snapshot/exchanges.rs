@@ -9,6 +9,7 @@
 //! | traffic count | 8 | the remaining rows repeat, ordered by id | |
 //! | id | 8 | 0 for the default exchange | the traffic of a deleted exchange |
 //! | routed, unroutable, rejected, copies | 4 × 8 | | |
+//! | clock offsets | 3 × 8 | as for a topic that has moved | a window that a move shortens (P3) |
 //! | producers and keys | n | as for a [topic], with a result in place of each partition and sequence | a repeat routed again (P3) |
 //!
 //! A result is 0 and the number of copies, 1 and 1 if unroutable, or 2 and the topic that was full.
@@ -20,7 +21,8 @@ use mortarmq_types::{CommitIndex, WallTime};
 
 use super::head::Head;
 use super::section::{self, Body, NUMBER_MAX, Reader, Section};
-use super::{SnapshotError, StateSnapshot, topic};
+use super::{SnapshotError, StateSnapshot, families, topic};
+use crate::exchange::traffic::Traffic;
 use crate::exchange::{Binding, Exchange, ExchangeDefinition, ExchangeId, RouteCounters, RouteResult};
 use crate::state::State;
 
@@ -51,6 +53,7 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
             for field in [id.0.get(), routed, unroutable, rejected, copies] {
                 out.put_u64(field);
             }
+            families::put_clock(out, traffic.clock);
             topic::put_producers(out, &traffic.producers);
             topic::put_keys(out, &traffic.keys);
         }
@@ -125,13 +128,12 @@ fn take_traffic(body: &mut Body, state: &mut State) -> Result<(), SnapshotError>
         let rejected = body.u64_in("rejected", 0, NUMBER_MAX)?;
         let copies = body.u64_in("copies", routed, NUMBER_MAX)?;
         let received = routed + unroutable + rejected;
-        state.routing.traffic_mut(id).counters = RouteCounters { received, routed, unroutable, rejected, copies };
+        let counters = RouteCounters { received, routed, unroutable, rejected, copies };
 
-        let now = head.now(state.routing.traffic[&id].clock);
-        let producers = topic::take_producers(body, &limits, now)?;
-        state.change_route_producers(id, |stored, _| *stored = producers);
-        let keys = topic::take_keys(body, &limits, &head, now)?;
-        state.change_route_keys(id, |stored, _| *stored = keys);
+        let clock = families::take_clock(body)?;
+        let producers = topic::take_producers(body, &limits, head.now(clock))?;
+        let keys = topic::take_keys(body, &limits, &head, head.now(clock))?;
+        state.insert_traffic(id, Traffic { counters, producers, keys, clock });
     }
     Ok(())
 }

@@ -165,7 +165,10 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
     head.groups_expired = body.u64_in("groups_expired", 0, NUMBER_MAX)?;
     head.ending = take_ending(body, &head)?;
     let topics = take_rising(body, "topics", head.last_topic.get())?;
-    let paths = take_rising(body, "paths", head.last_path.get())?;
+    let mut paths: Vec<PathId> = Vec::new();
+    for _ in 0..body.count("paths", 8)? {
+        paths.push(body.path_id("paths", paths.last().copied().unwrap_or_default(), head.last_path)?);
+    }
     // The `default` groups of dead-letter topics, at most one per topic, do not count toward the limit.
     if paths.len() > PATHS_MAX + topics.len() {
         return Err(body.wrong("paths", paths.len() as u64));
@@ -176,7 +179,7 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
         let table = NodeTable::decode(&rest).filter(|table| (1..=head.commit_index.get()).contains(&table.version));
         head.nodes = Arc::new(table.ok_or_else(|| body.wrong("node table", rest.len() as u64))?);
     }
-    Ok((head, topics.into_iter().map(TopicIncarnation::new).collect(), paths.into_iter().map(PathId::new).collect()))
+    Ok((head, topics.into_iter().map(TopicIncarnation::new).collect(), paths))
 }
 
 /// Decodes the queue of consumers that are being ended. Their group may already be deleted; they are still removed in
@@ -185,7 +188,7 @@ fn take_ending(body: &mut Body, head: &Head) -> Result<VecDeque<(PathId, MemberI
     let count = body.count("ending", 17)?;
     let (mut ending, mut seen) = (VecDeque::with_capacity(count), BTreeSet::new());
     for _ in 0..count {
-        let path = PathId::new(body.u64_in("ending group", 1, head.last_path.get())?);
+        let path = body.path_id("ending group", PathId::ZERO, head.last_path)?;
         let member = MemberId::new(body.u64_in("ending consumer", 1, u64::MAX)?);
         let cause = match Cause::from_number(body.u8()?) {
             Some(cause @ (Cause::ConsumerLost | Cause::Released)) => cause,

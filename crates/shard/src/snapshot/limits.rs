@@ -43,7 +43,7 @@ pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), Snapsho
 
     let mut id = PathId::ZERO;
     for _ in 0..body.count("groups", 17)? {
-        id = PathId::new(body.u64_in("path", id.get() + 1, state.last_path.get())?);
+        id = body.path_id("path", id, state.last_path)?;
         if !state.paths.contains_key(&id) {
             return Err(body.wrong("path", id.get()));
         }

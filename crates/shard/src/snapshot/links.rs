@@ -42,17 +42,18 @@ pub(super) fn put(out: &mut BytesMut, links: &Links) {
 
 /// Adds the links to a state that is otherwise complete.
 pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotError> {
-    let mut last = 0;
+    let mut id = PathId::ZERO;
     for _ in 0..body.count("links", 4 * 8 + 2)? {
-        last = body.u64_in("link", last + 1, state.last_path.get())?;
-        let (id, link) = (PathId::new(last), take_link(body, state)?);
+        id = body.path_id("link", id, state.last_path)?;
+        let link = take_link(body, state)?;
         let is_full = state.path_partitions_total + link.partitions.len() > PATH_PARTITIONS_MAX;
         if state.paths.get(&id).is_some() || state.paths_total >= PATHS_MAX || is_full {
-            return Err(body.wrong("link", last));
+            return Err(body.wrong("link", id.get()));
         }
         state.insert_link(id, link);
     }
-    last = 0;
+
+    let mut last = 0;
     for _ in 0..body.count("ended links", 3 * 8 + 2)? {
         last = body.u64_in("former child", last + 1, state.last_topic.get())?;
         let child = TopicIncarnation::new(last);

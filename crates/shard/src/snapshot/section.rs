@@ -2,6 +2,7 @@
 
 use super::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION};
 use crate::settings::{Setting, SettingsPatch};
+use crate::state::path::ids::is_future;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{DeliveryId, Partition, PathId, TopicIncarnation};
 
@@ -40,6 +41,10 @@ pub enum Section {
     Limits,
     /// The clusters that have held the data.
     Lineage,
+    /// The recorded ties between topics.
+    Ties,
+    /// The open moves of families.
+    Moves,
 }
 
 impl std::fmt::Display for Section {
@@ -61,6 +66,8 @@ impl std::fmt::Display for Section {
             Self::Forwarding => write!(formatter, "the positions of the forwarder"),
             Self::Limits => write!(formatter, "the limits of groups"),
             Self::Lineage => write!(formatter, "the lineage"),
+            Self::Ties => write!(formatter, "the ties between topics"),
+            Self::Moves => write!(formatter, "the open moves"),
         }
     }
 }
@@ -153,7 +160,7 @@ pub enum SnapshotError {
         /// The inconsistent property.
         what: &'static str,
     },
-    /// Two live deliveries have the same id.
+    /// Two live deliveries of a group have the same id.
     #[error("two live deliveries have id {delivery}")]
     DeliveredTwice {
         /// The delivery.
@@ -181,6 +188,8 @@ impl Section {
             Self::Forwarding => (22, 0, 0),
             Self::Limits => (14, 0, 0),
             Self::Lineage => (10, 0, 0),
+            Self::Ties => (24, 0, 0),
+            Self::Moves => (25, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));
@@ -353,6 +362,22 @@ impl Body {
             offset,
             source,
         })
+    }
+
+    /// Reads the id of a group or link that follows `previous`. `last` is the last one that the shard has assigned.
+    pub(super) fn path_id(
+        &mut self,
+        field: &'static str,
+        previous: PathId,
+        last: PathId,
+    ) -> Result<PathId, SnapshotError> {
+        let id = PathId::new(self.u64_in(field, previous.get() + 1, NUMBER_MAX)?);
+        if is_future(id, last) { Err(self.wrong(field, id.get())) } else { Ok(id) }
+    }
+
+    /// Whether every byte was read.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
     }
 
     /// Takes the unread bytes, if there are any.

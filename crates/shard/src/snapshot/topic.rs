@@ -10,6 +10,7 @@
 //! | created_epoch | 8 | leader term at creation | |
 //! | created_at | 8 | wall clock at creation, ms since 1970, for display | |
 //! | round_robin | 8 | the partition that received the last keyless message | replicas that choose different partitions |
+//! | placement | 32 | only if it has moved: see [`families`] | |
 //!
 //! # Partition (the setting `partitions` gives their count)
 //! | field | bytes | meaning, unit | guards against |
@@ -45,9 +46,9 @@
 
 pub mod lifetimes;
 
-use super::SnapshotError;
 use super::head::Head;
 use super::section::{Body, NUMBER_MAX, put_settings, put_text};
+use super::{SnapshotError, families};
 use crate::idempotency::{FirstUse, IdempotencyKey, Keys};
 use crate::names::{check_topic_name_at, source_name};
 use crate::producer::{ProducerStream, Producers, Remembered, StreamKey};
@@ -64,7 +65,7 @@ use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
 use mortarmq_delivery::{Delayed, DuePosition, MessageMeta, Now};
 use mortarmq_types::{
-    CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, TopicTime, WallTime, mutant,
+    CommitIndex, Epoch, KeyHash, MoveId, Partition, ProducerId, ProducerSeq, Seq, TopicTime, WallTime, mutant,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -74,6 +75,7 @@ pub(super) fn put(out: &mut BytesMut, topic: &Topic) {
     out.put_u64(topic.created_epoch.get());
     out.put_u64(topic.created_at.get());
     out.put_u64(topic.round_robin);
+    families::put_placement(out, topic);
 }
 
 /// Decodes a topic without its partitions and producers, which have their own sections.
@@ -84,11 +86,12 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
     }
     let settings = TopicSettings::new(&TopicSettings::BUILD, &body.settings()?);
     let partitions = partitions_of(&settings);
-    Ok(Topic {
+    let mut topic = Topic {
         name,
         settings,
         created_epoch: Epoch::new(body.u64_in("created_epoch", 0, head.epoch.get())?),
         created_at: WallTime::new(body.u64()?),
+        placement_version: MoveId::ZERO,
         clock: ClockOffsets::default(),
         lifetime: Lifetime::default(),
         partitions: Vec::with_capacity(usize::from(partitions)),
@@ -106,7 +109,12 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         schema_version: 0,
         dead_letter_topic: None,
         allowed_sources: None,
-    })
+    };
+
+    if head.layout_version() >= 3 {
+        families::take_placement(body, &mut topic)?;
+    }
+    Ok(topic)
 }
 
 /// The topic's partition count, at least 1.

@@ -42,8 +42,10 @@ impl State {
         self.check_links();
         self.check_exchanges();
         self.check_traffic();
+        self.ties.check(|topic| self.topics.contains_key(&topic));
+        self.check_moves();
         assert!(self.topics.keys().all(|incarnation| *incarnation <= self.last_topic), "invariant 2");
-        assert!(self.paths.keys().all(|path| *path <= self.last_path), "invariant 2");
+        assert!(self.paths.keys().all(|path| self.may_have_assigned(*path)), "invariant 2");
         for (id, path) in self.paths.iter() {
             self.check_path(*id, path);
             assert_eq!(self.changed_settings(path, &SettingsPatch::default()), path.settings, "invariant 14");

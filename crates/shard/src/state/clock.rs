@@ -19,6 +19,11 @@ pub struct ClockOffsets {
 }
 
 impl ClockOffsets {
+    /// Whether offsets can express these times in any shard. Real clocks are far below the limit.
+    pub(crate) fn can_reach(now: Now) -> bool {
+        [now.cluster.get(), now.lease.get(), now.delay.get()].into_iter().all(|time| i64::try_from(time).is_ok())
+    }
+
     /// The shard's cluster time at a cluster time of the topic.
     #[must_use]
     pub const fn cluster_time(self, time: TopicTime) -> ClusterTime {
@@ -97,6 +102,19 @@ impl State {
     #[inline]
     pub const fn read_clock(&self, clock: ClockOffsets) -> Now {
         clock.read(self.time, self.gaps_ms, self.missed_ms)
+    }
+
+    /// The offsets with which a topic's clocks show these times now.
+    pub(crate) fn offsets_to(&self, now: Now) -> ClockOffsets {
+        let own = self.read_clock(ClockOffsets::default());
+        let offset_ms =
+            |time: u64, own: u64| time.checked_signed_diff(own).unwrap_or(if time > own { i64::MAX } else { i64::MIN });
+
+        ClockOffsets {
+            cluster_ms: offset_ms(now.cluster.get(), own.cluster.get()),
+            lease_ms: offset_ms(now.lease.get(), own.lease.get()),
+            delay_ms: offset_ms(now.delay.get(), own.delay.get()),
+        }
     }
 
     /// Converts a cluster time to the shard's delay time.

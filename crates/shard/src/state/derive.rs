@@ -70,25 +70,26 @@ impl State {
     /// Recomputes every timer. Needed after restoring a snapshot, and after downtime, which shifts every lease deadline but is
     /// rare (a restart, a failover, a stall).
     pub(crate) fn retime_all(&mut self) {
-        let places: Vec<_> =
-            self.paths.iter().flat_map(|(id, path)| path.partitions.made().map(|(number, _)| (*id, number))).collect();
-        for (id, number) in places {
-            self.retime(id, Partition::from_index(number));
+        for id in self.topics.keys().copied().collect::<Vec<_>>() {
+            self.retime_topic(id);
         }
-        let paths: Vec<_> = self.paths.keys().copied().collect();
-        for id in paths {
-            self.retime_idle(id);
-            self.retime_handover(id);
-            self.refresh_activity(id);
+    }
+
+    /// Recomputes the timers of a topic and its groups.
+    pub(crate) fn retime_topic(&mut self, id: TopicIncarnation) {
+        for path in self.topics[&id].paths.values().copied().collect::<Vec<_>>() {
+            for number in self.paths[&path].partitions.made().map(|(number, _)| number).collect::<Vec<_>>() {
+                self.retime(path, Partition::from_index(number));
+            }
+            self.retime_idle(path);
+            self.retime_handover(path);
+            self.refresh_activity(path);
         }
-        let partitions: Vec<_> = self
-            .topics
-            .iter()
-            .flat_map(|(id, topic)| (0..topic.partitions.len()).map(|number| (*id, number)))
-            .collect();
-        for (id, number) in partitions {
+
+        for number in 0..self.topics[&id].partitions.len() {
             self.retime_delays(id, Partition::from_index(number));
         }
+        self.retime_deletion(id);
     }
 
     /// Changes the listing of an existing topic, and the topic's copies of its fields.

@@ -194,7 +194,7 @@ impl LinkPartition {
 }
 
 impl State {
-    /// The links from a topic to its children, in attach order.
+    /// The links from a topic to its children, by ascending id. Those of one shard are in attach order.
     pub fn links_from<'a>(&'a self, topic: &'a Topic) -> impl Iterator<Item = &'a Link> {
         topic.children.iter().map(|id| &self.links[*id])
     }
@@ -225,7 +225,7 @@ impl State {
         let child = super::topic_of(&mut self.topics, link.child).expect("validated by the caller");
         (child.parent, child.is_delay_child) = (Some(id), link.delay_ms > 0);
         let parent = super::topic_of(&mut self.topics, link.parent).expect("validated by the caller");
-        parent.children.push(id);
+        parent.children.insert(parent.children.partition_point(|other| *other < id), id);
         self.paths_total += 1;
         self.path_partitions_total += link.partitions.len();
         self.entries.count_paths(link.parent, 0, link.marks());
@@ -252,7 +252,7 @@ impl State {
         self.links.timers.check();
         for (id, link) in &self.links.live {
             let (parent, child) = (&self.topics[&link.parent], &self.topics[&link.child]);
-            assert!(*id <= self.last_path && self.paths.get(id).is_none(), "link {id} shares its id");
+            assert!(self.may_have_assigned(*id) && self.paths.get(id).is_none(), "link {id} shares its id");
             assert!(parent.children.contains(id) && parent.parent.is_none(), "link invariant 1: the parent of {id}");
             assert_eq!((child.parent, child.is_delay_child), (Some(*id), link.delay_ms > 0), "link invariant 1");
             assert_eq!(child.schema_version, parent.schema_version, "link invariant 1: the schemas of {id}");

@@ -44,6 +44,8 @@ pub mod timers;
 use crate::catalog::{Catalog, Listing};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::exchange::traffic::Routing;
+use crate::family::Move;
+use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
@@ -61,7 +63,7 @@ use imbl::OrdMap;
 use links::Links;
 use mortarmq_delivery::{Counters, DuePosition, PathPartition};
 use mortarmq_types::{
-    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, MemberId, Partition, PathId, Position, Seq,
+    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, MemberId, MoveId, Partition, PathId, Position, Seq,
     TopicIncarnation, WallTime, mutant,
 };
 use path_partitions::ChangedPartitions;
@@ -122,11 +124,15 @@ pub struct State {
     pub forwarding: Forwarding,
     /// The schedules that publish a message at each occurrence.
     pub recurring: RecurringMessages,
+    /// The open moves of families.
+    pub moves: BTreeMap<MoveId, Move>,
+    pub(crate) ties: Ties,
     /// The wanted nodes. The pointer changes whenever the table does.
     pub nodes: Arc<NodeTable>,
-    /// The incarnation of the topic that was created last, even if it was deleted since.
+    /// The highest incarnation that the shard has created or been sent, even if it was deleted since.
     pub last_topic: TopicIncarnation,
-    pub(crate) last_path: PathId,
+    /// The id of the group or link that this shard created last.
+    pub last_path: PathId,
     pub(crate) routing: Routing,
     pub(crate) timers: ByTopic<PathPartitionId>,
     /// The next due time of each partition's delayed messages, in the shard's delay time.
@@ -167,6 +173,8 @@ pub struct Topic {
     pub created_epoch: Epoch,
     /// The wall clock at creation, for display.
     pub created_at: WallTime,
+    /// The move that last made it live; 0 if there was none.
+    pub placement_version: MoveId,
     /// The offsets of its clocks.
     pub clock: ClockOffsets,
     /// Its lock, and the times that lead to its automatic deletion.
@@ -175,7 +183,7 @@ pub struct Topic {
     pub partitions: Vec<Arc<PartitionState>>,
     /// Its groups by name.
     pub paths: BTreeMap<String, PathId>,
-    /// The links to its children, in attach order.
+    /// The links to its children, ascending.
     pub children: Vec<PathId>,
     /// The link from its parent.
     pub parent: Option<PathId>,

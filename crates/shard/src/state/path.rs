@@ -1,5 +1,6 @@
 //! A path: the durable state of one consumer group.
 
+pub(crate) mod ids;
 pub(crate) mod limits;
 
 use self::limits::RateWindow;

@@ -7,7 +7,6 @@
 //! # Invariants
 //! 1. A path is hidden exactly while its deleted topic's data is waiting to be freed.
 
-use super::entries::Entries;
 use super::timers::{PathPartitionId, Timers};
 use super::{Path, State, Topic};
 use mortarmq_types::{MemberId, Partition, PathId, TopicIncarnation, TopicTime};
@@ -142,11 +141,38 @@ impl PartialEq for Paths {
 impl Eq for Paths {}
 
 impl State {
-    /// Removes a topic and its groups. Returns the topic, so that the caller can update the remaining counts.
-    ///
-    /// # Panics
-    /// If the topic does not exist.
-    pub(crate) fn unlink(&mut self, id: TopicIncarnation) -> Arc<Topic> {
+    /// Adds a topic that has no links and no cached index entries. The caller adds its listing and its groups.
+    pub(crate) fn insert_topic(&mut self, id: TopicIncarnation, topic: Topic) {
+        if !topic.holds_dead_letters() {
+            self.partitions_total += topic.partitions.len();
+        }
+        self.paths_total += topic.counted_paths();
+        self.path_partitions_total += topic.counted_paths() * topic.partitions.len();
+        self.producer_entries += topic.producers.entries();
+        self.entries.keys += topic.keys.len();
+        self.delayed += topic.delayed;
+
+        self.entries.age_keys(id, &topic);
+        self.entries.age_producers(id, &topic);
+        self.names.insert(topic.name.to_ascii_lowercase(), id);
+        self.topics.insert(id, Arc::new(topic));
+    }
+
+    /// Removes a topic that has no links, with its groups. Its memory is freed later.
+    pub(crate) fn remove_topic(&mut self, id: TopicIncarnation) {
+        let remains = self.unlink(id);
+        self.paths.gone.insert(id);
+        self.paths.remains.push_back(remains);
+    }
+
+    /// The same, but frees its memory now, and reports no [`Gone`].
+    pub(crate) fn remove_topic_now(&mut self, id: TopicIncarnation) {
+        for path in self.unlink(id).topic.paths.values() {
+            self.paths.all.remove(path);
+        }
+    }
+
+    fn unlink(&mut self, id: TopicIncarnation) -> Remains {
         let topic = self.topics.remove(&id).expect("invariant 1: a name refers to a topic");
         self.names.remove(&topic.name.to_ascii_lowercase());
         Arc::make_mut(&mut self.catalog).unlist(&topic.name);
@@ -156,25 +182,37 @@ impl State {
         self.recurring.remove_topic(&topic.name);
         self.handovers.remove(id);
         self.deletions.set(id, None);
-        let Entries { with_facts, run_ages, .. } = &mut self.entries;
-        let remains = Remains {
+        self.ties.untie(id);
+        self.uncount_topic(id, &topic);
+
+        Remains {
             id,
-            topic: Arc::clone(&topic),
+            topic,
             last_group: None,
             path: None,
             timers: self.timers.remove(id),
-            run_ages: run_ages.remove(id),
+            run_ages: self.entries.run_ages.remove(id),
             idle: self.idle.remove(id),
             delays: self.delays.remove(id),
-            with_facts: with_facts.remove(&id).unwrap_or_default(),
-        };
+            with_facts: self.entries.with_facts.remove(&id).unwrap_or_default(),
+        }
+    }
+
+    fn uncount_topic(&mut self, id: TopicIncarnation, topic: &Topic) {
+        if !topic.holds_dead_letters() {
+            self.partitions_total -= topic.partitions.len();
+        }
+        self.paths_total -= topic.counted_paths();
+        self.path_partitions_total -= topic.counted_paths() * topic.partitions.len();
+        self.producer_entries -= topic.producers.entries();
+        self.entries.keys -= topic.keys.len();
+        self.entries.facts -= topic.facts;
+        self.delayed -= topic.delayed;
+
         self.entries.key_ages.set(id, None);
         self.entries.producer_ages.set(id, None);
         let of_paths = self.entries.of_paths.get(&id).copied().unwrap_or_default();
         self.entries.count_paths(id, of_paths, 0);
-        self.paths.gone.insert(id);
-        self.paths.remains.push_back(remains);
-        topic
     }
 
     /// Frees the memory of deleted topics incrementally. A partition of a topic or group, a consumer, a timer, a

@@ -56,8 +56,12 @@ impl State {
         quota.check(self.used(quota) + added)
     }
 
-    /// The amount that counts toward a limit.
+    /// The amount that counts toward a limit. It includes the images of moves, whose adoption must not fail.
     pub(crate) fn used(&self, quota: Quota) -> usize {
+        self.images().chain([self]).map(|state| state.live_usage(quota)).sum()
+    }
+
+    pub(crate) fn live_usage(&self, quota: Quota) -> usize {
         match quota {
             Quota::Partitions => self.partitions_total,
             Quota::Groups => self.paths_total,

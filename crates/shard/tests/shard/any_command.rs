@@ -13,7 +13,7 @@ use crate::random::{batch, first_seed};
 #[test]
 fn any_command_that_decodes_applies_without_panic_and_the_invariants_hold() {
     let (mut trimmed, mut held_back, mut copies) = (0, 0, 0);
-    for seed in first_seed()..first_seed() + 430 {
+    for seed in first_seed()..first_seed() + 600 {
         let mut random = Rng::new(seed);
         let mut shard = Shard::default();
         let mut time: u64 = 0;

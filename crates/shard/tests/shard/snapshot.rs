@@ -5,6 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DropReason, DuePosition, PathPartition};
+use mortarmq_shard::state::clock::ClockOffsets;
 use mortarmq_shard::{Shard, StateSnapshot};
 use mortarmq_types::Epoch;
 use mortarmq_util::Rng;
@@ -33,7 +34,7 @@ fn lived(seed: u64, batches: u32) -> (Shard, Rng, u64) {
 }
 
 /// Reports which kinds of snapshot content this shard has.
-fn reached(shard: &Shard) -> [(&'static str, bool); 26] {
+fn reached(shard: &Shard) -> [(&'static str, bool); 28] {
     let state = shard.state();
     let any = |test: fn(&PathPartition) -> bool| {
         state.paths.values().flat_map(|path| path.partitions.made()).any(|(_, it)| test(it))
@@ -77,6 +78,8 @@ fn reached(shard: &Shard) -> [(&'static str, bool); 26] {
         ("links that have copied", links().any(|(link, _)| link.copied > 0)),
         ("messages that wait in a delay link", links().any(|(link, parent)| link.delay_ms > 0 && link.lag(parent) > 1)),
         ("ended links", state.topics.keys().filter_map(|id| state.links.ended(*id)).any(|ended| ended.dropped > 0)),
+        ("images", state.moves.values().any(|open| open.image().is_some())),
+        ("topics that have moved", state.topics.values().any(|topic| topic.clock != ClockOffsets::default())),
         ("a replay", any(|partition| partition.position() < partition.replay_end())),
     ]
 }

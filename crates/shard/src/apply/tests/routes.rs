@@ -52,19 +52,19 @@ impl Bench {
     }
 }
 
-fn exchange(name: &str, kind: ExchangeType) -> Command {
+pub(super) fn exchange(name: &str, kind: ExchangeType) -> Command {
     let settings = ExchangeSettings { kind, ..Default::default() };
     let definition = ExchangeDefinition { name: name.into(), settings, ..Default::default() };
     Command::Exchange(ExchangeCommand::Create(definition).into())
 }
 
-fn topic(name: &str, settings: &[(Setting, u64)]) -> Command {
+pub(super) fn topic(name: &str, settings: &[(Setting, u64)]) -> Command {
     let mut settings = SettingsPatch::of(settings.to_vec());
     settings.add(Setting::Partitions, 1);
     Command::CreateTopic(CreateTopic { name: name.into(), settings })
 }
 
-fn bind(topic: &str, key: &str) -> Command {
+pub(super) fn bind(topic: &str, key: &str) -> Command {
     bind_to(Binding::new(Destination::Topic(topic.into()), key))
 }
 
@@ -78,7 +78,7 @@ fn message(producer: u64, number: u64) -> NewRoute<'static> {
     NewRoute::new("x", &[b"k"], record, (1, 1))
 }
 
-fn keyed(key: u128) -> NewRoute<'static> {
+pub(super) fn keyed(key: u128) -> NewRoute<'static> {
     NewRoute { idempotency_key: Some(IdempotencyKey::new(key)), ..message(0, 0) }
 }
 
@@ -318,11 +318,11 @@ fn p11_golden_section_is_validated() {
     let numbers = |numbers: &[u64]| numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<_>>();
     let golden: [&[u8]; 7] = [
         b"\x14\0\0\0\0\0\0\0\0\0\0",
-        &numbers(&[177, 1, 3, 0, 11]),
+        &numbers(&[201, 1, 3, 0, 11]),
         b"\0\x01x\0\x02\0\0\0\0\0\0",
         &numbers(&[1, 10]),
         b"\0\0\x01a\0\x01*\0\0\0",
-        &numbers(&[1, 3, 1, 0, 0, 1, 0, 1, 0, 9]),
+        &numbers(&[1, 3, 1, 0, 0, 1, 0, 0, 0, 0, 1, 0, 9]),
         b"\0\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\0\0\0",
     ];
     let golden = golden.concat();

@@ -122,6 +122,10 @@ impl State {
 
     pub(crate) fn set_lifetime(&mut self, id: TopicIncarnation, lifetime: Lifetime) {
         topic_of(&mut self.topics, id).expect("looked up by the caller").lifetime = lifetime;
+        self.retime_deletion(id);
+    }
+
+    pub(crate) fn retime_deletion(&mut self, id: TopicIncarnation) {
         self.deletions.set(id, self.deletion_timer(&self.topics[&id]));
     }
 

@@ -1,17 +1,20 @@
 //! Compares the shard with the model: every (message, path) pair, every counter (P9), the catalog and the next wake-up time.
 
 use crate::contract::model::{Fate, Model, Obligation, Open, Path, Stands, Verdict, allowed};
-use mortarmq_delivery::{Counters, DropReason, DuePosition, Entry, Grant, PathPartition};
+use mortarmq_delivery::{Counters, DropReason, DuePosition, Entry, Grant, Now, PathPartition};
 use mortarmq_shard::{Effect, Listing, Setting, State, Topic};
-use mortarmq_types::{Cause, ClusterTime, KeyHash, Partition, PathId, Seq, TopicIncarnation, TopicTime};
+use mortarmq_types::{Cause, KeyHash, Partition, PathId, Seq, TopicIncarnation, TopicTime};
 use std::collections::BTreeMap;
 
 /// The most messages that one command adds, including dead letters.
 const NEW_FACTS_MAX: u64 = 24;
 
-/// Checks that model and state agree. Where the model knows only a range, it adopts the state's value.
-pub(crate) fn compare(model: &mut Model, state: &State) -> Verdict {
-    allowed!(state.time.get() == model.time && state.gaps_ms == model.gaps, "the clocks differ");
+/// Checks that model and state agree. Where the model knows only a range, it adopts the state's value. `home` is the shard in
+/// which the history began, and `state` the one that has its topics now.
+pub(crate) fn compare(model: &mut Model, state: &State, home: &State) -> Verdict {
+    allowed!(home.time.get() == model.time && home.gaps_ms == model.gaps, "the clocks differ");
+    let now = Now { cluster: model.time.into(), lease: model.lease_time().into(), delay: model.time.into() };
+    allowed!(state.topics.values().all(|topic| state.now(topic) == now), "P5: a topic's clocks differ from {now:?}");
     allowed!(state.commit_index.get() == model.commit_index, "P10: commit index {}", state.commit_index);
     allowed!(state.last_delivery.get() == model.last_delivery, "P10: delivery {}", state.last_delivery);
     let topics: Vec<_> = state.topics.iter().map(|(id, topic)| (*id, topic.name.as_str())).collect();
@@ -43,9 +46,11 @@ pub(crate) fn compare(model: &mut Model, state: &State) -> Verdict {
     for id in state.paths.keys() {
         compare_path(model, state, *id).map_err(|text| format!("path {id}: {text}"))?;
     }
-    allowed!(*state.nodes == model.nodes, "node table {:?}", state.nodes);
+    allowed!(*home.nodes == model.nodes, "node table {:?}", home.nodes);
+    let users = home.catalog.users().map(|(name, user)| (name, &**user));
+    allowed!(users.eq(&model.users), "users of {:?}, expected {:?}", home.catalog, model.users);
     compare_catalog(model, state)?;
-    model.routing.compare(state)?;
+    model.routing.compare(state, home)?;
     compare_links(model, state)?;
     compare_next_due(model, state)
 }
@@ -71,7 +76,7 @@ fn compare_links(model: &Model, state: &State) -> Verdict {
     Ok(())
 }
 
-/// Compares owners, schemas, profiles, move tasks, users and settings.
+/// Compares owners, schemas, profiles, move tasks and settings.
 fn compare_catalog(model: &Model, state: &State) -> Verdict {
     allowed!(state.catalog.topics().len() == model.topics.len(), "the catalog lists other topics: {:?}", state.catalog);
     for (id, topic) in &model.topics {
@@ -107,8 +112,6 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
             allowed!(found == expected, "path {id} has {setting:?} {found}, expected {expected}");
         }
     }
-    let users = state.catalog.users().map(|(name, user)| (name, &**user));
-    allowed!(users.eq(&model.users), "users of {:?}, expected {:?}", state.catalog, model.users);
     Ok(())
 }
 
@@ -358,7 +361,11 @@ fn compare_next_due(model: &Model, state: &State) -> Verdict {
         // Partitions that were added are assigned at once.
         dues.extend((owners.len() < path.partitions.len() && !path.members.is_empty()).then_some(model.gaps));
     }
-    let (found, expected) = (state.next_due().map(ClusterTime::get), dues.into_iter().min());
+
+    // In another shard, a deadline that has passed can be before the start of its clock.
+    let start = model.time.saturating_sub(state.time.get());
+    let found = state.next_due().map(|due| due.get().wrapping_add(model.time).wrapping_sub(state.time.get()));
+    let expected = dues.into_iter().min().map(|due| due.max(start));
     // After the last group is deleted, due messages are reported again and dropped with the next batch.
     let is_told_anew = model.group_went && found.is_some_and(|due| due <= model.time);
     let has_due = |topic: &Topic| topic.partitions.iter().any(|it| it.schedule.has_due(state.now(topic).delay));

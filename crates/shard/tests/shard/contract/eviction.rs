@@ -5,7 +5,6 @@ mod forwarding;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::BytesMut;
 use mortarmq_delivery::{Death, DropReason, Front, JobState, MessageMeta};
 use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Settle};
 use mortarmq_shard::ledger::LedgerKind;
@@ -20,6 +19,8 @@ use mortarmq_types::{
     TopicTime, WallTime,
 };
 use mortarmq_util::Rng;
+
+use crate::contract::families::{assert_movable, restart};
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const QUEUE: PathId = PathId::new(1);
@@ -52,9 +53,8 @@ fn p4_limits_hold_in_random_histories() {
             history.evict();
         }
 
-        let mut bytes = BytesMut::new();
-        history.shard.snapshot().encode(&mut bytes);
-        assert_eq!(Shard::from_snapshot(bytes.freeze()).unwrap().state(), history.shard.state());
+        restart(&history.shard).unwrap();
+        assert_movable(&history.shard);
         reached.append(&mut history.reached);
     }
 

@@ -5,9 +5,10 @@
 //! `MORTARMQ_SEED=N` sets the first seed, and `MORTARMQ_CASES=N` the number of histories.
 
 use crate::contract::compare::{compare, compare_files, compare_words};
+use crate::contract::families::{Mover, compare_reach, restamp, restart};
 use crate::contract::model::Model;
 use crate::contract::op::{DELAYED_MAX, Op, WINDOW};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use mortarmq_delivery::{Entry, PathPartition};
 use mortarmq_shard::command::{STEPS_MAX, batch::Batch};
 use mortarmq_shard::{Applied, BatchBuilder, BatchTime, Command, Defaults, Shard, State};
@@ -197,28 +198,69 @@ struct ModelRun {
     time: u64,
     /// Whether the shard's capacity is so small that it is often full. Every command then gets its own batch.
     is_tight: bool,
+    /// Moves the topics between shards, in some histories.
+    mover: Option<Mover>,
 }
 
 impl ModelRun {
     /// Applies a batch to both and compares them.
     fn batch(&mut self, advance_ms: u64, gap_ms: u64, builder: &mut BatchBuilder) -> Result<(), String> {
-        self.time += advance_ms;
-        let stamp = BatchTime { time: ClusterTime::new(self.time), gap_ms, wall: WallTime::new(self.time + 1_000_000) };
+        let time = self.time + advance_ms;
+        let stamp = BatchTime { time: ClusterTime::new(time), gap_ms, wall: WallTime::new(time + 1_000_000) };
         let bytes = builder.close(stamp);
         let commands = commands(bytes.clone());
-        let (before, needed) = (self.shard.state().clone(), self.model.needed());
-        let mut applied = self.shard.apply(bytes, Epoch::new(1)).map_err(|error| error.to_string())?;
+
+        if let Some(mut mover) = self.mover.take_if(|mover| mover.wants_move(self.shard.state(), &commands)) {
+            // The model must see everything that is due, so none of it may happen in the batches of a move.
+            while self.shard.state().next_due().is_some_and(|due| due <= self.shard.state().time) {
+                let stamp = BatchTime { time: ClusterTime::new(self.time), gap_ms: 0, wall: self.shard.state().wall };
+                self.apply(&BatchBuilder::default().close(stamp), stamp, Some(&mut mover))?;
+            }
+            mover.move_all(&mut self.shard, &mut self.model)?;
+            self.mover = Some(mover);
+        }
+
+        let mut mover = self.mover.take();
+        let verdict = self.apply(&bytes, stamp, mover.as_mut());
+        self.mover = mover;
+        verdict
+    }
+
+    /// Applies a batch, whose timestamp is in the model's time, in the shard that has the topics.
+    fn apply(&mut self, bytes: &Bytes, stamp: BatchTime, mut mover: Option<&mut Mover>) -> Result<(), String> {
+        let commands = commands(bytes.clone());
+        let advance_ms = stamp.time.get() - std::mem::replace(&mut self.time, stamp.time.get());
+        if let Some(mover) = &mut mover {
+            mover.note_batch(&commands, stamp);
+        }
+
+        let before = self.shard.state().clone();
+        let needed = self.model.needed();
+        let stamp = BatchTime { time: before.time.after_ms(advance_ms), ..stamp };
+        let applied = self.shard.apply(restamp(bytes, stamp.time), Epoch::new(1));
+        let mut applied = applied.map_err(|error| error.to_string())?;
         self.finish_moves(stamp, &mut applied)?;
-        let expected = BatchTime { gap_ms: gap_ms.min(advance_ms), ..stamp };
+
+        let expected = BatchTime { gap_ms: stamp.gap_ms.min(advance_ms), ..stamp };
         if applied.stamp != expected {
             return Err(format!("the stamp {expected:?} took effect as {:?}", applied.stamp));
         }
+        applied.stamp.time = ClusterTime::new(self.time);
+
         self.model.observe(self.shard.state());
         if self.is_tight {
             self.model.observe_bound(&before, self.shard.state());
         }
         self.model.apply(&commands, &applied).map_err(|text| format!("{text}\n{}", told(&before)))?;
-        compare(&mut self.model, self.shard.state())?;
+
+        let home = mover.and_then(|mover| mover.home.as_ref());
+        if home.is_some() {
+            self.model.reach("batch in another shard");
+        }
+        compare(&mut self.model, self.shard.state(), home.unwrap_or(&self.shard).state())?;
+        if commands.len() == 1 && self.model.defaults().apply_version >= 3 {
+            compare_reach(&before, self.shard.state(), &applied)?;
+        }
         compare_words(&before, self.shard.state(), &applied.effects)?;
         compare_files(&needed, &self.model, &applied.effects)?;
         self.shard.check();
@@ -254,7 +296,7 @@ impl ModelRun {
             Advance::Ms(ms) => ms,
             Advance::NextDue { before_ms } => {
                 let due = self.shard.state().next_due().map_or(0, ClusterTime::get);
-                due.saturating_sub(before_ms).saturating_sub(self.time).min(100_000)
+                due.saturating_sub(before_ms).saturating_sub(self.shard.state().time.get()).min(100_000)
             }
         };
         let mut builder = BatchBuilder::default();
@@ -278,17 +320,7 @@ impl ModelRun {
     }
 
     fn go_on_from_snapshot(&mut self) -> Result<(), String> {
-        let encoded = |shard: &Shard| {
-            let mut bytes = BytesMut::new();
-            shard.snapshot().encode(&mut bytes);
-            bytes.freeze()
-        };
-        let bytes = encoded(&self.shard);
-        let twin = Shard::from_snapshot(bytes.clone()).map_err(|error| format!("P10: the image: {error}"))?;
-        if twin.state() != self.shard.state() || encoded(&twin) != bytes {
-            return Err("P10: a shard from its image is another".to_owned());
-        }
-        self.shard = twin;
+        self.shard = restart(&self.shard)?;
         self.model.reach("image taken and gone on from");
         Ok(())
     }
@@ -325,9 +357,10 @@ pub(crate) fn commands(bytes: Bytes) -> Vec<Command> {
 
 /// Applies the first batch of every history, with limits small enough to be reached.
 fn begin(seed: u64) -> Result<ModelRun, String> {
-    let mut life = ModelRun::default();
-    let mut builder = BatchBuilder::default();
     let is_tight = seed % 4 == 3;
+    let mover = (seed.is_multiple_of(5) && !is_tight).then(|| Mover::new(seed));
+    let mut life = ModelRun { mover, ..ModelRun::default() };
+    let mut builder = BatchBuilder::default();
     builder.add(&Command::SetDefaults(Box::new(Defaults {
         producer_window: if is_tight { 64 } else { WINDOW },
         state_entries_max: if is_tight { 8 + seed / 4 % 40 } else { Defaults::BUILD.state_entries_max },
@@ -460,7 +493,7 @@ fn priorities_match_the_model() {
 fn roles_match_the_model() {
     let seed = from_environment("MORTARMQ_SEED", 1);
     let random = &mut Rng::new(seed);
-    let mut run = ModelRun::default();
+    let mut run = ModelRun { mover: Some(Mover::new(seed)), ..ModelRun::default() };
     let mut builder = BatchBuilder::default();
     builder.add(&Command::SetDefaults(Box::new(Defaults::BUILD)));
     builder.add(&Command::RaiseApplyVersion { version: 3 });
@@ -486,6 +519,40 @@ fn roles_match_the_model() {
         "idle topic deleted",
     ] {
         assert!(run.model.reached.get(case).is_some_and(|times| *times >= 10), "{case}: {:?}", run.model.reached);
+    }
+}
+
+/// Runs a history whose topics move between shards.
+fn live_with_moves(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+    let random = &mut Rng::new(seed);
+    let history: Vec<_> = (0..80).map(|_| steps(random.next_u64(), &[random.next_u64()])).collect();
+    live(seed * 10, &history)
+}
+
+#[test]
+fn moves_match_the_model() {
+    let first = from_environment("MORTARMQ_SEED", 1);
+    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 60 });
+    let run = |seed| live_with_moves(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
+    let reached: Vec<_> = seeds.map(run).collect();
+
+    for case in ["family of one moved", "family of several moved", "move that aborts", "batch in another shard"] {
+        let times: u64 = reached.iter().filter_map(|cases| cases.get(case)).sum();
+        assert!(times >= LEAST, "{case}: reached {times} times");
+    }
+}
+
+#[test]
+fn model_detects_broken_moves() {
+    for (mutant, report) in [
+        (Mutant::AdoptKeepsClock, "clocks differ"),
+        (Mutant::AdoptKeepsCounters, "P10"),
+        (Mutant::ImageOmitsKeys, "idempotency_key: Some"),
+        (Mutant::AbortKeepsVersion, "placement version"),
+    ] {
+        if mutants::choose(Some(mutant)) {
+            assert!((1..60).any(|seed| live_with_moves(seed).is_err_and(|text| text.contains(report))), "{mutant:?}");
+        }
     }
 }
 

@@ -273,7 +273,7 @@ impl World {
         moment.fault = moment
             .model
             .apply(&commands, &applied)
-            .and_then(|()| compare(&mut moment.model, moment.shard.state()))
+            .and_then(|()| compare(&mut moment.model, moment.shard.state(), moment.shard.state()))
             .err();
         moment.shard.check();
         moment.witness.hear(&applied, self);

@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::command::{CreateTopic, DeadLetter, Deliver, DropDead, EndMember, Redrive, ResumeMember, Settle};
+use mortarmq_shard::command::{FamilyCommand, MoveStep};
+use mortarmq_shard::family::{Entity, Move};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CreateGroup, CreateQueue,
@@ -474,13 +476,50 @@ fn seek_live(random: &mut Rng, state: &State) -> Option<Command> {
     Some(Command::SeekPath { path: *path, target: target(random) })
 }
 
+/// A tie, or usually the next step of a move. An image can also be prepared again, as if it came from another shard.
+fn family(random: &mut Rng, state: &State) -> Vec<FamilyCommand> {
+    let topic = |random: &mut Rng| TopicIncarnation::new(random.below(5));
+    let Some((&id, open)) = state.moves.first_key_value() else {
+        return vec![match random.below(8) {
+            0 => FamilyCommand::Untie(topic(random)),
+            1 | 2 => FamilyCommand::Tie(topic(random), topic(random)),
+            3 => FamilyCommand::Move(random.number(3).into(), MoveStep::Adopt),
+            _ => FamilyCommand::Move(random.number(3).into(), MoveStep::Send(Entity::Topic(topic(random)))),
+        }];
+    };
+
+    let steps = match open {
+        Move::Sending(entity) if let Some(family) = state.family_of(entity) => vec![MoveStep::Export(family)],
+        Move::Exported(image) if random.coin() => {
+            vec![MoveStep::Close, MoveStep::Receive, MoveStep::Prepare(image.bytes.clone())]
+        }
+        Move::Exported(_) | Move::Prepared(_) if !random.one_in(10) => vec![MoveStep::Adopt],
+        _ => vec![MoveStep::Close],
+    };
+    steps.into_iter().map(|step| FamilyCommand::Move(id, step)).collect()
+}
+
 /// A batch of random commands for a shard in this state. Its timestamp advances `time`.
 pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
     let mut builder = BatchBuilder::default();
+    let has_family = random.one_in(if state.moves.is_empty() { 20 } else { 2 });
+    if !has_family || random.one_in(3) {
+        add_commands(random, state, &mut builder);
+    }
+    if has_family {
+        for command in family(random, state) {
+            builder.add(&Command::Family(command.into()));
+        }
+    }
+
+    builder.close(stamp(random, time))
+}
+
+fn add_commands(random: &mut Rng, state: &State, builder: &mut BatchBuilder) {
     for _ in 0..random.below(11) {
         match random.below(27) / 3 {
-            0 => publish(random, state, &mut builder),
-            1 => publish_next(random, state, &mut builder),
+            0 => publish(random, state, builder),
+            1 => publish_next(random, state, builder),
             2 => deliver_live(random, state).iter().for_each(|command| builder.add(command)),
             3 => settle_live(random, state).iter().for_each(|command| builder.add(command)),
             7 if random.below(3) == 0 => builder.add(&link(random, state)),
@@ -498,10 +537,13 @@ pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
     if state.topics.values().any(|topic| topic.holds_dead_letters()) || random.below(9) == 0 {
         builder.add(&letters(random, state));
     }
+}
+
+fn stamp(random: &mut Rng, time: &mut u64) -> BatchTime {
     let steps = [0, 1, 300, 500, 900, 5000, 20_000, 90_000_000];
     *time = time.saturating_add(steps[usize::try_from(random.below(8)).expect("small")]);
     let odd = random.below(400) == 0;
-    builder.close(BatchTime {
+    BatchTime {
         time: ClusterTime::new(if odd { u64::MAX } else { *time }),
         gap_ms: match random.below(10) {
             0 => random.number(5000),
@@ -510,7 +552,7 @@ pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
             _ => 0,
         },
         wall: WallTime::new(random.number(9)),
-    })
+    }
 }
 
 /// The first seed: 1, or the one that `MORTARMQ_SEED` names.

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::BytesMut;
 use mortarmq_delivery::JobState;
 use mortarmq_shard::command::{CreateTopic, Forward, Hop};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{Command, Effect, NewRoute, Route, SeekTarget, Setting, SettingsPatch, Shard, Trim};
+use mortarmq_shard::{Command, Effect, NewRoute, Route, SeekTarget, Setting, SettingsPatch, Trim};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 
 use super::{History, TOPIC};
+use crate::contract::families::{assert_movable, restart};
 
 /// The messages that the topic `narrow` takes. `wide` has no limit, and `absent` does not exist.
 const NARROW_MAX: u64 = 3;
@@ -30,12 +30,10 @@ fn p4_each_dead_letter_is_forwarded_once() {
         let mut model = Model::new(seed);
         for _ in 0..40 {
             model.step();
+            assert_movable(&model.history.shard);
         }
 
-        let shard = &model.history.shard;
-        let mut bytes = BytesMut::new();
-        shard.snapshot().encode(&mut bytes);
-        assert_eq!(Shard::from_snapshot(bytes.freeze()).unwrap().state(), shard.state());
+        restart(&model.history.shard).unwrap();
         reached.append(&mut model.history.reached);
     }
 

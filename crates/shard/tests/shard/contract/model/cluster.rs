@@ -1,11 +1,30 @@
 //! Model of the commands about the cluster itself: the node table, and the start of a restored cluster.
 
-use super::{Model, Seen, Verdict};
+use super::{Model, Seen, Verdict, allowed};
 use mortarmq_shard::command::EndMember;
-use mortarmq_shard::{NodeTable, Outcome, Refusal};
+use mortarmq_shard::{NodeTable, Outcome, Refusal, State};
 use mortarmq_types::{PathId, TopicIncarnation};
 
 impl Model {
+    /// Continues in another shard, whose state was `before`. If it has adopted anything, its counters must be past the model's.
+    pub(crate) fn follow_move(&mut self, before: &State, after: &State, has_adopted: bool) -> Verdict {
+        let commit_index = after.commit_index.get();
+        allowed!(!has_adopted || commit_index >= self.commit_index, "P10: commit index {commit_index} after a move");
+        self.commit_index = commit_index;
+        self.last_path = before.last_path;
+
+        let (last_delivery, last_topic) =
+            if has_adopted { (self.last_delivery, self.last_topic) } else { Default::default() };
+        self.last_delivery = last_delivery.max(before.last_delivery.get());
+        self.last_topic = last_topic.max(before.last_topic);
+
+        // An image has no index entries.
+        for messages in self.topics.values_mut().flat_map(|topic| &mut topic.partitions) {
+            messages.known_from = messages.last() + 1;
+        }
+        Ok(())
+    }
+
     pub(super) fn set_nodes(&mut self, table: &NodeTable, seen: &Seen<'_>) -> Verdict {
         if table.version != self.nodes.version {
             return seen.expect(&Outcome::Refused(Refusal::NodeTableVersion));

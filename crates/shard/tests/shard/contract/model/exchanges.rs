@@ -176,8 +176,8 @@ impl Routing {
         self.bindings.iter().filter(move |(source, _)| source == name).map(|(_, binding)| binding)
     }
 
-    /// Compares the exchanges, their bindings and their counters with the shard's.
-    pub(crate) fn compare(&self, state: &State) -> Verdict {
+    /// Compares the exchanges, their bindings and their counters with the shard's. The default exchange is that of `home`.
+    pub(crate) fn compare(&self, state: &State, home: &State) -> Verdict {
         let definitions = state.catalog.exchanges.iter().map(|exchange| &*exchange.definition);
         allowed!(definitions.eq(self.exchanges.values()), "expected the exchanges {:?}", self.exchanges);
 
@@ -189,7 +189,7 @@ impl Routing {
         }
 
         for (name, id) in ids {
-            let found = state.route_counters(id);
+            let found = if name.is_empty() { home } else { state }.route_counters(id);
             let expected = self.traffic.get(name).map(|traffic| traffic.counters).unwrap_or_default();
             allowed!(found == expected, "P9: exchange {name:?} has {found:?}, expected {expected:?}");
         }

@@ -1,0 +1,134 @@
+//! A shard's part in the moves of families.
+//!
+//! # Invariants
+//! 1. At most [`MOVES_MAX`] moves are open.
+//! 2. An image shares no name or id with the live state or another image, and all of them together are within the quotas. Any of
+//!    them can therefore be adopted.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use strum::VariantArray;
+
+use super::Entity;
+use crate::outcome::Refusal;
+use crate::state::State;
+use crate::state::quota::Quota;
+
+/// An open move, as one of its two shards sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Move {
+    /// The source still serves the family of this entity.
+    Sending(Entity),
+    /// The source has taken the family out of its live state.
+    Exported(Image),
+    /// The target waits for the image.
+    Receiving,
+    /// The target has verified the image.
+    Prepared(Image),
+}
+
+/// A family that is live in no shard: a snapshot of a state that holds nothing else.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Image {
+    /// Its encoding.
+    pub bytes: Bytes,
+    pub(crate) state: Arc<State>,
+}
+
+/// The reason that a step of a move is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MoveError {
+    /// The move is not open here, or is in a phase that has no such step.
+    #[error("the move is not open for this step in this shard")]
+    WrongPhase,
+    /// The family is part of another move.
+    #[error("the topic or exchange is moving to another shard")]
+    Moving,
+    /// Something has joined or left the family.
+    #[error("the family has changed since its copy began")]
+    FamilyChanged,
+    /// The image would have this many bytes.
+    #[error("the family's state has {0} bytes, but a move carries at most {IMAGE_BYTES_MAX}")]
+    TooLarge(usize),
+    /// The bytes are not an image.
+    #[error("the image is invalid: {0}")]
+    Invalid(String),
+    /// The shard already has something with this name or id.
+    #[error("the shard already has the {0}")]
+    Conflict(String),
+    /// The batch of an adoption has other commands.
+    #[error("an adoption must be alone in its batch")]
+    NotAlone,
+    /// The shard has already assigned ids.
+    #[error("only a new shard can be given an id")]
+    NotNew,
+}
+
+impl Move {
+    /// The image, in the phases that have one.
+    #[must_use]
+    pub const fn image(&self) -> Option<&Image> {
+        match self {
+            Self::Exported(image) | Self::Prepared(image) => Some(image),
+            Self::Sending(_) | Self::Receiving => None,
+        }
+    }
+}
+
+impl State {
+    /// The contents of the images that this shard may have to adopt.
+    pub(crate) fn images(&self) -> impl Iterator<Item = &Self> {
+        self.moves.values().filter_map(|found| Some(&*found.image()?.state))
+    }
+
+    /// Checks that invariant 2 would hold with one more image.
+    pub(crate) fn check_adoptable(&self, image: &Self) -> Result<(), Refusal> {
+        let others = self.images().chain([self]);
+        if let Some(what) = others.into_iter().find_map(|other| other.conflict_with(image)) {
+            return Err(MoveError::Conflict(what).into());
+        }
+        if let Some(id) = image.path_ids().find(|id| !self.may_have_assigned(*id)) {
+            return Err(MoveError::Invalid(format!("the shard has yet to assign the group id {id}")).into());
+        }
+
+        Quota::VARIANTS.iter().try_for_each(|quota| self.check_quota(*quota, image.live_usage(*quota)))
+    }
+
+    /// Asserts the invariants.
+    pub(crate) fn check_moves(&self) {
+        assert!(self.moves.len() <= MOVES_MAX, "moves, invariant 1");
+        if self.images().next().is_none() {
+            return;
+        }
+
+        let mut rest = self.clone();
+        while let Some((id, found)) = rest.moves.pop_first() {
+            let Some(image) = found.image() else { continue };
+            image.state.check();
+            assert!(image.state.last_topic <= self.last_topic, "moves, invariant 2: the incarnations of {id}");
+            assert_eq!(rest.check_adoptable(&image.state), Ok(()), "moves, invariant 2: {id}");
+        }
+    }
+
+    /// Describes a name or an id that both states have.
+    fn conflict_with(&self, image: &Self) -> Option<String> {
+        if let Some(name) = image.names.keys().find(|name| self.names.contains_key(*name)) {
+            return Some(format!("topic {name:?}"));
+        }
+        if let Some(id) = image.topics.keys().find(|id| self.topics.contains_key(id)) {
+            return Some(format!("topic id {}", id.to_hex()));
+        }
+        if let Some(id) = image.path_ids().find(|id| self.topic_read_by(*id).is_some()) {
+            return Some(format!("group id {id}"));
+        }
+
+        let mut names = image.catalog.exchanges.iter().map(|exchange| &exchange.definition.name);
+        names.find(|name| self.catalog.exchanges.get(name).is_some()).map(|name| format!("exchange {name:?}"))
+    }
+}
+
+/// The most bytes of an image. Encoding and decoding it block the event loop.
+pub const IMAGE_BYTES_MAX: usize = 32 << 20;
+/// The most open moves of a shard, which bounds the memory of their images.
+pub const MOVES_MAX: usize = 8;

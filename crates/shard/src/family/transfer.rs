@@ -1,0 +1,168 @@
+//! Copies a family from one state to another, and removes one. An export copies it into a blank state, and an adoption out of that.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mortarmq_types::{CommitIndex, TopicIncarnation, mutant};
+
+use super::Family;
+use crate::catalog::Listing;
+use crate::exchange::traffic::Traffic;
+use crate::exchange::{Exchange, ExchangeId};
+use crate::idempotency::Keys;
+use crate::recurring::Recurring;
+use crate::state::{State, Topic};
+
+impl State {
+    /// A state that has this one's clocks, counters and defaults, and only this family.
+    pub(crate) fn extract(&self, family: &Family) -> Self {
+        let mut image = Self {
+            time: self.time,
+            wall: self.wall,
+            gaps_ms: self.gaps_ms,
+            missed_ms: self.missed_ms,
+            defaults: self.defaults.clone(),
+            last_path: self.last_path,
+            ..Self::default()
+        };
+        image.copy_family(self, family);
+
+        mutant!(
+            ImageOmitsKeys,
+            for topic in image.topics.values_mut() {
+                Arc::make_mut(topic).keys = Keys::default();
+            }
+        );
+        image
+    }
+
+    /// Adds everything in an image that has passed [`Self::check_adoptable`].
+    pub(crate) fn absorb(&mut self, image: &Self) {
+        self.copy_family(image, &Family(image.entities().collect()));
+    }
+
+    /// Removes a family. Unlike a deletion, this frees its memory at once, because the same ids may return.
+    pub(crate) fn remove_family(&mut self, family: &Family) {
+        self.delete_exchanges(family.exchanges().cloned().collect());
+
+        for id in family.topics() {
+            if let Some(link) = self.topics[&id].parent {
+                self.remove_link(link);
+            }
+            self.links.ended.remove(&id);
+        }
+
+        let groups: BTreeSet<_> = family.topics().flat_map(|id| self.topics[&id].paths.values().copied()).collect();
+        self.ending.retain(|(path, ..)| !groups.contains(path));
+
+        // In descending order, no topic's removal changes the label of the others.
+        for id in family.topics().collect::<Vec<_>>().into_iter().rev() {
+            self.remove_topic_now(id);
+        }
+    }
+
+    fn copy_family(&mut self, from: &Self, family: &Family) {
+        self.raise_counters(from);
+
+        for id in family.topics() {
+            self.copy_topic(from, id);
+        }
+        for id in family.topics() {
+            self.copy_link(from, id);
+            self.ties.tie(from.ties.label(id).into_iter().chain([id]));
+            self.retime_topic(id);
+        }
+
+        self.copy_ending(from, family);
+        self.copy_schedules(from, family);
+        self.copy_exchanges(from, family);
+    }
+
+    /// Keeps every position of the family in the past (P10).
+    fn raise_counters(&mut self, from: &Self) {
+        self.commit_index = self.commit_index.max(from.commit_index);
+        self.epoch = self.epoch.max(from.epoch);
+        self.last_delivery = self.last_delivery.max(from.last_delivery);
+        self.last_topic = self.last_topic.max(from.last_topic);
+    }
+
+    /// Copies a topic with its groups, but without links and cached index entries.
+    fn copy_topic(&mut self, from: &Self, id: TopicIncarnation) {
+        let original = &from.topics[&id];
+        let mut clock = self.offsets_to(from.now(original));
+        mutant!(AdoptKeepsClock, clock = original.clock);
+
+        let mut topic = Topic { clock, children: Vec::new(), parent: None, facts: 0, ..Topic::clone(original) };
+        for partition in topic.partitions.iter_mut().filter(|partition| !partition.facts.is_empty()) {
+            let partition = Arc::make_mut(partition);
+            partition.facts.clear(partition.last_seq);
+        }
+
+        for path_id in topic.paths.values() {
+            let path = from.paths[path_id].clone();
+            self.entries.count_paths(id, 0, path.partitions.counted());
+            self.paths.insert(*path_id, path);
+        }
+
+        self.forwarding.extend(from.forwarding_of(id));
+        for task in from.move_tasks.of(id).iter().rev() {
+            self.move_tasks.add(id, task.clone());
+        }
+
+        Arc::make_mut(&mut self.catalog).list(topic.name.clone(), Listing::clone(from.listing(id)));
+        self.insert_topic(id, topic);
+    }
+
+    /// Copies the link to a topic, or the counters of its last one.
+    fn copy_link(&mut self, from: &Self, child: TopicIncarnation) {
+        if let Some(id) = from.topics[&child].parent {
+            self.insert_link(id, from.links[id].clone());
+        }
+        if let Some(ended) = from.links.ended.get(&child) {
+            self.links.ended.insert(child, Arc::clone(ended));
+        }
+    }
+
+    /// Copies the members whose leases are still being ended.
+    fn copy_ending(&mut self, from: &Self, family: &Family) {
+        let groups: BTreeSet<_> = family.topics().flat_map(|id| from.topics[&id].paths.values()).collect();
+        self.ending.retain(|(path, ..)| !groups.contains(path));
+        self.ending.extend(from.ending.iter().filter(|(path, ..)| groups.contains(path)));
+    }
+
+    fn copy_schedules(&mut self, from: &Self, family: &Family) {
+        let taken: BTreeSet<_> = self.recurring.all().map(|found| found.turn.revision).collect();
+
+        for original in family.topics().flat_map(|id| from.recurring.of_topic(&from.topics[&id].name)) {
+            let mut schedule = Recurring::clone(original);
+            if taken.contains(&schedule.turn.revision) {
+                schedule.turn.revision = self.unused_index();
+            }
+            self.recurring.insert(schedule);
+        }
+    }
+
+    fn copy_exchanges(&mut self, from: &Self, family: &Family) {
+        let taken = self.exchange_ids();
+
+        for name in family.exchanges() {
+            let original = from.catalog.exchanges.get(name).expect("a family's exchanges exist");
+            let mut exchange = Exchange::clone(original);
+            if taken.contains(&exchange.id) {
+                exchange.id = ExchangeId(self.unused_index());
+            }
+
+            if let Some(traffic) = from.routing.traffic.get(&original.id) {
+                let clock = self.offsets_to(from.read_clock(traffic.clock));
+                self.insert_traffic(exchange.id, Traffic { clock, ..Traffic::clone(traffic) });
+            }
+            self.exchanges_mut().insert(exchange);
+        }
+    }
+
+    /// A commit index that no command has. Exchanges and schedules are identified by one, so those of two shards can be equal.
+    fn unused_index(&mut self) -> CommitIndex {
+        self.commit_index = self.commit_index.next();
+        self.commit_index
+    }
+}
