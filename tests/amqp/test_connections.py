@@ -226,6 +226,18 @@ def test_client_that_writes_before_it_reads(peer: Peer, confirming: Any, queue: 
     until(lambda: getattr(peer.receive(), "delivery_tag", 0) == 30, interval_s=0)
 
 
+def test_large_deliveries_resume_without_an_ack(node: Node, peer: Peer, confirming: Any, queue: str) -> None:
+    # Heartbeats and renewals would also resume them.
+    node.cli("topics", "set", queue, "session_ms=300000", "lease_ms=3600000")
+    for _ in range(8):
+        confirming.basic_publish("", queue, bytes(6 * MIB))
+
+    peer.open().call(1, Basic.Consume(queue=queue), Basic.ConsumeOk)
+    for tag in range(1, 9):
+        time.sleep(0.2)
+        until(lambda tag=tag: getattr(peer.receive(), "delivery_tag", 0) == tag, interval_s=0)
+
+
 @pytest.mark.long
 def test_client_that_never_reads(node: Node, peer: Peer) -> None:
     returned = method(1, Basic.Publish(routing_key="absent", mandatory=True)) + header(1, MIB) + body(1, bytes(MIB))

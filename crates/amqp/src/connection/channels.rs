@@ -149,7 +149,9 @@ impl<U: Upstream> Channels<U> {
             channel.advance(now, writer);
         }
 
-        if channel.awaits_writer() && !replace(&mut slot.is_writer, true) {
+        // Events that were taken early pause the pipeline until the channel fetches with room in the writer.
+        let awaits_writer = channel.awaits_writer() || !channel.wants_events(writer);
+        if awaits_writer && !replace(&mut slot.is_writer, true) {
             self.writers.push_back(number);
         }
         if let Some(deadline) = channel.deadline()
