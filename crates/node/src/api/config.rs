@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mortarmq_replica::{Limits, Membership, ReplicaConfig};
+use mortarmq_shard::forwarding::DELETE_WAIT_MS;
 use mortarmq_shard::{APPLY_VERSION_MAX, DefaultKey, Defaults, NodeTable};
 use mortarmq_storage::Identity;
 use mortarmq_types::{MonotonicTime, NodeId, ShardId, WallTime};
@@ -103,6 +104,11 @@ impl NodeConfig {
             (others.map(|peer| peer.raft_id()).collect(), vec![own])
         };
         Membership::new(voters, learns)
+    }
+
+    /// The longest time for which a deletion waits for the forwarder or a link. It must still commit before its request times out.
+    pub(crate) fn delete_wait_ms(&self) -> u64 {
+        DELETE_WAIT_MS.min(self.publish_timeout_ms / 5 * 4)
     }
 
     /// Whether `members` contains this node with its current incarnation. Unless the cluster has a node table, the other nodes

@@ -139,6 +139,6 @@ fn deferred(text: &str) -> Failure {
     Failure { retry_after_ms: RETRY_AFTER_MS, ..back_pressure(text) }
 }
 
-const DELETING: &str = "the queue will be deleted once its dead letters are forwarded: retry";
+const DELETING: &str = "the queue will be deleted once its messages have reached their other topics: retry";
 /// A follower with streams sends a frame this often.
 const RETRY_AFTER_MS: u32 = 50;

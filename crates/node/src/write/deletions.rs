@@ -2,7 +2,6 @@
 
 use mortarmq_shard::command::members::{QueueAction, QueueCommand};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
-use mortarmq_shard::forwarding::DELETE_WAIT_MS;
 use mortarmq_shard::{Command, State};
 use mortarmq_types::{MonotonicTime, TopicIncarnation};
 
@@ -27,9 +26,8 @@ impl Writes {
 
         match deleted_topic(base.state(), &command) {
             Some(topic) if base.state().is_forwarding(topic) && held.len() < HELD_MAX => {
-                // The command must still commit before its call times out.
-                let wait_ms = DELETE_WAIT_MS.min(base.config.publish_timeout_ms / 5 * 4);
-                held.push(HeldDeletion { topic, until: base.clock.last_turn().after_ms(wait_ms), command, waiter });
+                let until = base.clock.last_turn().after_ms(base.config.delete_wait_ms());
+                held.push(HeldDeletion { topic, until, command, waiter });
             }
             _ => self.add_command(&command, waiter),
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use mortarmq_shard::Command;
 use mortarmq_shard::command::members::{QueueAction, QueueCommand};
-use mortarmq_shard::forwarding::DELETE_WAIT_MS;
 use mortarmq_types::{PathId, TopicIncarnation};
 
 use crate::base::Base;
@@ -68,7 +67,8 @@ impl Consumers {
             return Some(QueueAction::Touch);
         }
 
-        let must_wait = state.has_outgoing(id) && now < state.deletion_due(topic)?.after_ms(DELETE_WAIT_MS);
+        let must_wait =
+            state.has_outgoing(id) && now < state.deletion_due(topic)?.after_ms(base.config.delete_wait_ms());
         (!must_wait).then_some(QueueAction::Expire)
     }
 }

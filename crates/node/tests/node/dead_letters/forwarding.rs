@@ -291,6 +291,19 @@ fn p4_deletion_waits_for_evictions() {
 }
 
 #[test]
+fn automatic_deletion_ends_before_the_request_timeout() {
+    let mut queues = Queues::blocked();
+    queues.set("source", json!({"auto_delete": true}));
+    queues.request(subscribe(queues.id("source"), "default", 1, 1, 0));
+    queues.request(Request::Heartbeat { subscription: 1, leave: true });
+
+    queues.rig.advance(3500).unwrap();
+    assert!(queues.state().topic_by_name("source").is_some());
+    queues.rig.advance(1000).unwrap();
+    assert!(queues.state().topic_by_name("source").is_none());
+}
+
+#[test]
 fn p4_message_that_expires_in_its_delay_is_forwarded() {
     for keep_settled in [false, true] {
         let mut queues = Queues::new();
