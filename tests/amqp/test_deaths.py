@@ -89,6 +89,17 @@ def test_oversized_message_blocks_neither_forwarder_nor_link(node, confirming, n
     assert node.balance(f"$dlq.{source}") == {"produced": 2, "dropped": 1, "depth": 1}
 
 
+def test_target_without_any_room_does_not_block_the_forwarder(confirming, queue, name):
+    closed = declare(confirming, max_length=0, overflow="reject-publish")
+    source = declare(confirming, max_length=0, dead_letter_exchange="")
+    confirming.exchange_declare(name, "fanout")
+    confirming.queue_bind(source, name)
+
+    for target in (closed, queue):
+        confirming.basic_publish(name, target, target)
+    assert get(confirming, queue)[2] == queue.encode()
+
+
 def test_other_protocols_cannot_add_routing_keys(node, channel, queue):
     source = declare(channel, max_length=0, dead_letter_exchange="")
     headers = dict.fromkeys(("mortarmq-cc", "mortarmq-bcc"), f'["{queue}"]')

@@ -130,7 +130,8 @@ impl Refusal {
     /// Whether a queue has no room now for a message of this size, but would have once it is empty.
     pub(crate) fn is_full_for_now(&self, size_bytes: u32) -> bool {
         let Self::QueueFull { key, limit, .. } = self else { return false };
-        *key != Setting::MaxReadyBytes.key() || u64::from(size_bytes) <= *limit
+        let needed = if *key == Setting::MaxReadyBytes.key() { size_bytes.into() } else { 1 };
+        needed <= *limit
     }
 }
 
