@@ -21,7 +21,7 @@ pub(crate) mod unfinished;
 use crate::names::source_name;
 use crate::settings::{Defaults, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
-use crate::state::{PartitionState, State, Topic};
+use crate::state::{PartitionState, Path, State, Topic};
 use delays::{DueTimes, has_expired_in_delay};
 use mortarmq_delivery::{Delayed, Now};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime};
@@ -329,14 +329,16 @@ impl State {
     /// without groups has settled nothing.
     fn settled_target(&self, topic: &Topic, number: usize, now: Now, pace: TrimPace) -> Option<Seq> {
         let state = &topic.partitions[number];
-        let paths = topic.paths.values().map(|id| &self.paths[id].partitions[number]);
+        let paths = topic.paths.values().map(|id| &self.paths[id]);
         let settled = if self.defaults().apply_version >= 3 {
-            // Until its TTL has ended, a message that would expire during its delay can still be run now.
-            let is_expendable = |it: &Delayed| !topic.keeps_expired() && has_expired_in_delay(it, now);
-            let unsettled = |path| first_unsettled(state, path, is_expendable);
+            let unsettled = |path: &Path| {
+                // Until its TTL has ended, a message that would expire during its delay can still be run now.
+                let is_expendable = |it: &Delayed| !topic.forwards_expired(path) && has_expired_in_delay(it, now);
+                first_unsettled(state, &path.partitions[number], is_expendable)
+            };
             paths.map(|path| unsettled(path).map_or(state.last_seq.next(), Stop::seq)).min()?
         } else {
-            paths.map(|path| state.settled_below(path)).min()?
+            paths.map(|path| state.settled_below(&path.partitions[number])).min()?
         };
 
         let is_idle = now.cluster.since_ms(state.kept.stored_at) >= IDLE_MS;

@@ -3,8 +3,6 @@
 //! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In a
 //! partition that has received a dead letter, every group counts. An `expire_idle_ms` from the cluster defaults spares the same groups.
 
-use std::ops::Range;
-
 use mortarmq_delivery::{Delayed, Now, PathPartition};
 use mortarmq_types::{PathId, Seq, TopicTime, mutant};
 
@@ -71,16 +69,19 @@ impl State {
             .kept
             .ttl_run
             .and_then(|run| Some(run.first_seq..partition.older_than(run.longest_ms, now.cluster)?));
-        let expired = if topic.keeps_expired() { Range::default() } else { expired.unwrap_or_default() };
-        let is_expendable = |it: &Delayed| !topic.keeps_expired() && expires_first(it, now);
+        let expired = expired.unwrap_or_default();
 
         let mut stops = Vec::new();
         for id in topic.paths.values() {
             let path = &self.paths[id];
-            if is_protected(path, partition)
+            let forwards = topic.forwards_expired(path);
+            let is_expendable = |it: &Delayed| !forwards && expires_first(it, now);
+
+            if (forwards || is_protected(path, partition))
                 && let Some(stop) = first_unsettled(partition, &path.partitions[number], is_expendable)
             {
-                stops.push((Some(*id), if expired.contains(&stop.seq()) { Stop::Found(expired.end) } else { stop }));
+                let has_expired = !forwards && expired.contains(&stop.seq());
+                stops.push((Some(*id), if has_expired { Stop::Found(expired.end) } else { stop }));
             }
         }
         stops

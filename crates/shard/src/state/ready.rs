@@ -59,6 +59,11 @@ impl Topic {
         self.settings.dead_letter_exchange().is_some()
     }
 
+    /// Whether a group's messages become dead letters when they expire, so that retention must not drop them first.
+    pub(crate) fn forwards_expired(&self, path: &Path) -> bool {
+        self.has_ttl && self.keeps_expired() && path.group == QUEUE_GROUP
+    }
+
     /// Whether its queue records the size of each message. That queue then exists from the start, and cannot be deleted.
     #[inline]
     pub(crate) fn limits_bytes(&self) -> bool {

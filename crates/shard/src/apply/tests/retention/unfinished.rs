@@ -57,6 +57,23 @@ fn explicit_limits_drop() {
 }
 
 #[test]
+fn p4_only_the_queue_keeps_expired_messages_for_its_exchange() {
+    for (group, first_seq) in [("default", 1), ("unread", 6)] {
+        let mut bench = consumed(&[(Setting::TtlMs, 2 * WEEK_MS)]);
+        let mut settings = SettingsPatch::default();
+        settings.add_text(Setting::DeadLetterExchange, "failed");
+        let Command::CreateGroup(create) = create_unread() else { unreachable!() };
+        bench.run(&[
+            Command::ChangeTopic(crate::ChangeTopic { topic: TOPIC, settings }),
+            Command::CreateGroup(CreateGroup { group: group.to_owned(), ..create }),
+        ]);
+
+        bench.store(5, b"a", Times::default());
+        assert_eq!(bench.trim_at(YEAR_MS), first_seq, "{group}");
+    }
+}
+
+#[test]
 fn p4_ttl_of_others_drops_nothing() {
     for ttl_ms in [0, YEAR_MS] {
         let mut bench = consumed(&[]);
