@@ -3,7 +3,6 @@
 use super::{create_group, queue};
 use crate::catalog::Listing;
 use crate::command::CreateTopic;
-use crate::family::MoveError;
 use crate::idempotency::Keys;
 use crate::names::{NameError, check_topic_name_at, is_reply_queue};
 use crate::outcome::{Outcome, Refusal};
@@ -64,9 +63,7 @@ pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>
     check_topic_name_at(state.defaults().apply_version, name).map_err(Refusal::Name)?;
 
     let key = name.to_ascii_lowercase();
-    if state.images().any(|image| image.names.contains_key(&key)) {
-        return Err(MoveError::Moving.into());
-    }
+    state.check_not_moving(|image| image.names.contains_key(&key))?;
 
     let Some(incarnation) = state.names.get(&key) else { return Ok(None) };
     let existing = &state.topics[incarnation].name;

@@ -2,7 +2,6 @@
 
 use crate::command::ExchangeCommand;
 use crate::exchange::{Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId};
-use crate::family::MoveError;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 
@@ -50,9 +49,7 @@ fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, 
         return Ok(Outcome::Exchange { existed: true });
     }
 
-    if state.images().any(|image| image.catalog.exchanges.get(&definition.name).is_some()) {
-        return Err(MoveError::Moving.into());
-    }
+    state.check_not_moving(|image| image.catalog.exchanges.get(&definition.name).is_some())?;
 
     let exchange = Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into());
     state.add_exchange(exchange)?;

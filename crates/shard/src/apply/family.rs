@@ -54,7 +54,13 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             Move::Sending(entity)
         }
         (None, MoveStep::Receive) => Move::Receiving,
-        (Some(Move::Sending(_)), MoveStep::Export(family)) => Move::Exported(export(state, &family, effects)?),
+        (Some(Move::Sending(first)), MoveStep::Export(family)) => {
+            // The entity that opened the move may have been deleted since.
+            if !family.0.contains(first) && state.family_of(first).is_some() {
+                return Err(MoveError::FamilyChanged.into());
+            }
+            Move::Exported(export(state, &family, effects)?)
+        }
         (None, MoveStep::Export(family)) if Mutant::LateExport.is_on() => {
             Move::Exported(export(state, &family, effects)?)
         }

@@ -70,7 +70,7 @@ enum Step {
     Route(Plan),
     /// The forwarder passes it.
     Stay,
-    /// A target is full, or a purge or seek is in progress.
+    /// A target is full or moving, or a purge or seek is in progress.
     Wait,
     /// The shard is full. Another command may evict enough.
     Retry,
@@ -87,7 +87,7 @@ fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Ste
     match route::plan(state, &hop.route, |topic| hop.skipped.contains(&topic.name)) {
         Ok(plan) => Step::Route(plan),
         Err(refusal) if refusal.is_full_for_now(hop.route.record.payload_bytes) => Step::Wait,
-        Err(Refusal::DelayedFull { .. }) => Step::Wait,
+        Err(Refusal::DelayedFull { .. } | Refusal::Move(_)) => Step::Wait,
         Err(Refusal::DelayQuota { .. }) => Step::Retry,
         Err(_) => Step::Stay,
     }

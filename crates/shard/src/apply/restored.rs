@@ -15,6 +15,11 @@ use std::sync::Arc;
 const SKIPPED_IDS: u64 = 1 << 32;
 
 pub(super) fn apply(state: &mut State, effects: &mut Vec<Effect>) -> Outcome {
+    // The members in an image would escape this, so a restore must first end the moves.
+    if let Err(error) = state.check_not_moving(|_| true) {
+        return Outcome::Refused(error.into());
+    }
+
     state.nodes = Arc::default();
     state.last_delivery = DeliveryId::new(state.last_delivery.get() + SKIPPED_IDS);
     state.last_topic = TopicIncarnation::new(state.last_topic.get() + SKIPPED_IDS);

@@ -68,6 +68,7 @@ fn check_settles(state: &State, singles: &[Settle], routes: &[Route]) -> Result<
     for (index, single) in singles.iter().enumerate() {
         let item = &single.items[0];
         if !state.paths.contains_key(&single.path) {
+            state.check_not_moving(|image| image.paths.contains_key(&single.path))?;
             continue;
         }
 

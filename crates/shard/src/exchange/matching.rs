@@ -37,12 +37,20 @@ impl State {
     ) -> Result<Vec<TopicIncarnation>, Refusal> {
         let mut topics = match entry {
             Some(entry) => self.walk(entry, route, steps)?,
-            None => route.keys().filter_map(|name| Some(self.catalog.topic(str::from_utf8(name).ok()?)?.id)).collect(),
+            None => {
+                self.check_not_moving(|image| image.named_topics(route).next().is_some())?;
+                self.named_topics(route).collect()
+            }
         };
 
         topics.sort_unstable();
         topics.dedup();
         Ok(topics)
+    }
+
+    /// The topics whose names are among a route's keys.
+    fn named_topics(&self, route: &Route) -> impl Iterator<Item = TopicIncarnation> {
+        route.keys().filter_map(|name| Some(self.catalog.topic(str::from_utf8(name).ok()?)?.id))
     }
 
     /// Visits each exchange that the route reaches once, so that cycles end.

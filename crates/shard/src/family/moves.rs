@@ -82,6 +82,11 @@ impl State {
         self.moves.values().filter_map(|found| Some(&*found.image()?.state))
     }
 
+    /// Rejects a command that names something in an image. It would otherwise take that for absent.
+    pub(crate) fn check_not_moving(&self, is_named: impl Fn(&Self) -> bool) -> Result<(), MoveError> {
+        if self.images().any(is_named) { Err(MoveError::Moving) } else { Ok(()) }
+    }
+
     /// Checks that invariant 2 would hold with one more image.
     pub(crate) fn check_adoptable(&self, image: &Self) -> Result<(), Refusal> {
         let others = self.images().chain([self]);

@@ -126,7 +126,6 @@ impl State {
     /// Copies the members whose leases are still being ended.
     fn copy_ending(&mut self, from: &Self, family: &Family) {
         let groups: BTreeSet<_> = family.topics().flat_map(|id| from.topics[&id].paths.values()).collect();
-        self.ending.retain(|(path, ..)| !groups.contains(path));
         self.ending.extend(from.ending.iter().filter(|(path, ..)| groups.contains(path)));
     }
 

@@ -9,8 +9,8 @@ use super::routes::{bind, exchange, keyed, topic};
 use super::{Bench, MEMBER, PATH, Shard, TOPIC, join, run_to};
 use crate::command::{
     BatchBuilder, ChangeQueue, ChangeTopic, Command, Commit, Deliver, Editor, FamilyCommand, Feed, Grant, MoveStep,
-    NewLink, PublishRunBuilder, RecurringAction, RecurringCommand, Route, Settle, SettleItem, SettleKind, StartMove,
-    Take, Times,
+    NewLink, NewRoute, PublishRunBuilder, RecurringAction, RecurringCommand, Route, Settle, SettleItem, SettleKind,
+    StartMove, Take, Times,
 };
 use crate::exchange::{ExchangeType, Routed};
 use crate::family::{Entity, Family, MOVES_MAX, MoveError};
@@ -151,13 +151,7 @@ fn each_tie_joins_two_families() {
         vec![family(FamilyCommand::Tie(SECOND, TOPIC))],
         vec![dead_letters_to("", "b")],
         vec![exchange("x", ExchangeType::Fanout), bind("a", ""), bind("b", "")],
-        vec![
-            dead_letters_to("w", "k"),
-            Command::Exchange(first),
-            bind("b", ""),
-            exchange("x", ExchangeType::Fanout),
-            bind("b", ""),
-        ],
+        vec![dead_letters_to("w", "k"), Command::Exchange(first), exchange("x", ExchangeType::Fanout), bind("b", "")],
     ] {
         let mut bench = Bench::source();
         bench.publish_timed(TOPIC, Times::default());
@@ -227,6 +221,7 @@ fn export_takes_only_the_copied_family() {
     bench.step(MoveStep::Send(Entity::Topic(TOPIC)));
     let both = Family([TOPIC, SECOND].map(Entity::Topic).into());
     assert_eq!(bench.step(MoveStep::Export(both)), refused(MoveError::FamilyChanged));
+    assert_eq!(bench.step(MoveStep::Export(bench.family_of(SECOND))), refused(MoveError::FamilyChanged));
 
     if mutants::choose(Some(Mutant::ExportSplitsFamily)) {
         assert_eq!(export_after_tie(), Outcome::Done);
@@ -263,6 +258,20 @@ fn p4_export_includes_the_publishes_of_its_batch() {
     let state = bench.shard.state();
     assert_eq!(state.due_links(5999.into()).count(), 0);
     assert_eq!(state.due_links(6000.into()).count(), 1);
+}
+
+#[test]
+fn p6_exported_family_does_not_count_as_deleted() {
+    let mut bench = Bench::source();
+    let acks = bench.lease_first(TOPIC);
+    bench.export(TOPIC);
+    let route = |keys| Route::new(&NewRoute { exchange: "", keys, idempotency_key: None, ..keyed(0) }).unwrap();
+
+    let commit = Commit { settles: vec![acks], routes: vec![route(&[b"b"])] };
+    for command in [Command::Commit(commit.into()), Command::Route(route(&[b"b", b"a"])), Command::Restored] {
+        assert_eq!(bench.outcome(command), refused(MoveError::Moving));
+    }
+    assert_eq!(bench.shard.state().topics[&SECOND].partitions[0].last_seq, Seq::ZERO);
 }
 
 #[test]
