@@ -308,7 +308,7 @@ fn rule_9_a_partition_costs_as_many_steps_as_its_entries_take() {
     // No snapshot or other owner shares the topic now, and nothing has been freed yet.
     let mut state = state.clone();
     drop(std::mem::take(&mut bench.shard));
-    drop(state.unlink(OLD));
+    state.remove_topic(OLD);
     let pieces = Bench { shard: Shard::of(state.clone()), time_ms: 1000 }.pieces();
     let mut steps = usize::MAX;
     state.free(&mut steps, &mut Vec::new());
