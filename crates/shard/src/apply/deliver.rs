@@ -11,7 +11,7 @@ use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
 use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, MemberTerms, Pulled, State, topic_of};
-use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Visibility};
+use mortarmq_delivery::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Now, Visibility};
 use mortarmq_types::{Partition, Position, Seq, TopicIncarnation, mutant, mutants};
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
@@ -75,7 +75,7 @@ pub(super) fn lease_next(
         if budget.is_spent() || (is_by_priority && budget.has_stopped_early) {
             break;
         }
-        let LeaseOutcome { leased, dropped, .. } = lease(state, deliver, number, &mut budget);
+        let LeaseOutcome { leased, dropped, .. } = lease(state, deliver, number, now, &mut budget);
         evict::report(state, deliver.path, Partition::from_index(number), &dropped, effects);
         if leased.is_empty() {
             continue;
@@ -181,8 +181,7 @@ impl Budget {
     }
 }
 
-fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budget) -> LeaseOutcome {
-    let now = state.path_now(deliver.path);
+fn lease(state: &mut State, deliver: &Deliver, number: usize, now: Now, budget: &mut Budget) -> LeaseOutcome {
     let may_pass_over = state.has_room();
     let path = &state.paths[&deliver.path];
     if !path.may_receive(deliver.member, number) {
@@ -218,7 +217,10 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
         visibility: visibility(deliver.grant, state),
     };
     let topic = path.topic;
-    let mut handed = LeaseOutcome::default();
+    let unread = partition.last_seq.next().above(path.partitions[number].position());
+    let leased = Vec::with_capacity(unread.min(budget.messages.into()) as usize);
+    let mut handed = LeaseOutcome { leased, ..LeaseOutcome::default() };
+
     let path = state.paths.get_mut(&deliver.path).expect("looked up by the caller");
     let path_partition = path.partitions.make(number);
     let before = (path_partition.position(), path_partition.due_position());

@@ -442,6 +442,7 @@ impl<'a> Admission<'a> {
 
         let producers = &mut self.topic.producers;
         let before = producers.entries();
+        let oldest = producers.oldest_filed();
         let what = Remembered { partition, seq, content_hash: record.content_hash };
         producers.remember((self.requested, self.producer_id), record.producer_seq, what, window, self.now.cluster);
         // Evict only after the update: before it, the stream in use could itself be the longest idle.
@@ -451,7 +452,9 @@ impl<'a> Admission<'a> {
             producers.forget_idle(self.now.cluster, self.limits.producer_idle_ms / 100 * 99, 1)
         );
         *self.producer_entries = *self.producer_entries + producers.entries() - before;
-        self.entries.age_producers(self.incarnation, self.topic);
+        if producers.oldest_filed() != oldest {
+            self.entries.age_producers(self.incarnation, self.topic);
+        }
     }
 
     fn remember_key(&mut self, record: &PublishRecord, partition: Partition, seq: Seq) {

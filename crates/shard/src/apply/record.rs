@@ -58,6 +58,10 @@ fn event(state: &State, path: PathId, time: TopicTime, happened: &Happened<'_>) 
         wall: state.wall,
         commit_index: state.commit_index,
         epoch: state.epoch,
-        detail: longest_start(happened.detail, DETAIL_MAX_BYTES).to_owned(),
+        // Most events have no detail, and copying even an empty one is a call.
+        detail: match happened.detail {
+            "" => String::new(),
+            detail => longest_start(detail, DETAIL_MAX_BYTES).to_owned(),
+        },
     }
 }

@@ -2,7 +2,7 @@
 
 use super::record::{Happened, record};
 use super::{change_job, ends};
-use crate::command::{Settle, SettleItem, SettleKind};
+use crate::command::{ITEMS_MAX, Settle, SettleItem, SettleKind};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
@@ -54,7 +54,7 @@ fn apply_item(
         return;
     };
     let how = action(&item.kind, ack, is_dead_letter, deferrals_max);
-    let mut ended = Vec::new();
+    let mut ended = Vec::with_capacity(ITEMS_MAX.min(item.count as usize));
     let mut extended = Vec::new();
     let mut postponed = Vec::new();
     for place in 0..u64::from(item.count) {

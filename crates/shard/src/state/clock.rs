@@ -59,6 +59,12 @@ impl ClockOffsets {
     /// Reads the topic's clocks, given the shard's cluster time, downtime and missed time.
     #[inline]
     pub(crate) const fn read(self, time: ClusterTime, gaps_ms: u64, missed_ms: u64) -> Now {
+        // Few topics have moved, and a saturating sum is slow.
+        if self.cluster_ms | self.lease_ms | self.delay_ms == 0 {
+            let cluster = TopicTime::new(time.get());
+            return Now { cluster, lease: LeaseTime::new(time.get() - gaps_ms), delay: cluster.after_ms(missed_ms) };
+        }
+
         Now {
             cluster: TopicTime::new(time.get().saturating_add_signed(self.cluster_ms)),
             lease: LeaseTime::new((time.get() - gaps_ms).saturating_add_signed(self.lease_ms)),
