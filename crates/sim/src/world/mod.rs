@@ -25,6 +25,7 @@ mod stop;
 mod turn;
 
 use std::collections::{BTreeMap, BinaryHeap};
+use std::path::PathBuf;
 
 use mortarmq_types::{ConnectionId, PathId, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
@@ -100,6 +101,8 @@ pub(crate) struct World {
     has_limits: bool,
     /// The most outage time that a process had added to delay time when it ended. Its deliveries can still arrive.
     pub(crate) missed_ms_of_ended: u64,
+    /// The directory of the partition in which a record was corrupted on every node.
+    pub(crate) ruined_dir: Option<PathBuf>,
     /// The earliest allowed delivery time of each delayed message.
     pub(crate) not_before: BTreeMap<u64, u64>,
     /// Where each fan-out link began, as first seen on any node.

@@ -88,6 +88,7 @@ impl World {
             limit_watch: super::expected::limits::LimitWatch::default(),
             has_limits: super::expected::retention::has_limits(plan),
             missed_ms_of_ended: 0,
+            ruined_dir: None,
             not_before: BTreeMap::new(),
             link_origins: BTreeMap::new(),
             is_healing: false,

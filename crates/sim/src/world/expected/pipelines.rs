@@ -90,6 +90,18 @@ impl World {
         if let Some(fault) = self.delivery_fault(subscription, delivery, lease_ms) {
             self.fail(format!("delivery {} on connection {connection} {fault}", delivery.delivery_id));
         }
+
+        let subscription = &self.links[&connection].subscription;
+        if let Some((skipped, is_ruined)) = self.skipped_lease(subscription, delivery) {
+            if is_ruined {
+                self.tally.reach("lease of a record that is corrupt everywhere skipped");
+            } else {
+                let id = delivery.delivery_id;
+                self.fail(format!(
+                    "delivery {id} on connection {connection} is out of lease order: it skips {skipped}"
+                ));
+            }
+        }
         self.link_mut(connection).subscription.last_delivery = delivery.delivery_id;
     }
 
@@ -107,17 +119,35 @@ impl World {
         if lease.delivery_id == delivery.delivery_id && lease_ms > left_ms + CLOCK_ERROR_MS {
             return Some(format!("promises a lease of {lease_ms} ms, but only {left_ms} are left (failure rule 7)"));
         }
+        None
+    }
 
-        // A corrupt record is leased, but not sent.
-        if delivery.delivery_id == last.next() || self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty()) {
+    /// A live lease that a delivery has overtaken, and whether its partition has the record that is corrupt on every node. Other
+    /// leases come first. A corrupt record is leased, but not sent.
+    fn skipped_lease(&self, subscription: &Subscription, delivery: &Delivery) -> Option<(DeliveryId, bool)> {
+        let between = subscription.last_delivery.next()..delivery.delivery_id;
+        if between.is_empty() || self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty()) {
             return None;
         }
+
         let held = subscription.held.as_ref()?;
-        let entries = path.partitions.made().flat_map(|(_, partition)| partition.held_by(subscription.member));
-        let live = entries.filter_map(|(_, entry)| entry.lease()).filter(|lease| lease.deadline > now);
-        let between = last.next()..delivery.delivery_id;
-        let skipped = live.map(|lease| lease.delivery_id).find(|id| between.contains(id) && !held.contains(id))?;
-        Some(format!("is out of lease order: it skips {skipped}"))
+        let (state, path) = self.group_with(subscription.member)?;
+        path.partitions.get(delivery.partition.index())?.lease_of(delivery.seq)?.lease()?;
+        let now = state.now(&state.topics[&path.topic]).lease;
+
+        let mut skipped = Vec::new();
+        for (number, partition) in path.partitions.made() {
+            let dir = format!("{}/{number}", path.topic.to_hex());
+            let is_ruined = self.ruined_dir.as_ref().is_some_and(|ruined| ruined.ends_with(&dir));
+
+            for lease in partition.held_by(subscription.member).filter_map(|(_, entry)| entry.lease()) {
+                let id = lease.delivery_id;
+                if lease.deadline > now && between.contains(&id) && !held.contains(&id) {
+                    skipped.push((id, is_ruined));
+                }
+            }
+        }
+        skipped.into_iter().min_by_key(|(id, is_ruined)| (*is_ruined, *id))
     }
 
     /// A member's group, if a running node has the latest state.

@@ -66,6 +66,7 @@ impl World {
         for machine in self.nodes.iter_mut().filter(|machine| !machine.is_spare) {
             machine.damages.extend(Damage::of_last_record(&machine.disk, &segment));
         }
+        self.ruined_dir = segment.parent().map(PathBuf::from);
         self.trace.note(self.now_us, "rot everywhere", &[]);
         self.trace.explain(|| segment.display().to_string());
         let node = self.loss.below(self.nodes.len() as u64) as usize;
