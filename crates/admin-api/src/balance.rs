@@ -27,6 +27,9 @@ pub struct BalanceView {
     /// Whether the response may lag the committed state. The router writes this field; the node leaves it unset.
     #[serde(default, skip_serializing)]
     pub stale: bool,
+    /// In a cluster with several shards, the position of each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<crate::ShardPosition>,
 }
 
 /// The message counters of one consumer group.
@@ -46,6 +49,9 @@ pub struct PathBalance {
     pub dlq: u64,
     /// Messages that are not settled.
     pub depth: u64,
+    /// Its shard, in a cluster with several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u32>,
 }
 
 impl PathBalance {

@@ -20,6 +20,9 @@ pub struct LeaderView {
 pub struct TransferRequest {
     /// The node that should become the leader.
     pub to: u16,
+    /// The shard; 0 by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u32>,
 }
 
 /// The body of a readmission, which has no options.
@@ -49,7 +52,7 @@ pub struct NodeView {
     pub id: u16,
     /// The incarnation of its data.
     pub incarnation: u32,
-    /// `voter`; `learner` (catching up, without a vote); or `promoting` (a voter that not all voters know of yet).
+    /// `voter`; `learner` (catching up, without a vote); `promoting` (a voter that not all voters know of yet); or `no_replica`.
     pub role: String,
     /// Whether it is the leader.
     pub leads: bool,
@@ -67,6 +70,14 @@ pub struct NodeView {
     /// Milliseconds since its last message, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
+}
+
+impl NodeView {
+    /// Whether it votes.
+    #[must_use]
+    pub fn is_voter(&self) -> bool {
+        matches!(self.role.as_str(), "voter" | "promoting")
+    }
 }
 
 /// A node that requests readmission.
@@ -101,6 +112,9 @@ pub struct MembersRequest {
     pub remove: Vec<u16>,
     /// Whether the change may end with an even number of nodes, or shrink the cluster below three.
     pub force: bool,
+    /// Whether the new nodes join without a replica of shard 0. They serve all clients, and do not vote.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_replica: bool,
 }
 
 /// A node to add. Each address is `HOST:PORT`, and defaults to the one in the `peers` of the node that receives the request.

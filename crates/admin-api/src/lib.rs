@@ -17,6 +17,7 @@ mod message_id;
 mod messages;
 mod schedules;
 mod schemas;
+mod shards;
 mod sqs;
 mod stats;
 mod summary;
@@ -54,6 +55,7 @@ pub use messages::{
 };
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
+pub use shards::{AddShardsRequest, ShardPosition, ShardView, ShardsView};
 pub use sqs::{SqsConfig, SqsView};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};
 pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};

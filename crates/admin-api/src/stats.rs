@@ -34,6 +34,9 @@ pub struct StatsView {
     /// One row per exchange; omitted if there are none, or if the request names a topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exchanges: Vec<ExchangeBalance>,
+    /// In a cluster with several shards, the position of each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<crate::ShardPosition>,
 }
 
 /// The counters of one topic.
@@ -58,6 +61,9 @@ pub struct TopicStats {
     /// Its schedules; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<ScheduleStats>,
+    /// Its shard, in a cluster with several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u32>,
 }
 
 /// A group, or a topic's delayed messages, keeping data past `retention_ms`.

@@ -68,6 +68,9 @@ pub struct TopicSummary {
     /// For each partition of its parent, the offset of the first message that the link copies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attach_offsets: Vec<u64>,
+    /// Its shard, in a cluster with several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u32>,
 }
 
 /// One topic.

@@ -1,11 +1,12 @@
 //! The queries and operations of administrators.
 
+use mortarmq_shard::command::PlacementCommand;
 use std::collections::BTreeSet;
 
 use mortarmq_admin_api::{DeadLetterAction, TopicOrder};
 use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::{ChangeUser, EndMove, NewLink, NextSchema, Profile, SeekTarget, StartMove};
-use mortarmq_types::{NodeId, Partition, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{NodeId, Partition, Seq, ShardId, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -107,6 +108,20 @@ pub enum Query {
         /// The topic's name.
         topic: String,
     },
+    /// Topics as a pipeline looks them up. Needs apply version 3.
+    Metadata {
+        /// Their names; empty for all topics.
+        names: Vec<String>,
+    },
+    /// The shards. Needs apply version 3.
+    Shards,
+    /// The changes of a shard's overview, for a node that mirrors it. Needs apply version 3.
+    Overview {
+        /// The version that the node has; 0 for none.
+        since: u64,
+        /// Whether to respond only once there is a later one.
+        waits: bool,
+    },
 }
 
 impl Query {
@@ -125,9 +140,15 @@ impl Query {
             | Self::DeadLetters { topic: name, .. }
             | Self::DeadLetterProgress { topic: name }
             | Self::Trace { topic: name, .. } => Some(name),
-            Self::Summary(_) | Self::Topics | Self::Exchanges { .. } | Self::Leader | Self::Nodes | Self::Defaults => {
-                None
-            }
+            Self::Metadata { .. }
+            | Self::Shards
+            | Self::Overview { .. }
+            | Self::Summary(_)
+            | Self::Topics
+            | Self::Exchanges { .. }
+            | Self::Leader
+            | Self::Nodes
+            | Self::Defaults => None,
         }
     }
 }
@@ -225,6 +246,17 @@ pub enum AdminOperation {
     BeginBackup,
     /// Reads from a backup or ends it.
     Backup(BackupId, BackupOperation),
+    /// Adds shards. The response is sent once the placement table has them. Needs apply version 3.
+    AddShards(crate::NewShards),
+    /// As [`Self::Transfer`], in any shard. Needs apply version 3.
+    TransferShard {
+        /// The shard.
+        shard: ShardId,
+        /// The transferee.
+        to: NodeId,
+    },
+    /// Commits a command of a node's host. Needs apply version 3.
+    Placement(PlacementCommand),
 }
 
 impl AdminOperation {
@@ -247,6 +279,9 @@ impl AdminOperation {
             | Self::Transfer { .. }
             | Self::Readmit { .. }
             | Self::Nodes(_)
+            | Self::AddShards(_)
+            | Self::TransferShard { .. }
+            | Self::Placement(_)
             | Self::BeginBackup
             | Self::Backup(..) => None,
         }
@@ -267,6 +302,9 @@ pub enum CatalogChange {
         /// Whether to leave the queue to its first consumer. Needs apply version 3.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         omits_queue: bool,
+        /// Whether it is to receive routes, and must therefore start in the shard of the exchanges.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_routed: bool,
         /// The name of the creator, if credentials are required.
         owner: Option<String>,
         /// The first schema, already compiled successfully.

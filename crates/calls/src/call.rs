@@ -37,6 +37,8 @@ pub enum Call {
     Admin(AdminOperation),
     /// Waits until this node has applied everything that was committed before the call. Its catalog is then current.
     Sync,
+    /// As [`Self::Sync`], but for the listing of one topic, so that it needs only that topic's shard. Only a host takes it.
+    SyncTopic(TopicIncarnation),
 }
 
 /// A consumer group of one topic incarnation. The group need not exist.
@@ -125,6 +127,8 @@ pub enum CallResponse {
     Query(Box<QueryResponse>),
     /// For [`Call::Sync`].
     Synced,
+    /// The call belongs to another shard, and had no effect here. Its origin looks for that shard, so no caller sees this.
+    Moved,
 }
 
 /// The messages that a receive has leased; none if its wait ended first.
@@ -174,9 +178,17 @@ impl Call {
             Self::Publish(run) => run.commands.len(),
             Self::Settle { items, .. } => items.iter().map(|item| size_of_val(item) + text(&item.1)).sum(),
             Self::Transaction { acks, run, .. } => size_of_val(&acks[..]) + run.commands.len(),
-            Self::Receive(_) | Self::Query(_) | Self::Admin(_) | Self::Sync => 0,
+            Self::Receive(_) | Self::Query(_) | Self::Admin(_) | Self::Sync | Self::SyncTopic(_) => 0,
         };
         variable + size_of::<Self>()
+    }
+}
+
+impl CallReply {
+    /// The call that [releases](Received::release) its messages, for a reply that nobody takes.
+    #[must_use]
+    pub fn release(self) -> Option<Call> {
+        if let Ok(CallResponse::Received(received)) = self.result { received.release() } else { None }
     }
 }
 

@@ -27,7 +27,7 @@ pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Recei
 pub use delivery::Delivery;
 pub use item::{DecodeError, Item, ToFollower, ToLeader};
 pub use jobs::{JobAddress, JobChange, JobResponse, JobSummary};
-pub use nodes::{NodeChange, NodeEdit, SizeRule};
+pub use nodes::{NewShards, NodeChange, NodeEdit, SizeRule};
 pub use reply::{Failure, QueryResponse};
 pub use request::members::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};
 pub use request::{GroupSettles, Request, Source, Subscribe, Unsent};

@@ -1,4 +1,6 @@
-//! An operator's request to change the cluster's nodes.
+//! An operator's request to change the cluster's nodes or shards.
+
+use std::collections::BTreeSet;
 
 use mortarmq_admin_api::AddressRequest;
 use mortarmq_shard::NodeAddresses;
@@ -28,6 +30,8 @@ pub enum NodeEdit {
         /// The numbers of nodes that the change may end with.
         sizes: SizeRule,
     },
+    /// Adds nodes without a replica of shard 0. Needs apply version 3.
+    Invite(Vec<(NodeId, NodeAddresses)>),
     /// Removes a node, but only if it is unreachable.
     Forget {
         /// The node.
@@ -58,4 +62,13 @@ pub enum SizeRule {
     AtLeastThree,
     /// Any.
     Any,
+}
+
+/// Shards to add.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct NewShards {
+    /// Their number.
+    pub count: u8,
+    /// The nodes of each; empty for those with the fewest replicas.
+    pub nodes: BTreeSet<NodeId>,
 }

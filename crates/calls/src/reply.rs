@@ -104,4 +104,10 @@ pub enum QueryResponse {
     Backup(PinnedBackup),
     /// For [`crate::BackupOperation::Read`].
     BackupPiece(bytes::Bytes),
+    /// For [`crate::Query::Metadata`].
+    Metadata(crate::MetadataView),
+    /// For [`crate::Query::Shards`] and [`crate::AdminOperation::AddShards`].
+    Shards(mortarmq_admin_api::ShardsView),
+    /// For [`crate::Query::Overview`].
+    Overview(Box<mortarmq_shard::overview::Changes>),
 }

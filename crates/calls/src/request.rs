@@ -158,6 +158,20 @@ impl Request {
         if let Self::Publish(run) = self { u64::from(run.count) } else { 1 }
     }
 
+    /// Whether it names a topic by name, so that a shard may answer [`crate::Response::Moved`].
+    #[must_use]
+    pub const fn names_topic(&self) -> bool {
+        matches!(
+            self,
+            Self::Declare { .. }
+                | Self::DeclareOwned { .. }
+                | Self::Delete { .. }
+                | Self::DeleteOwned { .. }
+                | Self::Metadata { .. }
+                | Self::Member(_)
+        )
+    }
+
     /// The messages that it stores, if any.
     #[must_use]
     pub const fn run(&self) -> Option<&PublishRun> {

@@ -79,6 +79,8 @@ pub enum Response {
     },
     /// A session was kept alive or ended, or a notice was confirmed.
     Heartbeat,
+    /// The request belongs to another shard, and had no effect here. Its pipeline looks for that shard, so no client sees this.
+    Moved,
 }
 
 /// A credit window after a change.
@@ -99,7 +101,7 @@ pub struct CreditGranted {
 /// Topics and their leader.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct MetadataView {
-    /// The node that leads all of them.
+    /// The node that leads those that name no leader of their own.
     pub leader: NodeId,
     /// Its term.
     pub leader_epoch: Epoch,
@@ -120,4 +122,7 @@ pub struct TopicMetadata {
     pub has_priorities: bool,
     /// The leader's term when it was created.
     pub created_epoch: Epoch,
+    /// In a cluster with several shards, the leader of its own and that leader's term.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader: Option<(NodeId, Epoch)>,
 }

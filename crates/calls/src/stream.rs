@@ -52,6 +52,13 @@ pub enum StreamOutput {
 }
 
 impl StreamInput {
+    /// Reports deliveries that a closing connection did not accept.
+    #[must_use]
+    pub fn refused(subscription: u16, messages: &[Delivery]) -> Self {
+        let lease = |&Delivery { partition, seq, delivery_id, .. }| Unsent { partition, seq, delivery_id };
+        Self::Refused { subscription, unsent: messages.iter().map(lease).collect() }
+    }
+
     /// Its requests, if any.
     #[must_use]
     pub fn requests(&self) -> &[Request] {

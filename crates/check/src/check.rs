@@ -141,7 +141,7 @@ fn read(
     if !sorter.release_all(&mut judge) {
         return Ok(Err(Again::Late));
     }
-    if judge.sequences.is_blurred || judge.commit_order.is_blurred || judge.has_late_field {
+    if judge.sequences.is_blurred || judge.logs.values().any(|(order, _)| order.is_blurred) || judge.has_late_field {
         return Ok(Err(Again::Blurred));
     }
     progress(progress_of(&reader));

@@ -17,6 +17,8 @@ pub struct Options {
     pub contract: Contract,
     /// If set, faults explain no findings.
     pub is_strict: bool,
+    /// If set, commit indexes and epochs are compared only within a topic, because each shard has its own.
+    pub is_sharded: bool,
     /// Nanoseconds after a fault during which it still explains findings. Defaults to the group's lease plus 20 s.
     pub grace_ns: Option<u64>,
     /// The largest fraction of unfinished pairs for which a run is overdue rather than stalled.
@@ -36,6 +38,7 @@ impl Default for Options {
         Self {
             contract: Contract::Mortarmq,
             is_strict: false,
+            is_sharded: false,
             grace_ns: None,
             max_overdue: 0.5,
             min_operations: 1,

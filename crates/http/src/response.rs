@@ -5,10 +5,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::{Committed, Moved};
-use mortarmq_node::{AdminOperation, Query, QueryResponse};
+use mortarmq_node::{AdminOperation, Query, QueryReply, QueryResponse};
 use serde::Serialize;
 
 use crate::intake::Context;
+use crate::parameters::Parameters;
 use crate::refusal::Refusal;
 
 /// The return type of a route.
@@ -25,7 +26,38 @@ pub(crate) async fn ask_with_position(
     node: &Context,
     question: Query,
 ) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
-    let reply = node.queue().query(&node.caller, question).await;
+    marked(node.queue().query(&node.caller, question).await)
+}
+
+/// Runs a query about all topics. With the parameter `partial`, it leaves out the shards without a leader instead of failing.
+pub(crate) async fn survey(
+    node: &Context,
+    parameters: &Parameters,
+    query: Query,
+) -> Result<(Mark, QueryResponse), Refusal> {
+    let (mark, _, response) = survey_with_position(node, parameters, query).await?;
+    Ok((mark, response))
+}
+
+/// As [`survey`], and also returns the log position that the response reflects.
+pub(crate) async fn survey_with_position(
+    node: &Context,
+    parameters: &Parameters,
+    query: Query,
+) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
+    marked(node.queue().survey(&node.caller, query, parameters.flag("partial")?).await)
+}
+
+/// The parameter of [`survey`].
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "it only documents the parameter")]
+pub(crate) struct Partial {
+    /// Leave out the shards that have no leader, instead of failing. The response is then marked as stale.
+    partial: Option<bool>,
+}
+
+fn marked(reply: QueryReply) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
     let mark = Mark { is_stale: reply.is_stale };
     let answer = reply.result.map_err(|failure| mark.refuse(failure.into()))?;
     Ok((mark, reply.position, answer))

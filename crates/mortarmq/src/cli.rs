@@ -3,8 +3,8 @@
 use crate::commands::{
     backup, balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor,
     exchanges, explain, groups, hash_password, hash_token, history, init, jobs, leader, local_cluster, man, members,
-    peek, publish, restore, schedules, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace,
-    users, verify, version,
+    peek, publish, restore, schedules, schemas, serve, shards, sim, soak, sqs_key, subscribe, top, topics, topology,
+    trace, users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -60,6 +60,8 @@ enum Command {
     Leader(leader::Command),
     #[command(subcommand)]
     Members(members::Command),
+    #[command(subcommand, hide = true)]
+    Shards(shards::Command),
     Backup(backup::Args),
     Restore(restore::Args),
     Doctor(doctor::Args),
@@ -136,6 +138,7 @@ impl Cli {
             Command::Defaults(command) => defaults::run(&command),
             Command::Broker(command) => broker::run(&command),
             Command::Leader(command) => leader::run(&command),
+            Command::Shards(command) => shards::run(&command),
             Command::Members(command) => members::run(&command),
             Command::Backup(args) => backup::run(&args),
             Command::Restore(args) => restore::run(&args),

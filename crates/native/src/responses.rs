@@ -157,6 +157,7 @@ fn write_response(
             IdentifyOk { cluster_id: session.api.config.cluster_id }.encode(out)
         }
         Response::Pong => PingOk.encode(out),
+        Response::Moved => unreachable!("the pipeline repeats such a request in another shard"),
         Response::Declared { topic, partitions, existed, .. } => {
             let topic_id = handle_of(session, topic)?;
             DeclareOk { topic_id, partition_count: partitions, existed, incarnation: topic, position }.encode(out);
@@ -264,8 +265,8 @@ fn write_metadata(
             partition_count: topic.partitions,
             state: TopicState::Active,
             created_epoch: topic.created_epoch,
-            leader_id: view.leader,
-            leader_epoch: view.leader_epoch,
+            leader_id: topic.leader.map_or(view.leader, |(node, _)| node),
+            leader_epoch: topic.leader.map_or(view.leader_epoch, |(_, epoch)| epoch),
         });
     }
 

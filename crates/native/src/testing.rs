@@ -3,14 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mortarmq_node::{Call, NodeAddresses, PipelineEvent, Reply, Response, StreamInput};
+use mortarmq_node::{Call, FromConnection, NodeAddresses, PipelineEvent, Reply, Response, StreamInput, ToConnection};
 use mortarmq_service::access::Access;
-use mortarmq_service::pipeline::channel::{
-    BacklogBudget, ConnectionReceiver, ConnectionSender, ToConnection, connection_channel,
-};
+use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ConnectionSender, connection_channel};
 use mortarmq_service::{Backend, Limits, Queue, Responder};
 use mortarmq_shard::Catalog;
-use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position};
+use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position, ShardId};
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::sync::{Semaphore, watch};
 
@@ -50,7 +48,7 @@ impl FakeNode {
     pub(crate) fn reply(&self, session: &mut Session, response: Response) {
         session.pipeline.flush();
         let reply = Reply { position: Position::default(), result: Ok(response) };
-        self.sender.send(ToConnection::Replies(vec![reply])).unwrap();
+        self.sender.send(ShardId::ZERO, ToConnection::Replies(vec![reply])).unwrap();
 
         let Some(PipelineEvent::Replies(mut replies)) = session.pipeline.try_event() else { panic!("no reply") };
         responses::write_reply(session, replies.remove(0), &mut bytes::BytesMut::new());
@@ -70,8 +68,15 @@ impl Backend for FakeNode {
         (ConnectionId::new(1), self.receiver.lock().unwrap().take().unwrap())
     }
 
-    fn send(&self, _connection: ConnectionId, input: StreamInput) {
+    fn join_host(&self, _connection: ConnectionId, _sender: ConnectionSender) {}
+
+    fn send(&self, _connection: ConnectionId, input: FromConnection) {
+        let FromConnection::Stream(_, input) = input else { unreachable!("there is one shard") };
         self.inputs.lock().unwrap().push(input);
+    }
+
+    fn close(&self, _connection: ConnectionId, _has_joined_host: bool) {
+        self.inputs.lock().unwrap().push(StreamInput::Close);
     }
 
     fn catalog(&self) -> Arc<Catalog> {

@@ -22,6 +22,7 @@
 //! - `cluster`: peer messages, transfers of leadership, catch-up, repair, rebuilding from peers, membership.
 //! - `admin`: queries and operations of the admin API, and backups.
 //! - `calls`: routing to the leader, for single [`Call`]s and for the streams of connections.
+//! - `host`: the [`Host`], through which a node reaches the shards that it has no replica of.
 //! - `compat`: sharing a cluster with nodes of release 0.2.0.
 //! - `node`: [`Node`], which owns all subsystems and passes results between them.
 //! - [`drive`]: the steps that a driver uses to execute the disk outputs.
@@ -39,6 +40,7 @@ mod consume;
 mod dead_letters;
 pub mod drive;
 mod engine;
+mod host;
 mod links;
 mod node;
 mod pipeline;
@@ -48,25 +50,30 @@ mod tasks;
 mod waiting;
 mod write;
 
+pub use api::announcement::Announcement;
 pub use api::call_frame::{CallFrame, CallFrameError};
 pub use api::catch_up::{CatchUpDone, CatchUpWork};
-pub use api::config::{NodeConfig, Now, OVERLAP_BYTES, PEERS_MAX, Peer, PeersError, TICK_MS};
+pub use api::config::{NODES_MAX, NodeConfig, Now, OVERLAP_BYTES, PEERS_MAX, Peer, PeersError, TICK_MS};
+pub use api::connection::{Answer, FromConnection, Question, ToConnection};
 pub use api::copies::{Copied, CopyWork};
 pub use api::error::NodeError;
 pub use api::fold::{SingleSettle, fold};
-pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd};
+pub use api::needs::Needs;
+pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd, UnfinishedCall};
 pub use api::peer_frame::{PeerFrame, PeerFrameError};
-pub use api::refusal::{failure, settle_code, upgrade_required};
+pub use api::refusal::{blame_shard, failure, settle_code, upgrade_required};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::views;
 pub use base::disk::DiskState;
 pub use base::fence::{ForeignPeer, PeerFindings};
 pub use calls::CallCounts;
 pub use cluster::peers::{PeerState, PeerView};
+pub use cluster::shards::REPLICAS_PER_NODE_MAX;
+pub use host::{Host, HostOutput};
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
-    Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NodeChange, NodeEdit, PinnedBackup,
-    Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
+    Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NewShards, NodeChange, NodeEdit,
+    PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
 };
 pub use mortarmq_calls::{GroupSettles, Request, Source, StreamInput, Subscribe, Unsent};
 pub use mortarmq_calls::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};

@@ -44,10 +44,10 @@ pub struct Metrics {
 }
 
 /// Point-in-time values that a scrape reports in addition to [`Metrics`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Scrape<'a> {
-    /// The state machine's counters from one snapshot; `None` while the node cannot serve the query.
-    pub stats: Option<&'a StatsView>,
+    /// The counters of each shard that the node can serve them for, each from one snapshot.
+    pub stats: Vec<StatsView>,
     /// The node's status.
     pub broker: &'a BrokerStatus,
     /// Bytes of proposals that wait for a commit.
@@ -178,10 +178,10 @@ impl Metrics {
         self.meters.scrubbed_bytes.inc_by(bytes);
     }
 
-    /// Records a complete scrub pass and the number of corrupt ranges that it found.
-    pub fn count_scrub_pass(&self, damaged: u64) {
+    /// Records a complete scrub pass of a replica, with the corrupt ranges that its previous pass and this one found.
+    pub fn count_scrub_pass(&self, before: u64, damaged: u64) {
         self.meters.scrub_passes.inc();
-        self.meters.scrub_damaged.set(i64::try_from(damaged).unwrap_or(i64::MAX));
+        self.meters.scrub_damaged.inc_by(damaged.wrapping_sub(before).cast_signed());
     }
 
     /// Corrupt ranges found by the last complete scrub pass.
@@ -192,11 +192,11 @@ impl Metrics {
 
     /// Renders the text of one scrape.
     #[must_use]
-    pub fn render(&self, scrape: &Scrape<'_>) -> String {
+    pub fn render(&self, scrape: Scrape<'_>) -> String {
         // Use a new registry per scrape, so that all series come from one snapshot and deleted topics disappear.
         let mut of_scrape = Registry::default();
         let mut add = |series: Series| of_scrape.register_collector(Box::new(series));
-        process_series(scrape).into_iter().for_each(&mut add);
+        process_series(&scrape).into_iter().for_each(&mut add);
         replication::series(scrape.broker).into_iter().for_each(&mut add);
         if !scrape.broker.certificates.is_empty() {
             for series in certificate_series(scrape.broker) {
@@ -205,8 +205,8 @@ impl Metrics {
         }
         add(replication::sent(scrape.sent_to_peers));
         self.requests.series().into_iter().for_each(&mut add);
-        if let Some(stats) = scrape.stats {
-            snapshot::series(stats, scrape.per_partition).into_iter().for_each(&mut add);
+        if !scrape.stats.is_empty() {
+            snapshot::series(scrape.stats, scrape.per_partition).into_iter().for_each(&mut add);
         }
         let mut text = String::new();
         prometheus_text::encode(&mut text, &of_scrape).expect("writing to a String cannot fail");

@@ -3,42 +3,42 @@
 mod cluster;
 mod error;
 mod listen;
+mod replica;
+mod shards;
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc as std_mpsc;
+use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread::JoinHandle;
-use std::time::Duration;
-
-use mortarmq_node::drive::{DiskSpace, JournalBatchWriter, RecoveredNode, STEP_BYTES};
-use mortarmq_service::access::Access;
-use mortarmq_storage::Recovered as Found;
-use mortarmq_storage::{DirectoryLock, Disk, LockError, RealDisk};
-use mortarmq_transport::FileFault;
-use tokio::sync::mpsc;
+use std::time::{Duration, Instant};
 
 pub use self::error::StartError;
 use self::listen::Listeners;
+use self::replica::{Machine, NewReplica, Replica, join};
 use crate::admin::health::HealthSampler;
 use crate::cluster::certificates::Certificates;
-use crate::cluster::peers::{Peers, nodes_file};
+use crate::cluster::peers::{PeerEndpoint, Peers, nodes_file};
 use crate::config::Config;
-use crate::disk::journal_writer::JournalWriter;
-use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
-use crate::disk::{read_pool, scrub, segment_writer, space_watch};
+use crate::disk::recovery::{RecoverySummary, node_config};
+use crate::disk::space_watch;
 use crate::host::allocator::release_unused_memory;
 use crate::host::open_files::{Permits, permits};
 use crate::metrics::Metrics;
 use crate::runtime::event::Event;
-use crate::runtime::inbox::{EventSender, inbox};
-use crate::runtime::shard_loop::{Channels, ShardLoop};
+use crate::runtime::host_loop::HostEvent;
+use crate::runtime::inboxes::Inboxes;
 use crate::runtime::shared::{Shared, Status};
 use crate::runtime::sockets::Sockets;
-use crate::runtime::wake_batcher::wake_batcher;
-use crate::runtime::{shard_threads, threads};
+use crate::runtime::threads;
+use mortarmq_node::Node;
+use mortarmq_node::drive::{DiskSpace, STEP_BYTES, stored_replicas};
+use mortarmq_service::access::Access;
+use mortarmq_shard::Overview;
+use mortarmq_storage::{DirectoryLock, Disk, Identity, IdentityState, LockError, RealDisk};
+use mortarmq_transport::FileFault;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
 
 /// Starts nodes.
 #[derive(Clone, Copy, Debug)]
@@ -84,9 +84,11 @@ struct Process {
     space: Arc<DiskSpace>,
     /// Dropping this stops the disk watch.
     watch_disk: std_mpsc::Sender<()>,
-    /// Dropping this stops the scrub.
-    scrub: std_mpsc::Sender<()>,
-    threads: Vec<JoinHandle<()>>,
+    disk_watch: JoinHandle<()>,
+    /// The replica of shard 0, if the node has one.
+    replica: Option<Replica>,
+    /// The thread that runs the other replicas, and the channel on which `None` ends it.
+    shards: (std_mpsc::Sender<Option<Overview>>, JoinHandle<()>),
     _lock: DirectoryLock,
 }
 
@@ -101,74 +103,79 @@ impl Server {
         // A bad certificate or a port in use must fail the start before anything is modified.
         let certificates = Certificates::read(&config)?;
         let lock = lock(&config)?;
-        let permits = permits(&config).map_err(StartError::OpenFiles)?;
-        let (metrics, status) = (Arc::new(Metrics::new()), Arc::new(Status::new()));
-        let (events, inbox) = inbox();
+        let config = Arc::new(config);
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let (wake_batcher, round) = wake_batcher();
+        let permits =
+            permits(&config, stored_replicas(&*disk, &config.data_dir).len()).map_err(StartError::OpenFiles)?;
         let runtime = Sockets::start(config.socket_threads).map_err(StartError::Thread)?;
-        runtime.spawn(round.run());
+
         // Check ownership first, so that another node's data is never modified. This writes only to a new directory.
         let peers = Peers::default();
         let (identity, peer) = cluster::identity(&config, &*disk, (&runtime, &peers), &certificates, permits)?;
-        let (space, cluster_id) = (open_disk_space(&config, &disk, &events)?, identity.cluster_id);
-        let Recovered { drive, begun } = recover(&config, (&identity, &peers.directory.table()), &disk, &space)?;
-        let RecoveredNode { node, journal, segments, unwritten, is_new, found: Found { torn, .. }, .. } = drive;
-        peers.directory.adopt(Arc::clone(&node.shard().state().nodes));
-        let has_peers = node.has_peers();
+        let cluster_id = identity.cluster_id;
+        crate::host::file_system::warn_unless_durable(&config.data_dir);
+
+        let (inboxes, host_inbox) = Inboxes::new();
+        let machine = Machine {
+            space: open_disk_space(&config, &disk, &inboxes)?,
+            metrics: Arc::new(Metrics::new()),
+            peers: peers.sender(config.node_id, inboxes.clone()),
+            runtime: Handle::clone(&runtime),
+            config: Arc::clone(&config),
+            disk,
+        };
+
+        let (status, begun) = (Arc::new(Status::new()), Instant::now());
+        let new_replica = match identity.state {
+            IdentityState::NoReplica => None,
+            _ => Some(recover_first_shard(&machine, &identity, &peers, peer.as_ref(), &status)?),
+        };
+        let mut recovery = new_replica.as_ref().map(|new| RecoverySummary::of(&new.recovered)).unwrap_or_default();
+        let node = new_replica.as_ref().map(|new| &new.recovered.node);
+        let has_peers = node.is_none_or(Node::has_peers);
+
         cluster::check_peers(&config, &identity.peers, &peers.directory.table(), has_peers)?;
-        runtime.spawn(nodes_file::save(peers.directory.clone(), disk.clone(), config.data_dir.clone(), cluster_id));
+        runtime.spawn(nodes_file::save(
+            peers.directory.clone(),
+            machine.disk.clone(),
+            config.data_dir.clone(),
+            cluster_id,
+        ));
         if let Err(error) = mortarmq_storage::make_private(&config.data_dir) {
             tracing::warn!(%error, "cannot close the data directory to other users");
         }
-        if torn.is_some() {
-            metrics.count_torn_tail();
-        }
-        let (reads, mut threads) = read_pool::start(&segments.reader(), &events).map_err(StartError::Thread)?;
-        let mut journal = JournalBatchWriter::new(journal, Arc::clone(&space));
-        if let Some(mut pending) = peer.as_ref().and_then(|peer| peer.bootstrap(&disk, &config.data_dir, identity)) {
-            journal.bootstrap_with_first_batch(move || pending.complete());
-        }
-        let mut writer = JournalWriter::new(journal, &metrics, &space, &status);
-        // Holds one batch at a time: the node has only one write in flight.
-        let (journal, jobs) = std_mpsc::channel();
-        let (segments, thread) = segment_writer::start(segments, unwritten, events.clone(), Arc::clone(&space))
-            .map_err(StartError::Thread)?;
-        threads.push(thread);
-        let scrub = scrub::start_for(&config, disk, Arc::clone(&metrics), events.clone());
-        let (scrub, scrubs) = scrub.map_err(StartError::Thread)?;
-        let (watch_disk, watches) = watch_disk(&config, &space, &metrics, &status, &peers)?;
-        threads.extend([scrubs, watches]);
-        let ((ready, is_ready), found) = (std_mpsc::sync_channel(1), messages(&node));
-        let shared = Arc::new(Shared::new(events, &config, metrics, Arc::clone(&status)));
-        runtime.spawn(Arc::clone(&shared.queue).revalidate_schedules());
+
         if let Some(peer) = &peer {
-            if node.is_sole_voter() {
+            if node.is_some_and(Node::is_sole_voter) {
                 runtime.block_on(peer.probe());
             }
-            peer.open(&runtime, shared.events());
+            peer.open(&runtime, inboxes.clone());
         }
-        let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers: peers.sender(), ready };
-        let shard_loop = ShardLoop::new(node, channels, status);
-        // Join these first: the other threads end when the loop drops its ends of their channels.
-        let of_shard =
-            shard_threads::start(shard_loop, runtime.loan(), jobs, move |job, later| writer.execute(job, later));
-        threads.splice(..0, of_shard.map_err(StartError::Thread)?);
+        let shards = shards::start(&machine, identity, node, &status, permits, host_inbox)?;
+        let (watch_disk, disk_watch) = watch_disk(&machine, &status, &peers)?;
+        let replica =
+            new_replica.map(|new| machine.start(NewReplica { sockets: runtime.loan(), ..new })).transpose()?;
+
+        let events = replica.as_ref().map(|replica| replica.events.clone());
+        let shared = Arc::new(Shared::new(events, inboxes, &config, machine.metrics, status));
+        runtime.spawn(Arc::clone(&shared.queue).revalidate_schedules());
+
         let (alive, all_closed) = mpsc::channel(1);
-        let process = Process { runtime, all_closed, shared, peers, space, watch_disk, scrub, threads, _lock: lock };
-        // A cluster node does not wait here. It serves once there is a leader, and reports its own readiness.
-        let counted = if has_peers { Ok(found) } else { is_ready.recv_timeout(READY_TIME) };
+        let space = machine.space;
+        let process =
+            Process { runtime, all_closed, shared, peers, space, watch_disk, disk_watch, replica, shards, _lock: lock };
+
         let listeners =
             Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits };
-        let counted = counted.map_err(|_| not_ready(&config, &process.space));
-        let (messages, mut addresses) =
-            match counted.and_then(|count| Ok((count, listeners.open(alive, peer.as_ref())?))) {
-                Ok(listening) => listening,
-                Err(error) => return Err(process.end_with(error)),
-            };
+        let waited = if has_peers { Ok(()) } else { process.await_leadership(&config, &mut recovery) };
+        let mut addresses = match waited.and_then(|()| listeners.open(alive, peer.as_ref())) {
+            Ok(addresses) => addresses,
+            Err(error) => return Err(process.end_with(error)),
+        };
         addresses.peer = peer.map(|peer| peer.address);
-        let recovery = RecoverySummary { is_new, messages, seconds: begun.elapsed().as_secs_f64(), torn };
-        let (access, data_dir) = (process.shared.queue.access().clone(), config.data_dir);
+        recovery.seconds = begun.elapsed().as_secs_f64();
+
+        let (access, data_dir) = (process.shared.queue.access().clone(), config.data_dir.clone());
         Ok(Running { addresses, recovery, process: Some(process), certificates, access, data_dir, permits })
     }
 }
@@ -230,16 +237,23 @@ impl Drop for Running {
 }
 
 impl Process {
+    /// Waits until a single node leads and has counted its messages. A cluster node instead reports its own readiness.
+    fn await_leadership(&self, config: &Config, recovery: &mut RecoverySummary) -> Result<(), StartError> {
+        let counted = self.replica.as_ref().and_then(|replica| replica.ready.recv_timeout(READY_TIME).ok());
+        recovery.messages = counted.ok_or_else(|| not_ready(config, &self.space))?;
+        Ok(())
+    }
+
     /// Shuts down a process that cannot serve, and returns `error`.
     fn end_with(self, error: StartError) -> StartError {
         self.end();
         error
     }
 
-    /// Shuts down in order: connections, shard loop, storage threads, runtime. The directory lock is released last.
+    /// Shuts down in order: connections, shard loops, storage threads, runtime. The directory lock is released last.
     fn end(self) {
-        let Self { runtime, mut all_closed, shared, peers: _, space: _, watch_disk, scrub, threads, _lock } = self;
-        shared.send(Event::BeginShutdown);
+        let Self { runtime, mut all_closed, shared, watch_disk, disk_watch, replica, shards, _lock, .. } = self;
+        shared.inboxes.send_to_all(|| Event::BeginShutdown);
         shared.stop.send_replace(true);
         let closed = runtime.block_on(async {
             // Nothing is ever sent; the channel closes with the last connection.
@@ -248,14 +262,15 @@ impl Process {
         if closed.is_err() {
             tracing::warn!("some connections did not close within {} s", CLOSE_TIME.as_secs());
         }
-        shared.status.is_stopping.store(true, Ordering::Relaxed);
-        shared.send(Event::Stop);
+        // The host's calls may need the replicas.
+        let (drain, drained) = oneshot::channel();
+        shared.inboxes.send_to_host(HostEvent::Drain(drain));
+        _ = runtime.block_on(async { tokio::time::timeout(DRAIN_TIME, drained).await });
+
+        let (stop_shards, shards) = shards;
+        _ = stop_shards.send(None);
         drop(watch_disk);
-        drop(scrub);
-        for thread in threads {
-            // A panic in any of them has already aborted the process.
-            let _ = thread.join();
-        }
+        join(replica.into_iter().flat_map(Replica::stop).chain([shards, disk_watch]));
         drop(runtime);
     }
 }
@@ -267,6 +282,25 @@ fn lock(config: &Config) -> Result<DirectoryLock, StartError> {
         Ok(_) | Err(LockError::Io { .. }) => error,
     })?;
     DirectoryLock::acquire(&config.data_dir).map_err(StartError::Lock)
+}
+
+/// Recovers the replica of shard 0.
+fn recover_first_shard(
+    machine: &Machine,
+    identity: &Identity,
+    peers: &Peers,
+    endpoint: Option<&PeerEndpoint>,
+    status: &Arc<Status>,
+) -> Result<NewReplica, StartError> {
+    let mut config = node_config(&machine.config)?;
+    config.set_identity(identity, &peers.directory.table());
+
+    let mut new = machine.recover(config, Arc::clone(status))?;
+    peers.directory.adopt(Arc::clone(&new.recovered.node.shard().state().nodes));
+
+    let pending = endpoint.and_then(|it| it.bootstrap(&machine.disk, &machine.config.data_dir, identity.clone()));
+    new.bootstrap = pending.map(|mut pending| Box::new(move || pending.complete()) as Box<_>);
+    Ok(new)
 }
 
 /// Returns the reason why the node did not become ready in time.
@@ -282,16 +316,14 @@ fn not_ready(config: &Config, space: &DiskSpace) -> StartError {
 
 /// Starts the disk watch, which ends when the returned sender is dropped.
 fn watch_disk(
-    config: &Config,
-    space: &Arc<DiskSpace>,
-    metrics: &Arc<Metrics>,
+    machine: &Machine,
     status: &Arc<Status>,
     peers: &Peers,
 ) -> Result<(std_mpsc::Sender<()>, JoinHandle<()>), StartError> {
     let health = HealthSampler {
-        data_dir: config.data_dir.clone(),
-        disk_space: Arc::clone(space),
-        metrics: Arc::clone(metrics),
+        data_dir: machine.config.data_dir.clone(),
+        disk_space: Arc::clone(&machine.space),
+        metrics: Arc::clone(&machine.metrics),
         status: Arc::clone(status),
         peer_statuses: Arc::clone(&peers.statuses),
     };
@@ -306,10 +338,10 @@ fn watch_disk(
     Ok((watch, thread.map_err(StartError::Thread)?))
 }
 
-/// Allocates the disk reserve before any other write, and makes the disk state the loop's first event.
-fn open_disk_space(config: &Config, disk: &Arc<dyn Disk>, events: &EventSender) -> Result<Arc<DiskSpace>, StartError> {
+/// Allocates the disk reserve before any other write.
+fn open_disk_space(config: &Config, disk: &Arc<dyn Disk>, inboxes: &Inboxes) -> Result<Arc<DiskSpace>, StartError> {
     let (path, reserve_bytes) = (&config.data_dir, config.disk_reserve_bytes);
-    let space = space_watch::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, events.clone())
+    let space = space_watch::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, inboxes.clone())
         .map_err(|source| StartError::Reserve { path: path.clone(), source })?;
     space.check();
     Ok(Arc::new(space))
@@ -328,5 +360,8 @@ async fn stop_signal() -> io::Result<&'static str> {
 
 /// A single node becomes leader after a few fsyncs. If it takes longer than this, waiting will not help.
 const READY_TIME: Duration = Duration::from_secs(30);
+/// How long shutdown waits for the calls of the host.
+const DRAIN_TIME: Duration = Duration::from_secs(5);
+
 /// How long shutdown waits for connections to close.
 const CLOSE_TIME: Duration = Duration::from_secs(10);

@@ -42,7 +42,12 @@ impl Slots {
 impl Queue {
     /// Runs a query. Counters of topics that the caller may not see are left out, and so is consumers' error text unless the
     /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it filters it.
-    pub async fn query(&self, caller: &Caller, mut query: Query) -> QueryReply {
+    pub async fn query(&self, caller: &Caller, query: Query) -> QueryReply {
+        self.survey(caller, query, false).await
+    }
+
+    /// As [`Self::query`]. With `is_partial`, a query about all topics leaves out the shards that have no leader, and is then stale.
+    pub async fn survey(&self, caller: &Caller, mut query: Query, is_partial: bool) -> QueryReply {
         // Sums and page tokens cannot be filtered afterwards.
         if let Query::Summary(TopicSelection { visible: selected, .. })
         | Query::Schedules(ScheduleSelection { topic: None, visible: selected, .. }) = &mut query
@@ -61,7 +66,7 @@ impl Queue {
         let may_consume = query.topic().is_some_and(|topic| caller.rights.may(Action::Consume, topic));
         let hides_workers = matches!(&query, Query::Groups { topic } if !caller.manages(&self.catalog(), topic));
         let mut reply = match allowed {
-            Ok(()) => self.run_query(query).await,
+            Ok(()) => self.run_survey(query, is_partial).await,
             Err(failure) => QueryReply { position: Position::default(), is_stale: false, result: Err(failure) },
         };
         // A link is part of the description of both its topics.
@@ -130,12 +135,21 @@ impl Queue {
     }
 
     pub(crate) async fn run_query(&self, query: Query) -> QueryReply {
+        self.run_survey(query, false).await
+    }
+
+    pub(crate) async fn run_survey(&self, query: Query, is_partial: bool) -> QueryReply {
         let is_survey = matches!(
             query,
             Query::Topics | Query::Summary(_) | Query::Stats { topic: None } | Query::Balance { topic: None }
         );
         let _slot = if is_survey { &self.slots.surveys } else { &self.slots.queries }.acquire().await;
-        as_query_reply(self.call(Call::Query(query), Outcome::Refused).await)
+
+        let submit = |responder| match is_partial {
+            true => self.backend.submit_partial(query, responder),
+            false => self.backend.submit(Call::Query(query), responder),
+        };
+        as_query_reply(self.await_reply(submit, Outcome::Refused).await)
     }
 
     pub(crate) async fn change_catalog(

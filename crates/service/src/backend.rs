@@ -2,17 +2,23 @@
 
 use std::sync::Arc;
 
-use mortarmq_node::{Call, CallReply, CallResponse, StreamInput};
+use mortarmq_node::{Call, CallReply, FromConnection, Query};
 use mortarmq_shard::Catalog;
 use mortarmq_types::{ConnectionId, MonotonicTime};
 use tokio::sync::{oneshot, watch};
 
 use crate::pipeline::channel::ConnectionReceiver;
+use crate::pipeline::channel::ConnectionSender;
 
 /// The node, as the service sees it. No method waits.
 pub trait Backend: Send + Sync + 'static {
     /// Starts a call and returns its id. If the node stops first, `responder` is dropped.
     fn submit(&self, call: Call, responder: Responder) -> u64;
+
+    /// As [`Self::submit`], for a query about all topics that may leave out the shards without a leader.
+    fn submit_partial(&self, query: Query, responder: Responder) -> u64 {
+        self.submit(Call::Query(query), responder)
+    }
 
     /// Reports that nobody waits for a call any longer.
     fn abandon(&self, id: u64);
@@ -20,17 +26,28 @@ pub trait Backend: Send + Sync + 'static {
     /// Makes a call whose reply nobody waits for.
     fn detach(&self, call: Call);
 
-    /// Opens a stream to the leader, and returns its id and its output.
+    /// Opens a stream to the leader of shard 0, and returns its id and its output.
     fn open_stream(&self) -> (ConnectionId, ConnectionReceiver);
 
-    /// Passes on an input of a stream. The inputs of one stream keep their order.
-    fn send(&self, connection: ConnectionId, input: StreamInput);
+    /// Lets a connection send to shards other than 0, and ask questions. `sender` takes their output.
+    fn join_host(&self, connection: ConnectionId, sender: ConnectionSender);
+
+    /// Passes on an input of a connection. The inputs of one stream keep their order.
+    fn send(&self, connection: ConnectionId, input: FromConnection);
+
+    /// Closes the streams of a connection.
+    fn close(&self, connection: ConnectionId, has_joined_host: bool);
 
     /// The catalog as this node has applied it. It is at least as new as every reply so far, but may lag the leader's.
     fn catalog(&self) -> Arc<Catalog>;
 
     /// Whether every node of the cluster supports calls and the catalog.
     fn is_upgraded(&self) -> bool;
+
+    /// Whether the cluster has several shards.
+    fn is_sharded(&self) -> bool {
+        false
+    }
 
     /// The node's clock, on which the lease times of messages are based.
     fn now(&self) -> MonotonicTime;
@@ -54,10 +71,10 @@ impl Responder {
     }
 }
 
-/// Makes a call. Returns `None` if the node has stopped. Dropping the future abandons the call and releases its messages.
-pub(crate) async fn call(backend: &Arc<dyn Backend>, call: Call) -> Option<CallReply> {
+/// Makes the call that `submit` starts. Returns `None` if the node has stopped. Dropping the future abandons the call and releases its messages.
+pub(crate) async fn call(backend: &Arc<dyn Backend>, submit: impl FnOnce(Responder) -> u64) -> Option<CallReply> {
     let (sender, reply) = oneshot::channel();
-    let id = backend.submit(call, Responder { sender, backend: Arc::clone(backend) });
+    let id = submit(Responder { sender, backend: Arc::clone(backend) });
     let mut pending = Pending { backend: &**backend, id: Some(id), reply };
     let reply = (&mut pending.reply).await;
     pending.id = None;
@@ -84,7 +101,5 @@ impl Drop for Pending<'_> {
 }
 
 fn discard(backend: &dyn Backend, reply: CallReply) {
-    if let Ok(CallResponse::Received(received)) = reply.result {
-        received.release().into_iter().for_each(|call| backend.detach(call));
-    }
+    reply.release().into_iter().for_each(|call| backend.detach(call));
 }

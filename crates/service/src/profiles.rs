@@ -49,8 +49,10 @@ impl Queue {
     /// # Errors
     /// As [`Self::listing`].
     pub async fn recent_listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
-        self.catalog_within(PROFILE_AGE_MAX).await?;
-        self.listing(name).await
+        match self.listing_within(name, PROFILE_AGE_MAX).await? {
+            Some(listing) => Ok(listing),
+            None => self.current_listing(name).await,
+        }
     }
 
     /// Waits until [`Self::recent_listing`] reflects, on every node, the changes that were committed before this call.

@@ -1,14 +1,16 @@
 //! `Queue`: the service's shared state, its calls to the node, and its view of the catalog.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, Failure, Outcome, ResendBudget};
 use mortarmq_shard::{Catalog, Listing};
-use mortarmq_types::{MonotonicTime, Position};
+use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 
 use crate::access::Access;
 use crate::admin::Slots;
+use crate::backend::Responder;
 use crate::backend::{self, Backend};
 use crate::limits::{InFlight, Limits};
 use crate::schemas::Schemas;
@@ -26,6 +28,8 @@ pub struct Queue {
     pub(crate) editing: tokio::sync::Mutex<()>,
     /// When the last successful sync began. The catalog has everything that was committed before then.
     synced_at: Mutex<Option<Instant>>,
+    /// The same for single topics, in a cluster with several shards.
+    topics_synced_at: Mutex<HashMap<TopicIncarnation, Instant>>,
     /// Held during a sync, so that concurrent requests share one.
     syncing: tokio::sync::Mutex<()>,
 }
@@ -44,6 +48,7 @@ impl Queue {
             resend_budget: ResendBudget::default(),
             editing: tokio::sync::Mutex::default(),
             synced_at: Mutex::default(),
+            topics_synced_at: Mutex::default(),
             syncing: tokio::sync::Mutex::default(),
         }
     }
@@ -74,9 +79,14 @@ impl Queue {
 
     /// Makes a call. If the node stops first, the reply is an error with the given outcome.
     pub(crate) async fn call(&self, call: Call, if_stopped: Outcome) -> CallReply {
+        self.await_reply(|responder| self.backend.submit(call, responder), if_stopped).await
+    }
+
+    /// As [`Self::call`], for the call that `submit` starts.
+    pub(crate) async fn await_reply(&self, submit: impl FnOnce(Responder) -> u64, if_stopped: Outcome) -> CallReply {
         let stopped =
             || CallReply { position: Position::default(), is_stale: false, result: Err(stopping(if_stopped)) };
-        backend::call(&self.backend, call).await.unwrap_or_else(stopped)
+        backend::call(&self.backend, submit).await.unwrap_or_else(stopped)
     }
 
     /// Returns a catalog that has every change that was committed more than `max_age` ago.
@@ -118,8 +128,8 @@ impl Queue {
     /// `UNKNOWN_TOPIC`, or as [`Self::current_catalog`].
     pub async fn listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
         match self.catalog().topic(name) {
-            Some(listing) => Ok(Arc::clone(listing)),
-            None => self.current_listing(name).await,
+            Some(listing) if !listing.is_placeholder => Ok(Arc::clone(listing)),
+            Some(_) | None => self.current_listing(name).await,
         }
     }
 
@@ -128,7 +138,40 @@ impl Queue {
     /// # Errors
     /// As [`Self::listing`].
     pub async fn current_listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
-        self.current_catalog().await?.topic(name).cloned().ok_or_else(|| unknown_topic(name))
+        self.listing_within(name, Duration::ZERO).await?.ok_or_else(|| unknown_topic(name))
+    }
+
+    /// Looks up a topic as it was at most `max_age` ago. For a topic that this node knows, that needs no shard but its own.
+    pub(crate) async fn listing_within(&self, name: &str, max_age: Duration) -> Result<Option<Arc<Listing>>, Failure> {
+        if let Some(listing) = self.confirm_listing(name, max_age).await? {
+            return Ok(Some(listing));
+        }
+
+        // A sync of the whole catalog skips the shards that are out of reach.
+        let listing = self.catalog_within(max_age).await?.topic(name).cloned();
+        if self.backend.is_sharded() { self.confirm_listing(name, max_age).await } else { Ok(listing) }
+    }
+
+    /// Has the shard of a known topic confirm its listing. Returns `None` if the topic is gone, or there are no other shards.
+    async fn confirm_listing(&self, name: &str, max_age: Duration) -> Result<Option<Arc<Listing>>, Failure> {
+        let known = self.backend.is_sharded().then(|| Some(self.catalog().topic(name)?.id));
+        let Some(topic) = known.flatten() else { return Ok(None) };
+
+        let asked_at = Instant::now();
+        if lock(&self.topics_synced_at).get(&topic).is_none_or(|at| *at + max_age < asked_at) {
+            self.call(Call::SyncTopic(topic), Outcome::Refused).await.result?;
+
+            let mut synced_at = lock(&self.topics_synced_at);
+            if synced_at.len() >= SYNCED_TOPICS_MAX {
+                synced_at.clear();
+            }
+            synced_at.insert(topic, asked_at);
+        }
+
+        match self.catalog().topic(name).filter(|listing| listing.id == topic) {
+            Some(listing) if listing.is_placeholder => Err(out_of_reach(name)),
+            listing => Ok(listing.cloned()),
+        }
     }
 
     /// Runs `attempt` with a topic's listing. If it is refused in a way that an outdated listing explains, and the listing has
@@ -166,6 +209,11 @@ fn may_be_outdated(failure: &Failure) -> bool {
         )
 }
 
+/// The error for a topic whose listing is a placeholder.
+pub(crate) fn out_of_reach(name: &str) -> Failure {
+    Failure::new(ErrorCode::QuorumLost, format!("the shard of topic {name} has no leader: retry shortly"))
+}
+
 pub(crate) fn unknown_topic(name: &str) -> Failure {
     Failure::new(ErrorCode::UnknownTopic, format!("topic not found: {name:?} does not exist; create it first"))
 }
@@ -200,3 +248,5 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Each further attempt takes another change of the topic within one round trip.
 const ATTEMPTS_MAX: usize = 4;
 pub(crate) const SYNC_TURN_MAX: Duration = Duration::from_secs(1);
+
+const SYNCED_TOPICS_MAX: usize = 4096;

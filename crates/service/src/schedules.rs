@@ -96,20 +96,22 @@ impl Queue {
 
             let catalog = self.catalog();
             let current = Arc::downgrade(&catalog);
-            if catalog.has_schemas() && !checked.ptr_eq(&current) && self.revalidate_all().await.is_ok() {
+            if catalog.has_schemas() && !checked.ptr_eq(&current) && matches!(self.revalidate_all().await, Ok(true)) {
                 checked = current;
             }
         }
     }
 
-    async fn revalidate_all(self: &Arc<Self>) -> Result<(), Failure> {
+    /// Returns whether every shard has answered.
+    async fn revalidate_all(self: &Arc<Self>) -> Result<bool, Failure> {
+        let mut is_complete = true;
         let mut next = Some(Default::default());
         while let Some(start) = next {
             let selection =
                 ScheduleSelection { only_unvalidated: true, start, limit: REVALIDATE_PAGE, ..Default::default() };
-            let QueryResponse::Schedules(page) = self.run_query(Query::Schedules(selection)).await.result? else {
-                return Err(mismatch());
-            };
+            let reply = self.run_survey(Query::Schedules(selection), true).await;
+            let QueryResponse::Schedules(page) = reply.result? else { return Err(mismatch()) };
+            is_complete &= !reply.is_stale;
 
             // The results of one page share their commits.
             let mut calls = JoinSet::new();
@@ -123,7 +125,7 @@ impl Queue {
             }
             next = page.next;
         }
-        Ok(())
+        Ok(is_complete)
     }
 
     async fn revalidate(&self, stored: &Recurring) -> Result<CatalogChange, Failure> {

@@ -28,6 +28,8 @@ pub struct NewTopic {
     pub queue: Settings,
     /// Whether to leave the queue to its first consumer. `queue` must then be empty.
     pub omits_queue: bool,
+    /// Whether it is to receive routes, and must therefore start in the shard of the exchanges.
+    pub is_routed: bool,
     /// Its JSON Schema.
     pub schema: Option<String>,
     /// The topic to attach it to, in the same change.
@@ -57,7 +59,7 @@ impl Queue {
     /// # Errors
     /// `TOPIC_EXISTS_MISMATCH` if the name is taken, whatever the settings.
     pub async fn create_topic(&self, caller: &Caller, topic: NewTopic) -> Result<(Position, TopicView), Failure> {
-        let NewTopic { name, settings, queue, omits_queue, schema, parent, profile } = topic;
+        let NewTopic { name, settings, queue, omits_queue, is_routed, schema, parent, profile } = topic;
         caller.require(Action::Create, &name)?;
         caller.require_dead_letter_route(&name, &settings)?;
         if let Some(document) = schema.clone() {
@@ -84,6 +86,7 @@ impl Queue {
             settings,
             queue,
             omits_queue,
+            is_routed: is_routed && self.backend.is_sharded(),
             owner,
             schema,
             link,

@@ -7,6 +7,7 @@
 //! 1. Every topic has exactly one listing, under its name. The topic's `schema_version` is the number of its schemas.
 //! 2. `schema_bytes` and `profile_bytes` are the total sizes of all schemas and profiles, and their limits hold.
 
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -25,14 +26,14 @@ pub struct Catalog {
     pub lineage: Arc<Lineage>,
     /// The exchanges and their bindings.
     pub exchanges: Exchanges,
-    topics: OrdMap<String, Arc<Listing>>,
-    users: OrdMap<String, Arc<StoredUser>>,
+    pub(crate) topics: OrdMap<String, Arc<Listing>>,
+    pub(crate) users: OrdMap<String, Arc<StoredUser>>,
     pub(crate) schema_bytes: usize,
     pub(crate) profile_bytes: usize,
 }
 
 /// The catalog entry of a topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Listing {
     /// The topic's incarnation.
     pub id: TopicIncarnation,
@@ -44,10 +45,13 @@ pub struct Listing {
     pub max_priority: u8,
     /// Its profile.
     pub profile: Arc<Profile>,
+    /// Whether it has only the incarnation, because the node has yet to reach the topic's shard. No shard stores such a listing.
+    #[serde(skip)]
+    pub is_placeholder: bool,
 }
 
 /// A user that was created through the API.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StoredUser {
     /// The Argon2 hash of the password.
     pub hash: String,
@@ -106,12 +110,30 @@ impl Catalog {
         self.schema_bytes > 0
     }
 
-    /// Adds or replaces the listing of a topic.
-    pub(crate) fn list(&mut self, name: String, listing: Listing) {
+    /// This catalog's users, exchanges and lineage, with the topics of another.
+    #[must_use]
+    pub fn with_topics_of(&self, other: &Self) -> Self {
+        Self {
+            topics: other.topics.clone(),
+            schema_bytes: other.schema_bytes,
+            profile_bytes: other.profile_bytes,
+            ..self.clone()
+        }
+    }
+
+    /// Adds, replaces or removes the listing of a topic.
+    pub fn set_listing(&mut self, name: String, listing: Option<Arc<Listing>>) {
         self.unlist(&name);
-        self.schema_bytes += listing.schema_bytes();
-        self.profile_bytes += listing.profile.bytes();
-        self.topics.insert(name, Arc::new(listing));
+
+        if let Some(listing) = listing {
+            self.schema_bytes += listing.schema_bytes();
+            self.profile_bytes += listing.profile.bytes();
+            self.topics.insert(name, listing);
+        }
+    }
+
+    pub(crate) fn list(&mut self, name: String, listing: Listing) {
+        self.set_listing(name, Some(Arc::new(listing)));
     }
 
     pub(crate) fn unlist(&mut self, name: &str) {

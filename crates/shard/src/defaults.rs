@@ -3,11 +3,13 @@
 //! They comprise the settings for topics and groups that specify none, and the shard's limits. One table of keys and ranges
 //! serves the node configuration, `defaults set` and its admin API route.
 
+use crate::command::CommandError;
 use crate::settings::{
     AGE_MAX_MS, Range, Setting, SettingError, Source, TopicSettings, UNSET, canonical_key, nearest_of,
 };
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest apply version that this build supports. A cluster starts at version 1, whatever its builds.
 pub const APPLY_VERSION_MAX: u32 = 3;
@@ -189,13 +191,54 @@ impl DefaultKey {
 }
 
 /// The cluster defaults that a request specifies. Only these are changed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(into = "Vec<(u8, u64)>", try_from = "Vec<(u8, u64)>")]
 pub struct DefaultsPatch {
     /// Key and value, in the order of the keys, each at most once.
     pub values: Vec<(DefaultKey, u64)>,
 }
 
+impl From<DefaultsPatch> for Vec<(u8, u64)> {
+    fn from(patch: DefaultsPatch) -> Self {
+        patch.values.into_iter().map(|(key, value)| (key.number(), value)).collect()
+    }
+}
+
+/// Checks the numbers of keys and their values, as they are encoded.
+impl TryFrom<Vec<(u8, u64)>> for DefaultsPatch {
+    type Error = CommandError;
+
+    fn try_from(numbers: Vec<(u8, u64)>) -> Result<Self, CommandError> {
+        let mut values: Vec<(DefaultKey, u64)> = Vec::new();
+        for (number, value) in numbers {
+            let rises = |key: &DefaultKey| values.last().is_none_or(|(before, _)| before < key);
+            let unknown = CommandError::Field { field: "default", found: u64::from(number) };
+            let key = DefaultKey::from_number(number).filter(rises).ok_or(unknown)?;
+
+            if !key.range().accepts(value) && !matches!(value, UNSET | PIN) {
+                return Err(CommandError::Field { field: key.key(), found: value });
+            }
+            values.push((key, value));
+        }
+        Ok(Self { values })
+    }
+}
+
 impl DefaultsPatch {
+    /// The patch that gives a new shard these defaults.
+    pub(crate) fn of(defaults: &Defaults) -> Self {
+        let is_explicit =
+            |key| matches!(key, DefaultKey::Setting(it) if defaults.settings.source(it) == Source::Cluster);
+        let value = |key| match defaults.get(key) {
+            value if value != Defaults::BUILD.get(key) => value,
+            _ if is_explicit(key) => PIN,
+            _ => UNSET,
+        };
+
+        let keys: BTreeSet<DefaultKey> = DefaultKey::all().collect();
+        Self { values: keys.into_iter().map(|key| (key, value(key))).collect() }
+    }
+
     /// Whether it unsets or pins a default, or names one that older apply versions lack.
     pub(crate) fn is_of_version_3(&self) -> bool {
         let is_new = |key| matches!(key, DefaultKey::Setting(setting) if setting.is_of_version_3());

@@ -7,6 +7,7 @@ pub(crate) mod moves;
 pub(crate) mod ties;
 mod transfer;
 
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::state::{State, Topic};
 pub use moves::{IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError};
 
 /// A topic or an exchange.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum Entity {
     /// A topic.
     Topic(TopicIncarnation),
@@ -62,7 +63,7 @@ impl State {
     }
 
     /// All topics and exchanges, ascending.
-    fn entities(&self) -> impl Iterator<Item = Entity> {
+    pub(crate) fn entities(&self) -> impl Iterator<Item = Entity> {
         let exchanges =
             self.catalog.exchanges.iter().map(|found| Entity::Exchange(found.definition.name.as_str().into()));
         self.topics.keys().copied().map(Entity::Topic).chain(exchanges)

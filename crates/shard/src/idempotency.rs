@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(keys.find(IdempotencyKey::of(b"order-8"), TopicTime::new(1000), 300_000), None);
         keys.remember(key, first(9, 400_000));
         keys.check();
-        assert_eq!((keys.len(), keys.oldest()), (1, Some(TopicTime::new(400_000))), "it begins anew");
+        assert_eq!((keys.len(), keys.oldest()), (1, Some(TopicTime::new(400_000))), "a new window starts");
         assert_eq!(keys.forget(TopicTime::new(459_999), 60_000, 9), 0);
         assert_eq!(keys.forget(TopicTime::new(460_000), 60_000, 9), 1);
         keys.check();

@@ -7,7 +7,8 @@
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
 //! (the parts of a queue that SQS clients need), [`exchange`] (routing), [`family`] (moves between shards),
-//! [`nodes`] (the node table), [`lineage`] (identifiers across restores).
+//! [`nodes`] (the node table), [`placement`] (the shards and their topics), [`overview`] (what other nodes mirror),
+//! [`lineage`] (identifiers across restores).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -29,6 +30,8 @@ pub mod move_task;
 pub mod names;
 pub mod nodes;
 pub mod outcome;
+pub mod overview;
+pub mod placement;
 pub mod producer;
 pub mod profile;
 pub mod queue;
@@ -61,6 +64,8 @@ pub use mortarmq_delivery::DropReason;
 pub use move_task::{MOVED_AT_HEADER, MoveFault, MoveStatus, MoveTask};
 pub use nodes::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
 pub use outcome::{DeadLetterCode, JobCode, LinkError, Outcome, Published, Refusal, SettleCode};
+pub use overview::Overview;
+pub use placement::Placement;
 pub use profile::Profile;
 pub use retention::Retention;
 pub use schedule::Schedule;

@@ -5,6 +5,7 @@
 //!
 //! The lineage is empty before apply version 3. Handles from that time have no salt, and stay valid.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 use mortarmq_types::{CommitIndex, DeliveryId, Seq, TopicIncarnation};
@@ -12,11 +13,11 @@ use mortarmq_types::{CommitIndex, DeliveryId, Seq, TopicIncarnation};
 use crate::effect::MessageLocation;
 
 /// The clusters that have held the data, oldest first. The last one is this cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Lineage(pub(crate) Vec<Generation>);
 
 /// One cluster, and the counters when its id was set. It assigned the numbers from there to those of the next generation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Generation {
     pub(crate) cluster_id: [u8; 16],
     pub(crate) commit_index: CommitIndex,

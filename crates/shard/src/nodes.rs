@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | version | 8 | the commit index of the last change |
 //! | count | 4 | the number of rows, which follow by ascending id |
-//! | id, status, incarnation | 2, 1, 4 | status 0 is wanted, 1 leaving, 2 removed |
+//! | id, status, incarnation | 2, 1, 4 | status 0 is wanted, 1 leaving, 2 removed, 3 invited, 4 without a replica |
 //! | peer, client, http | 3 × (1 + n) | `HOST:PORT` in UTF-8; empty for none |
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub const ADDRESS_BYTES_MAX: usize = 255;
 
 /// Every node that the cluster has, is to get, or had.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NodeTable {
     /// The commit index of the last change; 0 before the first.
     pub version: u64,
@@ -31,18 +31,19 @@ pub struct NodeTable {
 }
 
 /// One node of the table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NodeRow {
     /// What the operator wants of it.
     pub status: NodeStatus,
-    /// The highest incarnation that is leaving or has left; 0 for none. An id can return, but only with a later one.
+    /// The incarnation of a node that is leaving or has no replica. Otherwise the highest that has left, or 0 for none. An id can
+    /// return, but only with a later one.
     pub incarnation: u32,
     /// Its addresses, which are empty once it is removed.
     pub addresses: NodeAddresses,
 }
 
 /// What the operator wants of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum NodeStatus {
     /// It is, or is to become, a voter.
     Wanted,
@@ -50,6 +51,10 @@ pub enum NodeStatus {
     Leaving,
     /// A majority knows that it is no longer a member, so it may be shut down.
     Removed,
+    /// It is to join without a replica of shard 0, and has not asked to be admitted yet. Needs apply version 3.
+    Invited,
+    /// It has joined without a replica of shard 0. Needs apply version 3.
+    NoReplica,
 }
 
 /// The addresses of a node, each as `HOST:PORT` of at most [`ADDRESS_BYTES_MAX`].
@@ -61,6 +66,14 @@ pub struct NodeAddresses {
     pub client: String,
     /// For HTTP clients, if known.
     pub http: Option<String>,
+}
+
+impl NodeStatus {
+    /// Whether the node is in the cluster or is to join it, and is not to leave.
+    #[must_use]
+    pub const fn stays(self) -> bool {
+        matches!(self, Self::Wanted | Self::Invited | Self::NoReplica)
+    }
 }
 
 impl NodeTable {
@@ -87,13 +100,37 @@ impl NodeTable {
         rows.map(|(node, row)| (*node, &row.addresses))
     }
 
+    /// The number of nodes that have a replica of shard 0, or are to get one.
+    #[must_use]
+    pub fn replica_count(&self) -> usize {
+        self.rows.values().filter(|row| matches!(row.status, NodeStatus::Wanted | NodeStatus::Leaving)).count()
+    }
+
     /// The highest incarnation of a node that must not take part any more; 0 for none.
     #[must_use]
     pub fn retired(&self, node: NodeId) -> u32 {
         self.rows.get(&node).map_or(0, |row| match row.status {
-            NodeStatus::Leaving => row.incarnation.saturating_sub(1),
-            NodeStatus::Wanted | NodeStatus::Removed => row.incarnation,
+            NodeStatus::Leaving | NodeStatus::NoReplica => row.incarnation.saturating_sub(1),
+            NodeStatus::Wanted | NodeStatus::Removed | NodeStatus::Invited => row.incarnation,
         })
+    }
+
+    /// The highest incarnation of a node that the table knows; 0 for none.
+    #[must_use]
+    pub fn latest(&self, node: NodeId) -> u32 {
+        self.without_replica(node).unwrap_or_else(|| self.retired(node))
+    }
+
+    /// The incarnation with which a node has joined without a replica, if it has.
+    #[must_use]
+    pub fn without_replica(&self, node: NodeId) -> Option<u32> {
+        self.rows.get(&node).filter(|row| row.status == NodeStatus::NoReplica).map(|row| row.incarnation)
+    }
+
+    /// Whether any node has joined without a replica, or is about to.
+    #[must_use]
+    pub fn has_nodes_without_replica(&self) -> bool {
+        self.rows.values().any(|row| matches!(row.status, NodeStatus::Invited | NodeStatus::NoReplica))
     }
 
     /// Appends the encoded table to `out`.
@@ -120,7 +157,13 @@ impl NodeTable {
         let mut table = Self { version: bytes.try_get_u64().ok()?, rows: BTreeMap::new() };
         for _ in 0..bytes.try_get_u32().ok()? {
             let node = NodeId::new(bytes.try_get_u16().ok()?);
-            let statuses = [NodeStatus::Wanted, NodeStatus::Leaving, NodeStatus::Removed];
+            let statuses = [
+                NodeStatus::Wanted,
+                NodeStatus::Leaving,
+                NodeStatus::Removed,
+                NodeStatus::Invited,
+                NodeStatus::NoReplica,
+            ];
             let status = *statuses.get(usize::from(bytes.try_get_u8().ok()?))?;
             let incarnation = bytes.try_get_u32().ok()?;
             let (peer, client, http) = (take_text(&mut bytes)?, take_text(&mut bytes)?, take_text(&mut bytes)?);

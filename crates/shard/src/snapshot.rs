@@ -41,6 +41,7 @@ pub mod limits;
 pub mod lineage;
 pub mod links;
 pub mod path;
+pub mod placement;
 pub mod queues;
 pub mod recurring;
 pub mod retention;
@@ -56,6 +57,7 @@ use crate::family::Move;
 use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
+use crate::placement::{Mandate, Placement};
 use crate::recurring::RecurringMessages;
 use crate::state::links::Links;
 use crate::state::paths::Paths;
@@ -64,6 +66,7 @@ use crate::state::timers::{ByTopic, Timers};
 use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, Path, State, Topic, dead_letters_fault};
 use bytes::{BufMut, Bytes, BytesMut};
 use head::Head;
+use imbl::OrdMap;
 use mortarmq_delivery::{Granted, PathPartition, PathPartitionSnapshot};
 use mortarmq_types::{CommitIndex, DeliveryId, MemberId, MoveId, Mutant, Partition, PathId, TopicIncarnation};
 use section::{Body, Reader, Section};
@@ -92,6 +95,9 @@ pub struct StateSnapshot {
     recurring: RecurringMessages,
     ties: Ties,
     moves: BTreeMap<MoveId, Move>,
+    placement: Arc<Placement>,
+    mandate: Arc<Mandate>,
+    dead_letter_ids: OrdMap<TopicIncarnation, TopicIncarnation>,
 }
 
 /// A snapshot of a group and its per-partition state.
@@ -172,6 +178,7 @@ impl StateSnapshot {
             families::put_ties(out, &self.ties);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
             families::put_moves(out, &self.moves);
+            placement::put(out, self);
         }
     }
 }
@@ -199,6 +206,9 @@ impl Shard {
             recurring: state.recurring.clone(),
             ties: state.ties.clone(),
             moves: state.moves.clone(),
+            placement: Arc::clone(&state.placement),
+            mandate: Arc::clone(&state.mandate),
+            dead_letter_ids: state.dead_letter_ids.clone(),
         }
     }
 
@@ -211,6 +221,7 @@ impl Shard {
         let mut state = take_state(&mut reader)?;
         if reader.version >= 3 {
             families::take_moves(&mut reader, &mut state)?;
+            placement::take(&mut reader, &mut state)?;
         }
 
         reader.finish()?;
@@ -218,7 +229,7 @@ impl Shard {
     }
 }
 
-/// Decodes every section but that of the moves.
+/// Decodes every section but those of the moves and the placement.
 fn take_state(reader: &mut Reader) -> Result<State, SnapshotError> {
     let mut body = reader.section(Section::Shard)?;
     let (head, topic_ids, path_ids) = head::take(&mut body)?;
@@ -463,6 +474,9 @@ impl Loading {
             moves: BTreeMap::new(),
             ties: Ties::default(),
             nodes: head.nodes,
+            placement: Arc::default(),
+            mandate: Arc::default(),
+            dead_letter_ids: OrdMap::new(),
             last_topic: head.last_topic,
             last_path: head.last_path,
             routing: Routing::default(),

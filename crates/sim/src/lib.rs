@@ -10,7 +10,7 @@
 //!   injection;
 //! - `clients/`: producers, consumers, an operator and a client of move tasks;
 //! - [`play`]: runs a plan and returns its verdict; [`Tally`]: coverage counters;
-//! - [`script`]: lets a test drive the same world step by step.
+//! - [`script`]: lets a test drive the same world step by step; [`fleet`]: joins the scripts of several shards.
 //!
 //! Reading order: `plan.rs`, `world/mod.rs`, `world/run.rs`, `world/turn.rs`, `clients/producer.rs`.
 
@@ -31,4 +31,4 @@ pub use shrink::{Shrunk, shrink};
 pub use swarm::draw;
 pub use tally::{RARE_STATES, RARE_STATES_OF_ONE, RARE_STATES_OF_SEVERAL, Tally};
 pub use verdict::{Keep, Outcome, play};
-pub use world::script;
+pub use world::{fleet, script};

@@ -11,7 +11,7 @@
 //! | 8 | cluster_id 16 bytes | a directory of another cluster |
 //! | 24 | incarnation u32 | numbers the node's data directories from 1, so a new, empty one cannot pass for the old one |
 //! | 28 | node_id u16 | a directory of another node |
-//! | 30 | state u8, zero u8 | 1 final; 2 pending bootstrap (cluster may exist, empty journal is valid); 3 awaits readmission |
+//! | 30 | state u8, zero u8 | 1 final; 2 pending bootstrap (cluster may exist, empty journal is valid); 3 awaits readmission; 4 no replica |
 //! | 32 | peer_count u16, then u16 each | node ids, ascending; detects a directory created with a different set of peers |
 //! | end − 4 | crc u32 | CRC32C of all preceding bytes |
 
@@ -53,6 +53,8 @@ pub enum IdentityState {
     Promise,
     /// The node is requesting readmission as this incarnation, and is not part of the cluster.
     Asks,
+    /// The node has joined without a replica of shard 0, so the directory never has a journal.
+    NoReplica,
 }
 
 /// Why an identity could not be read or written.
@@ -203,6 +205,24 @@ impl Identity {
         self.become_next(disk, data_dir, promise)
     }
 
+    /// As [`Identity::admit`], for the replica that starts the log of a new shard as its only voter.
+    ///
+    /// # Errors
+    /// As [`Identity::write`].
+    pub fn admit_as_founder(&mut self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
+        let promise = Self { state: IdentityState::Promise, peers: vec![self.node_id], ..self.clone() };
+        self.become_next(disk, data_dir, promise)
+    }
+
+    /// As [`Identity::admit`], for a node that joins without a replica.
+    ///
+    /// # Errors
+    /// As [`Identity::write`].
+    pub fn admit_without_replica(&mut self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
+        let joined = Self { state: IdentityState::NoReplica, ..self.clone() };
+        self.become_next(disk, data_dir, joined)
+    }
+
     /// Requests readmission as another incarnation, because the requested one is not newer than all earlier ones.
     ///
     /// # Durability
@@ -280,7 +300,7 @@ impl Identity {
 }
 
 impl IdentityState {
-    const ALL: [(u8, Self); 3] = [(1, Self::Made), (2, Self::Promise), (3, Self::Asks)];
+    const ALL: [(u8, Self); 4] = [(1, Self::Made), (2, Self::Promise), (3, Self::Asks), (4, Self::NoReplica)];
 
     fn number(self) -> u8 {
         Self::ALL.iter().find(|(_, state)| *state == self).map_or(0, |(number, _)| *number)

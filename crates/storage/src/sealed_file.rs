@@ -101,4 +101,4 @@ impl SealedFile {
 }
 
 const VERSION: u16 = 1;
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 256 << 20;

@@ -3,7 +3,7 @@
 use crate::numbers::{number, step};
 
 number! {
-    /// One replicated state machine. Version 0.1 has one shard, number 0.
+    /// One replicated state machine. Every cluster has shard 0.
     ShardId(u32)
 }
 

@@ -331,6 +331,12 @@ mutants! {
     AdoptKeepsCounters = "adopt-keeps-counters";
     /// An aborted move leaves the placement version unchanged.
     AbortKeepsVersion = "abort-keeps-version";
+    /// A shard applies an instruction again when the controller repeats it.
+    InstructionTwice = "instruction-twice";
+    /// A founder that has lost its data starts its shard's log a second time (P1).
+    FoundedTwice = "founded-twice";
+    /// A pipeline passes on the replies of different shards in the order of their arrival.
+    RepliesByArrival = "replies-by-arrival";
     /// A partition goes to its next owner while the previous one may still settle its leases.
     AssignedBeforeRevoked = "assigned-before-revoked";
     /// An only voter that restarts forgets the timestamps of its uncommitted entries, so leases end early (P5).

@@ -121,6 +121,7 @@ impl Topology {
             }
 
             let topic = NewTopic {
+                is_routed: true,
                 name: self.config.vhost.qualify(&wanted.name),
                 settings: wanted.settings.clone(),
                 profile: Some(wanted.profile()),

@@ -4,7 +4,7 @@
 //! 1. Every message seen so far is either open or evicted.
 //! 2. A record of an evicted message is never lost: the message is marked for the second pass.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::{HashMap, HashSet};
 
@@ -42,8 +42,9 @@ pub(crate) struct Checker {
     pub has_late_field: bool,
     finished: VecDeque<MsgId>,
     pub sequences: Sequences,
-    pub commit_order: CommitOrder,
-    pub epochs: Epochs,
+    /// The positions of each topic if the run is sharded, and otherwise of all.
+    pub logs: BTreeMap<Option<Name>, (CommitOrder, Epochs)>,
+    keeps_all: bool,
     pub keys: Keys,
     pub priorities: Priorities,
     pub books: PairCounts,
@@ -82,8 +83,8 @@ impl Checker {
             has_late_field: false,
             finished: VecDeque::new(),
             sequences: Sequences::new(keeps_all),
-            commit_order: CommitOrder::new(keeps_all),
-            epochs: Epochs::default(),
+            logs: BTreeMap::new(),
+            keeps_all,
             keys: Keys::default(),
             priorities: Priorities::default(),
             books: PairCounts::default(),
@@ -99,12 +100,17 @@ impl Checker {
     pub(crate) fn take(&mut self, item: Item) {
         let (span, at) = match &item.content {
             Content::Operation(operation) => (*operation.span(), operation.location()),
-            Content::Mark(span, at) => (*span, *at),
+            Content::Mark(_, span, at) => (*span, *at),
         };
-        self.commit_order.add(&span, item.epoch, item.msg, at, &mut self.sink);
+
+        let topic = self.context.options.is_sharded.then(|| item.topic(&self.context));
+        let new_log = || (CommitOrder::new(self.keeps_all), Epochs::default());
+        let (commit_order, epochs) = self.logs.entry(topic).or_insert_with(new_log);
+        commit_order.add(&span, item.epoch, item.msg, at, &mut self.sink);
         if let Some(epoch) = item.epoch {
-            self.epochs.add(epoch, span, at);
+            epochs.add(epoch, span, at);
         }
+
         self.counts.add_span(&span);
         let Content::Operation(operation) = item.content else { return };
         let msg = item.msg.expect("an operation has a message id");

@@ -41,7 +41,9 @@ impl Checker {
         self.judge_keys(&seen);
         let mut sink = std::mem::take(&mut self.sink);
         self.priorities.judge(&self.context, &mut sink);
-        self.epochs.judge(&mut sink);
+        for (_, epochs) in self.logs.values() {
+            epochs.judge(&mut sink);
+        }
         self.transactions.judge(&self.context, &self.books, &mut sink);
         going_back::judge_counters(&self.context, &mut sink);
         balance::judge(&self.context, &self.books, &mut sink);

@@ -6,7 +6,7 @@ use mortarmq_history::{LineAt, Mark, Order, Record};
 use crate::model::context::{Context, End, Fault, Scrape};
 use crate::model::location::Location;
 use crate::model::names::{Names, hash_of};
-use crate::model::operation::{Delivery, MsgId, Operate, Operation, Position, Publish, Settle, SettleKind};
+use crate::model::operation::{Delivery, MsgId, Name, Operate, Operation, Position, Publish, Settle, SettleKind};
 use crate::model::span::{NEVER, Span, Timed};
 
 /// A record that is checked in response order.
@@ -23,8 +23,8 @@ pub(crate) struct Item {
 pub(crate) enum Content {
     /// An operation on one message.
     Operation(Operation),
-    /// A record that contributes only a commit index and an epoch.
-    Mark(Span, Location),
+    /// A record about a path that contributes only a commit index and an epoch.
+    Mark(Name, Span, Location),
 }
 
 impl Item {
@@ -32,8 +32,19 @@ impl Item {
     pub(crate) fn order(&self) -> (u64, Location) {
         match &self.content {
             Content::Operation(operation) => (operation.span().moment(), operation.location()),
-            Content::Mark(span, at) => (span.moment(), *at),
+            Content::Mark(_, span, at) => (span.moment(), *at),
         }
+    }
+
+    /// The topic that it is about. A path whose topic is unknown stands for itself.
+    pub(crate) fn topic(&self, context: &Context) -> Name {
+        let path = match &self.content {
+            Content::Operation(Operation::Publish(publish)) => return publish.topic,
+            Content::Operation(Operation::Delivery(delivery)) => delivery.path,
+            Content::Operation(Operation::Settle(settle)) => settle.path,
+            Content::Mark(path, ..) => *path,
+        };
+        context.path(path).topic.unwrap_or(path)
     }
 }
 
@@ -63,18 +74,19 @@ pub(crate) fn take(
         }
         Record::Operate(operate) => {
             let span = span(operate.call, operate.ret, operate.commit);
+            let path = names.number(&operate.path);
             let taken = Operate {
                 span,
                 outcome: operate.outcome,
                 kind: operate.kind,
                 mark,
-                path: Some(names.number(&operate.path)),
+                path: Some(path),
                 msg: operate.msg.as_deref().map(hash_of),
                 client: operate.client.as_deref().map(|client| names.number(client)),
                 at,
             };
             context.add_operate(taken);
-            Some(Item { msg: None, content: Content::Mark(span, at), epoch: operate.epoch })
+            Some(Item { msg: None, content: Content::Mark(path, span, at), epoch: operate.epoch })
         }
         Record::Scrape(scrape) => take_scrape(scrape, at, names, context),
         Record::Fault(fault) => {
@@ -189,5 +201,5 @@ fn take_scrape(scrape: &history::Scrape<'_>, at: Location, names: &mut Names, co
     let path = names.number(&scrape.path);
     context.scrapes.push(Scrape { span, path, counters: scrape.counters, is_stale: scrape.stale, at });
     // A stale scrape implies no order.
-    (!scrape.stale).then_some(Item { msg: None, content: Content::Mark(span, at), epoch: scrape.epoch })
+    (!scrape.stale).then_some(Item { msg: None, content: Content::Mark(path, span, at), epoch: scrape.epoch })
 }

@@ -6,7 +6,7 @@ use mortarmq_check::{AsText, Contract, Options, Report, Rule, Verdict, as_html, 
 use mortarmq_history::{Limits, Reader};
 use serde_json::{Value, json};
 
-use crate::support::{judge, judge_text};
+use crate::support::{found, judge, judge_text};
 
 fn of_file(rule: Rule, name: &str) -> Report {
     let file = PathBuf::from(format!("{}/tests/histories/{}/{name}.jsonl", env!("CARGO_MANIFEST_DIR"), rule.name()));
@@ -298,4 +298,21 @@ fn the_page_needs_no_network_and_draws_operations_leases_and_faults() {
     for part in ["http:", "https:", "<script", "src=", "href=", "url("] {
         assert!(!page.contains(part), "{part} must not be there: {page}");
     }
+}
+
+#[test]
+fn sharded_positions_are_compared_within_a_topic() {
+    let publish = |topic, time: u64, (epoch, commit)| {
+        json!({
+            "op": "publish", "client": "p", "topic": topic, "msg": time.to_string(), "outcome": "ok",
+            "call": time, "ret": time + 1, "epoch": epoch, "commit": commit,
+        })
+    };
+    let apart = [publish("a", 10, (5, 90)), publish("b", 20, (2, 7))];
+    let together = [publish("a", 10, (5, 90)), publish("a", 20, (2, 7))];
+    let sharded = Options { is_sharded: true, ..Options::default() };
+
+    assert_eq!(found(&judge(&apart, &Options::default())), ["commit-order", "going-back"]);
+    assert_eq!(found(&judge(&together, &sharded)), ["commit-order", "going-back"]);
+    assert_eq!(found(&judge(&apart, &sharded)), [""; 0]);
 }

@@ -38,8 +38,9 @@ export const nodeTable = (broker, members) =>
   );
 
 /** @type {(broker: Broker, member: Member) => Child} */
-function state(broker, { id, leader, voter, state }) {
+function state(broker, { id, leader, voter, role, state }) {
   if (leader) return badge("leader", "info");
+  if (role === "no_replica" && !isUnresponsive(broker, id)) return badge("no replica", "good");
   // Only a leader knows how far the others are.
   if (!state) return isUnresponsive(broker, id) ? badge("unreachable", "bad") : badge("no leader", "warn");
   if (state === "current") return voter ? badge("follower", "good") : badge("learner", "warn");

@@ -43,12 +43,13 @@ function nodeProblems(broker, cluster) {
     const text = "This node cannot reach a majority, so it rejects publishes and acks. Confirmed messages are safe.";
     found.push({ text, tone: "bad", runbook: RUNBOOKS.quorum });
   }
-  for (const { id, state = "", voter } of cluster.members) {
+  for (const { id, state = "", voter, role } of cluster.members) {
     const node = `Node ${id}`;
     const health = healthOf(broker, id);
     const trouble = state ? FOLLOWER_STATES[state] : isUnresponsive(broker, id) && "does not respond";
 
-    if (!voter) found.push({ text: `${node} does not vote yet.`, tone: "warn", runbook: RUNBOOKS.lost });
+    const isLearner = !voter && role !== "no_replica";
+    if (isLearner) found.push({ text: `${node} does not vote yet.`, tone: "warn", runbook: RUNBOOKS.lost });
     else if (trouble) found.push({ text: `${node} ${trouble}.`, tone: "warn", runbook: RUNBOOKS.node });
     if (health?.disk_low) {
       const text = `${node} is too low on disk space to store messages: ${size(health.disk_free_bytes)} is free.`;

@@ -22,6 +22,7 @@
  * @property {string} addr
  * @property {boolean} leader
  * @property {boolean} voter
+ * @property {string} role
  * @property {string} [state]
  * @property {number} [lag_entries]
  * @property {number} [lag_bytes]

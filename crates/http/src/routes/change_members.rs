@@ -23,6 +23,12 @@ pub(crate) async fn resize(node: Context, JsonBody(request): JsonBody<MembersReq
     if !(1..=NODES_MAX).contains(&(request.add.len() + request.remove.len())) {
         return Err(Refusal::parameter(format!("add and remove must name from 1 to {NODES_MAX} nodes in total")));
     }
+    if request.no_replica && !request.remove.is_empty() {
+        return Err(Refusal::parameter(
+            "a node without a replica replaces none; remove nodes in a request of their own",
+        ));
+    }
+
     let known = node.api.process.addresses();
     let needs_config = |new: &NewNode| known.is_empty() || new.peer.is_none() || new.client.is_none();
     if request.add.iter().any(needs_config)
@@ -33,6 +39,10 @@ pub(crate) async fn resize(node: Context, JsonBody(request): JsonBody<MembersReq
     }
 
     let add = request.add.into_iter().map(|new| with_addresses(new, &known)).collect::<Result<_, _>>()?;
+    if request.no_replica {
+        return json(&edit(&node, NodeEdit::Invite(add)).await?);
+    }
+
     let remove = request.remove.into_iter().map(NodeId::new).collect();
     let sizes = if request.force { SizeRule::Any } else { SizeRule::Odd };
     json(&edit(&node, NodeEdit::Resize { add, remove, sizes }).await?)

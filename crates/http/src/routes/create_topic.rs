@@ -67,7 +67,7 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     let mut settings = fields.into_settings()?;
     settings.retain(|key, value| !(value.is_null() && Setting::named(key).is_some()));
     settings.retain(|key, value| !(key == Setting::Partitions.key() && *value == 0));
-    let topic = NewTopic { name, settings, queue, omits_queue, schema, parent, profile: None };
+    let topic = NewTopic { name, settings, queue, omits_queue, schema, parent, profile: None, is_routed: false };
     let (position, view) = node.queue().create_topic(&node.caller, topic.clone()).await?;
 
     let mut warnings = node.queue().schema_warnings(topic.schema).await;

@@ -103,5 +103,5 @@ async fn role(node: &Context, id: NodeId) -> Result<(bool, u64), Refusal> {
         return Err(Refusal::other_answer());
     };
     let member = cluster.members.iter().find(|member| member.id == id.get());
-    Ok(member.map_or((false, 0), |it| (it.role != "learner", if it.leads { cluster.partitions } else { 0 })))
+    Ok(member.map_or((false, 0), |it| (it.is_voter(), if it.leads { cluster.partitions } else { 0 })))
 }

@@ -48,7 +48,7 @@ pub(crate) async fn answer(
             draining: cluster.changes.iter().any(|change| change.id == view.id && change.leaving),
             owned_partitions: if view.leads { cluster.partitions } else { 0 },
             outbound_moves: 0,
-            voter: view.role != "learner",
+            voter: view.is_voter(),
             leader: view.leads,
             heartbeat_age_seconds: view.silent_ms.unwrap_or_default() / 1000,
             incarnation: view.incarnation,

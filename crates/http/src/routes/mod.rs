@@ -37,6 +37,7 @@ pub(crate) mod schedules;
 pub(crate) mod schema;
 pub(crate) mod seek;
 pub(crate) mod settle_dlq;
+pub(crate) mod shards;
 pub(crate) mod sqs;
 pub(crate) mod stats;
 pub(crate) mod summary;

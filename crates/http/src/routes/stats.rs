@@ -6,18 +6,19 @@ use mortarmq_node::{Query, QueryResponse};
 use crate::intake::Context;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, ask, json};
+use crate::response::{Partial, RouteResult, json, survey};
 
 /// Show counters
 #[utoipa::path(get, path = "/stats", operation_id = "stats", tag = "monitoring",
     params(
+        Partial,
         ("topic" = Option<String>, Query),
     ),
     responses((status = 200, description = "The counters of topics and groups, from one snapshot.", body = StatsView)),
 )]
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
     let topic = parameters.text("topic")?;
-    let (_, QueryResponse::Stats(view)) = ask(&node, Query::Stats { topic }).await? else {
+    let (_, QueryResponse::Stats(view)) = survey(&node, &parameters, Query::Stats { topic }).await? else {
         return Err(Refusal::other_answer());
     };
     json(&view)

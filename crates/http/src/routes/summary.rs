@@ -8,11 +8,12 @@ use mortarmq_shard::names::NAME_MAX_BYTES;
 use crate::intake::Context;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, ask_with_position, committed};
+use crate::response::{Partial, RouteResult, committed, survey_with_position};
 
 /// Summarize topics
 #[utoipa::path(get, path = "/v1/summary", operation_id = "summary", tag = "monitoring",
     params(
+        Partial,
         ("search" = Option<String>, Query, description = "Selects the topics whose name contains this text, in any case."),
         ("sort" = inline(Option<TopicOrder>), Query),
         ("offset" = Option<u32>, Query, description = "The number of topics to skip."),
@@ -35,7 +36,8 @@ pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult
         offset: parameters.number("offset", 0..=u64::from(u32::MAX))?.map_or(0, count),
         limit: parameters.number("limit", 0..=LIMIT_MAX)?.map_or(LIMIT_DEFAULT, count),
     };
-    let (mark, position, QueryResponse::Summary(view)) = ask_with_position(&node, Query::Summary(selection)).await?
+    let (mark, position, QueryResponse::Summary(view)) =
+        survey_with_position(&node, &parameters, Query::Summary(selection)).await?
     else {
         return Err(Refusal::other_answer());
     };

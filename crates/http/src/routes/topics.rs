@@ -8,16 +8,16 @@ use crate::intake::Context;
 use crate::page::Paging;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, ask};
+use crate::response::{Partial, RouteResult, survey};
 
 /// List topics
 #[utoipa::path(get, path = "/v1/topics", operation_id = "list_topics", tag = "topics",
-    params(Paging),
+    params(Paging, Partial),
     responses((status = 200, description = "One page, ordered by name.", body = TopicPage)),
 )]
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
     let Page { token, size } = Paging::of(&parameters)?.into();
-    let (mark, QueryResponse::Topics(view)) = ask(&node, Query::Topics).await? else {
+    let (mark, QueryResponse::Topics(view)) = survey(&node, &parameters, Query::Topics).await? else {
         return Err(Refusal::other_answer());
     };
     mark.json(&page(view.topics, &token, size, |name| node.caller.rights.may_see(name)))

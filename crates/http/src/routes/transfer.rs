@@ -15,8 +15,13 @@ use crate::response::{RouteResult, change, committed, json};
     responses((status = 200, description = "That node is the leader.", body = Committed<LeaderView>)),
 )]
 pub(crate) async fn answer(node: Context, JsonBody(request): JsonBody<TransferRequest>) -> RouteResult {
-    let act = AdminOperation::Transfer { to: NodeId::new(request.to) };
-    let (position, QueryResponse::Leader(view)) = change(&node, act).await? else {
+    let to = NodeId::new(request.to);
+    let operation = match request.shard {
+        None | Some(0) => AdminOperation::Transfer { to },
+        Some(shard) => AdminOperation::TransferShard { shard: shard.into(), to },
+    };
+
+    let (position, QueryResponse::Leader(view)) = change(&node, operation).await? else {
         return Err(Refusal::other_answer());
     };
     json(&committed(position, view))

@@ -15,10 +15,10 @@ use mortarmq_admin_api::{
 use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
 use mortarmq_node::views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, TopicsView};
 use mortarmq_node::{
-    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, Query, QueryReply, QueryResponse, StreamInput,
+    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, FromConnection, Query, QueryReply, QueryResponse,
 };
 use mortarmq_service::access::Access;
-use mortarmq_service::pipeline::channel::ConnectionReceiver;
+use mortarmq_service::pipeline::channel::{ConnectionReceiver, ConnectionSender};
 use mortarmq_service::{Backend, Limits, Queue, Responder};
 use mortarmq_shard::Catalog;
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
@@ -84,11 +84,13 @@ impl FakeNode {
             }
             AdminOperation::DeleteTopic { .. } | AdminOperation::Catalog(_) => QueryResponse::Done,
             AdminOperation::ChangeDefaults { .. } => QueryResponse::Defaults(defaults()),
-            AdminOperation::Transfer { to } => {
+            AdminOperation::Transfer { to } | AdminOperation::TransferShard { to, .. } => {
                 QueryResponse::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
             }
             AdminOperation::Readmit { node } => QueryResponse::Nodes(cluster(node.get(), 77, "learner")),
             AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
+            AdminOperation::AddShards(_) => QueryResponse::Shards(Default::default()),
+            AdminOperation::Placement(_) => unreachable!("only a host places topics"),
             AdminOperation::Job(_) => unreachable!("only tests with a real node change a job"),
             AdminOperation::DeadLetters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
@@ -126,7 +128,11 @@ impl Backend for FakeNode {
         unreachable!("the HTTP API makes only calls")
     }
 
-    fn send(&self, _connection: ConnectionId, _input: StreamInput) {}
+    fn join_host(&self, _connection: ConnectionId, _sender: ConnectionSender) {}
+
+    fn send(&self, _connection: ConnectionId, _input: FromConnection) {}
+
+    fn close(&self, _connection: ConnectionId, _has_joined_host: bool) {}
 
     fn catalog(&self) -> Arc<Catalog> {
         Arc::default()
@@ -207,6 +213,9 @@ impl FakeNode {
             | Query::Summary(_)
             | Query::Schedules(_)
             | Query::Exchanges { .. }
+            | Query::Metadata { .. }
+            | Query::Shards
+            | Query::Overview { .. }
             | Query::Defaults => {}
         }
         Ok(match question {
@@ -235,10 +244,15 @@ impl FakeNode {
             }
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(Default::default()),
             Query::Trace { .. } => QueryResponse::Trace(trace()),
-            Query::Queue { .. } | Query::Job(_) | Query::Jobs { .. } => {
+            Query::Queue { .. }
+            | Query::Job(_)
+            | Query::Jobs { .. }
+            | Query::Metadata { .. }
+            | Query::Overview { .. } => {
                 unreachable!("only tests with a real node make this query")
             }
             Query::Summary(_) => QueryResponse::Summary(mortarmq_admin_api::SummaryView::default()),
+            Query::Shards => QueryResponse::Shards(Default::default()),
             Query::Defaults => QueryResponse::Defaults(defaults()),
             Query::Nodes => QueryResponse::Nodes(cluster(0, 1, "voter")),
             Query::Leader => QueryResponse::Leader(LeaderView { leader_id: Some(0), leader_epoch: 3, quorum_state: 0 }),
@@ -274,6 +288,7 @@ fn summary(name: &str) -> TopicSummary {
         attach_epoch: None,
         fanout_delay_ms: None,
         attach_offsets: Vec::new(),
+        shard: None,
     }
 }
 
@@ -366,6 +381,7 @@ fn stats() -> StatsView {
         groups: vec![group_stats()],
         schedules: Vec::new(),
         retention_holds: Vec::new(),
+        shard: None,
     };
     StatsView {
         node: 0,
@@ -378,6 +394,7 @@ fn stats() -> StatsView {
         topics: vec![topic],
         links: Vec::new(),
         exchanges: Vec::new(),
+        shards: Vec::new(),
     }
 }
 
@@ -390,6 +407,7 @@ fn balance() -> BalanceView {
         dropped: 0,
         dlq: 0,
         depth: 500,
+        shard: None,
     };
     let without_group = vec![TopicWithoutGroup { topic: "audit".to_owned(), messages: 7 }];
     let (parent, child) = ("orders".to_owned(), "audit".to_owned());
@@ -402,6 +420,7 @@ fn balance() -> BalanceView {
         exchanges: Vec::new(),
         without_group,
         stale: false,
+        shards: Vec::new(),
     }
 }
 

@@ -24,6 +24,9 @@ pub(crate) struct Args {
     /// Do not let injected faults excuse any finding
     #[arg(long)]
     strict: bool,
+    /// Compare commit indexes and epochs only within a topic, as a cluster with several shards needs
+    #[arg(long)]
+    sharded: bool,
     /// Print the report as one JSON object
     #[arg(long, short)]
     json: bool,
@@ -87,6 +90,7 @@ fn options(args: &Args) -> Options {
             Which::Narad => Contract::Narad,
         },
         is_strict: args.strict,
+        is_sharded: args.sharded,
         grace_ns: args.grace.map(|grace| u64::try_from(grace.as_nanos()).unwrap_or(u64::MAX)),
         max_overdue: args.max_overdue,
         min_operations: args.min_operations,

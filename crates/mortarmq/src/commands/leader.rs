@@ -37,6 +37,9 @@ pub(crate) struct TransferArgs {
     /// ID of the target node
     #[arg(value_name = "ID")]
     to: u16,
+    /// ID of the shard [default: 0]
+    #[arg(long, value_name = "ID", hide = true)]
+    shard: Option<u32>,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -66,7 +69,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 
 fn transfer(args: &TransferArgs) -> Result<(), Failure> {
     let route = Route { path: &["v1", "cluster", "leader", "transfer"], query: &[] };
-    let body = serde_json::json!(TransferRequest { to: args.to });
+    let body = serde_json::json!(TransferRequest { to: args.to, shard: args.shard });
     let leader: LeaderView = Admin::new(&args.admin)?.post(route, &body, REMEDY)?;
     print(leader, args.rows)?;
     note(format_args!("node {} is the leader", args.to));

@@ -16,7 +16,7 @@ use crate::output::{Cell, RowArgs, Rows, note, one_line};
 pub(crate) enum Command {
     /// List cluster nodes with their role and replication lag
     ///
-    /// Works on any node. Columns: id, incarnation, role (leader, voter, promoting or learner), reached, state,
+    /// Works on any node. Columns: id, incarnation, role (leader, voter, promoting, learner or no_replica), reached, state,
     /// lag_entries, lag_bytes. Nodes that are joining, leaving, waiting or not upgraded are listed on stderr.
     #[command(after_help = "Examples:\n  mortarmq members list")]
     List(ListArgs),
@@ -137,6 +137,12 @@ fn readmit(args: &ReadmitArgs) -> Result<(), Failure> {
     let (id, admin) = (args.id.to_string(), Admin::new(&args.admin)?);
     let route = Route { path: &["v1", "cluster", "members", &id, "readmit"], query: &[] };
     let mut members = as_list(admin.post(route, &serde_json::json!(ReadmitRequest {}), REMEDY)?);
+    // Such a node is listed again only once the leader has admitted its new incarnation.
+    if matches!(role(&members, args.id), None | Some("no_replica")) {
+        print(&members, args.rows)?;
+        note(format_args!("node {id} was readmitted, and serves clients in a moment; see: mortarmq members list"));
+        return Ok(());
+    }
     if args.no_wait {
         print(&members, args.rows)?;
         note(format_args!("node {id} was readmitted and will vote once it has caught up; see: mortarmq members list"));

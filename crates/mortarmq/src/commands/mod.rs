@@ -31,6 +31,7 @@ pub(crate) mod restore;
 pub(crate) mod schedules;
 pub(crate) mod schemas;
 pub(crate) mod serve;
+pub(crate) mod shards;
 pub(crate) mod sim;
 pub(crate) mod soak;
 pub(crate) mod sqs_key;

@@ -84,6 +84,7 @@ fn not_restored(error: &RestoreError) -> Failure {
             "use another backup; if mortarmq verify lists only files under topics/, --allow-damage restores the rest"
         }
         RestoreError::NoData(_) => "pass a directory that mortarmq backup wrote, or a node's data_dir",
+        RestoreError::Sharded(_) => "use a backup from before the first shard was added",
         RestoreError::CatchingUp(_) => "use the directory of another node, or a backup",
         _ => "check the source with mortarmq verify, and empty the new directory before you try again",
     };

@@ -46,8 +46,8 @@ fn scrape() -> String {
     let follower = Replication { state: "current".to_owned(), lag_entries: 0, lag_bytes: Some(0), silent_ms: Some(0) };
     let peers = vec![PeerStatus { id: 1, link: None, replication: Some(follower) }];
     let broker = BrokerStatus { peers, certificates: vec![Default::default()], ..BrokerStatus::single(0, "0.1.0") };
-    metrics.render(&Scrape {
-        stats: Some(&stats()),
+    metrics.render(Scrape {
+        stats: vec![stats()],
         broker: &broker,
         pending_bytes: 0,
         unwritten_bytes: 0,
@@ -102,6 +102,7 @@ fn stats() -> StatsView {
         groups: vec![group],
         retention_holds: vec![Default::default()],
         schedules: vec![Default::default()],
+        shard: None,
     };
     let (parent, child) = ("t".to_owned(), "c".to_owned());
     let link = LinkBalance { parent, child, attached: true, enqueued: 1, copied: 1, dropped: 0, lag: 0, due: 0 };
@@ -117,6 +118,7 @@ fn stats() -> StatsView {
         topics: vec![topic],
         links: vec![link],
         exchanges: vec![Default::default()],
+        shards: Vec::new(),
     }
 }
 

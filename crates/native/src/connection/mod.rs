@@ -387,9 +387,10 @@ async fn sleep_until(moment: Option<tokio::time::Instant>) {
 mod tests {
     use std::time::Duration;
 
+    use mortarmq_node::ToConnection;
     use mortarmq_node::{Request, StreamEnd, StreamInput, Unsent};
-    use mortarmq_service::pipeline::channel::ToConnection;
     use mortarmq_transport::Stream;
+    use mortarmq_types::ShardId;
     use mortarmq_types::{DeliveryId, MonotonicTime, Partition, Seq};
     use tokio::net::{TcpListener, TcpStream};
 
@@ -445,9 +446,9 @@ mod tests {
         session.pipeline.flush();
         let end = StreamEnd { admitted: 0, refusal: None, is_isolated: false };
         node.sender
-            .send(ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: Vec::new() })
+            .send(ShardId::ZERO, ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: Vec::new() })
             .unwrap();
-        node.sender.send(ToConnection::Broken(Box::new(end))).unwrap();
+        node.sender.send(ShardId::ZERO, ToConnection::Broken(Box::new(end))).unwrap();
 
         tokio::time::timeout(Duration::ZERO, wait_for_pipeline(&mut session, None)).await.unwrap_err();
         assert!(matches!(node.inputs.lock().unwrap()[..], [_, StreamInput::Open, StreamInput::Requests(_)]));

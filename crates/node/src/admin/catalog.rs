@@ -21,7 +21,17 @@ pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
         return Err(failure);
     }
     Ok(match change {
-        CatalogChange::CreateTopic { name, settings, queue, omits_queue, owner, schema, link, profile } => {
+        CatalogChange::CreateTopic {
+            name,
+            settings,
+            queue,
+            omits_queue,
+            owner,
+            schema,
+            link,
+            profile,
+            is_routed: _,
+        } => {
             let settings = new_topic_settings(settings, profile.as_deref())?;
             base.check_preset(&settings)?;
             let queue = options::change(&queue, Scope::Group)?;

@@ -1,10 +1,12 @@
 //! Settings changes and topic deletion: proposed once a read index is confirmed, and answered with the state after apply.
 
 use mortarmq_calls::{AdminOperation, Failure, QueryResponse, Settings};
+use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Command, DefaultsPatch, Refusal, State};
 use mortarmq_types::{NodeId, PathId, TopicIncarnation};
+use mortarmq_wire::ErrorCode;
 
 use crate::admin::catalog::catalog_change;
 use crate::admin::groups::pause_change;
@@ -50,6 +52,7 @@ pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminO
             Ok(patch) => Ok((Command::ChangeDefaults(patch), Change::Defaults)),
             Err(error) => Err(options::refused(error)),
         },
+        AdminOperation::Placement(command) => placement_change(command),
         AdminOperation::Catalog(change) => catalog_change(&engine.base, change.clone()),
         AdminOperation::Purge { .. }
         | AdminOperation::Seek { .. }
@@ -58,6 +61,8 @@ pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminO
         | AdminOperation::DeadLetters(_)
         | AdminOperation::Transfer { .. }
         | AdminOperation::Nodes(_)
+        | AdminOperation::AddShards(_)
+        | AdminOperation::TransferShard { .. }
         | AdminOperation::BeginBackup
         | AdminOperation::Backup(..)
         | AdminOperation::Readmit { .. } => return false,
@@ -89,4 +94,11 @@ pub(crate) fn describe_topic(base: &Base, id: TopicIncarnation) -> Result<QueryR
     let state = base.state();
     let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
     Ok(QueryResponse::Topic(topics::describe(state, id, topic, base.leader().map(NodeId::get))))
+}
+
+fn placement_change(command: &PlacementCommand) -> Result<(Command, Change), Failure> {
+    if !command.is_valid() {
+        return Err(Failure::new(ErrorCode::MalformedPayload, "the command about shards is out of range"));
+    }
+    Ok((Command::Placement(Box::new(command.clone())), Change::Other))
 }

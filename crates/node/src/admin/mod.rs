@@ -8,6 +8,7 @@ pub(crate) mod group_view;
 mod groups;
 pub(crate) mod jobs;
 pub(crate) mod operations;
+pub(crate) mod overviews;
 pub(crate) mod queries;
 pub(crate) mod summary;
 pub(crate) mod traces;

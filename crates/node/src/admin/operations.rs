@@ -99,6 +99,9 @@ fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>
         | AdminOperation::Transfer { .. }
         | AdminOperation::Readmit { .. }
         | AdminOperation::Nodes(_)
+        | AdminOperation::AddShards(_)
+        | AdminOperation::TransferShard { .. }
+        | AdminOperation::Placement(_)
         | AdminOperation::BeginBackup
         | AdminOperation::Backup(..) => {
             unreachable!("the callers handle this operation")

@@ -12,6 +12,7 @@ use crate::admin::Admin;
 use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::check_partition;
+use crate::api::views::shards;
 use crate::api::views::{dead_letters, exchanges, links, stats};
 use crate::base::Freshness;
 use crate::cluster::peers::quorum_state;
@@ -103,6 +104,7 @@ impl Admin {
             row
         };
         StatsView {
+            shards: shards::positions(engine.base.state()),
             node: engine.base.config.node_id.get(),
             shard: engine.base.config.shard.get(),
             epoch: state.epoch.get(),

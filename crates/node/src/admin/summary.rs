@@ -49,12 +49,7 @@ pub(crate) fn view(engine: &Engine, consumers: &Consumers, selection: &TopicSele
         rows.push((topic, totals));
     }
     // The sort is stable, so ties stay in name order.
-    rows.sort_by_key(|(_, totals)| match selection.order {
-        TopicOrder::Name => Reverse(0),
-        TopicOrder::Depth => Reverse(totals.depth + totals.unread),
-        TopicOrder::DeadLetters => Reverse(totals.dead_letters),
-        TopicOrder::Bytes => Reverse(totals.bytes),
-    });
+    rows.sort_by_key(|(_, totals)| rank(selection.order, totals));
     let row = |(topic, totals): (&Topic, TopicTotals)| TopicRow {
         topic: topic.name.clone(),
         partitions: u16::try_from(topic.partitions.len()).expect("at most 1024 partitions"),
@@ -62,6 +57,40 @@ pub(crate) fn view(engine: &Engine, consumers: &Consumers, selection: &TopicSele
     };
     summary.topics = rows.into_iter().skip(selection.offset).take(selection.limit).map(row).collect();
     summary
+}
+
+/// Adds the summary of another shard.
+pub(crate) fn add(all: &mut SummaryView, more: SummaryView) {
+    all.topic_count += more.topic_count;
+    all.totals += more.totals;
+    all.topics.extend(more.topics);
+
+    all.unbalanced.extend(more.unbalanced);
+    all.unbalanced.truncate(UNBALANCED_MAX);
+
+    all.stalled_count += more.stalled_count;
+    all.stalled.extend(more.stalled);
+    keep_deepest(&mut all.stalled);
+}
+
+/// Reduces the rows of several shards to the selected page.
+pub(crate) fn cut_page(summary: &mut SummaryView, selection: &TopicSelection) {
+    summary.topics.sort_by_cached_key(|row| (rank(selection.order, &row.totals), row.topic.to_ascii_lowercase()));
+    summary.topics = summary.topics.drain(..).skip(selection.offset).take(selection.limit).collect();
+}
+
+const fn rank(order: TopicOrder, totals: &TopicTotals) -> Reverse<u64> {
+    Reverse(match order {
+        TopicOrder::Name => 0,
+        TopicOrder::Depth => totals.depth + totals.unread,
+        TopicOrder::DeadLetters => totals.dead_letters,
+        TopicOrder::Bytes => totals.bytes,
+    })
+}
+
+fn keep_deepest(groups: &mut Vec<StalledGroup>) {
+    groups.sort_by_key(|stalled| Reverse(stalled.depth));
+    groups.truncate(STALLED_MAX);
 }
 
 /// Sums a topic's groups. Each is checked by itself, because two errors could cancel out in a sum.
@@ -108,8 +137,7 @@ fn add_stalled(state: &State, topic: &Topic, diagnosis: &Diagnosis<'_>, summary:
             reason: reason.name().to_owned(),
             depth: state.counters(path).depth,
         });
-        summary.stalled.sort_by_key(|stalled| Reverse(stalled.depth));
-        summary.stalled.truncate(STALLED_MAX);
+        keep_deepest(&mut summary.stalled);
     }
 }
 

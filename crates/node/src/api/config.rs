@@ -160,7 +160,7 @@ impl NodeConfig {
     /// Sets the incarnation and the founders from a data directory's identity, and the node table stored beside it.
     pub fn set_identity(&mut self, identity: &Identity, table: &NodeTable) {
         self.cluster_id = Some(identity.cluster_id);
-        self.listed_nodes = table.is_in_use().then(|| table.active().count());
+        self.listed_nodes = table.is_in_use().then(|| table.replica_count());
         let peer = |node_id: &NodeId| Peer { node_id: *node_id, data_incarnation: Identity::FIRST_INCARNATION };
         self.peers = identity.peers.iter().filter(|_| identity.peers.len() > 1).map(peer).collect();
         (self.data_incarnation, self.was_added) = (identity.incarnation, identity.peers.is_empty());
@@ -222,6 +222,9 @@ pub enum PeersError {
 /// Maximum number of voters in a shard. Beyond ten, two of them could repeatedly start elections at the same moment.
 pub const PEERS_MAX: usize = 9;
 
+/// Maximum number of nodes in a cluster, with or without replicas.
+pub const NODES_MAX: usize = 128;
+
 /// The interval between the driver's ticks, in milliseconds.
 pub const TICK_MS: u64 = 50;
 
@@ -230,6 +233,14 @@ pub const TICK_MS: u64 = 50;
 pub const OVERLAP_BYTES: usize = 32 << 10;
 
 const FIRST_DATA_INCARNATION: u32 = 1;
+
+/// The incarnation in the id with which a node's host calls a leader. No replica has it.
+pub(crate) const HOST_INCARNATION: u32 = 0;
+
+/// Whether an id is that of a host.
+pub(crate) const fn is_host(raft_id: u64) -> bool {
+    raft_id as u32 == HOST_INCARNATION && raft_id >> 48 == 0
+}
 
 /// The driver's clocks at the moment of an input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

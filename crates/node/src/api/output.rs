@@ -1,11 +1,14 @@
 //! The outputs that a node emits for its driver. The driver executes them in order, except that reads may complete later.
 
+use super::announcement::Announcement;
 use bytes::Bytes;
-use mortarmq_calls::{CallReply, Delivery, Failure, StreamOutput};
+use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamOutput};
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
-use mortarmq_types::{ConnectionId, Epoch, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{
+    ConnectionId, Epoch, MonotonicTime, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime,
+};
 
 use crate::api::call_frame::CallFrame;
 use crate::api::catch_up::CatchUpWork;
@@ -171,6 +174,15 @@ pub enum Output {
         /// The reply.
         reply: CallReply,
     },
+    /// Pass a call on to the node's [`Host`](crate::Host), because the cluster has several shards now.
+    Misrouted {
+        /// The call's id.
+        id: u64,
+        /// The call.
+        call: Box<UnfinishedCall>,
+    },
+    /// Send to the host of every node, including this one.
+    Announce(Announcement),
     /// The node won or lost leadership, or learned which node is the leader.
     Role {
         /// The leader, if it is known.
@@ -200,6 +212,28 @@ impl Output {
 impl From<CallFrame> for Output {
     fn from(frame: CallFrame) -> Self {
         Self::SendCalls { to: node_of(frame.to), frame }
+    }
+}
+
+/// A call without a reply, and what it must keep if it goes to another shard.
+#[derive(Debug)]
+pub struct UnfinishedCall {
+    pub(crate) call: Call,
+    pub(crate) accepted_at: MonotonicTime,
+    /// Whether an attempt has ended without a definite result.
+    pub(crate) is_uncertain: bool,
+}
+
+impl UnfinishedCall {
+    /// A call that has just arrived.
+    #[must_use]
+    pub const fn new(now: MonotonicTime, call: Call) -> Self {
+        Self { call, accepted_at: now, is_uncertain: false }
+    }
+
+    pub(crate) const fn deadline(&self, timeout_ms: u64) -> MonotonicTime {
+        let wait_ms = if let Call::Receive(receive) = &self.call { receive.wait_ms } else { 0 };
+        self.accepted_at.after_ms(wait_ms.saturating_add(timeout_ms))
     }
 }
 

@@ -5,7 +5,9 @@ use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerBytesError, PeerMessage}
 use mortarmq_types::ShardId;
 use thiserror::Error;
 
+use crate::api::announcement::Announcement;
 use crate::api::call_frame::{CallFrame, CallFrameError};
+use crate::api::config::is_host;
 
 /// A message to or from another node.
 #[derive(Clone, Debug)]
@@ -18,6 +20,8 @@ pub enum PeerFrame {
     Forward(Bytes),
     /// Calls and streams.
     Calls(CallFrame),
+    /// The leader of a shard.
+    Leads(Announcement),
 }
 
 /// A peer frame could not be decoded. The caller must drop it; anything important is retransmitted.
@@ -38,6 +42,17 @@ impl PeerFrame {
         match self {
             Self::Log(message) => message.is_of_log(),
             Self::CatchUp(_) | Self::Forward(_) | Self::Calls(_) => true,
+            Self::Leads(_) => false,
+        }
+    }
+
+    /// Whether the frame goes to the node's [`Host`](crate::Host) instead of a replica.
+    #[must_use]
+    pub const fn is_for_host(&self) -> bool {
+        match self {
+            Self::Calls(frame) => is_host(frame.to),
+            Self::Leads(_) => true,
+            Self::Log(_) | Self::CatchUp(_) | Self::Forward(_) => false,
         }
     }
 
@@ -70,6 +85,7 @@ impl PeerFrame {
             }
             Self::Calls(frame) => frame.held_bytes(),
             Self::Forward(message) => message.len(),
+            Self::Leads(_) => size_of::<Announcement>(),
         }
     }
 
@@ -80,6 +96,7 @@ impl PeerFrame {
             Self::CatchUp(message) => message.encode(shard, out),
             Self::Forward(message) => out.extend_from_slice(message),
             Self::Calls(frame) => frame.encode(shard, out),
+            Self::Leads(announcement) => announcement.encode(shard, out),
         }
     }
 
@@ -92,6 +109,9 @@ impl PeerFrame {
     pub fn decode(bytes: Bytes) -> Result<(ShardId, Self), PeerFrameError> {
         if bytes.starts_with(b"MMQF") {
             return Ok((ShardId::ZERO, Self::Forward(bytes)));
+        }
+        if let Some((shard, announcement)) = Announcement::decode(&bytes) {
+            return Ok((shard, Self::Leads(announcement)));
         }
         if CallFrame::has_magic(&bytes) {
             let (shard, frame) = CallFrame::decode(bytes)?;

@@ -1,10 +1,22 @@
 //! Maps state machine refusals to client errors: a code from the error registry and a message that says what to do.
 
 use mortarmq_calls::Failure;
+use mortarmq_shard::placement::PlacementError;
 use mortarmq_shard::recurring::RecurringError;
 use mortarmq_shard::{ExchangeError, LinkError, Refusal, SettleCode, Topic};
-use mortarmq_types::{NodeId, Partition};
+use mortarmq_types::{NodeId, Partition, ShardId};
 use mortarmq_wire::{ErrorCode, Outcome};
+
+/// Rewrites the refusal of a node that reaches other shards. `READ_ONLY_DEGRADED` would make its clients leave it, and those shards.
+#[must_use]
+pub fn blame_shard(shard: ShardId, failure: Failure) -> Failure {
+    if (failure.code, failure.outcome) != (ErrorCode::ReadOnlyDegraded, Outcome::Refused) {
+        return failure;
+    }
+
+    let message = format!("shard {shard} has no leader; nothing was stored: retry shortly");
+    Failure { code: ErrorCode::QuorumLost, message, ..failure }
+}
 
 /// The client error for a rejected command.
 #[must_use]
@@ -26,6 +38,11 @@ pub fn failure(refusal: &Refusal) -> Failure {
             return back_pressure(&format!("{refusal}: retry later"));
         }
         Refusal::Exchange(error) => exchange_code(error),
+        Refusal::Placement(PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap) => {
+            return unplaced();
+        }
+        Refusal::Placement(PlacementError::Apart) => ErrorCode::QuotaExceeded,
+        Refusal::Placement(PlacementError::UnknownShard(_) | PlacementError::Sharded) => ErrorCode::MalformedPayload,
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
         | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })
@@ -137,6 +154,15 @@ pub(crate) fn back_pressure(message: &str) -> Failure {
 
 pub(crate) fn overloaded() -> Failure {
     back_pressure("too many writes are waiting for the leader; nothing was stored: retry")
+}
+
+pub(crate) fn unplaced() -> Failure {
+    back_pressure("the topic's shard is not ready for this request; nothing was stored: retry")
+}
+
+pub(crate) fn isolated() -> Failure {
+    let text = "this node has lost its connection to the leader; nothing was stored: reconnect and resume";
+    Failure::new(ErrorCode::ReadOnlyDegraded, text)
 }
 
 pub(crate) fn unknown_topic(name: &str) -> Failure {

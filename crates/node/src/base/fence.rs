@@ -33,6 +33,11 @@ pub struct ForeignPeer {
 }
 
 impl PeerFindings {
+    /// The error for requests to a node that was removed or replaced.
+    pub(crate) fn removed(&self) -> Option<Failure> {
+        self.removal.as_ref().map(|reason| Failure::new(ErrorCode::ReadOnlyDegraded, reason))
+    }
+
     /// The warning about a node, if it runs with another cluster's data.
     #[must_use]
     pub fn warning(&self, node: NodeId) -> Option<String> {
@@ -47,12 +52,11 @@ impl Base {
     }
 
     pub(crate) fn fence(&self) -> Option<Failure> {
-        let PeerFindings { removal, foreign } = &self.findings;
-        if let Some(reason) = removal {
-            return Some(Failure::new(ErrorCode::ReadOnlyDegraded, reason));
+        if let Some(failure) = self.findings.removed() {
+            return Some(failure);
         }
 
-        let (node, _) = foreign.iter().find(|(_, peer)| peer.is_configured)?;
+        let (node, _) = self.findings.foreign.iter().find(|(_, peer)| peer.is_configured)?;
         if !self.is_sole_voter() {
             return None;
         }

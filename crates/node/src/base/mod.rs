@@ -122,7 +122,7 @@ impl Base {
     /// A topic's clocks at that time.
     pub(crate) fn topic_now(&self, id: TopicIncarnation) -> Now {
         let state = self.state();
-        state.read_clock(state.clock_of(id)).after_ms(self.time().since_ms(state.time))
+        state.topic_now(id).after_ms(self.time().since_ms(state.time))
     }
 
     pub(crate) fn reply(&mut self, query_id: u64, result: Result<QueryResponse, Failure>) {

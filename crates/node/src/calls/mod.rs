@@ -7,10 +7,10 @@
 mod channel;
 mod follower_clock;
 pub(crate) mod followers;
-mod origin;
+pub(crate) mod origin;
 pub(crate) mod router;
 pub(crate) mod serve;
-mod streams;
+pub(crate) mod streams;
 
 use mortarmq_calls::{Call, StreamInput};
 use mortarmq_types::MonotonicTime;
@@ -31,6 +31,7 @@ pub(crate) struct Calls {
     pub(crate) followers: Followers,
     pub(crate) served: ServedCalls,
     next_tick: MonotonicTime,
+    pub(crate) next_announcement: MonotonicTime,
 }
 
 /// Work that routing leaves to the node.
@@ -75,6 +76,7 @@ impl Calls {
             followers: Followers::default(),
             served: ServedCalls::default(),
             next_tick: MonotonicTime::ZERO,
+            next_announcement: MonotonicTime::ZERO,
         }
     }
 

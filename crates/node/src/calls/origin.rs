@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::{
-    AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, Query, Received, Settlement, ToLeader,
+    AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, NodeEdit, Query, Settlement, ToLeader,
 };
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant, Position};
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -18,7 +18,7 @@ use super::router::{Leader, Router, View};
 use super::serve::Caller;
 use super::{Effect, overloaded};
 use crate::admin::jobs::is_job_call;
-use crate::api::output::Output;
+use crate::api::output::{Output, UnfinishedCall};
 use crate::api::refusal::{not_leader, unknown, upgrade_required};
 
 /// The calls that this node has accepted and not finished.
@@ -76,10 +76,18 @@ impl PendingCall {
         match &self.call {
             Call::Publish(run) => run.check().unwrap_or(false),
             Call::Admin(operation) => {
-                use AdminOperation::{Backup, BeginBackup, Job, Transfer};
-                matches!(operation, Transfer { .. } | BeginBackup | Backup(..) | Job(_))
+                use AdminOperation::{Backup, BeginBackup, Job, Placement, Transfer, TransferShard};
+                matches!(
+                    operation,
+                    Transfer { .. } | TransferShard { .. } | BeginBackup | Backup(..) | Job(_) | Placement(_)
+                )
             }
-            Call::Receive(_) | Call::Settle { .. } | Call::Transaction { .. } | Call::Query(_) | Call::Sync => true,
+            Call::Receive(_)
+            | Call::Settle { .. }
+            | Call::Transaction { .. }
+            | Call::Query(_)
+            | Call::Sync
+            | Call::SyncTopic(_) => true,
         }
     }
 
@@ -90,7 +98,7 @@ impl PendingCall {
                 true
             }
             Call::Admin(_) => !self.is_repeatable(),
-            Call::Receive(_) | Call::Query(_) | Call::Sync => false,
+            Call::Receive(_) | Call::Query(_) | Call::Sync | Call::SyncTopic(_) => false,
         }
     }
 
@@ -99,26 +107,29 @@ impl PendingCall {
     }
 
     const fn is_read_only(&self) -> bool {
-        matches!(self.call, Call::Query(_) | Call::Sync)
+        matches!(self.call, Call::Query(_) | Call::Sync | Call::SyncTopic(_))
     }
 }
 
 impl Router {
     /// Accepts a call of the driver.
-    pub(crate) fn handle_call(&mut self, view: &View, id: u64, call: Call) {
+    pub(crate) fn handle_call(&mut self, view: &View, id: u64, unfinished: UnfinishedCall) {
+        let call = &unfinished.call;
         let pending = self.origin.bytes.max(self.backlog()) + call.held_bytes();
         let failure = match call {
-            _ if view.apply_version < 3 && needs_version_3(&call) => upgrade_required(3, view.apply_version),
+            _ if view.apply_version < 3 && needs_version_3(call) => upgrade_required(3, view.apply_version),
             // Other calls are small, and refusing a settle would only keep memory in use for longer.
             Call::Publish(_) | Call::Transaction { .. } if pending as u64 > self.max_pending_bytes => overloaded(),
-            _ => return self.open_call(view, id, call, true),
+            _ => return self.open_call(view, id, unfinished, true),
         };
+
+        let failure = if unfinished.is_uncertain { after_uncertain_attempt(&failure) } else { failure };
         self.effects.push_back(Effect::Output(Output::Call { id, reply: view.failed(failure) }));
     }
 
     pub(crate) fn handle_detached_call(&mut self, view: &View, call: Call) {
         self.origin.own_calls += 1;
-        self.open_call(view, FIRST_OWN_ID + self.origin.own_calls, call, false);
+        self.open_call(view, FIRST_OWN_ID + self.origin.own_calls, UnfinishedCall::new(view.now, call), false);
     }
 
     pub(crate) fn handle_call_abandoned(&mut self, view: &View, id: u64) {
@@ -136,22 +147,16 @@ impl Router {
         }
     }
 
-    fn open_call(&mut self, view: &View, id: u64, call: Call, is_awaited: bool) {
-        let wait_ms = if let Call::Receive(receive) = &call { receive.wait_ms } else { 0 };
-        let accepted_at = view.now;
+    fn open_call(&mut self, view: &View, id: u64, unfinished: UnfinishedCall, is_awaited: bool) {
+        let deadline = unfinished.deadline(self.timeout_ms);
+        let UnfinishedCall { call, accepted_at, is_uncertain } = unfinished;
+
         let origin = &mut self.origin;
-        let deadline = accepted_at.after_ms(wait_ms.saturating_add(self.timeout_ms));
         origin.bytes += call.held_bytes();
         origin.deadlines.insert((deadline, id));
-        let open = PendingCall {
-            call,
-            accepted_at,
-            deadline,
-            attempt: None,
-            is_uncertain: false,
-            is_awaited,
-            last_failure: None,
-        };
+
+        let open =
+            PendingCall { call, accepted_at, deadline, attempt: None, is_uncertain, is_awaited, last_failure: None };
         assert!(origin.open.insert(id, open).is_none(), "invariant 1: call id {id} is reused");
         self.attempt(view, id);
     }
@@ -177,7 +182,11 @@ impl Router {
 
         let is_remote = match (&call, view.leader) {
             // Without a leader, a query is answered from the local state and marked as stale.
-            (Call::Query(_), Leader::Unknown | Leader::Local { .. }) | (Call::Query(Query::Leader), _) => Some(false),
+            (Call::Query(_), Leader::Unknown | Leader::Local { .. }) | (Call::Query(Query::Leader), _)
+                if view.has_replica =>
+            {
+                Some(false)
+            }
             _ if open.awaits_upgrade(view) => None,
             (_, Leader::Unknown) => None,
             (_, Leader::Local { is_ready }) => is_ready.then_some(false),
@@ -256,6 +265,7 @@ impl Router {
             Ok(response @ CallResponse::AlreadyAcked { is_committed: true }) if open.is_uncertain => {
                 *response = CallResponse::Settled(vec![Settlement::Retried]);
             }
+            Ok(CallResponse::Moved) => return self.give_back(id),
             Ok(CallResponse::Synced) => {
                 self.origin.syncing.insert((reply.position.commit_index, id));
                 return;
@@ -273,14 +283,21 @@ impl Router {
         }
     }
 
+    /// Returns a call that belongs to another shard to whoever awaits it.
+    fn give_back(&mut self, id: u64) {
+        if let Some(PendingCall { call, accepted_at, is_uncertain, is_awaited: true, .. }) = self.origin.remove(id) {
+            let call = Box::new(UnfinishedCall { call, accepted_at, is_uncertain });
+            self.effects.push_back(Effect::Output(Output::Misrouted { id, call }));
+        }
+    }
+
     fn finish_call(&mut self, view: &View, id: u64, mut reply: CallReply) {
         let Some(open) = self.origin.remove(id).filter(|open| open.is_awaited) else {
             return self.discard(view, reply);
         };
         match &mut reply.result {
             Err(failure) if open.is_uncertain && failure.outcome == Outcome::Refused => {
-                let code = if is_transient(failure) { ErrorCode::QuorumLost } else { failure.code };
-                *failure = unknown(code, &format!("{INTERRUPTED} (a retry failed with {})", failure.code));
+                *failure = after_uncertain_attempt(failure);
             }
             Err(failure) if open.is_read_only() && is_transient(failure) && failure.outcome == Outcome::Unknown => {
                 *failure = not_leader(None);
@@ -291,10 +308,8 @@ impl Router {
     }
 
     /// Drops a reply, and releases its messages (invariant 3).
-    fn discard(&mut self, view: &View, reply: CallReply) {
-        if let Ok(CallResponse::Received(received)) = reply.result
-            && let Some(release) = Received::release(received)
-        {
+    pub(crate) fn discard(&mut self, view: &View, reply: CallReply) {
+        if let Some(release) = reply.release() {
             self.counts.released += 1;
             self.handle_detached_call(view, release);
         }
@@ -369,6 +384,12 @@ impl Router {
     }
 }
 
+/// The error for a call whose retry has failed, although an earlier attempt may have taken effect (invariant 2).
+pub(crate) fn after_uncertain_attempt(failure: &Failure) -> Failure {
+    let code = if is_transient(failure) { ErrorCode::QuorumLost } else { failure.code };
+    unknown(code, &format!("{INTERRUPTED} (a retry failed with {})", failure.code))
+}
+
 /// Whether an older leader could not decode a call.
 fn needs_version_3(call: &Call) -> bool {
     use CatalogChange::{CreateGroup, CreateTopic, Exchange, Schedule, SetOwner};
@@ -388,6 +409,9 @@ fn needs_version_3(call: &Call) -> bool {
         Call::Admin(AdminOperation::SetPaused { .. }) | Call::Query(Query::Schedules(_) | Query::Exchanges { .. }) => {
             true
         }
+        Call::Admin(AdminOperation::AddShards(_) | AdminOperation::TransferShard { .. })
+        | Call::Query(Query::Shards) => true,
+        Call::Admin(AdminOperation::Nodes(change)) => matches!(change.edit, NodeEdit::Invite(_)),
         Call::Publish(run) => run.is_routes(),
         _ => is_job_call(call),
     }

@@ -40,6 +40,8 @@ pub(crate) struct View {
     pub(crate) position: Position,
     pub(crate) apply_version: u32,
     pub(crate) leader: Leader,
+    /// Whether this node has a replica, which can answer a query without a leader.
+    pub(crate) has_replica: bool,
     /// Whether a planned transfer holds new writes for the next leader.
     pub(crate) holds_writes: bool,
     /// Whether a transferee is about to lead.

@@ -19,7 +19,9 @@ use mortarmq_wire::ErrorCode;
 use crate::api::address::{ReplySlot, StreamOutput};
 use crate::api::call_frame::ChannelId;
 use crate::api::config::Now;
+use crate::api::config::is_host;
 use crate::api::fold::{SingleSettle, fold};
+use crate::api::needs::{Scope, TopicKey};
 use crate::api::output::Output;
 use crate::api::refusal::{failure, not_leader};
 use crate::api::reply::{QueryReply, Reply, Response, common_response};
@@ -105,7 +107,7 @@ impl ServedCalls {
                 Kind::Settle { items: items.len(), foreign: (0..items.len()).filter(is_foreign).collect() }
             }
             Call::Query(_) | Call::Admin(_) => Kind::Query,
-            Call::Sync => Kind::Sync,
+            Call::Sync | Call::SyncTopic(_) => Kind::Sync,
             Call::Receive(receive) => {
                 let (group, is_repeatable) = (receive.group.clone(), receive.style == LeaseStyle::Repeatable);
                 Kind::Receive { received: Received { group, messages: Vec::new(), is_repeatable } }
@@ -119,7 +121,9 @@ impl ServedCalls {
         }
         let refusal = match kind {
             // These check for themselves, and a query may be answered without a quorum.
-            Kind::Query => None,
+            Kind::Query if engine.base.is_ready() || !engine.base.state().is_sharded() || !engine.base.is_leader() => {
+                None
+            }
             // A new leader's state may lack topics and groups that exist. A call that a leader held during its transfer would
             // lose its reply with the link, and so end with an unknown outcome.
             _ if !engine.base.is_ready() || is_transferring => Some(not_leader(None)),
@@ -128,6 +132,11 @@ impl ServedCalls {
         self.slots.insert(slot, ServedCall { caller, arrived_at: now.monotonic, kind });
         if let Some(failure) = refusal {
             engine.fail_call(slot, failure);
+            return None;
+        }
+        if is_misrouted(engine.base.state(), &call, caller) {
+            let reply = CallReply { position: Position::default(), is_stale: false, result: Ok(CallResponse::Moved) };
+            engine.connections.finish_call(slot, reply);
             return None;
         }
         if call.needs_batch() {
@@ -252,6 +261,24 @@ impl ServedCalls {
     }
 }
 
+/// Whether a call needs another shard. With several shards, only a host knows where to send calls about topics.
+fn is_misrouted(state: &State, call: &Call, caller: Caller) -> bool {
+    if !state.is_sharded() {
+        return false;
+    }
+
+    let is_from_host = caller.channel.is_some_and(|(from, _)| is_host(from));
+    match (Scope::of(call), call) {
+        (Scope::Cluster, _) => false,
+        _ if !is_from_host => true,
+        (Scope::One(needs), _) => needs.is_misplaced(state),
+        (Scope::Everywhere, Call::Query(Query::Metadata { names })) => {
+            names.iter().any(|name| TopicKey::Name(name.clone()).is_misplaced(state))
+        }
+        (Scope::Everywhere, _) => false,
+    }
+}
+
 fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
     let state = engine.base.state();
     let to = ReplySlot::call(slot);
@@ -274,7 +301,7 @@ fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
         Call::Receive(receive) => Some(Work::Receive(slot, receive)),
         Call::Query(query) => Some(Work::Query(FIRST_ID + slot, query)),
         Call::Admin(operation) => Some(Work::Admin(FIRST_ID + slot, operation)),
-        Call::Sync => {
+        Call::Sync | Call::SyncTopic(_) => {
             engine.reads.await_read_index(PendingQuery::Heartbeat(to));
             None
         }

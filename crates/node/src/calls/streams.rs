@@ -369,7 +369,7 @@ fn local_replies(view: &View, input: &StreamInput) -> Option<Vec<Reply>> {
 }
 
 /// An election is shorter, so the node is probably cut off, and its clients should try another one.
-const LEADERLESS_MS: u64 = 1000;
+pub(crate) const LEADERLESS_MS: u64 = 1000;
 /// Longer than a failover (P12).
 const ISOLATED_MS: u64 = 3000;
 /// A transfer has succeeded or failed after this time.
@@ -393,6 +393,7 @@ mod tests {
             position: Position::default(),
             apply_version: 3,
             leader: Leader::Remote { raft_id: 9, epoch: Epoch::new(1), has_streams: true },
+            has_replica: true,
             holds_writes: false,
             awaits_transferee: false,
             fence: None,

@@ -7,9 +7,12 @@ pub(crate) mod membership;
 pub(crate) mod peers;
 pub(crate) mod rejoin;
 pub(crate) mod repair;
+pub(crate) mod shards;
 pub(crate) mod transfer;
 
-use mortarmq_types::MonotonicTime;
+use std::collections::BTreeMap;
+
+use mortarmq_types::{MonotonicTime, NodeId};
 
 use crate::base::clock::Ticks;
 use crate::cluster::catch_up::CatchUp;
@@ -31,4 +34,6 @@ pub(crate) struct Cluster {
     pub(crate) serving: Serving,
     pub(crate) catch_up: CatchUp,
     pub(crate) repairs: Repairs,
+    /// When the host of each node last called this leader.
+    pub(crate) hosts: BTreeMap<NodeId, MonotonicTime>,
 }

@@ -70,7 +70,7 @@ impl Consumers {
         pull: Option<u64>,
     ) {
         let state = engine.base.state();
-        let now = state.read_clock(state.clock_of(deliver.topic));
+        let now = state.topic_now(deliver.topic);
         let begun = engine.base.clock.monotonic(state.time);
         let unread = |lease: Leased| {
             // A lease that is reported a second time has already partly elapsed.

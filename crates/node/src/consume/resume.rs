@@ -140,6 +140,7 @@ impl Consumers {
         let state = engine.base.state();
         let applied_at = engine.base.clock.monotonic(state.time);
         let Some(path) = state.paths.get(&id) else { return };
+        let now = state.path_now(id);
 
         let is_held = |id| {
             mutant!(HeldResent, return false);
@@ -150,7 +151,7 @@ impl Consumers {
         for (number, partition) in path.partitions.made() {
             for (seq, entry) in partition.held_by(member) {
                 let Some(lease) = entry.lease().filter(|lease| !is_held(lease.delivery_id)) else { continue };
-                let left_ms = lease.deadline.since_ms(state.path_now(id).lease);
+                let left_ms = lease.deadline.since_ms(now.lease);
                 if left_ms == 0 {
                     // The lease has expired; the next batch ends it.
                     continue;

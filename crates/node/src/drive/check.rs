@@ -7,6 +7,8 @@
 //! # Source
 //! P10; failure rules 3 and 4.
 
+use super::replicas::{TABLES_FILE, read_tables, replica_dir, shard_of_dir, stored_replicas};
+use crate::api::config::PEERS_MAX;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -19,7 +21,7 @@ use mortarmq_storage::segment::last_applied;
 use mortarmq_storage::{
     Covered, Disk, Finding, Identity, Journal, JournalError, LoadedCheckpoint, Repairing, Summary, VerifyError, backup,
 };
-use mortarmq_types::CommitIndex;
+use mortarmq_types::{CommitIndex, ShardId};
 use mortarmq_util::error_chain;
 
 use super::identity::{ForeignData, find_as_peer};
@@ -39,9 +41,12 @@ pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Findi
         return Ok(backup::verify(disk, data_dir, on_finding));
     }
     let mut summary = mortarmq_storage::verify(disk, data_dir, on_finding)?;
-    if let Err(error) = read_nodes(disk, data_dir, [0; 16]) {
+    let nodes = read_nodes(disk, data_dir, [0; 16]).err();
+    let tables = read_tables(disk, data_dir, [0; 16]).err();
+    for (name, error) in [(NODES_FILE, nodes), (TABLES_FILE, tables)] {
+        let Some(error) = error else { continue };
         let what = format!("{}; the node writes it again from its log", error_chain(&error));
-        on_finding(Finding { path: data_dir.join(NODES_FILE), offset: 0, what, is_damage: false, at: None });
+        on_finding(Finding { path: data_dir.join(name), offset: 0, what, is_damage: false, at: None });
         summary.notes += 1;
     }
     // The startup check stops at the first damage, which would be reported twice.
@@ -58,6 +63,14 @@ pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Findi
         };
         summary.damages += 1;
         on_finding(Finding { path: path.to_path_buf(), offset, what: error_chain(&*error), is_damage: true, at: None });
+    }
+
+    for shard in stored_replicas(disk, data_dir) {
+        let Summary { files, bytes, damages, notes } = verify(disk, &replica_dir(data_dir, shard), on_finding)?;
+        summary.files += files;
+        summary.bytes += bytes;
+        summary.damages += damages;
+        summary.notes += notes;
     }
     Ok(summary)
 }
@@ -82,7 +95,10 @@ fn check_as_owner(disk: &dyn Disk, data_dir: &Path) -> Result<(), Box<dyn std::e
 pub(super) fn config_of(disk: &dyn Disk, data_dir: &Path, identity: &Identity) -> NodeConfig {
     let mut config = NodeConfig::new(identity.node_id, [0; 16], 0);
     let table = read_nodes(disk, data_dir, identity.cluster_id).ok().flatten();
-    config.set_identity(identity, &table.unwrap_or_default());
+    match shard_of_dir(data_dir) {
+        ShardId::ZERO => config.set_identity(identity, &table.unwrap_or_default()),
+        shard => config.set_replica(shard, identity, PEERS_MAX),
+    }
     config
 }
 

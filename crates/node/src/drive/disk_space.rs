@@ -143,6 +143,12 @@ impl DiskSpace {
         self.report();
     }
 
+    /// The state that the listener was last told, for a replica that starts later.
+    #[must_use]
+    pub fn state(&self) -> Option<DiskState> {
+        *self.reported.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn report(&self) {
         let Ok(free_bytes) = self.disk.free_bytes(&self.data_dir) else { return };
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);

@@ -149,9 +149,11 @@ pub fn find_as_peer(
         Journal::exists(disk, data_dir).map_err(read)? || Repairing::is_begun(disk, data_dir).map_err(read)?;
     match found.state {
         // A node requests readmission only when it has no data.
-        IdentityState::Asks if has_data => Err(ForeignData::Missing { path }),
+        IdentityState::Asks | IdentityState::NoReplica if has_data => Err(ForeignData::Missing { path }),
         IdentityState::Made if !is_whole => Err(ForeignData::JournalMissing { path, node_id }),
-        IdentityState::Asks | IdentityState::Promise | IdentityState::Made => Ok(Some(found)),
+        IdentityState::Asks | IdentityState::Promise | IdentityState::Made | IdentityState::NoReplica => {
+            Ok(Some(found))
+        }
     }
 }
 

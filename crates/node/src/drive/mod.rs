@@ -4,7 +4,7 @@
 //! Reading order: `identity.rs` (data directory ownership), `formation.rs` (cluster bootstrap), `check.rs` and `recover.rs`
 //! (recovery), `rejoin.rs` (recovery with a corrupt journal), `journal_writer.rs` and `segment_writer.rs` (batches, flushes,
 //! checkpoints), `disk_space.rs` (sharing the reserve on a full disk), `read.rs`, `turns.rs` (the loop's decisions between turns),
-//! `restore.rs` (a new data directory from a backup).
+//! `restore.rs` (a new data directory from a backup), `replicas.rs` (the directories of further shards).
 
 mod check;
 mod disk_space;
@@ -15,6 +15,7 @@ mod nodes_file;
 mod read;
 mod recover;
 mod rejoin;
+mod replicas;
 mod restore;
 mod segment_writer;
 mod segments;
@@ -30,6 +31,9 @@ pub use journal_writer::JournalBatchWriter;
 pub use nodes_file::{NODES_FILE, read_nodes, write_nodes};
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode, recover};
+pub use replicas::{
+    ReplicaStep, first_tables, prepare_replica, read_tables, replica_dir, stored_replicas, write_tables,
+};
 pub use restore::{RestoreError, Restored, describe_damage, restore, restore_damaged};
 pub use segment_writer::{CheckpointJob, DeferReason, Flushed, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};

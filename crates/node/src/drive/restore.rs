@@ -26,6 +26,7 @@ use mortarmq_types::{CommitIndex, Epoch, NodeId, ShardId, WallTime};
 use super::check::{check_log, config_of};
 use super::identity::ForeignData;
 use super::recover::{RecoverError, stop};
+use super::replicas::stored_replicas;
 use crate::api::config::{NodeConfig, Peer};
 use crate::api::envelope::key_and_size;
 use crate::api::error::NodeError;
@@ -61,6 +62,9 @@ pub enum RestoreError {
     /// The source's node was replacing its data with a leader's when it stopped.
     #[error("{} is incomplete: its node was fetching or installing a snapshot when it stopped", .0.display())]
     CatchingUp(PathBuf),
+    /// The source holds a part of a cluster with several shards.
+    #[error("{} belongs to a cluster with several shards, which cannot be restored", .0.display())]
+    Sharded(PathBuf),
     /// The target is not empty, or a file cannot be copied.
     #[error(transparent)]
     Files(#[from] BackupError),
@@ -114,6 +118,10 @@ pub fn restore_damaged(
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<Restored, RestoreError> {
     backup::require_empty(&**disk, target)?;
+    if !stored_replicas(&**disk, source).is_empty() {
+        return Err(RestoreError::Sharded(source.into()));
+    }
+
     let quarantined = Quarantined { disk: &**disk, data_dir: source };
     let source_disk = log_disk(&quarantined)?;
     let (loaded, owner) = open_source(source_disk, source)?;
@@ -134,6 +142,10 @@ pub fn restore_damaged(
         log.copy_journal(source_disk, source, &owner, loaded.as_ref())?;
     }
     let state = log.shard.state();
+    if state.is_sharded() {
+        return Err(RestoreError::Sharded(source.into()));
+    }
+
     let (commit_index, written_at, topics) = (state.commit_index, state.wall, state.topics.len() as u64);
     let epoch = log.last_epoch;
     log.finish([source_cluster_id(&**disk, source)?, cluster_id])?;

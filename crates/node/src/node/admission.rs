@@ -8,8 +8,10 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
+use crate::api::needs::Needs;
 use crate::api::options;
 use crate::api::reply::Response;
+use crate::base::Base;
 use crate::calls::serve::{LEASE_TOO_LONG, extends_too_long};
 use crate::consume::notices::confirm_notice;
 use crate::consume::requests::PullLimits;
@@ -80,6 +82,7 @@ impl Node {
         let member = |subscription| engine.connections.find_member(to.address, subscription);
 
         match request {
+            _ if is_misrouted(&engine.base, &request) => engine.respond(to, Ok(Response::Moved)),
             Request::Ping => engine.respond(to, Ok(Response::Pong)),
             Request::Refused(failure) => return Err(failure),
             Request::Publish(run) if run.is_routes() => engine.add_routes(now.monotonic, to, run)?,
@@ -124,6 +127,16 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// Whether a request that names a topic must go back to its origin. The host answers lookups, and the state of a leader that is not
+/// ready cannot tell where a name belongs.
+fn is_misrouted(base: &Base, request: &Request) -> bool {
+    let is_lookup = matches!(request, Request::Metadata { .. });
+
+    request.names_topic()
+        && base.state().is_sharded()
+        && (is_lookup || !base.is_ready() || Needs::of_request(request).is_misplaced(base.state()))
 }
 
 /// Rejects settles whose command could not be decoded from the log (P11).

@@ -1,6 +1,6 @@
 //! The driver's inputs about client connections.
 
-use mortarmq_calls::{Delivery, Request, StreamInput, Unsent};
+use mortarmq_calls::{Delivery, Request, StreamInput};
 use mortarmq_types::ConnectionId;
 
 use crate::api::address::Address;
@@ -47,9 +47,7 @@ impl Node {
     /// Reports messages that a closing connection did not accept. The driver then reports why it closes, through
     /// [`StreamInput::Evicted`] or [`StreamInput::Close`].
     pub fn handle_refused(&mut self, now: Now, connection: ConnectionId, subscription: u16, messages: &[Delivery]) {
-        let lease = |&Delivery { partition, seq, delivery_id, .. }| Unsent { partition, seq, delivery_id };
-        let unsent = messages.iter().map(lease).collect();
-        self.handle_stream(now, connection, StreamInput::Refused { subscription, unsent });
+        self.handle_stream(now, connection, StreamInput::refused(subscription, messages));
     }
 
     /// Serves an input of a stream that has reached this node.

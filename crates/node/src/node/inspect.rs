@@ -2,8 +2,8 @@
 
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Conflict, Promise};
-use mortarmq_shard::{DefaultKey, Shard};
-use mortarmq_types::{ConnectionId, MemberId, NodeId, Partition, PathId, Position, TopicIncarnation};
+use mortarmq_shard::{DefaultKey, Overview, Shard};
+use mortarmq_types::{ConnectionId, MemberId, NodeId, Partition, PathId, Position, ShardId, TopicIncarnation};
 
 use crate::api::address::Address;
 use crate::base::fence::PeerFindings;
@@ -177,6 +177,18 @@ impl Node {
     #[must_use]
     pub fn diagnosis(&self, scan_limit: usize) -> Diagnosis<'_> {
         Diagnosis::new(&self.engine, &self.consumers, scan_limit)
+    }
+
+    /// The shard that this is a replica of.
+    #[must_use]
+    pub const fn shard_id(&self) -> ShardId {
+        self.engine.base.config.shard
+    }
+
+    /// The overview of the applied state.
+    #[must_use]
+    pub fn overview(&self) -> Overview {
+        Overview::of(self.engine.base.state(), self.applied_log_index())
     }
 
     /// The state machine.

@@ -23,6 +23,7 @@ use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::admin::Admin;
 use crate::admin::backups::Backups;
+use crate::admin::overviews::Overviews;
 use crate::api::address::{Address, StreamOutput};
 use crate::api::config::{Now, node_of};
 use crate::api::output::Output;
@@ -63,6 +64,7 @@ pub struct Node {
     movers: Movers,
     publisher: Publisher,
     backups: Backups,
+    overviews: Overviews,
 }
 
 impl Node {
@@ -81,6 +83,7 @@ impl Node {
             movers: Movers::default(),
             publisher: Publisher::default(),
             backups: Backups::default(),
+            overviews: Overviews::default(),
         }
     }
 
@@ -215,6 +218,7 @@ impl Node {
                     }
                     self.count_applied(log_index, term, bytes);
                 }
+                self.overviews.notify(&mut self.engine.base);
             }
             ReplicaOutput::ReadReady { token, log_index } => {
                 let applied = self.engine.base.replica.applied_log_index();

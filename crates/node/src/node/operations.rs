@@ -3,6 +3,7 @@
 use mortarmq_admin_api::Moved;
 use mortarmq_calls::{AdminOperation, CatalogChange, QueryResponse};
 use mortarmq_shard::Outcome;
+use mortarmq_shard::placement::PlacementError;
 use mortarmq_types::Position;
 
 use crate::admin::changes::describe_topic;
@@ -13,6 +14,7 @@ use crate::api::refusal::{failure, unknown, unknown_topic};
 use crate::api::views::defaults;
 use crate::api::views::queue::queue_status;
 use crate::base::Freshness;
+use crate::cluster::shards;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
 use crate::write::waiter::Change;
@@ -25,7 +27,7 @@ impl Node {
     /// `unknown` if the change was proposed and this node does not know the result (failure rule 6).
     pub fn handle_admin(&mut self, now: Now, id: u64, operation: AdminOperation) {
         self.turn(now);
-        if let AdminOperation::Transfer { to } = operation {
+        if let AdminOperation::Transfer { to } | AdminOperation::TransferShard { to, .. } = operation {
             return self.cluster.begin_transfer(&mut self.engine, now, id, to);
         }
         if let AdminOperation::Readmit { node } = operation {
@@ -64,6 +66,14 @@ impl Node {
             {
                 self.engine.base.reply(query_id, result);
             }
+            AdminOperation::AddShards(request) => {
+                if let Err(failure) = shards::add_shards(&mut self.engine, query_id, request) {
+                    self.engine.base.reply(query_id, Err(failure));
+                }
+            }
+            AdminOperation::BeginBackup if self.engine.base.state().is_sharded() => {
+                self.engine.base.reply(query_id, Err(failure(&PlacementError::Sharded.into())));
+            }
             AdminOperation::BeginBackup => self.backups.begin(&mut self.engine.base, query_id),
             _ => propose_commands(&mut self.engine, query_id, operation),
         }
@@ -88,6 +98,7 @@ impl Node {
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),
             (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster.cluster_view(&self.engine.base))),
+            (_, Change::Shards { count }) => Ok(QueryResponse::Shards(shards::newest(&self.engine.base, count))),
             (outcome, Change::Schedule { topic, name }) => {
                 self.publisher.schedule_set(&self.engine.base, &topic, &name, &outcome)
             }

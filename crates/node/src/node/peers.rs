@@ -34,6 +34,7 @@ impl Node {
             PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
             PeerFrame::Forward(message) => self.handle_forward(now, message),
             PeerFrame::Calls(calls) => self.handle_call_frame(now, &calls),
+            PeerFrame::Leads(_) => {}
         }
     }
 
@@ -120,7 +121,7 @@ impl Node {
     pub fn incarnation_of(&self, node: NodeId) -> u32 {
         let member =
             self.engine.base.replica.members().life_of(node.get().into()).map_or(0, |id| peer_of(id).data_incarnation);
-        member.max(self.engine.base.state().nodes.retired(node)).max(1)
+        member.max(self.engine.base.state().nodes.latest(node)).max(1)
     }
 
     /// Whether this node is about to be removed: it is leaving, and waits for no new node.

@@ -13,6 +13,7 @@ use crate::api::reply::Response;
 use crate::api::views::{balance, defaults, exchanges, links, metadata, queue, topics};
 use crate::base::Freshness;
 use crate::cluster::peers::leader_view;
+use crate::cluster::shards;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
 use crate::waiting::Diagnosis;
@@ -53,6 +54,7 @@ impl Node {
         self.engine.reads.forget_query(query_id);
         self.redrives.forget(query_id);
         self.backups.forget(query_id);
+        self.overviews.forget(query_id);
     }
 
     /// Serves the queries whose read index is confirmed from the current state.
@@ -111,7 +113,7 @@ impl Node {
 
     /// Builds the response from the state, or starts a read and returns `None` to respond later.
     fn look_up(&mut self, requester: Requester, query: &Query) -> Result<Option<QueryResponse>, Failure> {
-        let Self { engine, consumers, admin, publisher, redrives, cluster, .. } = self;
+        let Self { engine, consumers, admin, publisher, redrives, cluster, overviews, .. } = self;
         let base = &engine.base;
         let state = base.state();
         let leader = base.leader().map(NodeId::get);
@@ -144,6 +146,14 @@ impl Node {
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
             Query::Leader => QueryResponse::Leader(leader_view(engine)),
             Query::Nodes => QueryResponse::Nodes(cluster.cluster_view(base)),
+            Query::Shards => QueryResponse::Shards(shards::view(engine)),
+            Query::Metadata { names } => {
+                QueryResponse::Metadata(metadata::view(state, base.config.node_id, base.replica.epoch(), names))
+            }
+            Query::Overview { since, waits } => {
+                let waits = *waits && requester.freshness == Freshness::Confirmed;
+                return Ok(overviews.serve(base, requester.query_id, *since, waits));
+            }
             Query::Peek { partition, from, max, .. } => {
                 let reading = reading(*partition, ResponseKind::Messages);
                 return admin.peek(engine, reading, *from, *max);

@@ -59,6 +59,7 @@ impl Node {
         self.consumers.begin_retries(&self.engine.base);
         self.tasks.evictions.begin(&self.engine.base);
         self.calls.router.retry();
+        self.announce(now);
     }
 
     /// Responds to everything that is in flight, and drops the leader's state.
@@ -73,6 +74,7 @@ impl Node {
         self.abandon_writes(&failure);
         self.consumers.end_subscriptions(&mut self.engine, &failure);
         self.backups.end_leadership(&mut self.engine.base, &failure);
+        self.overviews.end_leadership(&mut self.engine.base, &failure);
 
         // Queries may now be answered from the local state, which must no longer show this node as the leader.
         self.engine.base.role = Role::Follower;

@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use mortarmq_calls::{Call, StreamOutput};
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 
+use crate::api::announcement::Announcement;
 use crate::api::call_frame::{CallFrame, FrameKind};
+use crate::api::config::is_host;
 use crate::api::config::{Now, node_of};
 use crate::api::output::Output;
+use crate::api::output::UnfinishedCall;
 use crate::calls::router::{Leader, Router, View};
 use crate::calls::serve::{Caller, Work};
 use crate::calls::{CallCounts, Effect};
@@ -18,7 +21,7 @@ impl Node {
     /// A call waits up to `publish_timeout_ms` for a leader and for its commit, and a receive also for its `wait_ms`.
     pub fn handle_call(&mut self, now: Now, id: u64, call: Call) {
         self.turn(now);
-        self.with_router(now, |router, view| router.handle_call(view, id, call));
+        self.with_router(now, |router, view| router.handle_call(view, id, UnfinishedCall::new(view.now, call)));
     }
 
     /// Makes a call whose reply nobody waits for, such as the release of messages that could not be sent.
@@ -65,8 +68,11 @@ impl Node {
     pub(super) fn handle_call_frame(&mut self, now: Now, frame: &CallFrame) {
         self.turn(now);
         let replica = &self.engine.base.replica;
-        if frame.to != replica.id() || !replica.members().may_speak(frame.from) {
+        if frame.to != replica.id() || !(is_host(frame.from) || replica.members().may_speak(frame.from)) {
             return;
+        }
+        if is_host(frame.from) {
+            self.cluster.hosts.insert(node_of(frame.from), now.monotonic);
         }
 
         if frame.kind != FrameKind::Calls {
@@ -91,12 +97,30 @@ impl Node {
             return;
         }
 
+        if now.monotonic >= self.calls.next_announcement {
+            self.announce(now);
+        }
+
         let view = self.view(now);
         let is_catching_up = self.is_catching_up() || self.is_rejoining();
         self.calls.followers.tick();
         self.calls.router.tick(&view);
         self.compat.tick(&self.engine.base, &mut self.calls.router, &view, is_catching_up);
         self.execute_routed(now);
+    }
+
+    /// Tells the hosts of all nodes that this one leads, if any node has a host.
+    pub(super) fn announce(&mut self, now: Now) {
+        let base = &mut self.engine.base;
+        let state = base.state();
+        let has_hosts =
+            base.config.shard != ShardId::ZERO || state.is_sharded() || state.nodes.has_nodes_without_replica();
+
+        if base.is_ready() && has_hosts {
+            self.calls.next_announcement = now.monotonic.after_ms(ANNOUNCEMENT_INTERVAL_MS);
+            base.outputs
+                .push(Output::Announce(Announcement { raft_id: base.replica.id(), epoch: base.replica.epoch() }));
+        }
     }
 
     /// Moves calls and streams along that can make progress. Returns whether any did.
@@ -164,6 +188,7 @@ impl Node {
             position: base.position(),
             apply_version: base.state().defaults().apply_version,
             leader,
+            has_replica: true,
             holds_writes: self.cluster.drain.holds_writes(now) || self.cluster.transfers.is_transferring(),
             awaits_transferee: self.cluster.transfers.awaits_transferee(now.monotonic),
             fence: base.divergence().or_else(|| base.fence()),
@@ -208,3 +233,6 @@ impl Node {
         }
     }
 }
+
+/// A host gives a leader up after a second without an announcement.
+const ANNOUNCEMENT_INTERVAL_MS: u64 = 200;

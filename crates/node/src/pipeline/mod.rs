@@ -1,416 +1,173 @@
 //! One client's requests and subscriptions, which outlive the streams that carry them (docs/internals/pipelines.md).
 //!
-//! # Invariants
-//! 1. Every reply slot of the client gets one reply, in request order, and every pull one end.
-//! 2. A write that may have reached a leader is never sent again.
-//! 3. While a resume is in flight, nothing else is sent: the leader does not know the subscription yet.
+//! A `lane` follows the leader of one shard. In a cluster with several shards, `routing` sends each request down the right lane,
+//! and `reorder` puts their replies back in order.
 
-mod breaks;
 mod budget;
-mod members;
-mod subscription;
+mod lane;
+mod reorder;
+mod routing;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use mortarmq_calls::{Delivery, Failure, Reply, Request, Response, StreamInput, Unsent};
-use mortarmq_shard::command::ITEMS_MAX;
-use mortarmq_shard::{Notice, SettleItem, SettleKind};
-use mortarmq_types::{MemberId, Position};
-use mortarmq_wire::ErrorCode;
+use mortarmq_calls::{Request, Unsent};
+use mortarmq_types::ShardId;
 
-use crate::api::refusal::overloaded;
-pub use budget::ResendBudget;
-use budget::Reservation;
-use subscription::Subscription;
+pub use self::budget::ResendBudget;
+use self::lane::Lane;
+pub use self::lane::PipelineEvent;
+use self::routing::Routing;
+use crate::api::connection::{FromConnection, ToConnection};
 
-/// The path from one connection or channel to whichever node leads.
+/// The path from one connection or channel to whichever nodes lead.
 ///
-/// The driver opens the first stream and closes the last. It passes the client's requests to [`Self::submit`], and the node's
-/// outputs to the `handle_*` methods. After each call, it drains [`Self::poll_input`] and [`Self::poll_event`].
+/// The driver opens the first stream to shard 0, and closes all streams at the end. It passes the client's requests to
+/// [`Self::submit`], and the node's outputs to [`Self::handle`]. After each call, it drains [`Self::poll_input`] and
+/// [`Self::poll_event`].
 #[derive(Debug, Default)]
 pub struct Pipeline {
-    budget: ResendBudget,
-    /// The number of requests sent on the current stream.
-    sent: u64,
-    /// The requests that await replies, oldest first.
-    in_flight: VecDeque<Pending>,
-    /// The open pulls, by subscription and oldest first. They are answered outside the reply order.
-    pulls: BTreeMap<u16, VecDeque<Pull>>,
-    /// The number of resumes in flight.
-    resumes: usize,
-    /// The requests that wait for those resumes.
-    queued: VecDeque<Pending>,
-    subscriptions: BTreeMap<u16, Subscription>,
-    deleted_while_joining: BTreeSet<u16>,
-    /// The highest position of any reply.
-    reported: Position,
-    /// The highest position that was reported before the requests in flight were sent.
-    floor: Position,
-    is_half_closed: bool,
-    is_evicted: bool,
-    inputs: VecDeque<StreamInput>,
-    events: VecDeque<PipelineEvent>,
+    lanes: Lanes,
+    /// Absent while the cluster has one shard, as far as the pipeline knows.
+    routing: Option<Box<Routing>>,
 }
 
-/// What a pipeline has for its client.
-#[derive(Debug)]
-pub enum PipelineEvent {
-    /// Replies, in request order.
-    Replies(Vec<Reply>),
-    /// Leased messages.
-    Deliveries {
-        /// The subscription.
-        subscription: u16,
-        /// The epoch of their partition's ownership; 0 in a shared group.
-        ownership_epoch: u64,
-        /// The messages, in lease order.
-        messages: Vec<Delivery>,
-    },
-    /// A change of a subscription's partitions.
-    Notice {
-        /// The subscription.
-        subscription: u16,
-        /// The notice.
-        notice: Notice,
-    },
-    /// The response to a pull, after all its messages.
-    PullEnded {
-        /// The subscription.
-        subscription: u16,
-        /// The log position that the response reflects.
-        position: Position,
-        /// The number of messages delivered.
-        result: Result<u16, Failure>,
-    },
-    /// A subscription was left, or a resume or a heartbeat found that its session is gone.
-    Ended(u16),
-    /// The queue of a member that joined in a role was deleted, which ends its subscription.
-    Deleted(u16),
-    /// The subscriptions cannot continue here, and all requests are answered. The adapter closes the connection, so that the
-    /// client resumes elsewhere.
-    Isolated,
-}
-
-/// A request that is not fully answered.
-#[derive(Debug)]
-struct Pending {
-    request: Request,
-    /// The number of requests before it on its stream, once it is sent.
-    number: u64,
-    /// The number of replies that it still needs.
-    slots: u64,
-    /// Whether the pipeline made it, so that the client expects no reply.
-    is_internal: bool,
-    /// A publish or transaction without one has lost its payload.
-    reservation: Option<Reservation>,
-}
-
-#[derive(Debug)]
-struct Pull {
-    pending: Pending,
-    /// The messages that were passed on while it was its subscription's oldest pull.
-    received: usize,
-    /// Whether its stream broke. The resume then ends it.
-    is_interrupted: bool,
+/// The lanes to shard 0, and to each other shard that a request has needed.
+#[derive(Debug, Default)]
+struct Lanes {
+    first: Lane,
+    others: BTreeMap<ShardId, Lane>,
 }
 
 impl Pipeline {
     /// Creates a pipeline that shares its node's budget.
     #[must_use]
     pub fn new(budget: ResendBudget) -> Self {
-        Self { budget, ..Self::default() }
+        Self { lanes: Lanes { first: Lane::new(budget), others: BTreeMap::new() }, routing: None }
     }
 
-    /// Sends requests of the client, in order.
-    pub fn submit(&mut self, requests: Vec<Request>) {
-        if self.resumes > 0 || requests.is_empty() {
-            for request in requests {
-                self.queued.extend(Pending::within(&self.budget, request).into_sendable());
-            }
-            return;
+    /// Reports that the cluster has several shards. Otherwise the pipeline learns that from shard 0, which may be down.
+    pub fn use_shards(&mut self) {
+        if self.routing.is_none() {
+            self.routing = Some(Box::new(Routing::after(&self.lanes.first)));
+            self.route();
         }
+    }
 
-        // A clone shares its payloads.
-        for request in &requests {
-            self.note_sent(Pending::within(&self.budget, request.clone()));
+    /// Sends requests of the client. Those for one topic keep their order.
+    pub fn submit(&mut self, requests: Vec<Request>) {
+        match &mut self.routing {
+            Some(routing) => routing.add(requests),
+            None => self.lanes.first.submit(requests),
         }
-        self.inputs.push_back(StreamInput::Requests(requests));
+        self.route();
     }
 
     /// Releases deliveries that the adapter did not write (failure rule 7).
     pub fn release(&mut self, subscription: u16, unsent: Vec<Unsent>) {
-        if self.is_evicted {
-            // The stream closes without waiting for replies.
-            return self.inputs.push_back(StreamInput::Unsent { subscription, unsent });
-        }
-
-        for chunk in unsent.chunks(ITEMS_MAX) {
-            let items = chunk.iter().map(release_item).collect();
-            self.queued.push_back(Pending::internal(Request::Settle { subscription, items }));
-        }
-        self.send_queued();
+        let shard = self.routing.as_ref().and_then(|routing| routing.shard_of(subscription));
+        self.lanes.get(shard.unwrap_or_default()).release(subscription, unsent);
     }
 
     /// Reports that the client sends no more requests. Its pulls stop waiting.
     pub fn end_requests(&mut self) {
-        self.is_half_closed = true;
-        self.send_queued();
+        match &mut self.routing {
+            Some(routing) => routing.end_requests(),
+            None => self.lanes.first.end_requests(),
+        }
+        self.route();
     }
 
     /// Reports that the client is being disconnected for reading too slowly.
     pub fn evict(&mut self) {
-        self.is_evicted = true;
-        self.inputs.push_back(StreamInput::Evicted);
+        for (_, lane) in self.lanes.iter_mut() {
+            lane.evict();
+        }
     }
 
     /// Whether no request awaits a response.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.pulls.is_empty() && self.in_flight.iter().chain(&self.queued).all(|pending| pending.is_internal)
+        self.lanes.iter().all(Lane::is_idle) && self.routing.as_ref().is_none_or(|routing| routing.is_idle())
     }
 
-    /// Whether new requests wait for the reply to a resume.
+    /// Whether new requests wait for an output of the node: the reply to a resume, or something that routing needs.
     #[must_use]
-    pub const fn is_resuming(&self) -> bool {
-        self.resumes > 0
+    pub fn is_blocked(&self) -> bool {
+        self.lanes.iter().any(Lane::is_resuming) || self.routing.as_ref().is_some_and(|routing| routing.is_blocked())
     }
 
     /// Frees the capacity that a burst has left.
     pub fn shrink(&mut self) {
-        self.in_flight.shrink_to_fit();
-        self.queued.shrink_to_fit();
-        self.inputs.shrink_to_fit();
-        self.events.shrink_to_fit();
+        for (_, lane) in self.lanes.iter_mut() {
+            lane.shrink();
+        }
+        if let Some(routing) = &mut self.routing {
+            routing.shrink();
+        }
     }
 
-    /// Handles [`Output::Replies`](crate::Output::Replies).
+    /// Handles an output of the stream to a shard, or an answer of the host.
     ///
     /// # Panics
-    /// If there are more replies than the requests need.
-    pub fn handle_replies(&mut self, mut replies: Vec<Reply>) {
-        let was_resuming = self.resumes > 0;
-        let first_event = self.events.len();
-        replies.retain_mut(|reply| self.match_reply(reply));
-        if !replies.is_empty() {
-            self.events.insert(first_event, PipelineEvent::Replies(replies));
-        }
-
-        if self.in_flight.is_empty() {
-            self.floor = self.reported;
-        }
-        if was_resuming {
-            self.send_queued();
-        }
-    }
-
-    /// Handles [`Output::Deliveries`](crate::Output::Deliveries).
-    pub fn handle_deliveries(&mut self, subscription: u16, ownership_epoch: u64, mut messages: Vec<Delivery>) {
-        if let Some(found) = self.subscriptions.get_mut(&subscription) {
-            found.note_deliveries(&mut messages);
-        }
-        if let Some(pull) = self.pulls.get_mut(&subscription).and_then(VecDeque::front_mut) {
-            pull.received += messages.len();
-        }
-        self.events.push_back(PipelineEvent::Deliveries { subscription, ownership_epoch, messages });
-    }
-
-    /// Handles [`Output::Notice`](crate::Output::Notice).
-    pub fn handle_notice(&mut self, subscription: u16, notice: Notice) {
-        if self.subscriptions.get_mut(&subscription).is_none_or(|found| found.note_notice(&notice)) {
-            self.events.push_back(PipelineEvent::Notice { subscription, notice });
-        }
-    }
-
-    /// Handles [`Output::PullEnded`](crate::Output::PullEnded).
-    pub fn handle_pull_end(&mut self, subscription: u16, position: Position, mut result: Result<u16, Failure>) {
-        if has_code(&result, ErrorCode::UnknownTopic) {
-            return self.handle_deletion(subscription);
-        }
-
-        let Some(pulls) = self.pulls.get_mut(&subscription) else { return };
-        // This error rejects a second pull; the first is still open.
-        let is_second = pulls.len() > 1 && has_code(&result, ErrorCode::MaxWaitingPulls);
-        let Some(mut pull) = pulls.remove(usize::from(is_second)) else { return };
-        if pulls.is_empty() {
-            self.pulls.remove(&subscription);
-        }
-
-        if pull.is_interrupted
-            && let Ok(count) = &mut result
-            && let Request::Pull { max_messages, wait_ms, .. } = &mut pull.pending.request
-        {
-            if pull.received == 0 {
-                // An empty response says that the group has nothing to deliver, so the leader has to check.
-                *wait_ms = 0;
-                self.queued.push_back(pull.pending);
-                return self.send_queued();
+    /// If there are more replies or answers than the pipeline has asked for.
+    pub fn handle(&mut self, shard: ShardId, output: ToConnection) {
+        let lane = self.lanes.get(shard);
+        match output {
+            ToConnection::Replies(replies) => lane.handle_replies(replies),
+            ToConnection::Deliveries { subscription, ownership_epoch, messages } => {
+                lane.handle_deliveries(subscription, ownership_epoch, messages);
             }
-            *count = u16::try_from(pull.received).unwrap_or(u16::MAX).min(*max_messages);
+            ToConnection::Notice { subscription, notice } => lane.handle_notice(subscription, notice),
+            ToConnection::PullEnded { subscription, position, result } => {
+                lane.handle_pull_end(subscription, position, result);
+            }
+            ToConnection::Broken(end) => lane.handle_break(*end),
+            ToConnection::Answer(answer) => self.routing.as_mut().expect("only routing asks").handle_answer(*answer),
         }
-        self.events.push_back(PipelineEvent::PullEnded { subscription, position, result });
+
+        if self.lanes.first.has_misrouted() {
+            self.use_shards();
+        }
+        self.route();
     }
 
-    /// The next input for the stream.
-    pub fn poll_input(&mut self) -> Option<StreamInput> {
-        self.inputs.pop_front()
+    /// The next input for the node.
+    pub fn poll_input(&mut self) -> Option<FromConnection> {
+        let of_lane = |(shard, lane): (ShardId, &mut Lane)| Some(FromConnection::Stream(shard, lane.poll_input()?));
+        let input = self.lanes.iter_mut().find_map(of_lane);
+        input.or_else(|| self.routing.as_mut()?.poll_question().map(FromConnection::Question))
     }
 
     /// The next event for the client.
     pub fn poll_event(&mut self) -> Option<PipelineEvent> {
-        self.events.pop_front()
-    }
-
-    fn note_sent(&mut self, mut pending: Pending) {
-        pending.number = self.sent;
-        self.sent += 1;
-        if let Request::Member(request) = &pending.request {
-            self.forget_if_leaving(request);
-        }
-
-        if let Request::Pull { subscription, .. } = pending.request {
-            self.pulls.entry(subscription).or_default().push_back(Pull { pending, received: 0, is_interrupted: false });
-        } else {
-            self.in_flight.push_back(pending);
+        match &mut self.routing {
+            Some(routing) => routing.poll_event(),
+            None => self.lanes.first.poll_event(),
         }
     }
 
-    fn send(&mut self, batch: VecDeque<Pending>) {
-        if batch.is_empty() {
-            return;
-        }
-
-        self.inputs.push_back(StreamInput::Requests(batch.iter().map(|pending| pending.request.clone()).collect()));
-        for pending in batch {
-            self.note_sent(pending);
-        }
-    }
-
-    fn send_queued(&mut self) {
-        if self.resumes > 0 {
-            return;
-        }
-
-        let queued = std::mem::take(&mut self.queued);
-        self.send(queued);
-        if self.is_half_closed {
-            self.inputs.push_back(StreamInput::NoMoreRequests);
-        }
-    }
-
-    /// Matches a reply to the oldest request. Returns whether it is for the client.
-    fn match_reply(&mut self, reply: &mut Reply) -> bool {
-        if matches!(reply.result, Err(_) | Ok(Response::Pong)) {
-            // P10: these need no commit, so they can come from a node that is behind an earlier leader.
-            reply.position = reply.position.max(self.floor);
-        }
-        self.reported = self.reported.max(reply.position);
-
-        let oldest = self.in_flight.front_mut().expect("invariant 1: the node replies once per slot");
-        let is_for_client = !oldest.is_internal;
-        oldest.slots -= 1;
-        if oldest.slots == 0
-            && let Some(answered) = self.in_flight.pop_front()
-        {
-            self.finish_request(answered, reply);
-        }
-        is_for_client
-    }
-
-    fn finish_request(&mut self, answered: Pending, reply: &Reply) {
-        match (answered.request, &reply.result) {
-            (Request::Subscribe(mut subscribe), Ok(Response::Subscribed { member, secret, resumable, .. }))
-                if *member != MemberId::ZERO =>
-            {
-                // The client's own resume names an existing member in its options.
-                subscribe.member = *member;
-                subscribe.secret = *secret;
-
-                let id = subscribe.subscription;
-                let subscription = Subscription::new(subscribe, reply.position, resumable.clone(), self.sent);
-                self.subscriptions.insert(id, subscription);
-            }
-            (Request::Credit { subscription, add, messages, bytes }, Ok(Response::Credit(granted))) => {
-                if let Some(found) = self.subscriptions.get_mut(&subscription) {
-                    found.note_credit((!add).then_some((messages, bytes)), granted);
-                }
-            }
-            (Request::Heartbeat { subscription, leave }, result) => {
-                // After a leave with an unknown outcome, the next resume shows whether the session lives.
-                let has_left = leave && result.is_ok();
-                // A heartbeat that was sent before its SUB was answered can get this error although the session lives.
-                let is_gone = has_code(result, ErrorCode::UnknownMember)
-                    && self.subscriptions.get(&subscription).is_some_and(|found| found.was_open_for(answered.number));
-                if has_left || is_gone {
-                    self.end_subscription(subscription);
-                }
-            }
-            (Request::Settle { subscription, items }, Err(_)) if answered.is_internal => {
-                // A leader that refuses requests for now still accepts a release that needs no reply.
-                let unsent = items.iter().map(released_lease).collect();
-                self.inputs.push_back(StreamInput::Unsent { subscription, unsent });
-            }
-            (Request::Member(request), _) => self.finish_member_request(&request, reply),
-            (Request::Resume(resume), _) => self.finish_resume(resume.subscription, reply),
-            _ => {}
-        }
-    }
-
-    fn end_subscription(&mut self, subscription: u16) {
-        if self.subscriptions.remove(&subscription).is_some() {
-            self.events.push_back(PipelineEvent::Ended(subscription));
+    fn route(&mut self) {
+        if let Some(routing) = &mut self.routing {
+            routing.advance(&mut self.lanes);
         }
     }
 }
 
-impl Pending {
-    fn new(request: Request) -> Self {
-        Self { slots: request.reply_slots(), request, number: 0, is_internal: false, reservation: None }
-    }
-
-    /// Keeps a request, but its payload only if the budget has room.
-    fn within(budget: &ResendBudget, request: Request) -> Self {
-        let mut pending = Self::new(request);
-        if let Some(run) = pending.request.run_mut() {
-            pending.reservation = budget.reserve(run.commands.len());
-            if pending.reservation.is_none() {
-                run.commands = Bytes::new();
-            }
+impl Lanes {
+    /// The lane to a shard, which is opened if necessary.
+    fn get(&mut self, shard: ShardId) -> &mut Lane {
+        if shard == ShardId::ZERO {
+            return &mut self.first;
         }
-        pending
+        self.others.entry(shard).or_insert_with(|| self.first.sibling())
     }
 
-    /// Returns an unsent request, or its refusals if it has lost its payload.
-    fn into_sendable(self) -> Vec<Self> {
-        if self.reservation.is_some() || self.request.run().is_none() {
-            return vec![self];
-        }
-        self.errors(&overloaded())
+    fn iter(&self) -> impl Iterator<Item = &Lane> {
+        std::iter::once(&self.first).chain(self.others.values())
     }
 
-    fn errors(&self, failure: &Failure) -> Vec<Self> {
-        (0..self.slots).map(|_| Self::new(Request::Refused(failure.clone()))).collect()
-    }
-
-    fn internal(request: Request) -> Self {
-        Self { is_internal: true, ..Self::new(request) }
-    }
-}
-
-fn has_code<T>(result: &Result<T, Failure>, code: ErrorCode) -> bool {
-    result.as_ref().is_err_and(|failure| failure.code == code)
-}
-
-const fn released_lease(item: &SettleItem) -> Unsent {
-    Unsent { partition: item.partition, seq: item.first_seq, delivery_id: item.first_delivery }
-}
-
-const fn release_item(lease: &Unsent) -> SettleItem {
-    SettleItem {
-        partition: lease.partition,
-        first_seq: lease.seq,
-        first_delivery: lease.delivery_id,
-        count: 1,
-        kind: SettleKind::Release,
+    fn iter_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Lane)> {
+        let others = self.others.iter_mut().map(|(shard, lane)| (*shard, lane));
+        std::iter::once((ShardId::ZERO, &mut self.first)).chain(others)
     }
 }

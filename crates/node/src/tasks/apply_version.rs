@@ -9,6 +9,7 @@
 //! # Source
 //! P11; docs/internals/replication.md.
 
+use mortarmq_shard::command::FamilyCommand;
 use std::collections::BTreeMap;
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
@@ -69,6 +70,10 @@ impl ApplyVersions {
             if let Some(command) = engine.base.config.cluster_id.map(Command::SetClusterId)
                 && command.apply_version() <= version
             {
+                engine.writes.add_command(&command, WaiterKind::Nobody);
+            }
+            if engine.base.config.shard != engine.base.state().shard_id() {
+                let command = Command::Family(Box::new(FamilyCommand::SetShardId(engine.base.config.shard)));
                 engine.writes.add_command(&command, WaiterKind::Nobody);
             }
             pin_initial_defaults(engine, version);

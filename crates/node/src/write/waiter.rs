@@ -81,6 +81,8 @@ pub(crate) enum Change {
     Defaults,
     /// Changes the node table.
     Nodes,
+    /// Adds the last of this many shards.
+    Shards { count: usize },
     /// Sets a schedule.
     Schedule { topic: String, name: String },
     /// Creates a topic.

@@ -8,6 +8,7 @@ mod links;
 mod one_node;
 mod pipeline;
 mod regressions;
+mod routing;
 mod schedules;
 mod support;
 mod write;

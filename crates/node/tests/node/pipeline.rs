@@ -2,14 +2,15 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_node::{
-    CreditGranted, Delivery, ErrorCode, Failure, MemberAction, MemberRequest, NewQueue, Outcome, Pipeline,
-    PipelineEvent, Reply, Request, ResendBudget, Response, StreamEnd, StreamInput, Subscribe, Unsent,
+    CreditGranted, Delivery, ErrorCode, Failure, FromConnection, MemberAction, MemberRequest, NewQueue, Outcome,
+    Pipeline, PipelineEvent, Reply, Request, ResendBudget, Response, StreamEnd, StreamInput, Subscribe, ToConnection,
+    Unsent,
 };
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_shard::{NoticeKind, PublishRun, StartPolicy};
 use mortarmq_types::{
     Attempt, Cause, CommitIndex, DeliveryId, MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq,
-    Seq, TopicIncarnation, WallTime,
+    Seq, ShardId, TopicIncarnation, WallTime,
 };
 
 const HEARTBEAT: Request = Request::Heartbeat { subscription: 1, leave: false };
@@ -40,19 +41,35 @@ fn subscribed(resumable: Option<Vec<DeliveryId>>) -> Pipeline {
 }
 
 fn reply(pipeline: &mut Pipeline, result: Result<Response, Failure>) {
-    pipeline.handle_replies(vec![Reply { position: Position::default(), result }]);
+    pipeline.handle(ShardId::ZERO, ToConnection::Replies(vec![Reply { position: Position::default(), result }]));
+}
+
+fn end_pull(pipeline: &mut Pipeline, result: Result<u16, Failure>) {
+    pipeline.handle(ShardId::ZERO, ToConnection::PullEnded { subscription: 1, position: Position::default(), result });
+}
+
+fn deliver(pipeline: &mut Pipeline, delivery: Delivery) {
+    let deliveries = ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: vec![delivery] };
+    pipeline.handle(ShardId::ZERO, deliveries);
 }
 
 /// Discards the output so far, and breaks the stream. `admitted` leaves out the two requests of [`subscribed`].
 fn break_after(pipeline: &mut Pipeline, admitted: u64) {
     sent(pipeline);
     events(pipeline);
-    pipeline.handle_break(StreamEnd { admitted: admitted + 2, refusal: None, is_isolated: false });
+    pipeline.handle(
+        ShardId::ZERO,
+        ToConnection::Broken(Box::new(StreamEnd { admitted: admitted + 2, refusal: None, is_isolated: false })),
+    );
 }
 
 fn sent(pipeline: &mut Pipeline) -> Vec<Request> {
     let inputs = std::iter::from_fn(|| pipeline.poll_input());
-    inputs.flat_map(|input| if let StreamInput::Requests(requests) = input { requests } else { Vec::new() }).collect()
+    inputs
+        .flat_map(|input| {
+            if let FromConnection::Stream(_, StreamInput::Requests(requests)) = input { requests } else { Vec::new() }
+        })
+        .collect()
 }
 
 fn events(pipeline: &mut Pipeline) -> Vec<PipelineEvent> {
@@ -102,14 +119,17 @@ fn deletion_is_reported_once_after_join() {
         let mut pipeline = Pipeline::default();
         pipeline.submit(vec![Request::Member(Box::new(lock.clone()))]);
         if moment == "before the reply" {
-            pipeline.handle_pull_end(1, Position::default(), Err(deleted()));
+            end_pull(&mut pipeline, Err(deleted()));
         }
         reply(&mut pipeline, Ok(Response::Joined { topic: TopicIncarnation::new(1), session_ms: 1000 }));
 
         if moment == "after the reply" {
-            pipeline.handle_pull_end(1, Position::default(), Err(deleted()));
+            end_pull(&mut pipeline, Err(deleted()));
         } else if moment == "during a failover" {
-            pipeline.handle_break(StreamEnd { admitted: 1, refusal: None, is_isolated: false });
+            pipeline.handle(
+                ShardId::ZERO,
+                ToConnection::Broken(Box::new(StreamEnd { admitted: 1, refusal: None, is_isolated: false })),
+            );
             reply(&mut pipeline, Err(deleted()));
         }
         assert!(
@@ -138,7 +158,10 @@ fn p2_only_sent_writes_become_unknown() {
     assert_eq!((lost.code, lost.outcome), (ErrorCode::QuorumLost, Outcome::Unknown));
 
     reply(&mut pipeline, Err(Failure::new(ErrorCode::InSyncReplicasNotEnough, "")));
-    assert!(matches!(pipeline.poll_input(), Some(StreamInput::Unsent { .. })), "a refused release is not dropped");
+    assert!(
+        matches!(pipeline.poll_input(), Some(FromConnection::Stream(_, StreamInput::Unsent { .. }))),
+        "a refused release is not dropped"
+    );
     assert!(events(&mut pipeline).is_empty(), "the client sent neither the resume nor the release");
 }
 
@@ -173,12 +196,12 @@ fn lost_revocation_ack_is_repeated() {
 fn p8_resent_lease_keeps_send_deadline() {
     let mut pipeline = subscribed(Some(Vec::new()));
     pipeline.submit(vec![PULL]);
-    pipeline.handle_deliveries(1, 0, vec![delivery(1, 100)]);
+    deliver(&mut pipeline, delivery(1, 100));
 
     break_after(&mut pipeline, 1);
     reply(&mut pipeline, Ok(Response::Heartbeat));
-    pipeline.handle_deliveries(1, 0, vec![delivery(2, 900)]);
-    pipeline.handle_pull_end(1, Position::default(), Ok(0));
+    deliver(&mut pipeline, delivery(2, 900));
+    end_pull(&mut pipeline, Ok(0));
 
     let events = events(&mut pipeline);
     let [PipelineEvent::Deliveries { messages, .. }, PipelineEvent::PullEnded { result: Ok(2), .. }] = &events[..]
@@ -207,7 +230,10 @@ fn isolation_answers_everything_first() {
         let mut pipeline = subscribed(resumable);
         pipeline.submit(vec![PULL, HEARTBEAT]);
 
-        pipeline.handle_break(StreamEnd { admitted: 4, refusal: None, is_isolated });
+        pipeline.handle(
+            ShardId::ZERO,
+            ToConnection::Broken(Box::new(StreamEnd { admitted: 4, refusal: None, is_isolated })),
+        );
         let events = events(&mut pipeline);
         assert!(matches!(
             events[2..],
@@ -231,7 +257,10 @@ fn rule_9_kept_payloads_share_budget() {
     let (first, true) = publish() else { panic!("the budget has room") };
     let (mut second, false) = publish() else { panic!("the budget is exceeded") };
 
-    second.handle_break(StreamEnd { admitted: 0, refusal: None, is_isolated: false });
+    second.handle(
+        ShardId::ZERO,
+        ToConnection::Broken(Box::new(StreamEnd { admitted: 0, refusal: None, is_isolated: false })),
+    );
     let Some(PipelineEvent::Replies(replies)) = second.poll_event() else { panic!("no refusal") };
     assert!(replies.into_iter().map(|reply| reply.result.unwrap_err().code).eq([ErrorCode::Backpressure; 2]));
 

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, SqsConfig};
+use mortarmq_admin_api::{BrokerStatus, SqsConfig, StatsView};
 use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
-use mortarmq_node::{Gauges, NodeAddresses, Query, QueryReply, QueryResponse};
+use mortarmq_node::{Gauges, NodeAddresses, Query, QueryResponse};
 use mortarmq_service::QueueEdit;
 use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_types::NodeId;
@@ -71,11 +71,11 @@ impl Process for AdminHandle {
         let rejoining = status.is_rejoining.load(Ordering::Relaxed).then(|| {
             "this node is new, or its data is corrupt or out of date; rebuilding from peers, not voting or acknowledging until done".to_owned()
         });
-        let unready = leadership
-            .fence
-            .clone()
-            .or(rejoining)
-            .or_else(|| health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &leadership));
+        let unready = leadership.fence.clone().or(rejoining).or_else(|| {
+            health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &leadership)
+                .filter(|_| !status.reaches_other_shard())
+                .or_else(|| health::awaited_replica(status))
+        });
         // A new cluster activates version 2 within moments. One that is being upgraded cannot, and must become ready anyway.
         let is_upgraded = status.is_upgraded.load(Ordering::Relaxed);
         let is_activating =
@@ -98,6 +98,7 @@ impl Process for AdminHandle {
             .chain(outdated)
             .chain(blockers)
             .chain(health::degraded(&leadership))
+            .chain(health::degraded_shards(status))
             .collect();
         Readiness { ready: unready.is_none() && !stopping, role, why: unready.unwrap_or_default(), degraded, stopping }
     }
@@ -141,15 +142,12 @@ impl AdminHandle {
             return "# metrics are disabled (metrics_enabled = false)\n".to_owned();
         }
         let _slot = self.scrapes.acquire().await;
-        let gauges = self.gauges().await.unwrap_or_default();
-        let stats = match self.query(Query::Stats { topic: None }).await.map(|reply| reply.result) {
-            Some(Ok(QueryResponse::Stats(stats))) => Some(stats),
-            Some(_) | None => None,
-        };
+        let gauges = self.gauges().await;
+        let stats = self.stats().await;
         let file_system = file_system(&self.data_dir).ok();
         let sent_to_peers = self.peers.statuses.sent_bytes();
-        self.shared.metrics.render(&Scrape {
-            stats: stats.as_ref(),
+        self.shared.metrics.render(Scrape {
+            stats,
             broker: &self.broker(),
             pending_bytes: gauges.pending_bytes,
             unwritten_bytes: gauges.unwritten_bytes,
@@ -169,16 +167,34 @@ impl AdminHandle {
         })
     }
 
-    async fn query(&self, query: Query) -> Option<QueryReply> {
-        let (responder, answered) = oneshot::channel();
-        self.shared.send(Event::Query { query, responder });
-        answered.await.ok()
+    /// The counters of the shards that this node leads.
+    async fn stats(&self) -> Vec<StatsView> {
+        let mut all = Vec::new();
+        for shard in self.shared.inboxes.shards() {
+            let (responder, answered) = oneshot::channel();
+            self.shared.inboxes.send(shard, Event::Query { query: Query::Stats { topic: None }, responder });
+
+            if let Ok(Ok(QueryResponse::Stats(stats))) = answered.await.map(|reply| reply.result) {
+                all.push(stats);
+            }
+        }
+        all
     }
 
-    async fn gauges(&self) -> Option<Gauges> {
-        let (responder, answered) = oneshot::channel();
-        self.shared.send(Event::Gauges { responder });
-        answered.await.ok()
+    /// The gauges that the metrics show, summed over the replicas.
+    async fn gauges(&self) -> Gauges {
+        let mut all = Gauges::default();
+        for shard in self.shared.inboxes.shards() {
+            let (responder, answered) = oneshot::channel();
+            self.shared.inboxes.send(shard, Event::Gauges { responder });
+
+            let more = answered.await.unwrap_or_default();
+            all.pending_bytes += more.pending_bytes;
+            all.unwritten_bytes += more.unwritten_bytes;
+            all.repairing += more.repairing;
+            all.repaired += more.repaired;
+        }
+        all
     }
 }
 

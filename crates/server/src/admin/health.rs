@@ -1,6 +1,7 @@
 //! Node health as reported to operators: role, readiness, storage, and the replication status of followers.
 
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use mortarmq_admin_api::{NodeHealth, PeerStatus, Replication, Role};
@@ -11,7 +12,7 @@ use mortarmq_types::NodeId;
 use crate::cluster::peers::PeerStatuses;
 use crate::host::machine;
 use crate::metrics::Metrics;
-use crate::runtime::shared::{LeadershipStatus, Status};
+use crate::runtime::shared::{LeadershipStatus, ReplicaStatus, Status};
 
 /// Samples the state of this node's storage, so that neither a request nor a heartbeat waits for the disk.
 pub(crate) struct HealthSampler {
@@ -86,6 +87,43 @@ pub(crate) fn degraded(leadership: &LeadershipStatus) -> impl Iterator<Item = St
             }),
         }
     })
+}
+
+/// Why a replica of another shard keeps the node from being ready, so that a rolling restart waits for it. One that can make no
+/// progress does not, because the node must go on serving the other shards.
+pub(crate) fn awaited_replica(status: &Status) -> Option<String> {
+    let leaders = status.shard_leaders();
+    let has_leader = |shard| leaders.iter().any(|(id, leader)| *id == shard && leader.is_some());
+    let is_behind =
+        |replica: &Status| replica.is_rejoining.load(Ordering::Relaxed) || replica.leadership().is_catching_up;
+
+    status.replicas().into_iter().find_map(|(shard, replica)| match replica {
+        ReplicaStatus::Recovering => Some(format!("recovering the replica of shard {shard}")),
+        ReplicaStatus::Running(replica) if is_behind(&replica) && has_leader(shard) => {
+            Some(format!("the replica of shard {shard} is catching up from its leader"))
+        }
+        ReplicaStatus::Running(_) | ReplicaStatus::Failed(_) => None,
+    })
+}
+
+/// One sentence for each shard whose leader this node does not reach, and for each fault that its further replicas know of.
+pub(crate) fn degraded_shards(status: &Status) -> Vec<String> {
+    let leaders = if status.is_sharded.load(Ordering::Relaxed) { status.shard_leaders() } else { Vec::new() };
+    let leaderless = leaders.iter().filter(|(_, leader)| leader.is_none());
+    let mut found: Vec<String> = leaderless.map(|(shard, _)| format!("shard {shard} has no leader")).collect();
+
+    for (shard, replica) in status.replicas() {
+        match replica {
+            ReplicaStatus::Recovering => {}
+            ReplicaStatus::Failed(reason) => found.push(reason),
+            ReplicaStatus::Running(replica) => {
+                let leadership = replica.leadership();
+                let faults = degraded(&leadership).chain(leadership.divergence.clone());
+                found.extend(faults.map(|fault| format!("shard {shard}: {fault}")));
+            }
+        }
+    }
+    found
 }
 
 fn replication(view: &PeerView) -> Replication {

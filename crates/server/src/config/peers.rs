@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use mortarmq_node::NodeTable;
+use mortarmq_node::{NODES_MAX, NodeTable, PEERS_MAX};
 use mortarmq_transport::MutualFiles;
 use mortarmq_types::NodeId;
 use serde::Deserialize;
@@ -90,8 +90,8 @@ pub(super) fn read(text: &str) -> Result<Vec<PeerAddress>, String> {
     if ids.len() != peers.len() {
         return Err("two nodes have the same id; ids must be unique".to_owned());
     }
-    if peers.len() > mortarmq_node::PEERS_MAX {
-        return Err(format!("a cluster can have at most {} nodes", mortarmq_node::PEERS_MAX));
+    if peers.len() > NODES_MAX {
+        return Err(format!("a cluster can have at most {NODES_MAX} nodes"));
     }
     for peer in &peers {
         for address in [Some(&peer.peer), Some(&peer.client), peer.http.as_ref()].into_iter().flatten() {
@@ -139,6 +139,12 @@ pub(super) fn check(
     }
     if peers.len() == 1 {
         return Err(refused(named, "omit peers for a single node"));
+    }
+    if peers.len() > PEERS_MAX && !join {
+        return Err(refused(
+            named,
+            &format!("a cluster can start with at most {PEERS_MAX} nodes; others need join = true"),
+        ));
     }
     let Some(secret) = secret else {
         return Err(refused(

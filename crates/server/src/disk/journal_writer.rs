@@ -142,6 +142,7 @@ mod tests {
     use crate::metrics::Metrics;
     use crate::runtime::event::Event;
     use crate::runtime::inbox::{Inbox, inbox};
+    use crate::runtime::inboxes::Inboxes;
     use crate::runtime::shared::Status;
     use mortarmq_node::drive::{DiskSpace, JournalBatchWriter};
     use mortarmq_storage::{Covered, Disk, Journal, JournalBatch, JournalEntry, JournalOptions, MemoryDisk};
@@ -176,8 +177,8 @@ mod tests {
         disk.set_capacity(Some(32 * MIB));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (sender, events) = inbox();
-        let disk_space =
-            space_watch::open(Arc::clone(&shared), data, reserve_bytes, 0, sender.clone()).expect("opened");
+        let disk_space = space_watch::open(Arc::clone(&shared), data, reserve_bytes, 0, Inboxes::of(sender.clone()))
+            .expect("opened");
         let disk_space = Arc::new(disk_space);
         let found = Journal::recover(shared, data, options(), bytes::Bytes::new(), None, &mut |_| Ok(()));
         let status = Arc::new(Status::new());

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mortarmq_node::drive::{self, DiskSpace, DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode};
-use mortarmq_node::{Node, NodeConfig, NodeTable, Now};
-use mortarmq_storage::{Disk, Identity, JournalOptions, SegmentOptions, TornTail};
-use mortarmq_types::ShardId;
+use mortarmq_node::{Node, NodeConfig, Now};
+use mortarmq_storage::{Disk, JournalOptions, SegmentOptions, TornTail};
 
 use crate::config::Config;
 use crate::disk::segment_writer::log_unreadable;
@@ -15,7 +14,7 @@ use crate::runtime::clock::{NodeClock, boot_id};
 use crate::server::StartError;
 
 /// The outcome of recovering the data directory at startup.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecoverySummary {
     /// Whether there was no journal before.
     pub is_new: bool,
@@ -27,31 +26,38 @@ pub struct RecoverySummary {
     pub torn: Option<TornTail>,
 }
 
-/// A recovered node with its storage, and the time when recovery started.
-pub(crate) struct Recovered {
-    pub(crate) drive: RecoveredNode,
-    pub(crate) begun: Instant,
+impl RecoverySummary {
+    /// Summarizes a recovery, without its duration.
+    pub(crate) fn of(recovered: &RecoveredNode) -> Self {
+        Self {
+            is_new: recovered.is_new,
+            messages: messages(&recovered.node),
+            seconds: 0.0,
+            torn: recovered.found.torn.clone(),
+        }
+    }
 }
 
-/// Recovers the node from its data directory, which the caller has locked.
+/// Recovers a replica from the data directory, which the caller has locked.
 pub(crate) fn recover(
     config: &Config,
-    (identity, table): (&Identity, &NodeTable),
+    node: NodeConfig,
     disk: &Arc<dyn Disk>,
     disk_space: &DiskSpace,
-) -> Result<Recovered, StartError> {
-    crate::host::file_system::warn_unless_durable(&config.data_dir);
-
+) -> Result<RecoveredNode, StartError> {
     let begun = Instant::now();
     let file_bytes = config.journal_file_bytes;
+
     // Keep as many spare files as one checkpoint frees, so that new ones never need to be zero-filled.
     let between_checkpoints = u32::try_from(config.snapshot_journal_bytes.div_ceil(file_bytes)).unwrap_or(u32::MAX);
     let spare_files = between_checkpoints.saturating_add(1);
-    let journal = JournalOptions { file_bytes, spare_files, ..JournalOptions::new(ShardId::ZERO) };
+    let journal = JournalOptions { file_bytes, spare_files, ..JournalOptions::new(node.shard) };
     let options = DriveOptions { journal, segments: SegmentOptions::default() };
-    let node = node_config(config, identity, table)?;
-    let mut drive = drive::recover(disk, &config.data_dir, node, options, disk_space, &mut ProgressLogger)?;
+
+    let dir = drive::replica_dir(&config.data_dir, node.shard);
+    let mut drive = drive::recover(disk, &dir, node, options, disk_space, &mut ProgressLogger)?;
     log_unreadable(&drive.segments.take_unreadable());
+
     if drive.unwritten.is_some() {
         let bytes = drive.segments.unwritten_bytes();
         tracing::warn!(bytes, "started with segment data held in memory, waiting for disk space or a repair");
@@ -59,7 +65,7 @@ pub(crate) fn recover(
     if !drive.is_new {
         log_recovery(&drive, begun);
     }
-    Ok(Recovered { drive, begun })
+    Ok(drive)
 }
 
 /// Logs recovery progress.
@@ -117,11 +123,11 @@ pub(crate) fn messages(node: &Node) -> u64 {
     topics.flat_map(|topic| &topic.partitions).map(|partition| partition.last_seq.get()).sum()
 }
 
-fn node_config(config: &Config, identity: &Identity, table: &NodeTable) -> Result<NodeConfig, StartError> {
+/// The configuration of a replica or of the host, without an identity.
+pub(crate) fn node_config(config: &Config) -> Result<NodeConfig, StartError> {
     let boot_id = boot_id().map_err(StartError::Boot)?;
     let incarnation = getrandom::u64().map_err(|error| StartError::Random(error.to_string()))?;
     let mut node = NodeConfig::new(config.node_id, boot_id, incarnation);
-    node.set_identity(identity, table);
     node.catch_up_bytes_per_s = config.catch_up_bytes_per_s;
     node.max_pending_bytes = config.max_pending_bytes;
     node.publish_timeout_ms = config.publish_timeout_ms;

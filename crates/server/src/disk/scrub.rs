@@ -11,15 +11,12 @@ use std::time::Duration;
 use mortarmq_storage::{DamagedRange, Disk, Finding, Scrub, ScrubStep};
 use mortarmq_util::error_chain;
 
-use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::runtime::event::Event;
-use crate::runtime::inbox::EventSender;
 use crate::runtime::threads::spawn;
 
 /// Starts the scrub, which ends when the sender is dropped. A rate of 0 disables it. On every pass, `on_damage` receives a
 /// bounded number of corrupt ranges that a peer may have intact.
-fn start(
+pub(crate) fn start(
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     bytes_per_s: u64,
@@ -36,17 +33,6 @@ fn start(
     Ok((sender, thread))
 }
 
-/// Starts a node's scrub, which reports to the shard loop any corruption that a peer may be able to repair.
-pub(crate) fn start_for(
-    config: &Config,
-    disk: Arc<dyn Disk>,
-    metrics: Arc<Metrics>,
-    events: EventSender,
-) -> io::Result<(Sender<()>, JoinHandle<()>)> {
-    let on_damage = move |range| events.send(Event::Damaged { range, copy: None });
-    start(disk, config.data_dir.clone(), config.scrub_bytes_per_s, metrics, on_damage)
-}
-
 struct Pace {
     stopped: Receiver<()>,
     bytes_per_s: u64,
@@ -55,6 +41,7 @@ struct Pace {
 impl Pace {
     fn run(&self, mut scrub: Scrub, metrics: &Metrics, mut on_damage: impl FnMut(DamagedRange)) {
         let (mut reported, mut named) = (BTreeSet::new(), 0);
+        let mut damaged = 0;
         let step_bytes = STEP_BYTES.min(self.bytes_per_s);
         loop {
             let step = scrub.step(step_bytes, &mut |finding| {
@@ -70,7 +57,7 @@ impl Pace {
                     self.read_duration(bytes)
                 }
                 Ok(ScrubStep::PassDone(pass)) => {
-                    metrics.count_scrub_pass(pass.damaged);
+                    metrics.count_scrub_pass(std::mem::replace(&mut damaged, pass.damaged), pass.damaged);
                     named = 0;
                     tracing::debug!(pass.files, pass.bytes, pass.damaged, "scrub pass complete");
                     BETWEEN_PASSES

@@ -10,9 +10,9 @@ use mortarmq_node::drive::{DiskSpace, DiskSpaceEvent, WaitGuard};
 use mortarmq_storage::Disk;
 
 use crate::runtime::event::Event;
-use crate::runtime::inbox::EventSender;
+use crate::runtime::inboxes::Inboxes;
 
-/// Opens the disk reserve of a data directory. State changes are sent to the shard loop through `events`.
+/// Opens the disk reserve of a data directory. State changes are sent to all replicas.
 ///
 /// # Errors
 /// An I/O error. A full disk is not an error.
@@ -21,18 +21,18 @@ pub(crate) fn open(
     data_dir: &Path,
     reserve_bytes: u64,
     journal_file_bytes: u64,
-    events: EventSender,
+    inboxes: Inboxes,
 ) -> io::Result<DiskSpace> {
     let shown = data_dir.to_path_buf();
     DiskSpace::open(disk, data_dir, reserve_bytes, journal_file_bytes, move |event| {
-        handle_event(&shown, &events, event)
+        handle_event(&shown, &inboxes, event)
     })
 }
 
-fn handle_event(data_dir: &Path, events: &EventSender, event: DiskSpaceEvent<'_>) {
+fn handle_event(data_dir: &Path, inboxes: &Inboxes, event: DiskSpaceEvent<'_>) {
     let data_dir = data_dir.display();
     match event {
-        DiskSpaceEvent::State(state) => events.send(Event::Disk { state }),
+        DiskSpaceEvent::State(state) => inboxes.send_to_all(|| Event::Disk { state }),
         DiskSpaceEvent::Low { state, held_bytes } => tracing::warn!(
             free_bytes = state.free_bytes,
             held_bytes,

@@ -1,6 +1,7 @@
 //! Derives connection limits from the open file limit, so that connections never use the descriptors that storage needs. Failing
 //! to open a segment file terminates the process (failure rule 2), and no number of clients may cause that.
 
+use mortarmq_node::PEERS_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::platform::OPEN_FILES_MAX;
@@ -14,6 +15,8 @@ pub(crate) struct Permits {
     pub(crate) admins: u32,
     /// The limit on connections to the peer listener that have not authenticated yet.
     pub(crate) handshakes: u32,
+    /// The descriptors for replicas of shards other than 0.
+    pub(crate) replica_files: u64,
 }
 
 impl Permits {
@@ -43,7 +46,7 @@ pub struct TooFewFiles {
 
 /// Raises the soft open file limit to the hard limit, and divides the descriptors that storage does not need among the
 /// listeners.
-pub(crate) fn permits(config: &Config) -> Result<Permits, TooFewFiles> {
+pub(crate) fn permits(config: &Config, other_replicas: usize) -> Result<Permits, TooFewFiles> {
     let (max_connections, pools) = (config.max_connections, config.connection_pools());
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.or(OPEN_FILES_MAX);
@@ -53,7 +56,18 @@ pub(crate) fn permits(config: &Config) -> Result<Permits, TooFewFiles> {
     }
     // `None` means unlimited.
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let permits = divide(limit, max_connections, pools).ok_or(TooFewFiles { limit })?;
+    let peers = config.cluster.as_ref().map_or(0, |cluster| cluster.peers.len());
+    let peer_files = peers.saturating_sub(PEERS_MAX) as u64 * FILES_PER_PEER;
+
+    // A replica that gets no descriptors does not start, but the node does.
+    let spare = limit.saturating_sub(peer_files + LIMIT_MIN);
+    let stored_files = (other_replicas as u64).min(spare / FILES_PER_REPLICA) * FILES_PER_REPLICA;
+    let for_listeners = limit.saturating_sub(peer_files + stored_files);
+
+    let mut permits = divide(for_listeners, max_connections, pools).ok_or(TooFewFiles { limit: for_listeners })?;
+    let taken = u64::from(permits.clients) * u64::from(pools) + u64::from(permits.admins) + u64::from(HANDSHAKES_MAX);
+    permits.replica_files = stored_files + (for_listeners - RESERVED).saturating_sub(taken);
+
     if permits.clients < max_connections {
         tracing::warn!(
             "the open file limit of {limit} allows {} client connections instead of {max_connections} \
@@ -63,9 +77,9 @@ pub(crate) fn permits(config: &Config) -> Result<Permits, TooFewFiles> {
         );
     }
     Ok(if config.cluster.is_some() {
-        permits.with_handshakes(limit, pools)
+        permits.with_handshakes(for_listeners, pools)
     } else {
-        permits.with_reserve_for_peers(limit, pools)
+        permits.with_reserve_for_peers(for_listeners, pools)
     })
 }
 
@@ -96,7 +110,7 @@ fn divide(limit: u64, max_connections: u32, pools: u32) -> Option<Permits> {
     }
     let free = unreserved(limit);
     let clients = max_connections.min((free - free / ADMIN_PART) / pools);
-    Some(Permits { clients, admins: max_connections.min(free - clients * pools), handshakes: 0 })
+    Some(Permits { clients, admins: max_connections.min(free - clients * pools), handshakes: 0, replica_files: 0 })
 }
 
 fn unreserved(limit: u64) -> u32 {
@@ -112,6 +126,12 @@ fn unreserved(limit: u64) -> u32 {
 /// | 32 | 5 rejected connections on each of 6 listeners, and 2 spare |
 /// | 48 | 5 links and a DNS lookup for each of 8 peers |
 const RESERVED: u64 = 448;
+/// For each further replica: its segment files as above, its journal and its scrub.
+pub(crate) const FILES_PER_REPLICA: u64 = 352;
+
+/// For each further node in `peers`.
+const FILES_PER_PEER: u64 = 6;
+
 const LIMIT_MIN: u64 = 512;
 /// One in this many connection slots is reserved for the admin listener.
 const ADMIN_PART: u32 = 8;
@@ -139,9 +159,18 @@ mod tests {
             }
         }
         assert_eq!(divide(LIMIT_MIN - 1, 1, 1), None);
-        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
-        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968, handshakes: 0 }));
-        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
+        assert_eq!(
+            divide(16_384, 4096, 2),
+            Some(Permits { clients: 4096, admins: 4096, handshakes: 0, replica_files: 0 })
+        );
+        assert_eq!(
+            divide(8192, 4096, 2),
+            Some(Permits { clients: 3388, admins: 968, handshakes: 0, replica_files: 0 })
+        );
+        assert_eq!(
+            divide(16_384, 4096, 1),
+            Some(Permits { clients: 4096, admins: 4096, handshakes: 0, replica_files: 0 })
+        );
     }
 
     #[test]
@@ -149,7 +178,7 @@ mod tests {
         for limit in [LIMIT_MIN, 1024, 16_384] {
             for pools in 1..=4 {
                 let single = divide(limit, 4096, pools).expect("enough");
-                let Permits { clients, admins, handshakes } = single.with_reserve_for_peers(limit, pools);
+                let Permits { clients, admins, handshakes, .. } = single.with_reserve_for_peers(limit, pools);
                 assert!(admins > 0 && handshakes > 0, "{limit} {pools}");
                 assert!(u64::from(clients * pools + admins + handshakes) + RESERVED <= limit, "{limit} {pools}");
             }

@@ -13,33 +13,42 @@ use mortarmq_types::Cause;
 
 use super::series::Series;
 
-/// All series of one snapshot. `per_partition` adds those that have a row per partition.
-pub(super) fn series(stats: &StatsView, per_partition: bool) -> Vec<Series> {
-    let mut all = shard_series(stats);
-    all.extend(topic_series(&stats.topics));
-    all.push(unread_series(&stats.topics));
-    all.extend(path_series(&stats.topics));
-    all.extend(enqueue_series(&stats.topics));
-    all.push(held_series(&stats.topics));
-    all.extend(link_series(&stats.links));
-    all.extend(exchange_series(&stats.exchanges));
-    all.extend(schedule_series(&stats.topics));
+/// All series of one snapshot per shard. `per_partition` adds those that have a row per partition.
+pub(super) fn series(mut shards: Vec<StatsView>, per_partition: bool) -> Vec<Series> {
+    let topics: Vec<_> = shards.iter_mut().flat_map(|shard| shard.topics.drain(..)).collect();
+    let links: Vec<_> = shards.iter_mut().flat_map(|shard| shard.links.drain(..)).collect();
+    let exchanges: Vec<_> = shards.iter_mut().flat_map(|shard| shard.exchanges.drain(..)).collect();
+
+    let mut all = Vec::from(shard_series(&shards));
+    all.extend(topic_series(&topics));
+    all.push(unread_series(&topics));
+    all.extend(path_series(&topics));
+    all.extend(enqueue_series(&topics));
+    all.push(held_series(&topics));
+    all.extend(link_series(&links));
+    all.extend(exchange_series(&exchanges));
+    all.extend(schedule_series(&topics));
     if per_partition {
-        all.extend(partition_series(&stats.topics));
+        all.extend(partition_series(&topics));
     }
     all
 }
 
-fn shard_series(stats: &StatsView) -> Vec<Series> {
-    let shard = stats.shard.to_string();
-    let gauge = |name, help, value| Series::gauge(name, help).with(&[("shard", &shard)], value);
-    vec![
-        gauge("mortarmq_leader_epoch", "Current leader epoch (Raft term)", stats.epoch),
-        gauge("mortarmq_commit_index", "Commit index of the state snapshot used for this scrape", stats.commit_index),
-        gauge("mortarmq_quorum_state", QUORUM_STATE, u64::from(stats.quorum_state)),
-        Series::counter("mortarmq_groups_expired", "Groups deleted after being idle for expire_idle_ms")
-            .with(&[("shard", &shard)], stats.groups_expired),
-    ]
+fn shard_series(shards: &[StatsView]) -> [Series; 4] {
+    let mut all = [
+        Series::gauge("mortarmq_leader_epoch", "Current leader epoch (Raft term)"),
+        Series::gauge("mortarmq_commit_index", "Commit index of the state snapshot used for this scrape"),
+        Series::gauge("mortarmq_quorum_state", QUORUM_STATE),
+        Series::counter("mortarmq_groups_expired", "Groups deleted after being idle for expire_idle_ms"),
+    ];
+
+    for stats in shards {
+        let values = [stats.epoch, stats.commit_index, stats.quorum_state.into(), stats.groups_expired];
+        for (series, value) in all.iter_mut().zip(values) {
+            series.add(&[("shard", &stats.shard.to_string())], value);
+        }
+    }
+    all
 }
 
 fn topic_series(topics: &[TopicStats]) -> Vec<Series> {

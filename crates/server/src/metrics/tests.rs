@@ -62,6 +62,7 @@ fn stats() -> StatsView {
             group("billing", [2000, 1500, 7, 481], &[("ttl", 5), ("purge", 7)]),
             group("audit", [800, 0, 0, 800], &[]),
         ],
+        shard: None,
     };
     let quiet = TopicStats { topic: "quiet".to_owned(), produced: 0, groups: vec![], ..orders.clone() };
     let (parent, child) = ("orders".to_owned(), "quiet".to_owned());
@@ -77,13 +78,14 @@ fn stats() -> StatsView {
         topics: vec![orders, quiet],
         links: vec![link],
         exchanges: Vec::new(),
+        shards: Vec::new(),
     }
 }
 
 fn render(metrics: &Metrics, stats: Option<&StatsView>, per_partition: bool) -> String {
     let broker = BrokerStatus { uptime_s: 61, connections: metrics.connections(), ..BrokerStatus::single(0, "0.1.0") };
-    metrics.render(&Scrape {
-        stats,
+    metrics.render(Scrape {
+        stats: stats.cloned().into_iter().collect(),
         broker: &broker,
         pending_bytes: 1,
         unwritten_bytes: 2,

@@ -28,7 +28,7 @@ pub(crate) enum Event {
     /// A request for the node's gauges, for metrics.
     Gauges { responder: oneshot::Sender<Gauges> },
     /// A message from a peer. The permit is released once the message is handled.
-    Peer { frame: Box<PeerFrame>, permit: OwnedSemaphorePermit },
+    Peer { frame: Box<PeerFrame>, permit: Option<OwnedSemaphorePermit> },
     /// A peer has opened a link with this version of the handshake.
     PeerVersion { node: NodeId, version: u16 },
     /// A node that has lost its data requests readmission.

@@ -9,9 +9,12 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use mortarmq_node::drive::{SlowReader, Turns};
-use mortarmq_node::{CallReply, CallResponse, Conflict, Node, Now, Output, PeerFrame, QueryReply, StreamInput};
+use mortarmq_node::{
+    CallReply, Conflict, Node, Now, Output, PeerFrame, QueryReply, StreamInput, ToConnection, UnfinishedCall,
+    blame_shard,
+};
 use mortarmq_service::Responder;
-use mortarmq_service::pipeline::channel::{ConnectionSender, ToConnection};
+use mortarmq_service::pipeline::channel::ConnectionSender;
 use mortarmq_shard::Catalog;
 use mortarmq_shard::state::State;
 use mortarmq_storage::JournalBatch;
@@ -25,6 +28,7 @@ use crate::disk::recovery::messages;
 use crate::disk::segment_writer::{SegmentJob, SegmentSender};
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
+use crate::runtime::host_loop::HostEvent;
 use crate::runtime::inbox::{Inbox, Sleep, SleepPlan, StandbyHandle};
 use crate::runtime::journal_load::JournalLoad;
 use crate::runtime::shared::{LeadershipStatus, Status};
@@ -67,6 +71,8 @@ pub(crate) struct ShardLoop {
     /// Whether the segment writer was woken and has not written yet. A second wake-up would cancel the pause after that write.
     is_flush_requested: bool,
     is_ready_reported: bool,
+    /// Whether the host was told that there are several shards.
+    is_host_told: bool,
     /// The conflict that was last logged.
     conflict: Option<Conflict>,
 }
@@ -92,6 +98,7 @@ impl ShardLoop {
             has_woken_tasks: false,
             is_flush_requested: false,
             is_ready_reported: false,
+            is_host_told: false,
             conflict: None,
         }
     }
@@ -114,7 +121,7 @@ impl ShardLoop {
 
     /// Whether the shard thread should serve the sockets too. A cluster never does: it replicates while it writes.
     pub(crate) fn wants_sockets(&self) -> bool {
-        !self.node.has_peers() && self.load.is_light(Instant::now())
+        !self.node.has_peers() && !self.is_host_told && self.load.is_light(Instant::now())
     }
 
     pub(crate) const fn has_woken_tasks(&self) -> bool {
@@ -181,11 +188,12 @@ impl ShardLoop {
     }
 
     fn log_role(&self, is_leader: bool, leader: Option<NodeId>, epoch: Epoch) {
+        let shard = Some(self.node.shard_id().get()).filter(|shard| *shard > 0);
         match leader {
             _ if !self.node.has_peers() => tracing::debug!(is_leader, "role changed"),
-            _ if is_leader => tracing::info!(%epoch, "this node is the leader"),
-            Some(leader) => tracing::info!(%leader, %epoch, "following a leader"),
-            None => tracing::warn!(%epoch, "no leader is known; writes are rejected until one is elected"),
+            _ if is_leader => tracing::info!(shard, %epoch, "this node is the leader"),
+            Some(leader) => tracing::info!(shard, %leader, %epoch, "following a leader"),
+            None => tracing::warn!(shard, %epoch, "no leader is known; writes are rejected until one is elected"),
         }
     }
 
@@ -267,7 +275,9 @@ impl ShardLoop {
                 self.node.handle_call(now, id, *call);
             }
             Event::CallAbandoned { id } => {
-                self.calls.remove(&id);
+                if self.calls.remove(&id).is_none() {
+                    self.channels.peers.inboxes.send_to_host(HostEvent::CallAbandoned { id });
+                }
                 self.node.handle_call_abandoned(now, id);
             }
             Event::DetachedCall { call } => self.node.handle_detached_call(now, *call),
@@ -282,7 +292,9 @@ impl ShardLoop {
     }
 
     fn dispatch_outputs(&mut self, now: Now) {
+        let shard = self.node.shard_id();
         self.has_outputs = false;
+
         while !self.has_outputs
             && let Some(output) = self.node.poll_output(now)
         {
@@ -295,7 +307,7 @@ impl ShardLoop {
                     self.channels.segments.send(job);
                 }
                 Output::Membership { membership, nodes } => {
-                    self.channels.peers.set_incarnations(&nodes);
+                    self.channels.peers.set_incarnations(shard, &nodes);
                     self.send_to_journal(JournalJob::Membership { membership });
                 }
                 Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
@@ -305,27 +317,11 @@ impl ShardLoop {
                     let task = ReadTask { ticket, job };
                     self.channels.reads.send(task).expect("the read pool outlives the shard loop");
                 }
-                Output::Replies { connection, replies } => self.send_to(connection, ToConnection::Replies(replies)),
-                Output::PullEnded { connection, subscription, position, result } => {
-                    self.send_to(connection, ToConnection::PullEnded { subscription, position, result });
-                }
-                Output::Notice { connection, subscription, notice } => {
-                    self.send_to(connection, ToConnection::Notice { subscription, notice });
-                }
-                Output::Deliveries { connection, subscription, ownership_epoch, messages } => {
-                    let message = ToConnection::Deliveries { subscription, ownership_epoch, messages };
-                    match self.senders.get(&connection).map(|sender| sender.send(message)) {
-                        Some(Ok(waker)) => self.channels.wake_batcher.add(waker),
-                        Some(Err(ToConnection::Deliveries { messages, .. })) => {
-                            self.node.handle_refused(now, connection, subscription, &messages);
-                        }
-                        Some(Err(_)) | None => {}
-                    }
-                    self.note_congestion(now, connection);
-                }
-                Output::StreamBroken { connection, end } => {
-                    self.send_to(connection, ToConnection::Broken(Box::new(end)));
-                }
+                Output::Replies { .. }
+                | Output::PullEnded { .. }
+                | Output::Notice { .. }
+                | Output::Deliveries { .. }
+                | Output::StreamBroken { .. } => self.send_to_connection(now, output),
                 Output::Query { query, reply } => {
                     if let Some(reply_to) = self.queries.remove(&query) {
                         // The requester may be gone.
@@ -338,10 +334,12 @@ impl ShardLoop {
                 Output::DelaysAdvanced { ms } => {
                     tracing::info!(ms, "delays count the time without a leader that only the wall clock measured");
                 }
-                Output::SendPeer { to, message } => self.channels.peers.send(to, PeerFrame::Log(message)),
-                Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerFrame::CatchUp(message)),
-                Output::SendForward { to, message } => self.channels.peers.send(to, PeerFrame::Forward(message)),
-                Output::SendCalls { to, frame } => self.channels.peers.send(to, PeerFrame::Calls(frame)),
+                Output::SendPeer { to, message } => self.channels.peers.send(to, shard, PeerFrame::Log(message)),
+                Output::SendCatchUp { to, message } => self.channels.peers.send(to, shard, PeerFrame::CatchUp(message)),
+                Output::SendForward { to, message } => self.channels.peers.send(to, shard, PeerFrame::Forward(message)),
+                Output::SendCalls { to, frame } => self.channels.peers.send(to, shard, PeerFrame::Calls(frame)),
+                Output::Announce(announcement) => self.channels.peers.announce(shard, announcement),
+                Output::Misrouted { id, call } => self.pass_to_host(id, call),
                 Output::Call { id, reply } => self.reply_to_call(now, id, reply),
                 Output::Role { is_leader, leader, epoch } => {
                     self.publish_leadership();
@@ -369,16 +367,23 @@ impl ShardLoop {
         self.publish_catalog();
         if let Some(responder) = self.calls.remove(&id) {
             self.channels.wake_batcher.add_reply(responder, reply);
-        } else if let Ok(CallResponse::Received(received)) = reply.result
-            && let Some(release) = received.release()
-        {
+        } else if let Some(release) = reply.release() {
             self.node.handle_detached_call(now, release);
+        }
+    }
+
+    fn pass_to_host(&mut self, id: u64, call: Box<UnfinishedCall>) {
+        if let Some(responder) = self.calls.remove(&id) {
+            self.channels.peers.inboxes.send_to_host(HostEvent::Call { id, call, responder });
         }
     }
 
     /// Passes on the catalog and the node table, if they have changed.
     fn publish_catalog(&mut self) {
-        let State { catalog, nodes, .. } = self.node.shard().state();
+        let State { catalog, nodes, placement, .. } = self.node.shard().state();
+        if placement.is_in_use() && !std::mem::replace(&mut self.is_host_told, true) {
+            self.channels.peers.inboxes.send_to_host(HostEvent::Sharded(self.node.overview()));
+        }
         if std::mem::replace(&mut self.table_version, nodes.version) != nodes.version {
             self.channels.peers.set_table(Arc::clone(nodes));
         }
@@ -386,12 +391,6 @@ impl ShardLoop {
             self.catalog = Arc::clone(catalog);
             self.status.set_catalog(Arc::clone(catalog));
         }
-    }
-
-    /// Notifies the node if a connection reads deliveries more slowly than they are produced.
-    fn note_congestion(&mut self, now: Now, connection: ConnectionId) {
-        let queued_bytes = self.senders.get(&connection).map_or(0, ConnectionSender::queued_bytes);
-        self.turns.congest(&mut self.node, now, connection, queued_bytes);
     }
 
     /// Notifies the node of queries whose caller has gone.
@@ -404,10 +403,27 @@ impl ShardLoop {
         }
     }
 
-    /// Sends a message to a connection, or drops it if the connection is gone.
-    fn send_to(&mut self, connection: ConnectionId, message: ToConnection) {
-        if let Some(Ok(waker)) = self.senders.get(&connection).map(|sender| sender.send(message)) {
-            self.channels.wake_batcher.add(waker);
+    /// Sends an output to its connection, unless that is gone, and notifies the node if it reads deliveries too slowly.
+    fn send_to_connection(&mut self, now: Now, output: Output) {
+        let Ok((connection, mut message)) = output.for_connection() else { return };
+        let Some(sender) = self.senders.get(&connection) else { return };
+        let is_delivery = matches!(message, ToConnection::Deliveries { .. });
+
+        if let ToConnection::Broken(end) = &mut message
+            && self.status.reaches_other_shard()
+        {
+            end.refusal = end.refusal.take().map(|failure| blame_shard(self.node.shard_id(), failure));
+        }
+
+        match sender.send(self.node.shard_id(), message) {
+            Ok(waker) => self.channels.wake_batcher.add(waker),
+            Err(ToConnection::Deliveries { subscription, messages, .. }) => {
+                self.node.handle_refused(now, connection, subscription, &messages);
+            }
+            Err(_) => {}
+        }
+        if is_delivery {
+            self.turns.congest(&mut self.node, now, connection, sender.queued_bytes());
         }
     }
 
@@ -467,7 +483,7 @@ impl ShardLoop {
 /// The most events handled before the clock is read and the outputs are polled again.
 const EVENTS_PER_TURN: usize = 512;
 /// Deliveries to a connection pause above 4 MiB of backlog (two default windows), until it has read most of it.
-const SLOW_READER: SlowReader = SlowReader { congested_bytes: 4 << 20, relieved_bytes: 1 << 20 };
+pub(super) const SLOW_READER: SlowReader = SlowReader { congested_bytes: 4 << 20, relieved_bytes: 1 << 20 };
 /// Once a journal write has taken this long, the loop stops polling and sleeps as usual.
 const WRITE_POLL_MAX: Duration = Duration::from_millis(20);
 

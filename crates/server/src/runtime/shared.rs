@@ -1,6 +1,6 @@
 //! State shared by all connections of a process.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
@@ -9,18 +9,18 @@ use mortarmq_node::PeerView;
 use mortarmq_service::Queue;
 use mortarmq_service::access::Access;
 use mortarmq_shard::Catalog;
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::runtime::backend::LoopBackend;
-use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
+use crate::runtime::inboxes::Inboxes;
 
 /// State shared by all connections of a process.
 pub(crate) struct Shared {
-    events: EventSender,
+    pub(crate) inboxes: Inboxes,
     /// The queue service, which also holds the access rules and the schemas.
     pub(crate) queue: Arc<Queue>,
     /// Set to true when a shutdown begins.
@@ -53,7 +53,23 @@ pub(crate) struct Status {
     pub(crate) is_upgraded: AtomicBool,
     /// The apply version in force.
     pub(crate) apply_version: AtomicU32,
+    /// Whether the cluster has several shards. The catalog then comes from the host.
+    pub(crate) is_sharded: AtomicBool,
     catalog: RwLock<Arc<Catalog>>,
+    /// Each shard with its leader, once the host runs.
+    shard_leaders: Mutex<Vec<(ShardId, Option<NodeId>)>>,
+    /// This node's replicas of other shards.
+    replicas: Mutex<Vec<(ShardId, ReplicaStatus)>>,
+}
+
+/// The state of a replica of a shard other than 0.
+#[derive(Clone)]
+pub(crate) enum ReplicaStatus {
+    /// The process has started, and has yet to recover it.
+    Recovering,
+    /// It cannot start, for this reason.
+    Failed(String),
+    Running(Arc<Status>),
 }
 
 /// The current leader and the replication status of its followers.
@@ -90,7 +106,10 @@ impl Status {
             first_leader_at,
             is_upgraded,
             apply_version: AtomicU32::new(1),
+            is_sharded: no(),
             catalog,
+            shard_leaders: Mutex::default(),
+            replicas: Mutex::default(),
         }
     }
 
@@ -99,8 +118,44 @@ impl Status {
         Arc::clone(&self.catalog.read().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Publishes the catalog of shard 0, unless the host has taken over.
     pub(crate) fn set_catalog(&self, catalog: Arc<Catalog>) {
-        *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
+        let mut published = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
+        if !self.is_sharded.load(Ordering::Relaxed) {
+            *published = catalog;
+        }
+    }
+
+    pub(crate) fn set_host_catalog(&self, catalog: &Arc<Catalog>, is_sharded: bool) {
+        if Arc::ptr_eq(&self.catalog(), catalog) {
+            return;
+        }
+
+        let mut published = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
+        *published = Arc::clone(catalog);
+        self.is_sharded.fetch_or(is_sharded, Ordering::Relaxed);
+    }
+
+    pub(crate) fn shard_leaders(&self) -> Vec<(ShardId, Option<NodeId>)> {
+        self.shard_leaders.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_shard_leaders(&self, leaders: Vec<(ShardId, Option<NodeId>)>) {
+        *self.shard_leaders.lock().unwrap_or_else(PoisonError::into_inner) = leaders;
+    }
+
+    /// Whether this node can serve a shard other than 0.
+    pub(crate) fn reaches_other_shard(&self) -> bool {
+        let LeadershipStatus { divergence, fence, .. } = self.leadership();
+        divergence.or(fence).is_none() && self.shard_leaders().iter().skip(1).any(|(_, leader)| leader.is_some())
+    }
+
+    pub(crate) fn replicas(&self) -> Vec<(ShardId, ReplicaStatus)> {
+        self.replicas.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_replicas(&self, replicas: Vec<(ShardId, ReplicaStatus)>) {
+        *self.replicas.lock().unwrap_or_else(PoisonError::into_inner) = replicas;
     }
 
     /// The leadership status that the shard loop last published.
@@ -117,33 +172,35 @@ impl Status {
     }
 }
 
-const READ_ONLY: u8 = 2;
+pub(crate) const READ_ONLY: u8 = 2;
 
 impl Shared {
-    pub(crate) fn new(events: EventSender, config: &Config, metrics: Arc<Metrics>, status: Arc<Status>) -> Self {
+    /// `replica` is the inbox of the replica of shard 0, if the node has one.
+    pub(crate) fn new(
+        replica: Option<EventSender>,
+        inboxes: Inboxes,
+        config: &Config,
+        metrics: Arc<Metrics>,
+        status: Arc<Status>,
+    ) -> Self {
         let permits = usize::try_from(config.receive_budget_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let receive_budget = Arc::new(Semaphore::new(permits));
         let (stop, stopping) = watch::channel(false);
-        let backend =
-            Arc::new(LoopBackend::new(events.clone(), Arc::clone(&status), stopping, config.send_budget_bytes));
+        let backend = Arc::new(LoopBackend::new(
+            replica,
+            inboxes.clone(),
+            Arc::clone(&status),
+            stopping,
+            config.send_budget_bytes,
+        ));
         let access = Access::new(config.tokens.clone(), config.users.clone());
         Self {
-            events,
+            inboxes,
             queue: Arc::new(Queue::new(backend, access, config.limits)),
             stop,
             receive_budget,
             metrics,
             status,
         }
-    }
-
-    /// A sender of events to the shard loop.
-    pub(crate) fn events(&self) -> EventSender {
-        self.events.clone()
-    }
-
-    /// Sends an event to the shard loop, or drops it if the loop has ended.
-    pub(crate) fn send(&self, event: Event) {
-        self.events.send(event);
     }
 }

@@ -114,7 +114,7 @@ impl Running {
         peers.configure(cluster, &config.data_dir, self.certificates.peers());
         let identity = runtime.block_on(endpoint.identity(&RealDisk, &config.data_dir, &WaitReason::default()));
         identity.map_err(StartError::Bootstrap)?;
-        endpoint.open(runtime, shared.events());
+        endpoint.open(runtime, shared.inboxes.clone());
         self.addresses.peer = Some(endpoint.address);
         Ok(Some(endpoint.address))
     }

@@ -53,6 +53,9 @@ pub enum StartError {
     /// A running node cannot apply this configuration.
     #[error("{0}: restart the node")]
     NeedsRestart(&'static str),
+    /// The directory of a replica is older than the placement table's record of it.
+    #[error("{} is an old copy that was replaced: delete it, and the node fetches the shard again", .0.display())]
+    ReplicaReplaced(PathBuf),
     /// Recovery failed.
     #[error(transparent)]
     Recover(RecoverError),

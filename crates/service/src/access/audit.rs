@@ -66,11 +66,13 @@ impl Audit {
             AdminOperation::DeleteTopic { .. } => ("delete topic", json!({})),
             AdminOperation::ChangeDefaults { values } => ("change defaults", json!({"settings": values})),
             AdminOperation::Transfer { to } => ("transfer leadership", json!({"to": to})),
+            AdminOperation::TransferShard { shard, to } => ("transfer leadership", json!({"to": to, "shard": shard})),
+            AdminOperation::AddShards(shards) => ("add shards", json!(shards)),
             AdminOperation::Readmit { node } => ("readmit node", json!({"node": node})),
             AdminOperation::Nodes(change) if change.dry_run => return None,
             AdminOperation::Nodes(change) => ("change nodes", json!(change.edit)),
             AdminOperation::BeginBackup => ("start backup", json!({})),
-            AdminOperation::Backup(..) | AdminOperation::Catalog(_) => return None,
+            AdminOperation::Backup(..) | AdminOperation::Catalog(_) | AdminOperation::Placement(_) => return None,
         };
 
         Some(Self::new(rights, name, operation.topic().unwrap_or("(cluster)")).with(&details))

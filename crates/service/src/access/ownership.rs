@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
 use crate::access::{Action, Rights};
-use crate::queue::{Queue, unknown_topic};
+use crate::queue::{Queue, out_of_reach, unknown_topic};
 use crate::topics::described;
 
 impl Rights {
@@ -56,6 +56,7 @@ impl Caller {
     /// The listing of a topic that the caller manages.
     pub(crate) fn managed_listing(&self, catalog: &Catalog, name: &str) -> Result<Arc<Listing>, Failure> {
         match catalog.topic(name) {
+            Some(listing) if listing.is_placeholder && self.rights.may_see(name) => Err(out_of_reach(name)),
             Some(listing) if self.manages(catalog, name) => Ok(Arc::clone(listing)),
             // A caller without any grant on the name does not learn whether the topic exists.
             None if self.rights.may_see(name) => Err(unknown_topic(name)),

@@ -8,25 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use mortarmq_node::{Delivery, Failure, Reply, StreamEnd};
-use mortarmq_types::Position;
+use mortarmq_node::{Delivery, ToConnection};
+use mortarmq_types::ShardId;
 use tokio::sync::Notify;
-
-/// A message from the shard loop to a connection.
-#[derive(Debug)]
-#[expect(missing_docs, reason = "the fields are those of `mortarmq_node::Output`")]
-pub enum ToConnection {
-    /// Responses, in request order.
-    Replies(Vec<Reply>),
-    /// Messages to send.
-    Deliveries { subscription: u16, ownership_epoch: u64, messages: Vec<Delivery> },
-    /// A change of a subscription's partitions.
-    Notice { subscription: u16, notice: mortarmq_shard::Notice },
-    /// The response to a pull.
-    PullEnded { subscription: u16, position: Position, result: Result<u16, Failure> },
-    /// The stream to the leader has ended.
-    Broken(Box<StreamEnd>),
-}
 
 /// The shard loop's end.
 pub struct ConnectionSender(Arc<Queued>);
@@ -74,27 +58,38 @@ struct Queued {
     overflow: Notify,
 }
 
+/// A message, with the shard that it is from and its size in memory.
+struct Slot {
+    message: ToConnection,
+    shard: ShardId,
+    bytes: u32,
+}
+
 struct Channel {
-    /// The queued messages, each with its size in memory.
-    messages: VecDeque<(ToConnection, usize)>,
+    /// The queued messages.
+    messages: VecDeque<Slot>,
+    /// The number of breaks among them.
+    breaks: usize,
     /// The size of the messages that were received early. They count as queued until the next ordinary receive.
     early_bytes: usize,
     /// The waker of a waiting receiver.
     waker: Option<Waker>,
     /// Whether the receiver is still open.
     has_receiver: bool,
-    /// Whether the sender still exists.
-    has_sender: bool,
+    /// The number of senders.
+    senders: usize,
 }
 
 impl Channel {
     /// Pops the first message. Frees a buffer that a burst has grown once it is empty, because no budget covers its capacity.
-    fn pop(&mut self) -> Option<(ToConnection, usize)> {
-        let first = self.messages.pop_front();
+    fn pop(&mut self) -> Option<((ShardId, ToConnection), usize)> {
+        let Slot { message, shard, bytes } = self.messages.pop_front()?;
+        self.breaks -= usize::from(matches!(message, ToConnection::Broken(_)));
+
         if self.messages.is_empty() && self.messages.capacity() > KEPT_MESSAGES {
             self.messages = VecDeque::new();
         }
-        first
+        Some(((shard, message), bytes as usize))
     }
 }
 
@@ -134,7 +129,7 @@ impl Queued {
 #[must_use]
 pub fn connection_channel(budget: &Arc<BacklogBudget>) -> (ConnectionSender, ConnectionReceiver) {
     let channel =
-        Channel { messages: VecDeque::new(), early_bytes: 0, waker: None, has_receiver: true, has_sender: true };
+        Channel { messages: VecDeque::new(), breaks: 0, early_bytes: 0, waker: None, has_receiver: true, senders: 1 };
     let (channel, bytes, held_bytes) = (Mutex::new(channel), AtomicUsize::new(0), AtomicUsize::new(0));
     let queued = Arc::new(Queued { channel, bytes, held_bytes, budget: Arc::clone(budget), overflow: Notify::new() });
     (ConnectionSender(Arc::clone(&queued)), ConnectionReceiver(queued))
@@ -142,7 +137,7 @@ pub fn connection_channel(budget: &Arc<BacklogBudget>) -> (ConnectionSender, Con
 
 impl ConnectionSender {
     /// Sends a message, or returns it if the connection is gone. The caller must wake the returned waker.
-    pub fn send(&self, message: ToConnection) -> Result<Option<Waker>, ToConnection> {
+    pub fn send(&self, shard: ShardId, message: ToConnection) -> Result<Option<Waker>, ToConnection> {
         let bytes = size(&message);
         let mut channel = self.0.channel();
         if !channel.has_receiver {
@@ -152,7 +147,12 @@ impl ConnectionSender {
         if self.0.add(bytes) {
             self.0.overflow.notify_one();
         }
-        channel.messages.push_back((message, bytes));
+        channel.breaks += usize::from(matches!(message, ToConnection::Broken(_)));
+        channel.messages.push_back(Slot {
+            message,
+            shard,
+            bytes: u32::try_from(bytes).expect("a batch of deliveries is small"),
+        });
         Ok(channel.waker.take())
     }
 
@@ -166,7 +166,7 @@ impl ConnectionSender {
 impl Drop for ConnectionSender {
     fn drop(&mut self) {
         let mut channel = self.0.channel();
-        channel.has_sender = false;
+        channel.senders -= 1;
         let waker = channel.waker.take();
         drop(channel);
         waker.into_iter().for_each(Waker::wake);
@@ -174,15 +174,15 @@ impl Drop for ConnectionSender {
 }
 
 impl ConnectionReceiver {
-    /// Polls for the next message; `None` once the shard loop has dropped the sender.
-    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<ToConnection>> {
+    /// Polls for the next message; `None` once all senders are gone.
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<(ShardId, ToConnection)>> {
         let mut channel = self.0.channel();
         self.0.remove(take(&mut channel.early_bytes));
         if let Some((message, bytes)) = channel.pop() {
             self.0.remove(bytes);
             return Poll::Ready(Some(message));
         }
-        if !channel.has_sender {
+        if channel.senders == 0 {
             return Poll::Ready(None);
         }
         match &mut channel.waker {
@@ -192,12 +192,10 @@ impl ConnectionReceiver {
         Poll::Pending
     }
 
-    /// Polls for a message that the client is not ready for, if it is urgent or the stream has broken.
-    pub(crate) fn poll_early(&mut self, context: &Context<'_>, is_urgent: bool) -> Poll<ToConnection> {
+    /// Polls for a message that the client is not ready for, if it is urgent or a stream has broken.
+    pub(crate) fn poll_early(&mut self, context: &Context<'_>, is_urgent: bool) -> Poll<(ShardId, ToConnection)> {
         let mut channel = self.0.channel();
-        // Nothing follows a break until it is handled.
-        let is_broken = matches!(channel.messages.back(), Some((ToConnection::Broken(_), _)));
-        if (is_urgent || is_broken)
+        if (is_urgent || channel.breaks > 0)
             && let Some((message, bytes)) = channel.pop()
         {
             channel.early_bytes += bytes;
@@ -209,7 +207,7 @@ impl ConnectionReceiver {
     }
 
     /// Returns the next message without waiting.
-    pub fn try_recv(&mut self) -> Option<ToConnection> {
+    pub fn try_recv(&mut self) -> Option<(ShardId, ToConnection)> {
         let mut channel = self.0.channel();
         self.0.remove(take(&mut channel.early_bytes));
 
@@ -225,6 +223,12 @@ impl ConnectionReceiver {
         // Atomic addition wraps, so this also subtracts.
         budget.held_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
         budget.held_bytes.load(Ordering::Relaxed) + budget.bytes.load(Ordering::Relaxed) > budget.budget_bytes
+    }
+
+    /// Another sender for this channel.
+    pub(crate) fn sender(&self) -> ConnectionSender {
+        self.0.channel().senders += 1;
+        ConnectionSender(Arc::clone(&self.0))
     }
 
     /// Rejects new messages. Queued ones can still be received.
@@ -254,12 +258,15 @@ fn size(message: &ToConnection) -> usize {
             SLOT_BYTES + messages.iter().map(held).sum::<usize>()
         }
         ToConnection::Notice { .. } => SLOT_BYTES,
-        ToConnection::Replies(_) | ToConnection::PullEnded { .. } | ToConnection::Broken(_) => 0,
+        ToConnection::Replies(_)
+        | ToConnection::PullEnded { .. }
+        | ToConnection::Broken(_)
+        | ToConnection::Answer(_) => 0,
     }
 }
 
 /// The size of one channel slot.
-const SLOT_BYTES: usize = size_of::<(ToConnection, usize)>();
+const SLOT_BYTES: usize = size_of::<Slot>();
 /// The slots that an empty channel keeps allocated: 2 KiB at most.
 const KEPT_MESSAGES: usize = 32;
 const _: () = assert!(KEPT_MESSAGES * SLOT_BYTES <= 2048);
@@ -269,8 +276,9 @@ const SHARES_MAX: usize = 32;
 
 #[cfg(test)]
 mod tests {
-    use super::ToConnection;
-    use super::{BacklogBudget, ConnectionReceiver, KEPT_MESSAGES, SLOT_BYTES, connection_channel, size};
+    use super::{
+        BacklogBudget, ConnectionReceiver, KEPT_MESSAGES, SLOT_BYTES, ShardId, ToConnection, connection_channel, size,
+    };
     use bytes::BytesMut;
     use mortarmq_node::Delivery;
     use mortarmq_shard::record::{NewRecord, open_record, write_record};
@@ -315,17 +323,17 @@ mod tests {
         let (sender, mut receiver) = connection_channel(&Arc::new(BacklogBudget::new(2 * one)));
         for _ in 0..100 {
             // A reader that keeps up never counts as too slow, regardless of volume.
-            sender.send(deliveries()).expect("open");
-            sender.send(deliveries()).expect("open");
+            sender.send(ShardId::ZERO, deliveries()).expect("open");
+            sender.send(ShardId::ZERO, deliveries()).expect("open");
             assert!(receiver.try_recv().is_some() && receiver.try_recv().is_some());
         }
         assert!(!is_too_slow(&receiver).await);
         for _ in 0..3 {
-            sender.send(deliveries()).expect("open");
+            sender.send(ShardId::ZERO, deliveries()).expect("open");
         }
         assert!(is_too_slow(&receiver).await);
         receiver.close();
-        assert!(sender.send(deliveries()).is_err(), "what cannot be sent comes back");
+        assert!(sender.send(ShardId::ZERO, deliveries()).is_err(), "what cannot be sent comes back");
         assert_eq!((0..4).filter_map(|_| receiver.try_recv()).count(), 3, "and what was sent can be taken out");
     }
 
@@ -335,7 +343,7 @@ mod tests {
         let (sender, mut receiver) = connection_channel(&Arc::new(BacklogBudget::new(usize::MAX)));
         for takes_at_once in [false, true] {
             for _ in 0..10_000 {
-                sender.send(deliveries()).expect("open");
+                sender.send(ShardId::ZERO, deliveries()).expect("open");
             }
             assert!(receiver.0.channel().messages.capacity() >= 10_000);
             for _ in 0..10_000 {
@@ -356,21 +364,21 @@ mod tests {
         let budget = Arc::new(BacklogBudget::new(8 * one));
         let slow: Vec<_> = (0..4).map(|_| connection_channel(&budget)).collect();
         for (sender, _) in &slow {
-            sender.send(deliveries()).expect("open");
-            sender.send(deliveries()).expect("open");
+            sender.send(ShardId::ZERO, deliveries()).expect("open");
+            sender.send(ShardId::ZERO, deliveries()).expect("open");
         }
         for (_, receiver) in &slow {
             assert!(!is_too_slow(receiver).await, "together they hold what they may");
         }
         let (keeps_up, mut its_receiver) = connection_channel(&budget);
-        keeps_up.send(deliveries()).expect("open");
+        keeps_up.send(ShardId::ZERO, deliveries()).expect("open");
         assert!(!is_too_slow(&its_receiver).await, "it has less than its share");
         assert!(its_receiver.try_recv().is_some());
-        slow[0].0.send(deliveries()).expect("open");
+        slow[0].0.send(ShardId::ZERO, deliveries()).expect("open");
         assert!(is_too_slow(&slow[0].1).await, "3 of 9 are more than a share of 2");
         for (sender, mut receiver) in slow {
             receiver.close();
-            assert!(sender.send(deliveries()).is_err());
+            assert!(sender.send(ShardId::ZERO, deliveries()).is_err());
         }
         assert_eq!(
             (budget.bytes.load(Ordering::Relaxed), budget.count.load(Ordering::Relaxed)),

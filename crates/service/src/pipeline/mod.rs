@@ -14,11 +14,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use mortarmq_node::{Failure, PipelineEvent, Request, StreamInput, Unsent};
+use mortarmq_node::{Failure, FromConnection, PipelineEvent, Request, ToConnection, Unsent};
 use mortarmq_shard::PublishRunBuilder;
-use mortarmq_types::{ConnectionId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, ShardId, TopicIncarnation};
 
-use self::channel::{ConnectionReceiver, OverflowSignal, ToConnection};
+use self::channel::{ConnectionReceiver, OverflowSignal};
 pub use self::consume::{Credit, Join, PullTerms};
 pub use self::publish::{NewMessage, Target};
 use self::topics::Topic;
@@ -38,6 +38,7 @@ pub struct Pipeline {
     id: ConnectionId,
     core: mortarmq_node::Pipeline,
     receiver: ConnectionReceiver,
+    has_joined_host: bool,
     /// The topics that a lookup or a declare has returned.
     topics: HashMap<TopicIncarnation, Topic>,
     last_subscription: u16,
@@ -70,6 +71,7 @@ impl Queue {
             id,
             core: mortarmq_node::Pipeline::new(self.resend_budget.clone()),
             receiver,
+            has_joined_host: false,
             topics: HashMap::new(),
             last_subscription: 0,
             requests: Vec::new(),
@@ -127,6 +129,9 @@ impl Pipeline {
         self.close_run();
 
         if !self.requests.is_empty() {
+            if self.queue.backend.is_sharded() {
+                self.core.use_shards();
+            }
             self.core.submit(std::mem::take(&mut self.requests));
             self.send_inputs();
         }
@@ -191,7 +196,7 @@ impl Pipeline {
     /// Replaces a broken stream, so that heartbeats and acks still reach the leader. An adapter that cannot take events calls
     /// this instead of [`Self::poll_event`].
     pub fn follow_leader(&mut self, context: &Context<'_>) {
-        while let Poll::Ready(output) = self.receiver.poll_early(context, self.core.is_resuming()) {
+        while let Poll::Ready(output) = self.receiver.poll_early(context, self.core.is_blocked()) {
             self.handle_output(output);
         }
     }
@@ -239,22 +244,16 @@ impl Pipeline {
 
     fn send_inputs(&mut self) {
         while let Some(input) = self.core.poll_input() {
+            if !matches!(input, FromConnection::Stream(ShardId::ZERO, _)) && !self.has_joined_host {
+                self.has_joined_host = true;
+                self.queue.backend.join_host(self.id, self.receiver.sender());
+            }
             self.queue.backend.send(self.id, input);
         }
     }
 
-    fn handle_output(&mut self, output: ToConnection) {
-        match output {
-            ToConnection::Replies(replies) => self.core.handle_replies(replies),
-            ToConnection::Deliveries { subscription, ownership_epoch, messages } => {
-                self.core.handle_deliveries(subscription, ownership_epoch, messages);
-            }
-            ToConnection::Notice { subscription, notice } => self.core.handle_notice(subscription, notice),
-            ToConnection::PullEnded { subscription, position, result } => {
-                self.core.handle_pull_end(subscription, position, result);
-            }
-            ToConnection::Broken(end) => self.core.handle_break(*end),
-        }
+    fn handle_output(&mut self, (shard, output): (ShardId, ToConnection)) {
+        self.core.handle(shard, output);
         self.send_inputs();
     }
 
@@ -282,7 +281,7 @@ impl Pipeline {
 
 impl Drop for Pipeline {
     fn drop(&mut self) {
-        self.queue.backend.send(self.id, StreamInput::Close);
+        self.queue.backend.close(self.id, self.has_joined_host);
     }
 }
 

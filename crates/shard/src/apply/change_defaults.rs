@@ -7,6 +7,12 @@ use crate::outcome::Outcome;
 use crate::state::State;
 
 pub(super) fn apply(state: &mut State, patch: &DefaultsPatch, effects: &mut Vec<Effect>) -> Outcome {
+    change(state, patch, effects);
+    super::placement::spread_defaults(state, patch);
+    Outcome::Changed
+}
+
+pub(super) fn change(state: &mut State, patch: &DefaultsPatch, effects: &mut Vec<Effect>) {
     let defaults = state.defaults.get_or_insert(Defaults::BUILD);
     for (key, value) in &patch.values {
         defaults.set(*key, *value);
@@ -14,5 +20,4 @@ pub(super) fn apply(state: &mut State, patch: &DefaultsPatch, effects: &mut Vec<
             effects.push(Effect::SegmentBytes(defaults.segment_max_bytes));
         }
     }
-    Outcome::Changed
 }

@@ -75,18 +75,22 @@ pub(super) fn add(state: &mut State, name: String, settings: TopicSettings) -> R
     settings.check_dead_letter_route()?;
     state.check_quota(Quota::Partitions, settings.partitions())?;
 
-    Ok(insert(state, name, settings, ClockOffsets::default()))
+    super::mandate::check_permit(state, &name)?;
+
+    let id = super::mandate::take_incarnation(state, &name);
+    insert(state, id, name, settings, ClockOffsets::default());
+    Ok(id)
 }
 
 /// Creates a topic whose name and settings are already validated.
 pub(super) fn insert(
     state: &mut State,
+    id: TopicIncarnation,
     name: String,
     settings: TopicSettings,
     clock: ClockOffsets,
-) -> TopicIncarnation {
+) {
     let partitions = settings.partitions();
-    state.last_topic = state.last_topic.next();
     // All partitions share one empty state. Each gets its own copy with its first message.
     let empty = Arc::new(empty_partition(state));
     let topic = Topic {
@@ -113,11 +117,10 @@ pub(super) fn insert(
         dead_letter_topic: None,
         allowed_sources: None,
     };
-    let listing = Listing { id: state.last_topic, max_priority: topic.settings.max_priority(), ..Listing::default() };
+    let listing = Listing { id, max_priority: topic.settings.max_priority(), ..Listing::default() };
     Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);
-    state.insert_topic(state.last_topic, topic);
-    state.touch(state.last_topic);
-    state.last_topic
+    state.insert_topic(id, topic);
+    state.touch(id);
 }
 
 /// A partition without messages.

@@ -103,7 +103,10 @@ fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
     // The group lasts as long as its topic, regardless of the cluster's default for idle expiry.
     let stays = SettingsPatch::of(vec![(Setting::ExpireIdleMs, 0)]);
     let of_group = state.defaults().new_group(&settings, DEAD_LETTER_GROUP, &stays);
-    let target = create_topic::insert(state, name, settings, topic.clock);
+    let clock = topic.clock;
+
+    let target = state.dead_letter_ids.remove(&source).unwrap_or_else(|| state.next_incarnation());
+    create_topic::insert(state, target, name, settings, clock);
     let path_partitions = PathPartitions::new((0..partitions).map(|_| PathPartition::new(Seq::FIRST)));
     create_group::insert(state, target, DEAD_LETTER_GROUP.to_owned(), of_group, path_partitions);
     target

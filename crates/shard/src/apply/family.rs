@@ -56,7 +56,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
         (None, MoveStep::Receive) => Move::Receiving,
         (Some(Move::Sending(first)), MoveStep::Export(family)) => {
             // The entity that opened the move may have been deleted since.
-            if !family.0.contains(first) && state.family_of(first).is_some() {
+            if !family.0.contains(first) && state.entities().any(|entity| entity == *first) {
                 return Err(MoveError::FamilyChanged.into());
             }
             Move::Exported(export(state, &family, effects)?)

@@ -71,8 +71,9 @@ fn create_locked(
         return Err(Refusal::ExclusiveGroup);
     }
 
+    let name = create.name.clone();
     queue::add(state, CreateQueue { omits_queue: false, ..create })?;
-    let topic = state.last_topic;
+    let (topic, _) = state.topic_by_name(&name).expect("it was just created");
     state.set_lifetime(topic, Lifetime { lock: Some(lock), ..state.topics[&topic].lifetime });
 
     let path = state.topics[&topic].paths[QUEUE_GROUP];

@@ -32,10 +32,12 @@ mod forward;
 mod handover;
 mod isolation;
 mod join_group;
+mod mandate;
 mod member;
 mod move_task;
 mod moves;
 mod owner;
+mod placement;
 mod publish;
 mod pull_again;
 mod purge_path;
@@ -200,6 +202,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Route(route) => route::apply(state, route, effects).unwrap_or_else(Outcome::Refused),
         Command::Exchange(command) => exchange::apply(state, *command).unwrap_or_else(Outcome::Refused),
         Command::Family(command) => family::apply(state, *command, effects).unwrap_or_else(Outcome::Refused),
+        Command::Placement(command) => placement::apply(state, *command, effects).unwrap_or_else(Outcome::Refused),
         Command::SetDefaults(defaults) => set_defaults::apply(state, *defaults, effects),
         Command::CreateTopic(create) => create_topic::apply(state, create).unwrap_or_else(Outcome::Refused),
         Command::DeleteTopic { name } => delete_topic::apply(state, &name, effects),

@@ -7,6 +7,7 @@ use super::end_member;
 use crate::command::EndMember;
 use crate::effect::Effect;
 use crate::outcome::Outcome;
+use crate::placement::PlacementError;
 use crate::state::State;
 use mortarmq_types::{DeliveryId, PathId, TopicIncarnation};
 use std::sync::Arc;
@@ -18,6 +19,9 @@ pub(super) fn apply(state: &mut State, effects: &mut Vec<Effect>) -> Outcome {
     // The members in an image would escape this, so a restore must first end the moves.
     if let Err(error) = state.check_not_moving(|_| true) {
         return Outcome::Refused(error.into());
+    }
+    if state.is_sharded() {
+        return Outcome::Refused(PlacementError::Sharded.into());
     }
 
     state.nodes = Arc::default();

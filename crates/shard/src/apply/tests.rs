@@ -22,6 +22,7 @@ mod dead_letters;
 mod families;
 mod idempotency;
 mod links;
+mod placement;
 mod pulls;
 mod redrive;
 mod routes;

@@ -70,6 +70,7 @@ pub(super) const KIND_COMMIT: u8 = 55;
 pub(super) const KIND_MEMBER: u8 = 61;
 pub(super) const KIND_QUEUE: u8 = 62;
 pub(super) const KIND_FAMILY: u8 = 63;
+pub(super) const KIND_PLACEMENT: u8 = 64;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 

@@ -5,10 +5,10 @@ use super::batch::{
     KIND_CHANGE_TOPIC, KIND_CHANGE_USER, KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
     KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER,
     KIND_END_MOVE, KIND_END_REVOCATION, KIND_EVICT, KIND_EXCHANGE, KIND_FEED, KIND_FORWARD, KIND_JOIN_GROUP,
-    KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION,
-    KIND_RECURRING, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_ROUTE, KIND_SEEK_PATH, KIND_SET_CLUSTER_ID,
-    KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM,
-    close_command, open_command,
+    KIND_MOVE_MESSAGES, KIND_OWNER, KIND_PLACEMENT, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
+    KIND_RAISE_APPLY_VERSION, KIND_RECURRING, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_ROUTE,
+    KIND_SEEK_PATH, KIND_SET_CLUSTER_ID, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SET_PAUSED, KIND_SETTLE,
+    KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
 };
 use super::batch::{KIND_FAMILY, KIND_MEMBER, KIND_QUEUE};
 use super::deliver::{get_deliver, put_deliver};
@@ -22,7 +22,7 @@ use super::{
     ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, EndRevocation, ITEMS_MAX, JoinGroup,
     OwnerCommand, ResumeMember, SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
 };
-use crate::defaults::{DefaultKey, Defaults, DefaultsPatch, PIN};
+use crate::defaults::{Defaults, DefaultsPatch};
 use crate::nodes::NodeTable;
 use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings, UNSET};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -69,6 +69,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::Commit(commit) => framed(out, super::batch::KIND_COMMIT, |out| commit.encode(out)),
         Command::Exchange(command) => framed(out, KIND_EXCHANGE, |out| command.encode(out)),
         Command::Family(command) => framed(out, KIND_FAMILY, |out| command.encode(out)),
+        Command::Placement(command) => framed(out, KIND_PLACEMENT, |out| super::placement::pack(out, command)),
         Command::SetDefaults(defaults) => framed(out, KIND_SET_DEFAULTS, |out| put_defaults(out, defaults)),
         Command::CreateTopic(create) => framed(out, KIND_CREATE_TOPIC, |out| {
             put_text(out, &create.name);
@@ -179,14 +180,13 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
     let mut fields = Fields::new(bytes);
     let command = match fields.u8()? {
         KIND_SET_DEFAULTS => Command::SetDefaults(Box::new(get_defaults(&mut fields)?)),
-        KIND_CREATE_TOPIC => {
-            Command::CreateTopic(CreateTopic { name: fields.text()?, settings: get_settings(&mut fields)? })
-        }
+        KIND_CREATE_TOPIC => Command::CreateTopic(get_topic(&mut fields)?),
         KIND_DELETE_TOPIC => Command::DeleteTopic { name: fields.text()? },
         KIND_PUBLISH => Command::Publish(publish::decode_publish(&mut fields)?),
         KIND_PUBLISH_BATCH => Command::PublishBatch(publish::decode_publish_batch(&mut fields)?),
         KIND_ROUTE => Command::Route(super::Route::decode(&mut fields)?),
         KIND_EXCHANGE => Command::Exchange(super::ExchangeCommand::decode(&mut fields)?.into()),
+        KIND_PLACEMENT => Command::Placement(super::PlacementCommand::decode(&fields.take_rest())?.into()),
         KIND_FAMILY => Command::Family(super::FamilyCommand::decode(&mut fields)?.into()),
         KIND_JOIN_GROUP => Command::JoinGroup(get_join(&mut fields)?),
         KIND_END_MEMBER => Command::EndMember(EndMember {
@@ -428,22 +428,13 @@ fn put_defaults_patch(out: &mut BytesMut, patch: &DefaultsPatch) {
     }
 }
 
+fn get_topic(fields: &mut Fields) -> Result<CreateTopic, CommandError> {
+    Ok(CreateTopic { name: fields.text()?, settings: get_settings(fields)? })
+}
+
 fn get_defaults_patch(fields: &mut Fields) -> Result<DefaultsPatch, CommandError> {
-    let count = usize::from(fields.u8()?);
-    let mut values: Vec<(DefaultKey, u64)> = Vec::new();
-    for _ in 0..count {
-        let number = fields.u8()?;
-        let rises = |key: &DefaultKey| values.last().is_none_or(|(before, _)| before < key);
-        let key = DefaultKey::from_number(number)
-            .filter(rises)
-            .ok_or(CommandError::Field { field: "default", found: u64::from(number) })?;
-        let value = fields.u64()?;
-        if !key.range().accepts(value) && !matches!(value, UNSET | PIN) {
-            return Err(CommandError::Field { field: key.key(), found: value });
-        }
-        values.push((key, value));
-    }
-    Ok(DefaultsPatch { values })
+    let numbers: Result<Vec<_>, CommandError> = (0..fields.u8()?).map(|_| Ok((fields.u8()?, fields.u64()?))).collect();
+    numbers?.try_into()
 }
 
 fn put_group(out: &mut BytesMut, topic: TopicIncarnation, group: &str, settings: &SettingsPatch, start: &StartPolicy) {

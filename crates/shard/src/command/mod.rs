@@ -19,6 +19,7 @@ pub mod members;
 mod move_tasks;
 mod owner;
 mod pause;
+pub(crate) mod placement;
 pub mod publish;
 mod recurring;
 mod route;
@@ -49,6 +50,7 @@ pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
 pub use pause::SetPaused;
+pub use placement::PlacementCommand;
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
 pub use route::{NewRoute, Route};
@@ -192,6 +194,8 @@ pub enum Command {
     EndRevocation(EndRevocation),
     /// Ties topics, or takes a step in moving a family. Needs apply version 3.
     Family(Box<FamilyCommand>),
+    /// Changes the placement table, or applies its instructions.
+    Placement(Box<PlacementCommand>),
 }
 
 impl Command {
@@ -241,6 +245,7 @@ impl Command {
             | Self::Owner(_)
             | Self::Exchange(_)
             | Self::Family(_)
+            | Self::Placement(_)
             | Self::Detach { .. }
             | Self::EndMove(_)
             | Self::EndMember(_)

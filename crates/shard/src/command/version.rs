@@ -13,7 +13,8 @@ impl Command {
         match self {
             _ if self.has_settings_of_version_3() => 3,
             Self::CreateQueue(create) if create.omits_queue => 3,
-            Self::Member(_) | Self::Queue(_) | Self::Forward(_) | Self::Family(_) => 3,
+            Self::Member(_) | Self::Queue(_) | Self::Forward(_) | Self::Family(_) | Self::Placement(_) => 3,
+            Self::SetNodes(table) if table.has_nodes_without_replica() => 3,
             Self::CreateGroup(_)
             | Self::CreateQueue(_)
             | Self::ChangeQueue(_)

@@ -9,6 +9,7 @@ use super::{Exchange, ExchangeError, ExchangeType};
 use crate::command::Route;
 use crate::family::Entity;
 use crate::outcome::Refusal;
+use crate::placement::PlacementError;
 use crate::record;
 use crate::state::State;
 
@@ -39,6 +40,9 @@ impl State {
             Some(entry) => self.walk(entry, route, steps)?,
             None => {
                 self.check_not_moving(|image| image.named_topics(route).next().is_some())?;
+                if self.placement.is_in_use() && route.keys().any(|key| self.is_elsewhere(key)) {
+                    return Err(PlacementError::Apart.into());
+                }
                 self.named_topics(route).collect()
             }
         };
@@ -51,6 +55,12 @@ impl State {
     /// The topics whose names are among a route's keys.
     fn named_topics(&self, route: &Route) -> impl Iterator<Item = TopicIncarnation> {
         route.keys().filter_map(|name| Some(self.catalog.topic(str::from_utf8(name).ok()?)?.id))
+    }
+
+    /// Whether a routing key names a topic in another shard.
+    fn is_elsewhere(&self, key: &[u8]) -> bool {
+        let row = str::from_utf8(key).ok().and_then(|name| self.placement.topic(name));
+        row.is_some_and(|row| row.shard != self.shard_id())
     }
 
     /// Visits each exchange that the route reaches once, so that cycles end.

@@ -20,7 +20,7 @@ use crate::state::quota::Quota;
 /// The exchanges of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exchanges {
-    by_name: OrdMap<Arc<str>, Arc<Exchange>>,
+    pub(crate) by_name: OrdMap<Arc<str>, Arc<Exchange>>,
     /// Each target with the exchanges that have a binding to it.
     sources: OrdSet<(Entity, Arc<str>)>,
     binding_count: usize,
@@ -36,7 +36,7 @@ pub struct Exchange {
     pub created_at: WallTime,
     /// Its name, owner and settings.
     pub definition: Arc<ExchangeDefinition>,
-    pub(super) bindings: OrdMap<Arc<Binding>, Entity>,
+    pub(crate) bindings: OrdMap<Arc<Binding>, Entity>,
     pub(super) index: Index,
 }
 
@@ -137,7 +137,7 @@ impl Exchanges {
         self.by_name.insert(name, Arc::new(exchange));
     }
 
-    fn bind(&mut self, source: &str, binding: Binding, target: Entity) {
+    pub(crate) fn bind(&mut self, source: &str, binding: Binding, target: Entity) {
         let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("looked up by the caller"));
         let kind = exchange.definition.settings.kind;
         self.bytes += binding.bytes(kind);
@@ -149,7 +149,7 @@ impl Exchanges {
     }
 
     /// Removes a binding that exists. Adds its source to `unused` if that must now be deleted.
-    fn unbind(&mut self, source: &str, binding: &Binding, unused: &mut Vec<Arc<str>>) {
+    pub(crate) fn unbind(&mut self, source: &str, binding: &Binding, unused: &mut Vec<Arc<str>>) {
         let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("the caller found the binding"));
         let target = exchange.bindings.remove(binding).expect("the caller found the binding");
         let settings = &exchange.definition.settings;
@@ -175,15 +175,21 @@ impl Exchanges {
 
     /// Removes an exchange and the bindings from and to it.
     fn remove(&mut self, name: Arc<str>, unused: &mut Vec<Arc<str>>) -> Option<ExchangeId> {
-        let exchange = self.by_name.remove(&name)?;
+        let id = self.take(&name)?;
+        self.unbind_all(&Destination::Exchange(name.to_string()), &Entity::Exchange(name), unused);
+        Some(id)
+    }
+
+    /// Removes an exchange and the bindings from it, but not those to it.
+    pub(crate) fn take(&mut self, name: &str) -> Option<ExchangeId> {
+        let (name, exchange) = self.by_name.remove_with_key(name)?;
+
         self.binding_count -= exchange.bindings.len();
         self.bytes -= exchange.definition.bytes();
         for (binding, target) in &exchange.bindings {
             self.bytes -= binding.bytes(exchange.definition.settings.kind);
             self.sources.remove(&(target.clone(), Arc::clone(&name)));
         }
-
-        self.unbind_all(&Destination::Exchange(name.to_string()), &Entity::Exchange(name), unused);
         Some(exchange.id)
     }
 

@@ -38,6 +38,9 @@ pub enum Refusal {
     /// The command breaks a rule of moves between shards.
     #[error(transparent)]
     Move(#[from] MoveError),
+    /// The command breaks a rule of the placement table.
+    #[error(transparent)]
+    Placement(#[from] crate::placement::PlacementError),
     /// An earlier purge, seek or change of order is still in progress for the group.
     #[error("a purge, seek or change of order is still in progress for this group; nothing was changed")]
     MoveUnderWay,

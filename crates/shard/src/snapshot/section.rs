@@ -45,6 +45,8 @@ pub enum Section {
     Ties,
     /// The open moves of families.
     Moves,
+    /// The placement table, and the result of its instructions.
+    Placement,
 }
 
 impl std::fmt::Display for Section {
@@ -68,6 +70,7 @@ impl std::fmt::Display for Section {
             Self::Lineage => write!(formatter, "the lineage"),
             Self::Ties => write!(formatter, "the ties between topics"),
             Self::Moves => write!(formatter, "the open moves"),
+            Self::Placement => write!(formatter, "the placement of topics"),
         }
     }
 }
@@ -190,6 +193,7 @@ impl Section {
             Self::Lineage => (10, 0, 0),
             Self::Ties => (24, 0, 0),
             Self::Moves => (25, 0, 0),
+            Self::Placement => (26, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

@@ -44,6 +44,7 @@ impl State {
         self.check_traffic();
         self.ties.check(|topic| self.topics.contains_key(&topic));
         self.check_moves();
+        assert_eq!(self.placement_fault(), None, "placement, invariant 2");
         assert!(self.topics.keys().all(|incarnation| *incarnation <= self.last_topic), "invariant 2");
         assert!(self.paths.keys().all(|path| self.may_have_assigned(*path)), "invariant 2");
         for (id, path) in self.paths.iter() {

@@ -103,6 +103,12 @@ impl State {
         self.topics.get(&id).map(|topic| topic.clock).unwrap_or_default()
     }
 
+    /// The clocks of a topic as of the last batch, or the shard's own if it has been deleted.
+    #[must_use]
+    pub fn topic_now(&self, id: TopicIncarnation) -> Now {
+        self.read_clock(self.clock_of(id))
+    }
+
     /// The clocks with these offsets, as of the last batch.
     #[must_use]
     #[inline]

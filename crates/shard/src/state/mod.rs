@@ -51,6 +51,7 @@ use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, source_name};
 use crate::nodes::NodeTable;
+use crate::placement::{Mandate, Placement};
 use crate::producer::Producers;
 use crate::recurring::RecurringMessages;
 use crate::retention::Kept;
@@ -129,6 +130,12 @@ pub struct State {
     pub(crate) ties: Ties,
     /// The wanted nodes. The pointer changes whenever the table does.
     pub nodes: Arc<NodeTable>,
+    /// The cluster's shards and their topics. The pointer changes whenever the table does.
+    pub placement: Arc<Placement>,
+    /// The result of the table's instructions to this shard.
+    pub mandate: Arc<Mandate>,
+    /// The incarnations that are reserved for dead-letter topics that do not exist yet, by source.
+    pub(crate) dead_letter_ids: OrdMap<TopicIncarnation, TopicIncarnation>,
     /// The highest incarnation that the shard has created or been sent, even if it was deleted since.
     pub last_topic: TopicIncarnation,
     /// The id of the group or link that this shard created last.
@@ -270,6 +277,12 @@ impl State {
         let incarnation = *self.names.get(&name.to_ascii_lowercase())?;
         let topic = &self.topics[&incarnation];
         (topic.name == name).then_some((incarnation, topic))
+    }
+
+    /// Assigns an incarnation.
+    pub(crate) const fn next_incarnation(&mut self) -> TopicIncarnation {
+        self.last_topic = TopicIncarnation::new(self.last_topic.get() + 1);
+        self.last_topic
     }
 
     /// The catalog entry of a topic that exists.

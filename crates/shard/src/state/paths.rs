@@ -183,6 +183,7 @@ impl State {
         self.handovers.remove(id);
         self.deletions.set(id, None);
         self.ties.untie(id);
+        self.dead_letter_ids.remove(&id);
         self.uncount_topic(id, &topic);
 
         Remains {

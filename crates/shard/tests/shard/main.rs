@@ -5,5 +5,6 @@ mod contract;
 mod jobs;
 mod memory;
 mod passing;
+mod placement;
 mod random;
 mod snapshot;

@@ -110,6 +110,7 @@ impl World {
             schema: None,
             link: None,
             profile: Some(Box::new(Profile { dead_letter_topic, has_strict_keys: true, ..Profile::default() })),
+            is_routed: false,
         };
         self.change_catalog(change);
     }

@@ -74,6 +74,7 @@ impl World {
                 schema: None,
                 link: None,
                 profile: None,
+                is_routed: false,
             });
         };
 

@@ -140,7 +140,7 @@ pub(crate) enum Input {
     },
     /// A message from a peer.
     Peer {
-        word: Box<PeerFrame>,
+        frame: Box<PeerFrame>,
     },
     /// Transfer leadership.
     HandOver,

@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex};
 
 use mortarmq_node::drive::{
     DiskSpace, DiskSpaceEvent, DriveOptions, JournalBatchWriter, RecoverObserver, RecoverStage, RecoveredNode,
-    SegmentWorkWriter, SlowReader, Turns, recover,
+    SegmentWorkWriter, SlowReader, Turns, recover, replica_dir,
 };
 use mortarmq_node::{NodeConfig, Now};
 use mortarmq_storage::{Disk, JournalOptions, Scrub, SegmentOptions};
-use mortarmq_types::{NodeId, ShardId};
+use mortarmq_types::ShardId;
 use mortarmq_util::error_chain;
 
 use super::World;
@@ -284,6 +284,11 @@ impl World {
         }
     }
 
+    /// The directory of this shard's replica on each machine.
+    pub(super) fn data_dir(&self) -> PathBuf {
+        replica_dir(Path::new(DATA_DIR), self.shard)
+    }
+
     /// Whether a start failed because the disk is full.
     pub(super) fn lacks_room(&self, node: usize, error: &str) -> bool {
         self.nodes[node].is_full && ["full", "no storage space"].iter().any(|word| error.contains(word))
@@ -293,7 +298,7 @@ impl World {
         let settings = self.settings.clone();
         let machine = &self.nodes[node];
         let disk: Arc<dyn Disk> = Arc::new(machine.disk.clone());
-        let (data_dir, node_id) = (Path::new(DATA_DIR), NodeId::new(u16::try_from(node).expect("few")));
+        let data_dir = &self.data_dir();
         let identity = self.claim(node).map_err(|error| error_chain(&error))?;
         let room_news: DiskSpaceEvents = Arc::default();
         let told = Arc::clone(&room_news);
@@ -306,7 +311,7 @@ impl World {
             DiskSpace::open(Arc::clone(&disk), data_dir, settings.reserve_bytes, settings.journal_file_bytes, teller);
         let room = Arc::new(room.map_err(|error| format!("cannot open the disk reserve: {error}"))?);
         room.check();
-        let mut config = NodeConfig::new(node_id, [machine.clock.boot; 16], self.loss.next_u64());
+        let mut config = NodeConfig::new(readmit::node_id(node), [machine.clock.boot; 16], self.loss.next_u64());
         config.set_identity(&identity, &Default::default());
         config.listed_nodes = machine.listed_nodes;
         let is_later = machine.life % 2 == 1 && settings.recent_bytes_later > 0;
@@ -323,11 +328,15 @@ impl World {
             config.journal_keep_bytes = settings.journal_keep_bytes;
             config.peer_lag_bytes = settings.peer_lag_bytes;
         }
+        if self.shard != ShardId::ZERO {
+            config.set_replica(self.shard, &identity, settings.nodes as usize);
+        }
+
         let journal = JournalOptions {
             file_bytes: settings.journal_file_bytes,
             zero_step_bytes: settings.journal_file_bytes / 4,
             spare_files: 1,
-            ..JournalOptions::new(ShardId::ZERO)
+            ..JournalOptions::new(self.shard)
         };
         let segments = SegmentOptions { push_bytes: settings.push_bytes, ..SegmentOptions::default() };
         let options = DriveOptions { journal, segments };
@@ -380,7 +389,7 @@ impl World {
             checked_at: position.commit_index,
             was_ready: false,
             led: false,
-            scrub: Scrub::new(Arc::new(self.nodes[node].disk.clone()), PathBuf::from(DATA_DIR)),
+            scrub: Scrub::new(Arc::new(self.nodes[node].disk.clone()), self.data_dir()),
         };
         self.nodes[node].process = Some(process);
         self.look_at_promises(node);

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use mortarmq_node::{Delivery, Output, Pipeline, PipelineEvent, Request, StreamInput, Unsent};
-use mortarmq_types::{ConnectionId, DeliveryId};
+use mortarmq_node::{Delivery, FromConnection, Pipeline, PipelineEvent, Request, StreamInput, ToConnection, Unsent};
+use mortarmq_types::{ConnectionId, DeliveryId, ShardId};
 
 use super::World;
 use super::event::{Client, Event, Input, ToClient};
 use super::expected::pipelines::Subscription;
+use super::fleet::HostInput;
 use super::node::Process;
 use crate::plan::LinkEnd;
 
@@ -21,7 +22,7 @@ pub(crate) struct Link {
     last_up_us: u64,
     last_down_us: u64,
     /// Output from the loop that the connection has not written yet.
-    outlet: VecDeque<Output>,
+    outlet: VecDeque<(ShardId, ToConnection)>,
     pub(crate) queued_bytes: u64,
     is_pumped: bool,
     pub(crate) stalled_until_us: u64,
@@ -78,7 +79,11 @@ impl World {
             subscription: Subscription::default(),
         };
         self.links.insert(connection, link);
-        self.give(node, Input::Stream { connection, input: StreamInput::Open });
+
+        self.pass_input(node, connection, FromConnection::Stream(ShardId::ZERO, StreamInput::Open));
+        if self.shard != ShardId::ZERO {
+            self.drive(connection, Pipeline::use_shards);
+        }
         Some(connection)
     }
 
@@ -151,7 +156,7 @@ impl World {
         link.is_open = false;
         let (node, at_us) = (link.node, link.last_down_us.max(self.now_us) + 1);
         self.tally.reach("half-closed connection drained");
-        self.give(node, Input::Stream { connection, input: StreamInput::Close });
+        self.close_streams(node, connection);
         self.at(at_us, Event::Lost { connection });
         self.stop_loop_if_closed(node);
     }
@@ -183,8 +188,13 @@ impl World {
         }
     }
 
-    /// Queues output from the loop on a connection. Returns the output if the connection is closed.
-    pub(crate) fn transfer(&mut self, connection: ConnectionId, output: Output) -> Option<Output> {
+    /// Queues the output of a stream on its connection. Returns the output if the connection is closed.
+    pub(crate) fn transfer(
+        &mut self,
+        connection: ConnectionId,
+        shard: ShardId,
+        output: ToConnection,
+    ) -> Option<ToConnection> {
         if let Some(waiting) = self.amqp.outputs.get_mut(&connection) {
             waiting.push(output);
             return None;
@@ -193,10 +203,10 @@ impl World {
         let way_us = self.net.delay(5, 30);
         let Some(link) = self.links.get_mut(&connection).filter(|link| link.is_open) else { return Some(output) };
         link.queued_bytes += bytes(&output);
-        if let Output::Deliveries { messages, .. } = &output {
+        if let ToConnection::Deliveries { messages, .. } = &output {
             link.handed.extend(messages.iter().map(|found| found.delivery_id));
         }
-        link.outlet.push_back(output);
+        link.outlet.push_back((shard, output));
         if !link.is_pumped {
             link.is_pumped = true;
             let at_us = (self.now_us + way_us).max(link.stalled_until_us);
@@ -221,8 +231,8 @@ impl World {
         let waiting = std::mem::take(&mut link.outlet);
         let mut messages = Vec::new();
         let mut is_isolated = false;
-        for output in waiting {
-            self.feed(connection, output);
+        for (shard, output) in waiting {
+            self.feed(connection, shard, output);
             while let Some(event) = self.link_mut(connection).pipeline.poll_event() {
                 match event {
                     PipelineEvent::Replies(replies) => messages.push(ToClient::Replies(replies)),
@@ -251,14 +261,16 @@ impl World {
     }
 
     /// Passes an output of the node to a connection's pipeline.
-    fn feed(&mut self, connection: ConnectionId, output: Output) {
-        if let Output::Replies { replies, .. } = &output {
+    fn feed(&mut self, connection: ConnectionId, shard: ShardId, output: ToConnection) {
+        if let ToConnection::Replies(replies) = &output
+            && shard == self.shard
+        {
             for reply in replies {
                 self.note_stream_reply(connection, reply);
             }
         }
 
-        self.drive(connection, |pipeline| pass_output(pipeline, output));
+        self.drive(connection, |pipeline| pipeline.handle(shard, output));
     }
 
     /// Calls a connection's pipeline, and gives the resulting inputs to its node.
@@ -268,8 +280,29 @@ impl World {
         step(&mut link.pipeline);
 
         while let Some(input) = self.link_mut(connection).pipeline.poll_input() {
-            self.link_mut(connection).subscription.note_input(&input);
-            self.give(node, Input::Stream { connection, input });
+            if let FromConnection::Stream(shard, input) = &input
+                && *shard == self.shard
+            {
+                self.link_mut(connection).subscription.note_input(input);
+            }
+            self.pass_input(node, connection, input);
+        }
+    }
+
+    /// As in the server, a replica of shard 0 takes the streams to that shard, and the host takes everything else.
+    fn pass_input(&mut self, node: usize, connection: ConnectionId, input: FromConnection) {
+        match input {
+            FromConnection::Stream(ShardId::ZERO, input) if self.shard == ShardId::ZERO => {
+                self.give(node, Input::Stream { connection, input });
+            }
+            input => self.give_host(node, HostInput::Connection(connection, input)),
+        }
+    }
+
+    fn close_streams(&mut self, node: usize, connection: ConnectionId) {
+        self.pass_input(node, connection, FromConnection::Stream(ShardId::ZERO, StreamInput::Close));
+        if self.host_inputs.is_some() {
+            self.give_host(node, HostInput::Disconnected(connection));
         }
     }
 
@@ -370,7 +403,7 @@ impl World {
         if !requests.is_empty() {
             self.drive(connection, |pipeline| pipeline.submit(requests));
         }
-        self.give(node, Input::Stream { connection, input: StreamInput::Close });
+        self.close_streams(node, connection);
         let at_us = self.now_us + self.net.delay(1, 100);
         self.at(at_us, Event::Lost { connection });
     }
@@ -382,13 +415,13 @@ impl World {
         let node = link.node;
         let waiting = std::mem::take(&mut link.outlet);
         self.drive(connection, Pipeline::evict);
-        for output in waiting {
-            if let Output::Deliveries { subscription, messages, .. } = output {
+        for (_, output) in waiting {
+            if let ToConnection::Deliveries { subscription, messages, .. } = output {
                 let unsent = messages.iter().map(unsent).collect();
                 self.drive(connection, |pipeline| pipeline.release(subscription, unsent));
             }
         }
-        self.give(node, Input::Stream { connection, input: StreamInput::Close });
+        self.close_streams(node, connection);
         self.at(self.now_us + 100, Event::Lost { connection });
         self.tally.reach("slow reader disconnected");
     }
@@ -408,30 +441,14 @@ impl World {
     }
 }
 
-/// Gives a pipeline an output of its node.
-pub(crate) fn pass_output(pipeline: &mut Pipeline, output: Output) {
-    match output {
-        Output::Replies { replies, .. } => pipeline.handle_replies(replies),
-        Output::Deliveries { subscription, ownership_epoch, messages, .. } => {
-            pipeline.handle_deliveries(subscription, ownership_epoch, messages);
-        }
-        Output::Notice { subscription, notice, .. } => pipeline.handle_notice(subscription, notice),
-        Output::PullEnded { subscription, position, result, .. } => {
-            pipeline.handle_pull_end(subscription, position, result);
-        }
-        Output::StreamBroken { end, .. } => pipeline.handle_break(end),
-        _ => unreachable!("no other output is queued for a connection"),
-    }
-}
-
 fn unsent(delivery: &Delivery) -> Unsent {
     Unsent { partition: delivery.partition, seq: delivery.seq, delivery_id: delivery.delivery_id }
 }
 
 /// Returns the bytes that `output` holds in memory for a slow reader, as the server counts them.
-fn bytes(output: &Output) -> u64 {
+fn bytes(output: &ToConnection) -> u64 {
     match output {
-        Output::Deliveries { messages, .. } => {
+        ToConnection::Deliveries { messages, .. } => {
             messages.iter().map(|found| found.record.body().len() as u64 + 100).sum()
         }
         _ => 0,

@@ -4,6 +4,8 @@
 //! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer
 //! links, `cluster.rs` the cluster-wide checks, `copies.rs` the checks of fan-out, `resize.rs` and `backup.rs` the
 //! operators who change the membership and take backups, and `faults.rs` and `faults/` the fault injection.
+//!
+//! A world is one shard. `fleet/` joins several.
 
 mod backup;
 mod calls;
@@ -13,6 +15,7 @@ mod disk_work;
 mod event;
 mod expected;
 mod faults;
+pub mod fleet;
 mod link;
 mod net;
 mod node;
@@ -27,14 +30,14 @@ mod turn;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::path::PathBuf;
 
-use mortarmq_types::{ConnectionId, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{ConnectionId, PathId, Seq, ShardId, TopicIncarnation};
 use mortarmq_util::Rng;
 
 pub(crate) use calls::{Caller, Replied};
 pub(crate) use event::{Client, Event, Input, ToClient};
 pub(crate) use expected::windows::{Retry, Window};
 pub(crate) use faults::damage::NEWEST;
-pub(crate) use link::{Link, pass_output};
+pub(crate) use link::Link;
 pub(crate) use node::{Machine, MachineClock};
 pub(crate) use run::NODES_MAX;
 pub(crate) use samples::Samples;
@@ -55,6 +58,9 @@ use crate::trace::Trace;
 /// The complete state of a simulation.
 pub(crate) struct World {
     pub(crate) settings: Settings,
+    pub(crate) shard: ShardId,
+    /// The inputs that wait for the hosts of its nodes. Only a fleet has hosts.
+    host_inputs: Option<Vec<(usize, fleet::HostInput)>>,
     pub(crate) now_us: u64,
     queue: BinaryHeap<Due>,
     last_serial: u64,

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_node::PeerFrame;
-use mortarmq_types::{NodeId, ShardId};
+use mortarmq_node::{Announcement, PeerFrame};
+use mortarmq_types::NodeId;
 use mortarmq_util::Rng;
 
 use super::World;
 use super::event::{Event, Input};
+use super::faults::readmit::node_id;
+use super::fleet::HostInput;
 use crate::plan::Shape;
 
 /// All links between nodes.
@@ -73,15 +75,22 @@ pub(crate) fn links_of(shape: Shape, node: usize, nodes: usize) -> BTreeSet<(usi
 
 impl World {
     /// Sends a message to a peer.
-    pub(super) fn send_word(&mut self, from: usize, to: NodeId, word: &PeerFrame) {
-        if let PeerFrame::Log(message) = word
+    pub(super) fn send_frame(&mut self, from: usize, to: NodeId, frame: &PeerFrame) {
+        if let PeerFrame::Log(message) = frame
             && let Some(promise) = message.promise()
         {
             self.note_promise(from, promise);
         }
         let mut bytes = BytesMut::new();
-        word.encode(ShardId::ZERO, &mut bytes);
+        frame.encode(self.shard, &mut bytes);
         self.carry(from, to, &bytes.freeze());
+    }
+
+    /// Sends a leader's announcement to all nodes.
+    pub(super) fn announce(&mut self, from: usize, announcement: Announcement) {
+        for to in 0..self.nodes.len() {
+            self.send_frame(from, node_id(to), &PeerFrame::Leads(announcement));
+        }
     }
 
     /// Sends bytes over a link, which may drop, duplicate or delay them.
@@ -113,7 +122,9 @@ impl World {
     /// Delivers a peer message. A node that is down drops it.
     pub(super) fn peer_arrives(&mut self, to: usize, bytes: Bytes) {
         match PeerFrame::decode(bytes) {
-            Ok((_, word)) => self.give(to, Input::Peer { word: Box::new(word) }),
+            Ok((shard, _)) if shard != self.shard => self.fail(format!("a peer message names shard {shard}")),
+            Ok((_, frame)) if frame.is_for_host() => self.give_host(to, HostInput::Frame(frame)),
+            Ok((_, frame)) => self.give(to, Input::Peer { frame: Box::new(frame) }),
             Err(error) => self.fail(format!("P11: cannot decode a peer message: {error}")),
         }
     }

@@ -41,7 +41,7 @@ impl World {
         for machine in &mut self.nodes {
             let table = machine.process.as_ref().map(|process| &process.node.shard().state().nodes);
             machine.listed_nodes =
-                table.filter(|it| it.is_in_use()).map(|it| it.active().count()).or(machine.listed_nodes);
+                table.filter(|it| it.is_in_use()).map(|it| it.replica_count()).or(machine.listed_nodes);
         }
         let Some(leader) = self.leader().filter(|leader| self.last_leader() == Some(*leader)) else { return };
         let Some(table) =
@@ -232,7 +232,7 @@ fn resize(add: &[usize], remove: &[usize]) -> NodeEdit {
     NodeEdit::Resize { add, remove, sizes: SizeRule::Any }
 }
 
-fn with_addresses(node: usize) -> (NodeId, NodeAddresses) {
+pub(super) fn with_addresses(node: usize) -> (NodeId, NodeAddresses) {
     (node_id(node), NodeAddresses { peer: format!("node{node}:1"), client: format!("node{node}:2"), http: None })
 }
 

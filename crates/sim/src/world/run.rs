@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use mortarmq_shard::Times;
 use mortarmq_storage::MemoryDisk;
-use mortarmq_types::{CommitIndex, ConnectionId, Partition, Position};
+use mortarmq_types::{CommitIndex, ConnectionId, Partition, Position, ShardId};
 use mortarmq_util::Rng;
 
 use super::backup::{BACKUP_QUERIES, Backups};
@@ -51,6 +51,8 @@ impl World {
         let consumers = consumers(&topics, &settings);
         let producers = producers(&topics, &settings);
         let mut world = Self {
+            shard: ShardId::ZERO,
+            host_inputs: None,
             now_us: 0,
             queue: BinaryHeap::new(),
             last_serial: 0,

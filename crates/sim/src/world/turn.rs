@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortarmq_node::{Now, Output, PeerFrame, StreamInput};
+use mortarmq_node::{Now, Output, PeerFrame, StreamInput, ToConnection};
 use mortarmq_types::ConnectionId;
 
 use super::World;
@@ -118,7 +118,7 @@ impl World {
                 let at = Duration::from_micros(self.now_us);
                 process.turns.journal_written(target, now, at, took, ready_number);
             }
-            Input::Peer { word } => target.handle_peer_frame(now, *word),
+            Input::Peer { frame } => target.handle_peer_frame(now, *frame),
             Input::HandOver => {
                 if target.handle_transfer(now, None).is_ok() {
                     self.tally.reach("leadership transferred");
@@ -198,23 +198,22 @@ impl World {
                     let at_us = self.now_us + self.disk_rng.delay(20, self.settings.read_us);
                     self.at(at_us, Event::Read { node, life: self.nodes[node].life, ticket });
                 }
-                Output::Replies { connection, .. }
-                | Output::PullEnded { connection, .. }
-                | Output::StreamBroken { connection, .. }
-                | Output::Notice { connection, .. } => {
-                    self.note_told(node, &output);
-                    self.transfer(connection, output);
-                }
-                Output::Deliveries { .. } => self.send_deliveries(node, now, output),
+                Output::Replies { .. }
+                | Output::Deliveries { .. }
+                | Output::PullEnded { .. }
+                | Output::StreamBroken { .. }
+                | Output::Notice { .. } => self.send_to_connection(node, now, output),
                 Output::Query { query, reply } => {
                     self.nodes[node].tell(reply.position);
                     let at_us = self.now_us + self.net.delay(20, self.settings.link_us);
                     self.at(at_us, Event::Answer { query, reply });
                 }
-                Output::SendPeer { to, message } => self.send_word(node, to, &PeerFrame::Log(message)),
-                Output::SendCatchUp { to, message } => self.send_word(node, to, &PeerFrame::CatchUp(message)),
-                Output::SendForward { to, message } => self.send_word(node, to, &PeerFrame::Forward(message)),
-                Output::SendCalls { to, frame } => self.send_word(node, to, &PeerFrame::Calls(frame)),
+                Output::SendPeer { to, message } => self.send_frame(node, to, &PeerFrame::Log(message)),
+                Output::SendCatchUp { to, message } => self.send_frame(node, to, &PeerFrame::CatchUp(message)),
+                Output::SendForward { to, message } => self.send_frame(node, to, &PeerFrame::Forward(message)),
+                Output::SendCalls { to, frame } => self.send_frame(node, to, &PeerFrame::Calls(frame)),
+                Output::Announce(announcement) => self.announce(node, announcement),
+                Output::Misrouted { id, .. } => self.fail(format!("call {id} was sent back by the only shard")),
                 Output::Call { id, reply } => self.reply_to_call(node, now, id, reply),
                 Output::Role { epoch, is_leader, .. } => {
                     self.trace.note(self.now_us, "role", &[node as u64, epoch.get(), u64::from(is_leader)]);
@@ -227,17 +226,24 @@ impl World {
         }
     }
 
-    /// Sends deliveries to their connection, or hands them back to the node if the connection refuses them.
-    fn send_deliveries(&mut self, node: usize, now: Now, output: Output) {
-        let Output::Deliveries { connection, subscription, .. } = output else { unreachable!("the caller matched it") };
+    /// Passes on the output of a stream. Deliveries that the connection refuses go back to the node.
+    fn send_to_connection(&mut self, node: usize, now: Now, output: Output) {
+        let has_deliveries = matches!(output, Output::Deliveries { .. });
         self.note_told(node, &output);
-        self.expect_live(node, &output);
-        if let Some(Output::Deliveries { messages, .. }) = self.transfer(connection, output)
+        if has_deliveries {
+            self.expect_live(node, &output);
+        }
+
+        let (connection, output) = output.for_connection().expect("the caller matched it");
+        if let Some(ToConnection::Deliveries { subscription, messages, .. }) =
+            self.transfer(connection, self.shard, output)
             && let Some(process) = &mut self.nodes[node].process
         {
             process.node.handle_refused(now, connection, subscription, &messages);
         }
-        self.note_congestion(node, connection);
+        if has_deliveries {
+            self.note_congestion(node, connection);
+        }
     }
 
     /// Records the positions reported to clients. No later crash may roll them back.
@@ -308,11 +314,12 @@ impl World {
             Input::Damaged { range, .. } => ("in damaged", range.name().1),
             Input::Disk { state } => ("in disk", state.free_bytes),
             Input::ReadDone { ticket, .. } => ("in read", *ticket),
-            Input::Peer { word } => match &**word {
+            Input::Peer { frame } => match &**frame {
                 PeerFrame::Log(message) => ("in peer", message.from() >> 32),
                 PeerFrame::CatchUp(message) => ("in catch-up", message.from >> 32),
                 PeerFrame::Forward(_) => ("in forwarded", 0),
                 PeerFrame::Calls(frame) => ("in calls", frame.from >> 32),
+                PeerFrame::Leads(_) => ("in announcement", 0),
             },
             Input::HandOver => ("in hand over", 0),
             Input::StandAside => ("in stand aside", 0),
@@ -325,8 +332,8 @@ impl World {
             Input::CatchUpDone { done } => self.trace.explain(|| short(format!("{done:?}"))),
             Input::ReadDone { result, .. } => self.trace.explain(|| short(format!("{result:?}"))),
             Input::Damaged { range, .. } => self.trace.explain(|| format!("{range:?}")),
-            Input::Peer { word } => {
-                if let PeerFrame::CatchUp(message) = &**word {
+            Input::Peer { frame } => {
+                if let PeerFrame::CatchUp(message) = &**frame {
                     self.trace.explain(|| short(format!("{:?} {:?}", message.snapshot, message.word)));
                 }
             }

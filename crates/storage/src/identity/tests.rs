@@ -319,7 +319,7 @@ fn rule_4_a_node_that_asks_is_admitted_or_goes_on_asking_whatever_happens_meanwh
                     assert!(Identity::read(&disk, Path::new(DATA_DIR)).is_ok());
                 }
                 IdentityState::Promise => assert_eq!(found.incarnation, 99, "it was admitted as that"),
-                IdentityState::Made => panic!("nothing was durable"),
+                IdentityState::Made | IdentityState::NoReplica => panic!("nothing was durable"),
             }
             if found.state == IdentityState::Asks {
                 found.admit(&disk, Path::new(DATA_DIR)).expect("again");

@@ -19,6 +19,9 @@ pub(crate) struct AddArgs {
     /// IDs of the new nodes
     #[arg(value_name = "ID", required = true)]
     ids: Vec<u16>,
+    /// Give the nodes no copy of the data: they serve clients, and do not vote
+    #[arg(long)]
+    no_replica: bool,
     #[command(flatten)]
     addresses: NewAddresses,
     #[command(flatten)]
@@ -126,14 +129,15 @@ impl NewAddresses {
 }
 
 pub(super) fn add(args: &AddArgs) -> Result<(), Failure> {
-    resize(&args.change, args.addresses.nodes(&args.ids)?, Vec::new())
+    let add = args.addresses.nodes(&args.ids)?;
+    resize(&args.change, MembersRequest { add, no_replica: args.no_replica, ..MembersRequest::default() })
 }
 
 pub(super) fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let nodes: Vec<String> = args.ids.iter().map(|id| format!("node {id}")).collect();
     args.confirm
         .ask(&format!("remove {} from the cluster", nodes.join(" and ")), &args.change.admin.bases()?.join(", "))?;
-    resize(&args.change, Vec::new(), args.ids.clone())
+    resize(&args.change, MembersRequest { remove: args.ids.clone(), ..MembersRequest::default() })
 }
 
 pub(super) fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
@@ -141,7 +145,9 @@ pub(super) fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         let remedy = format!("choose another id, or to keep this one, use: mortarmq members readmit {}", args.old);
         return Err(Failure::arguments("a node cannot replace itself", remedy));
     }
-    resize(&args.change, args.addresses.nodes(&[args.new])?, vec![args.old])
+
+    let add = args.addresses.nodes(&[args.new])?;
+    resize(&args.change, MembersRequest { add, remove: vec![args.old], ..MembersRequest::default() })
 }
 
 pub(super) fn keep(args: &KeepArgs) -> Result<(), Failure> {
@@ -165,8 +171,9 @@ pub(super) fn describe(change: &PendingChange) -> String {
     one_line(&format!("node {} is {verb}: {}", change.id, change.progress))
 }
 
-fn resize(args: &ChangeArgs, add: Vec<NewNode>, remove: Vec<u16>) -> Result<(), Failure> {
-    let (admin, request) = (Admin::new(&args.admin)?, MembersRequest { add, remove, force: args.force });
+fn resize(args: &ChangeArgs, request: MembersRequest) -> Result<(), Failure> {
+    let admin = Admin::new(&args.admin)?;
+    let request = MembersRequest { force: args.force, ..request };
     let body = serde_json::json!(request).to_string();
     let nodes = as_list(admin.send_with_remedy(ROUTE, Method::Post(&body), remedy)?);
     if args.no_wait {
@@ -183,6 +190,9 @@ fn resize(args: &ChangeArgs, add: Vec<NewNode>, remove: Vec<u16>) -> Result<(), 
         return Err(Failure::local("another request has undone the change", "agree on the nodes, and try again"));
     }
     request.remove.iter().for_each(|id| note(format_args!("node {id} was removed and can be shut down")));
+    if !request.no_replica && request.add.iter().any(|new| role(&nodes, new.id) == Some("no_replica")) {
+        note("the cluster has several shards, so the new nodes got no replica of shard 0");
+    }
     note("the change is complete; make peers list these nodes in every node's configuration");
     Ok(())
 }

@@ -12,6 +12,7 @@ pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> Bala
         for (group, id) in &topic.paths {
             let counters = state.counters(&state.paths[id]);
             paths.push(PathBalance {
+                shard: super::shards::id(state),
                 topic: topic.name.clone(),
                 group: group.clone(),
                 produced: counters.produced,
@@ -29,6 +30,7 @@ pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> Bala
         .collect();
     let links = super::links::balances(state, topic, now);
     BalanceView {
+        shards: super::shards::positions(state),
         commit_index: state.commit_index.get(),
         epoch: state.epoch.get(),
         paths,

@@ -15,6 +15,7 @@ pub(crate) fn view(state: &State, leader: NodeId, leader_epoch: Epoch, names: &[
             partitions: u16::try_from(topic.partitions.len()).expect("at most 1024 partitions"),
             has_priorities: topic.has_priorities(),
             created_epoch: topic.created_epoch,
+            leader: state.is_sharded().then_some((leader, leader_epoch)),
         })
         .collect();
     MetadataView { leader, leader_epoch, topics }

@@ -16,3 +16,4 @@ pub use metadata::{MetadataView, TopicMetadata};
 pub use mortarmq_calls::{
     DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicSelection, TopicsView,
 };
+pub(crate) mod shards;

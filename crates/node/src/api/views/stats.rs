@@ -29,6 +29,7 @@ pub(crate) fn topic_stats(
         })
         .collect();
     TopicStats {
+        shard: super::shards::id(state),
         topic: topic.name.clone(),
         id: id.to_hex(),
         produced: super::topics::messages(topic),

@@ -104,6 +104,7 @@ fn summary(state: &State, id: TopicIncarnation, topic: &Topic) -> TopicSummary {
         max_acked_ahead_per_partition: queue.get(Setting::MaxAckedAhead),
         owner: state.catalog.topic(&topic.name).and_then(|listing| listing.owner.clone()),
         role: role.to_owned(),
+        shard: super::shards::id(state),
         children: state.links_from(topic).map(|link| state.topics[&link.child].name.clone()).collect(),
         parent: link.map(|link| state.topics[&link.parent].name.clone()),
         attach_epoch: topic.parent.map(|link| format!("{:016x}", link.get())),

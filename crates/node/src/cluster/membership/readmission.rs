@@ -8,15 +8,17 @@ use std::collections::BTreeMap;
 
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Change, Follower};
-use mortarmq_shard::{NodeStatus, State};
+use mortarmq_shard::{NodeStatus, NodeTable, State};
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
+use crate::api::config::NODES_MAX;
 use crate::api::config::{Now, Peer, node_of};
 use crate::api::refusal::not_leader;
 use crate::base::{Base, NO_MAJORITY_TICKS};
 use crate::cluster::Cluster;
 use crate::engine::Engine;
+use crate::write::waiter::{self, WaiterKind};
 
 /// The requests of nodes without data.
 #[derive(Debug, Default)]
@@ -84,12 +86,50 @@ impl Readmissions {
 impl Cluster {
     /// Handles an operator's request to readmit a node.
     pub(crate) fn begin_readmission(&mut self, engine: &mut Engine, now: Now, query: u64, node: NodeId) {
+        if engine.base.state().nodes.without_replica(node).is_some() {
+            if let Err(failure) = self.invite_again(engine, query, node) {
+                engine.base.reply(query, Err(failure));
+            }
+            return;
+        }
+
         match self.check_readmission(engine, node) {
             Err(failure) => engine.base.reply(query, Err(failure)),
             // The node is already admitted and is catching up.
             Ok(None) => self.reply_with_cluster(&mut engine.base, query),
             Ok(Some(change)) => self.membership.queue_change(&engine.base, now, change, Some(query)),
         }
+    }
+
+    /// Retires the incarnation of a node without a replica, so that the next step admits its new one.
+    fn invite_again(&mut self, engine: &mut Engine, query: u64, node: NodeId) -> Result<(), Failure> {
+        if let Some(failure) = engine.refusal_to_serve() {
+            return Err(failure);
+        }
+        if self.hears_host(&engine.base, node) {
+            return Err(not_readmitted(&format!("node {node} is running and has its data")));
+        }
+        if self.readmissions.incarnations(node).next().is_none() {
+            return Err(not_requested(node));
+        }
+        if !engine.base.is_ready()
+            || self.transfers.is_transferring()
+            || !self.membership.may_start_change(&engine.base)
+        {
+            return Err(not_readmitted("another membership change is in progress: retry shortly"));
+        }
+
+        let mut table = NodeTable::clone(&engine.base.state().nodes);
+        table.rows.entry(node).and_modify(|row| row.status = NodeStatus::Invited);
+
+        let waiter = WaiterKind::Change { query, change: Box::new(waiter::Change::Nodes) };
+        self.membership.propose_table(engine, table, waiter);
+        Ok(())
+    }
+
+    /// Whether the host of a node has called this leader lately. A running one does on every tick.
+    pub(super) fn hears_host(&self, base: &Base, node: NodeId) -> bool {
+        self.hosts.get(&node).is_some_and(|at| base.clock.last_turn().since_ms(*at) < HOST_SILENCE_MS)
     }
 
     /// Validates a readmission. Returns the change that admits the node, or `None` if it is already admitted.
@@ -112,11 +152,7 @@ impl Cluster {
                 return Err(not_readmitted(&format!("node {node} is running and has its data")));
             }
             [] if let Some(warning) = engine.base.findings.warning(node) => return Err(not_readmitted(&warning)),
-            [] => {
-                return Err(not_readmitted(&format!(
-                    "node {node} has not requested readmission: start it with an empty data directory, then retry"
-                )));
-            }
+            [] => return Err(not_requested(node)),
             [incarnation] => incarnation,
             [_, _, ..] => {
                 return Err(not_readmitted(&format!(
@@ -176,8 +212,15 @@ pub(super) fn not_readmitted(why: &str) -> Failure {
     Failure::new(ErrorCode::MutationFenced, format!("the node was not readmitted: {why}"))
 }
 
+fn not_requested(node: NodeId) -> Failure {
+    not_readmitted(&format!(
+        "node {node} has not requested readmission: start it with an empty data directory, then retry"
+    ))
+}
+
+const HOST_SILENCE_MS: u64 = 1000;
+
 /// Lifetime of a request. A waiting node repeats it several times a second.
 const REQUEST_TTL_MS: u64 = 3000;
-/// Nodes and incarnations per node that are tracked; more than the processes anyone would start by mistake.
-const NODES_MAX: usize = 64;
+/// The incarnations per node that are tracked; more than the processes anyone would start by mistake.
 const INCARNATIONS_MAX: usize = 8;

@@ -4,10 +4,11 @@ use mortarmq_admin_api::{AddressRequest, Objection};
 use mortarmq_calls::{Failure, NodeChange, NodeEdit, QueryResponse, SizeRule};
 use mortarmq_replica::NodeRole;
 use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
-use mortarmq_shard::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
+use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable};
 use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
+use crate::api::config::NODES_MAX;
 use crate::api::config::{PEERS_MAX, node_of, peer_of};
 use crate::base::Base;
 use crate::cluster::Cluster;
@@ -37,10 +38,13 @@ impl Draft {
     }
 
     /// Adds a node. Adding it again at the same addresses changes nothing, so that a request can be repeated.
-    fn add(&mut self, node: NodeId, addresses: &NodeAddresses) {
+    fn add(&mut self, node: NodeId, addresses: &NodeAddresses, status: NodeStatus) {
+        let is_same = |row: &NodeRow| {
+            row.status == status || (row.status, status) == (NodeStatus::NoReplica, NodeStatus::Invited)
+        };
         match self.table.rows.get(&node) {
-            Some(row) if row.status == NodeStatus::Wanted && row.addresses == *addresses => {}
-            Some(row) if row.status == NodeStatus::Wanted => {
+            Some(row) if is_same(row) && row.addresses == *addresses => {}
+            Some(row) if row.status.stays() => {
                 let text = format!(
                     "node {node} is already in the cluster, at {}: move it with mortarmq members address, or choose \
                      another id",
@@ -55,7 +59,7 @@ impl Draft {
                 );
             }
             _ => {
-                let (status, incarnation) = (NodeStatus::Wanted, self.table.retired(node));
+                let incarnation = self.table.retired(node);
                 self.table.rows.insert(node, NodeRow { status, incarnation, addresses: addresses.clone() });
             }
         }
@@ -80,7 +84,8 @@ impl Draft {
                 [Some(peer), Some(client), http.as_ref()].into_iter().flatten().try_for_each(|it| check(node, it))?;
             }
         }
-        let wanted: Vec<NodeId> = self.table.with_status(NodeStatus::Wanted).collect();
+        let staying = self.table.rows.iter().filter(|(_, row)| row.status.stays());
+        let wanted: Vec<NodeId> = staying.map(|(node, _)| *node).collect();
         for (position, node) in wanted.iter().enumerate() {
             let peer = |node: &NodeId| &self.table.rows[node].addresses.peer;
             if let Some(other) =
@@ -141,18 +146,21 @@ impl Cluster {
         let (before, mut sizes) = (draft.table.clone(), SizeRule::Any);
         match &change.edit {
             NodeEdit::Resize { add, remove, sizes: rule } => {
-                if let Some(failure) =
-                    add.iter().find_map(|(node, _)| self.readmissions.refusal_for_build(base.state(), *node))
-                {
-                    return Err(failure);
-                }
+                // With several shards, a node that replaces none is meant for the others.
+                let has_replica = !base.state().placement.is_in_use() || !remove.is_empty();
 
                 remove.iter().try_for_each(|node| mark_leaving(base, &mut draft, *node))?;
-                add.iter().for_each(|(node, addresses)| draft.add(*node, addresses));
+                self.add_nodes(
+                    base,
+                    &mut draft,
+                    add,
+                    if has_replica { NodeStatus::Wanted } else { NodeStatus::Invited },
+                )?;
                 sizes = *rule;
             }
+            NodeEdit::Invite(add) => self.add_nodes(base, &mut draft, add, NodeStatus::Invited)?,
             NodeEdit::Forget { node, sizes: rule } => {
-                check_forgotten(base, &mut draft, *node)?;
+                self.check_forgotten(base, &mut draft, *node)?;
                 mark_leaving(base, &mut draft, *node)?;
                 sizes = *rule;
             }
@@ -163,10 +171,43 @@ impl Cluster {
         if is_changed {
             draft.check_addresses()?;
         }
-        if is_changed && !matches!(change.edit, NodeEdit::Address { .. }) {
+        if !draft.table.with_status(NodeStatus::Wanted).eq(before.with_status(NodeStatus::Wanted)) {
             self.check_voters(base, &mut draft, sizes);
         }
         Ok((draft, is_changed))
+    }
+
+    fn add_nodes(
+        &self,
+        base: &Base,
+        draft: &mut Draft,
+        nodes: &[(NodeId, NodeAddresses)],
+        status: NodeStatus,
+    ) -> Result<(), Failure> {
+        for (node, addresses) in nodes {
+            if let Some(failure) = self.readmissions.refusal_for_build(base.state(), *node) {
+                return Err(failure);
+            }
+            draft.add(*node, addresses, status);
+        }
+
+        if draft.table.active().count() > NODES_MAX {
+            draft.add_objection("too_many_nodes", format!("a cluster can have at most {NODES_MAX} nodes"));
+        }
+        base.check_apply_version(&Command::SetNodes(draft.table.clone()))
+    }
+
+    fn check_forgotten(&self, base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+        if node == base.config.node_id {
+            let text = format!("node {node} is the leader and cannot be forgotten: decommission it instead");
+            return Err(Failure::new(ErrorCode::MalformedPayload, text));
+        }
+
+        let member = base.replica.members().life_of(node.get().into());
+        if member.map_or_else(|| self.hears_host(base, node), |id| is_reachable(base, id)) {
+            draft.add_objection("node_alive", format!("node {node} is running: decommission it instead"));
+        }
+        Ok(())
     }
 
     /// Checks the voters that the change would end with.
@@ -191,8 +232,8 @@ impl Cluster {
             );
             draft.add_objection("no_healthy_majority", text);
         }
-        if count > PEERS_MAX || draft.table.active().count() > 2 * PEERS_MAX {
-            draft.add_objection("too_many_voters", format!("a cluster can have at most {PEERS_MAX} nodes"));
+        if count > PEERS_MAX || count + draft.table.with_status(NodeStatus::Leaving).count() > 2 * PEERS_MAX {
+            draft.add_objection("too_many_voters", format!("a cluster can have at most {PEERS_MAX} nodes that vote"));
         } else if count < 3 && count < voters && sizes != SizeRule::Any {
             let text = format!("only {count} of {voters} nodes would be left, so any failure would stop the cluster");
             draft.add_objection("below_min_voters", text);
@@ -225,22 +266,18 @@ fn first_table(base: &Base, configured: &[(NodeId, NodeAddresses)]) -> Draft {
 }
 
 fn mark_leaving(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+    if let Some(shard) = base.state().placement.shards_on(node).next() {
+        draft.add_objection(
+            "holds_replicas",
+            format!("node {node} has a replica of shard {shard}, which cannot move yet"),
+        );
+    }
+
     let row = draft.row(node)?;
-    if row.status == NodeStatus::Wanted {
+    if row.status.stays() {
         let member = base.replica.members().life_of(node.get().into());
         row.incarnation = member.map_or(row.incarnation, |id| peer_of(id).data_incarnation);
         row.status = NodeStatus::Leaving;
-    }
-    Ok(())
-}
-
-fn check_forgotten(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
-    if node == base.config.node_id {
-        let text = format!("node {node} is the leader and cannot be forgotten: decommission it instead");
-        return Err(Failure::new(ErrorCode::MalformedPayload, text));
-    }
-    if base.replica.members().life_of(node.get().into()).is_some_and(|id| is_reachable(base, id)) {
-        draft.add_objection("node_alive", format!("node {node} is running: decommission it instead"));
     }
     Ok(())
 }
@@ -250,7 +287,7 @@ fn cancel_removal(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Fa
     let incarnation = draft.table.retired(node);
     let row = draft.row(node)?;
     match row.status {
-        NodeStatus::Wanted => {}
+        NodeStatus::Wanted | NodeStatus::Invited | NodeStatus::NoReplica => {}
         NodeStatus::Leaving if role_of(base, node).is_some() => {
             (row.status, row.incarnation) = (NodeStatus::Wanted, incarnation);
         }

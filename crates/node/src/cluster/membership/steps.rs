@@ -8,6 +8,7 @@ use mortarmq_replica::{Change, Follower, NodeRole};
 use mortarmq_shard::{NodeAddresses, NodeStatus, NodeTable, State};
 use mortarmq_types::{Mutant, NodeId};
 
+use crate::api::config::peer_of;
 use crate::api::config::{Now, Peer, node_of};
 use crate::base::{Base, NO_MAJORITY_TICKS};
 use crate::cluster::Cluster;
@@ -22,13 +23,16 @@ enum Step {
     /// Marks a node that is no longer a member as removed. Committing this proves that a majority knows of the removal, and will
     /// not need the node's vote.
     Retire(NodeId),
+    /// Records the incarnation of a node that joins without a replica.
+    Admit(Peer),
 }
 
 impl Cluster {
     /// Starts the next step, if there is one and nothing is in flight.
     pub(super) fn take_next_step(&mut self, engine: &mut Engine, now: Now) {
-        let is_settled =
-            engine.base.replica.members().learners().is_empty() && pending_nodes(&engine.base).next().is_none();
+        let is_settled = engine.base.replica.members().learners().is_empty()
+            && pending_nodes(&engine.base).next().is_none()
+            && missing_replica(&engine.base).is_none();
         if is_settled
             || !engine.base.is_ready()
             || self.transfers.is_transferring()
@@ -49,7 +53,15 @@ impl Cluster {
                 (row.status, row.addresses) = (NodeStatus::Removed, NodeAddresses::default());
                 self.membership.propose_table(engine, table, WaiterKind::Nobody);
             }
-            Some(Step::Transfer(_) | Step::Retire(_)) => {}
+            Some(Step::Admit(peer)) if engine.writes.log_has_capacity(&engine.base, 0) => {
+                let mut table = NodeTable::clone(&engine.base.state().nodes);
+                let row = table.rows.get_mut(&peer.node_id).expect("an invited node is listed");
+                row.status = NodeStatus::NoReplica;
+                row.incarnation = peer.data_incarnation;
+
+                self.membership.propose_table(engine, table, WaiterKind::Nobody);
+            }
+            Some(Step::Transfer(_) | Step::Retire(_) | Step::Admit(_)) => {}
         }
     }
 
@@ -69,6 +81,15 @@ impl Cluster {
         if let Some(id) = absent.find_map(|node| self.only_candidate(base.state(), node)) {
             return Some(Step::Change(Change::AddLearner { id }));
         }
+        if let Some(id) =
+            table.with_status(NodeStatus::Invited).find_map(|node| self.only_candidate(base.state(), node))
+        {
+            return Some(Step::Admit(peer_of(id)));
+        }
+        if let Some(change) = missing_replica(base) {
+            return Some(Step::Change(change));
+        }
+
         let is_staffed = awaited_nodes(base).is_empty();
         let removal = |id: &u64| {
             let voters = members.voters().iter().copied().filter(|voter| voter != id);
@@ -119,8 +140,19 @@ pub(crate) fn pending_nodes(base: &Base) -> impl Iterator<Item = (NodeId, NodeSt
     let rows = base.state().nodes.rows.iter().map(|(node, row)| (*node, row.status));
     rows.filter(|(node, status)| match status {
         NodeStatus::Wanted => role_of(base, *node) != Some(NodeRole::Voter),
-        NodeStatus::Leaving => true,
-        NodeStatus::Removed => false,
+        NodeStatus::Leaving | NodeStatus::Invited => true,
+        NodeStatus::Removed | NodeStatus::NoReplica => false,
+    })
+}
+
+/// The change that admits a replica that the placement table has registered for this shard, if one is not a member yet.
+fn missing_replica(base: &Base) -> Option<Change> {
+    base.state().mandate.replicas.iter().find_map(|(&node_id, &data_incarnation)| {
+        let new = Peer { node_id, data_incarnation }.raft_id();
+        match base.replica.members().life_of(node_id.get().into()) {
+            None => Some(Change::AddLearner { id: new }),
+            Some(old) => (old < new && old != base.replica.id()).then_some(Change::Replace { old, new }),
+        }
     })
 }
 

@@ -27,6 +27,7 @@ impl Cluster {
             .filter(|id| peer_of(*id).data_incarnation > 0)
             .map(|id| node_view(base, id, members.role(id), &views))
             .collect();
+        listed.extend(base.state().nodes.with_status(NodeStatus::NoReplica).map(|node| self.host_view(base, node)));
         listed.sort_by_key(|view| (view.id, view.incarnation));
         let asking = self.readmissions.all();
         let asking =
@@ -38,6 +39,20 @@ impl Cluster {
         let partitions = base.state().topics.values().map(|topic| topic.partitions.len() as u64).sum();
         let changes = pending_nodes(base).map(|(node, status)| self.pending_change(base, node, status)).collect();
         ClusterView { members: listed, asking, changes, partitions }
+    }
+
+    fn host_view(&self, base: &Base, node: NodeId) -> NodeView {
+        NodeView {
+            id: node.get(),
+            incarnation: base.state().nodes.latest(node),
+            role: "no_replica".to_owned(),
+            leads: false,
+            reached: self.hears_host(base, node),
+            state: None,
+            lag_bytes: None,
+            lag_entries: None,
+            silent_ms: None,
+        }
     }
 
     fn pending_change(&self, base: &Base, node: NodeId, status: NodeStatus) -> PendingChange {

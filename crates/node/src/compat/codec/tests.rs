@@ -40,6 +40,7 @@ fn responses_keep_their_bytes() {
         name: "orders".to_owned(),
         partitions: 4,
         created_epoch: Epoch::new(2),
+        leader: None,
     };
     let view = MetadataView { leader: NodeId::new(2), leader_epoch: Epoch::new(9), topics: vec![topic] };
     let failure =

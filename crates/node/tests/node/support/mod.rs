@@ -323,6 +323,8 @@ impl Rig {
                 | Output::Notice { .. }
                 | Output::SendForward { .. }
                 | Output::SendCalls { .. }
+                | Output::Misrouted { .. }
+                | Output::Announce(_)
                 | Output::StreamBroken { .. }
                 | Output::SendCatchUp { .. }
                 | Output::CatchUp { .. }

@@ -127,8 +127,13 @@ fn execute_step(
         }
         (Step::Admitted, Some(identity)) => {
             let mut identity = identity.clone();
-            identity.admit(disk, data_dir).map_err(dir)?;
-            tracing::info!(incarnation = identity.incarnation, "admitted; catching up from peers");
+            if own.directory.table().without_replica(own.node) == Some(identity.incarnation) {
+                identity.admit_without_replica(disk, data_dir).map_err(dir)?;
+                tracing::info!(incarnation = identity.incarnation, "admitted without a replica");
+            } else {
+                identity.admit(disk, data_dir).map_err(dir)?;
+                tracing::info!(incarnation = identity.incarnation, "admitted; catching up from peers");
+            }
             Ok(Some(identity))
         }
         (Step::Stop(exclusion), _) => Err(BootstrapError::Excluded(*exclusion)),
@@ -167,7 +172,7 @@ fn data_state(identity: Option<&Identity>) -> (DataState, u32) {
     let state = match identity.state {
         IdentityState::Promise => DataState::PendingBootstrap(identity.cluster_id),
         IdentityState::Asks => DataState::AwaitingAdmission(identity.cluster_id),
-        IdentityState::Made => DataState::Established(identity.cluster_id),
+        IdentityState::Made | IdentityState::NoReplica => DataState::Established(identity.cluster_id),
     };
     (state, identity.incarnation)
 }

@@ -25,7 +25,7 @@ use super::tls::TlsGuard;
 use crate::compat::ProxiedClients;
 use crate::config::Cluster;
 use crate::host::open_files::Permits;
-use crate::runtime::inbox::EventSender;
+use crate::runtime::inboxes::Inboxes;
 use crate::runtime::threads::AbortOnPanic;
 use crate::server::StartError;
 
@@ -48,9 +48,9 @@ impl Peers {
         self.statuses.set_own(NodeMetadata::own(&cluster.peers, data_dir));
     }
 
-    /// The shard loop's handle.
-    pub(crate) fn sender(&self) -> PeerSender {
-        PeerSender(self.clone())
+    /// The handle for the loops of the node `own`.
+    pub(crate) fn sender(&self, own: NodeId, inboxes: Inboxes) -> PeerSender {
+        PeerSender { own, peers: self.clone(), inboxes }
     }
 }
 
@@ -114,9 +114,9 @@ impl PeerEndpoint {
     }
 
     /// Starts passing peer messages to the shard loop, and from then on keeps links to the nodes in the directory.
-    pub(crate) fn open(&self, runtime: &Handle, events: EventSender) {
+    pub(crate) fn open(&self, runtime: &Handle, inboxes: Inboxes) {
         // Accept links before dialing, because the peers dial back at once.
-        self.inbound.open(self.own.clone(), events);
+        self.inbound.open(self.own.clone(), inboxes);
 
         runtime.spawn(probe::run(self.own.clone(), Arc::clone(&self.peers.statuses)));
 

@@ -10,7 +10,7 @@ use mortarmq_node::drive::{DataState, PeerReport};
 use mortarmq_node::{Peer, PeerFrame};
 use mortarmq_transport::Stream;
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 use tokio::io::{AsyncWriteExt, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -27,7 +27,7 @@ use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, verify_host};
 use crate::compat::ProxiedClients;
 use crate::runtime::event::Event;
-use crate::runtime::inbox::EventSender;
+use crate::runtime::inboxes::Inboxes;
 use crate::runtime::threads::AbortOnPanic;
 
 /// The node state that inbound links see, during and after startup.
@@ -40,14 +40,14 @@ struct Published {
     /// The data directory's state, once it has been inspected.
     data_state: Option<DataState>,
     /// The destination of peer messages, once the shard loop is running.
-    events: Option<EventSender>,
+    inboxes: Option<Inboxes>,
     /// The handler of proxied connections, once this node serves.
     proxied: Option<Arc<ProxiedClients>>,
 }
 
 impl InboundState {
     pub(crate) fn new(own: LocalNode, statuses: Arc<PeerStatuses>) -> Self {
-        Self(Mutex::new(Published { own, statuses, data_state: None, events: None, proxied: None }))
+        Self(Mutex::new(Published { own, statuses, data_state: None, inboxes: None, proxied: None }))
     }
 
     /// Publishes the data directory's new state, which must already be durable.
@@ -56,9 +56,9 @@ impl InboundState {
     }
 
     /// Starts passing peer messages to the shard loop.
-    pub(crate) fn open(&self, own: LocalNode, events: EventSender) {
+    pub(crate) fn open(&self, own: LocalNode, inboxes: Inboxes) {
         let mut published = self.published();
-        (published.own, published.events) = (own, Some(events));
+        (published.own, published.inboxes) = (own, Some(inboxes));
     }
 
     /// Starts serving connections proxied by other nodes. Called once this node serves.
@@ -170,7 +170,7 @@ pub(super) async fn accept_handshake(
         if hello.lane != Lane::Query && published.statuses.is_too_old(hello.from) {
             own.versions.0 = 2;
         }
-        (own, published.events.is_some())
+        (own, published.inboxes.is_some())
     };
     let dials = own.directory.dials(hello.from);
     let Some(mut stream) = verify_host(stream, &dials).await? else { return Ok(None) };
@@ -210,14 +210,14 @@ impl InboundConnection {
     }
 
     async fn serve_link(self, inbound: &InboundState) -> io::Result<()> {
-        let (statuses, events, own) = {
+        let (statuses, inboxes, own) = {
             let published = inbound.published();
-            (Arc::clone(&published.statuses), published.events.clone(), published.own.clone())
+            (Arc::clone(&published.statuses), published.inboxes.clone(), published.own.clone())
         };
         if !self.is_known {
             return timeout(HANDSHAKE_TIMEOUT, self.read_introduction(&own)).await?;
         }
-        let Some(events) = events else { return Ok(()) };
+        let Some(inboxes) = inboxes else { return Ok(()) };
         let Self { stream, keys, from, incarnation, lane, version, .. } = self;
         let check_peer = || {
             if version == 1 && statuses.is_too_old(from) {
@@ -226,7 +226,7 @@ impl InboundConnection {
             own.check_incarnation(from, incarnation).map_err(io::Error::other)
         };
 
-        events.send(Event::PeerVersion { node: from, version });
+        inboxes.send(ShardId::ZERO, Event::PeerVersion { node: from, version });
         statuses.arrived(from);
         let (mut reader, mut writer) = split(stream);
         let (mut opener, mut sealer) = (MacReader::new(&keys.dialer), MacWriter::new(&keys.listener));
@@ -278,7 +278,7 @@ impl InboundConnection {
                 continue;
             }
             match PeerFrame::decode(payload) {
-                Ok((_, word)) => events.send(Event::Peer { frame: Box::new(word), permit }),
+                Ok((shard, frame)) => inboxes.deliver(shard, frame, Some(permit)),
                 Err(error) => tracing::warn!(peer = %from, %error, "dropped a peer message that cannot be decoded"),
             }
         }
@@ -299,14 +299,14 @@ impl InboundConnection {
         let length = read_length(&mut stream).await?.min(QUERY_BYTES_MAX);
         let query = read_payload(&mut stream, &mut opener, length).await?;
 
-        let events = inbound.published().events.clone();
+        let inboxes = inbound.published().inboxes.clone();
         if incarnation > 0
-            && let Some(events) = events
+            && let Some(inboxes) = inboxes
         {
             let own = inbound.published().own.clone();
             let apply_version_max = sender_apply_version(own, from, &query).await;
             let peer = Peer { node_id: from, data_incarnation: incarnation };
-            events.send(Event::AdmissionRequest { peer, apply_version_max });
+            inboxes.send(ShardId::ZERO, Event::AdmissionRequest { peer, apply_version_max });
         }
 
         let mut out = BytesMut::new();
@@ -317,9 +317,9 @@ impl InboundConnection {
             let table = published.own.directory.table();
             // Only the applied log tells whether the peer is a member.
             let current = published
-                .events
+                .inboxes
                 .as_ref()
-                .map_or(0, |_| published.own.incarnations.get(from).max(table.retired(from)).max(1));
+                .map_or(0, |_| published.own.incarnations.get(from).max(table.latest(from)).max(1));
             (state, current, table)
         };
         let report = PeerReport { state, requester_incarnation };

@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mortarmq_node::{NodeTable, Peer, PeerFindings, PeerFrame};
+use mortarmq_node::{Announcement, NodeTable, Peer, PeerFindings, PeerFrame};
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_transport::{Mutual, Stream};
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 use mortarmq_util::error_chain;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
@@ -27,21 +27,27 @@ use super::messages::{read_message, write_message};
 use super::metadata::{HEARTBEAT_BYTES_MAX, wall_ms};
 use super::status::PeerStatuses;
 use super::tls::{self, TlsRefusal};
+use crate::runtime::inboxes::Inboxes;
 use crate::runtime::threads::AbortOnPanic;
 use address::{Address, DnsError};
 use queue::Queue;
+use std::sync::RwLockReadGuard;
+use std::sync::atomic::AtomicUsize;
 
-/// The shard loop's handle to the other nodes. Dropping it closes all outbound links.
+/// A loop's handle to all nodes, including its own.
+#[derive(Clone)]
+pub(crate) struct PeerSender {
+    pub(super) own: NodeId,
+    pub(super) peers: Peers,
+    pub(crate) inboxes: Inboxes,
+}
+
+/// The queues of the `Control` and `Log` links to each node.
 #[derive(Default)]
-pub(crate) struct PeerSender(pub(super) Peers);
-
-/// The queues of the `Control` and `Log` links to each node; `None` once the shard loop has ended.
-pub(super) struct Queues(RwLock<Option<BTreeMap<NodeId, [Arc<Queue>; 2]>>>);
-
-impl Default for Queues {
-    fn default() -> Self {
-        Self(RwLock::new(Some(BTreeMap::new())))
-    }
+pub(super) struct Queues {
+    by_node: RwLock<BTreeMap<NodeId, [Arc<Queue>; 2]>>,
+    /// The bytes in all of them.
+    bytes: Arc<AtomicUsize>,
 }
 
 /// A node to dial, and its address.
@@ -60,50 +66,61 @@ impl Dial {
 }
 
 impl PeerSender {
-    /// Updates the current incarnation of each node.
-    pub(crate) fn set_incarnations(&self, members: &[Peer]) {
-        self.0.incarnations.update(members);
+    /// Updates the current incarnation of each node. Links check only those of shard 0, which are those of the data directories.
+    pub(crate) fn set_incarnations(&self, shard: ShardId, members: &[Peer]) {
+        if shard == ShardId::ZERO {
+            self.peers.incarnations.update(members);
+        }
     }
 
     /// Passes on the node table of the applied log.
     pub(crate) fn set_table(&self, table: Arc<NodeTable>) {
-        self.0.directory.adopt(table);
+        self.peers.directory.adopt(table);
     }
 
     /// The current findings of links and probes.
     pub(crate) fn findings(&self) -> PeerFindings {
-        self.0.statuses.findings()
+        self.peers.statuses.findings()
     }
 
-    /// Queues a message for a peer. A full queue drops messages, as a network would.
-    pub(crate) fn send(&self, to: NodeId, frame: PeerFrame) {
-        let queues = self.0.queues.0.read().unwrap_or_else(PoisonError::into_inner);
-        let Some([words, log]) = queues.as_ref().and_then(|queues| queues.get(&to)) else { return };
-        let queue = if frame.is_bulk() { log } else { words };
-        queue.push(frame);
-    }
-}
+    /// Queues a message for a node. A full queue drops messages, as a network would.
+    pub(crate) fn send(&self, to: NodeId, shard: ShardId, frame: PeerFrame) {
+        if to == self.own {
+            return self.inboxes.deliver(shard, frame, None);
+        }
 
-impl Drop for PeerSender {
-    fn drop(&mut self) {
-        let queues = self.0.queues.0.write().unwrap_or_else(PoisonError::into_inner).take();
-        queues.iter().flat_map(BTreeMap::values).flatten().for_each(|queue| queue.close());
+        if let Some([control, log]) = self.peers.queues.read().get(&to) {
+            let queue = if frame.is_bulk() { log } else { control };
+            queue.push(shard, frame);
+        }
+    }
+
+    /// Tells every node that this one leads a shard.
+    pub(crate) fn announce(&self, shard: ShardId, announcement: Announcement) {
+        self.send(self.own, shard, PeerFrame::Leads(announcement));
+        for [control, _] in self.peers.queues.read().values() {
+            control.push(shard, PeerFrame::Leads(announcement));
+        }
     }
 }
 
 impl Queues {
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, [Arc<Queue>; 2]>> {
+        self.by_node.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Opens and closes links so that they match the directory, and announces its table. Must run within the runtime.
     pub(super) fn update(&self, own: &LocalNode, statuses: &Arc<PeerStatuses>) {
         let others = own.directory.nodes().into_iter().filter(|(node, _)| *node != own.node);
         let others: BTreeMap<NodeId, String> = others.map(|(node, addresses)| (node, addresses.peer)).collect();
-        let mut queues = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let Some(queues) = queues.as_mut() else { return };
+        let mut queues = self.by_node.write().unwrap_or_else(PoisonError::into_inner);
         let removed = queues.extract_if(.., |node, _| !others.contains_key(node));
         removed.flat_map(|(_, queues)| queues).for_each(|queue| queue.close());
         statuses.list(&others);
         for node in others.into_keys() {
             let open = |lane| {
-                let (own, statuses, queue) = (own.clone(), Arc::clone(statuses), Arc::new(Queue::new(lane)));
+                let (own, statuses, queue) =
+                    (own.clone(), Arc::clone(statuses), Arc::new(Queue::new(lane, Arc::clone(&self.bytes))));
                 tokio::spawn(
                     OutboundConnection { own, node, lane, statuses, queue: Arc::clone(&queue) }.maintain(pause),
                 );
@@ -342,6 +359,7 @@ mod tests {
     use super::{Arc, Duration, Lane, OutboundConnection, Queue, connect, timeout};
     use crate::config::PeerAddress;
     use crate::runtime::inbox::inbox;
+    use crate::runtime::inboxes::Inboxes;
 
     #[tokio::test]
     async fn p12_inbound_connection_triggers_redial() {
@@ -353,9 +371,15 @@ mod tests {
             &[PeerAddress { id: 1, peer: dial.address.text().into(), client: String::new(), http: None }],
             None,
         );
-        here.inbound.open(local_node(0), inbox().0);
+        here.inbound.open(local_node(0), Inboxes::of(inbox().0));
         tokio::spawn(here.run(1));
-        let line = OutboundConnection { own, node: dial.node, lane, statuses, queue: Arc::new(Queue::new(lane)) };
+        let line = OutboundConnection {
+            own,
+            node: dial.node,
+            lane,
+            statuses,
+            queue: Arc::new(Queue::new(lane, Arc::default())),
+        };
         tokio::spawn(line.maintain(|| Duration::from_secs(3600)));
         drop(there.listener.accept().await.expect("it is dialled"));
         let _link = connect(&local_node(1), &to_here, lane).await.expect("node 0 listens");

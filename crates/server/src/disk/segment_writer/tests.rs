@@ -4,6 +4,7 @@ use super::{SegmentJob, SegmentSender, start};
 use crate::disk::space_watch;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, inbox};
+use crate::runtime::inboxes::Inboxes;
 use bytes::BytesMut;
 use mortarmq_node::SegmentWork;
 use mortarmq_node::drive::{DiskSpace, Segments};
@@ -66,8 +67,8 @@ impl Fixture {
         disk.set_capacity(Some(CAPACITY_BYTES));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (sender, events) = inbox();
-        let disk_space =
-            space_watch::open(Arc::clone(&shared), data(), reserve_bytes, 0, sender.clone()).expect("opened");
+        let disk_space = space_watch::open(Arc::clone(&shared), data(), reserve_bytes, 0, Inboxes::of(sender.clone()))
+            .expect("opened");
         let disk_space = Arc::new(disk_space);
         // Recovering from a checkpoint requires a journal.
         let options = JournalOptions::new(ShardId::ZERO);

@@ -3,6 +3,7 @@
 use super::{open, wait};
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, inbox};
+use crate::runtime::inboxes::Inboxes;
 use mortarmq_node::DiskState;
 use mortarmq_node::drive::{DiskSpace, WriteKind};
 use mortarmq_storage::{Disk, DiskFile, MemoryDisk};
@@ -26,7 +27,7 @@ impl Fixture {
         disk.set_capacity(Some(64 * MIB));
         let filler = disk.create_new(Path::new("data/filler")).expect("a file");
         let (sender, events) = inbox();
-        let disk_space = open(Arc::new(disk.clone()), data, 16 * MIB, MIB, sender).expect("opened");
+        let disk_space = open(Arc::new(disk.clone()), data, 16 * MIB, MIB, Inboxes::of(sender)).expect("opened");
         Self { disk, disk_space: Arc::new(disk_space), events, filler }
     }
 

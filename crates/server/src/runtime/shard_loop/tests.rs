@@ -1,19 +1,20 @@
 //! Tests of the shard loop, stepped by hand and on its real threads.
 
 use super::{Channels, ShardLoop, WRITE_POLL_MAX};
-use crate::cluster::peers::PeerSender;
+use crate::cluster::peers::Peers;
 use crate::disk::journal_writer::JournalJob;
 use crate::disk::read_pool::ReadTask;
 use crate::disk::segment_writer::{self, SegmentJob};
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{EventSender, Sleep, inbox};
+use crate::runtime::inboxes::Inboxes;
 use crate::runtime::shard_threads;
 use crate::runtime::shared::Status;
 use crate::runtime::sockets::Sockets;
 use crate::runtime::wake_batcher::{WakeTask, wake_batcher};
-use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response, StreamInput};
-use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ToConnection, connection_channel};
+use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response, StreamInput, ToConnection};
+use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, connection_channel};
 use mortarmq_shard::PublishRunBuilder;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_types::{ConnectionId, NodeId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
@@ -44,7 +45,7 @@ impl Fixture {
         let ((events, inbox), (journal, written)) = (inbox(), channel());
         let ((segments, worked, _), (reads, read)) = (segment_writer::channel(), channel());
         let ((wake_batcher, round), (ready, is_ready)) = (wake_batcher(), sync_channel(1));
-        let peers = PeerSender::default();
+        let peers = Peers::default().sender(NodeId::new(0), Inboxes::new().0);
         let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers, ready };
         let (sender, receiver) = connection_channel(&Arc::new(BacklogBudget::new(usize::MAX)));
         events.send(Event::Connected { connection: CONNECTION, sender });
@@ -91,7 +92,8 @@ impl Fixture {
 
     fn replies(&mut self) -> Vec<Reply> {
         let sent = std::iter::from_fn(|| self.receiver.try_recv());
-        sent.flat_map(|sent| if let ToConnection::Replies(replies) = sent { replies } else { Vec::new() }).collect()
+        sent.flat_map(|(_, sent)| if let ToConnection::Replies(replies) = sent { replies } else { Vec::new() })
+            .collect()
     }
 
     fn declare(&mut self) -> TopicIncarnation {
@@ -234,7 +236,7 @@ fn rule_2_borrowed_sockets_are_served_during_hung_write() {
     });
 
     let response = reported.recv_timeout(LONG).expect("the task moved to the shard thread, and back");
-    assert!(matches!(response, Some(ToConnection::Replies(replies)) if replies[0].result.is_ok()));
+    assert!(matches!(response, Some((_, ToConnection::Replies(replies))) if replies[0].result.is_ok()));
     stop(&events, segments, threads);
 }
 

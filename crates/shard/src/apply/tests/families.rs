@@ -24,7 +24,7 @@ const MOVE: MoveId = MoveId::new(5);
 const SECOND: TopicIncarnation = TopicIncarnation::new(2);
 
 impl Bench {
-    fn empty(id: u32, time_ms: u64) -> Self {
+    pub(super) fn empty(id: u32, time_ms: u64) -> Self {
         let mut bench = Self { shard: Shard::default(), time_ms };
         let defaults = Defaults { apply_version: 3, ..Defaults::BUILD };
         bench.run(&[Command::SetDefaults(defaults.into()), family(FamilyCommand::SetShardId(ShardId::new(id)))]);
@@ -32,13 +32,13 @@ impl Bench {
     }
 
     /// Shard 0 with the topics `a` and `b`.
-    fn source() -> Self {
+    pub(super) fn source() -> Self {
         let mut bench = Self::empty(0, 1000);
         bench.run(&[topic("a", &[]), topic("b", &[])]);
         bench
     }
 
-    fn outcome(&mut self, command: Command) -> Outcome {
+    pub(super) fn outcome(&mut self, command: Command) -> Outcome {
         self.run(&[command]).outcomes.remove(0)
     }
 
@@ -67,7 +67,7 @@ impl Bench {
         assert_eq!(Shard::from_snapshot(target.encode()).unwrap().state(), target.shard.state());
     }
 
-    fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         self.shard.snapshot().encode(&mut bytes);
         bytes.freeze()

@@ -82,6 +82,7 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
     for (id, topic) in &model.topics {
         let schemas = topic.schemas.iter().map(|schema| schema.as_str().into()).collect();
         let expected = Listing {
+            is_placeholder: false,
             id: *id,
             owner: topic.owner.clone(),
             schemas,

@@ -15,22 +15,22 @@ use mortarmq_amqp::channel::{
     ChannelConfig, ExclusiveQueue, FoundQueue, TopologyReply, TopologyRequest, Upstream as _,
 };
 use mortarmq_amqp::connection::{Connection, Request};
-use mortarmq_node::{CatalogChange, NewQueue, Output, PipelineEvent, Settings, StreamInput};
+use mortarmq_node::{CatalogChange, NewQueue, PipelineEvent, Settings, StreamInput, ToConnection};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Path, Setting, State};
-use mortarmq_types::{CommitIndex, ConnectionId, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, ConnectionId, Seq, ShardId, TopicIncarnation};
 use mortarmq_util::Rng;
 
 use self::client::{Client, Stage};
 use self::records::Records;
 use self::upstream::{Guest, Inputs};
 use super::operator::changes::settings;
-use crate::world::{Event, Input, World, pass_output};
+use crate::world::{Event, Input, World};
 
 /// All AMQP clients and their connections.
 pub(crate) struct Amqp {
     /// The outputs that wait for each open stream.
-    pub(crate) outputs: BTreeMap<ConnectionId, Vec<Output>>,
+    pub(crate) outputs: BTreeMap<ConnectionId, Vec<ToConnection>>,
     /// The connections, by the number of their client.
     sockets: BTreeMap<u64, Socket>,
     /// The listener's settings in each run of each node. Its connections share a pool of producers.
@@ -150,6 +150,7 @@ impl World {
             schema: None,
             link: None,
             profile: None,
+            is_routed: false,
         });
     }
 
@@ -236,7 +237,7 @@ impl World {
         let mut events = Vec::new();
         for (number, stream) in socket.broker.upstreams() {
             for output in self.amqp.outputs.get_mut(&stream.id).map(std::mem::take).unwrap_or_default() {
-                pass_output(&mut stream.pipeline, output);
+                stream.pipeline.handle(ShardId::ZERO, output);
             }
             stream.flush();
             events.extend(std::iter::from_fn(|| stream.pipeline.poll_event()).map(|event| (number, event)));

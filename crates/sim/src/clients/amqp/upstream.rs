@@ -7,7 +7,9 @@ use std::task::Poll;
 use mortarmq_amqp::Vhost;
 use mortarmq_amqp::channel::Upstream;
 use mortarmq_amqp::connection::Account;
-use mortarmq_node::{Failure, GroupSettles, MemberRequest, Pipeline, Request, SingleSettle, StreamInput, fold};
+use mortarmq_node::{
+    Failure, FromConnection, GroupSettles, MemberRequest, Pipeline, Request, SingleSettle, StreamInput, fold,
+};
 use mortarmq_shard::{NewRoute, PublishRunBuilder};
 use mortarmq_types::ConnectionId;
 use mortarmq_util::Rng;
@@ -114,6 +116,7 @@ impl Upstream for Stream {
         self.pipeline.submit(std::mem::take(&mut self.requests));
 
         while let Some(input) = self.pipeline.poll_input() {
+            let FromConnection::Stream(_, input) = input else { unreachable!("AMQP clients run with one shard") };
             self.inputs.borrow_mut().push((self.id, input));
         }
     }

@@ -43,6 +43,7 @@ impl World {
                 schema: None,
                 link: Some(link),
                 profile: None,
+                is_routed: false,
             },
         };
         self.change_link(LinkChange::new(OperateKind::Attach { delay_ms }, topic, of, parent, self.now_ns()), change);

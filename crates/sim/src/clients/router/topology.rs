@@ -135,6 +135,7 @@ fn create_queue(queue: usize, partitions: u64) -> CatalogChange {
         schema: None,
         link: None,
         profile: None,
+        is_routed: false,
     }
 }
 

@@ -147,7 +147,9 @@ impl World {
         self.tally.requests += 1;
         let wait_ms = match &call {
             Call::Receive(receive) => Some(receive.wait_ms),
-            Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. } | Call::Sync => Some(0),
+            Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. } | Call::Sync | Call::SyncTopic(_) => {
+                Some(0)
+            }
             Call::Query(_) | Call::Admin(_) => None,
         };
         let due = wait_ms.map(|wait_ms| now.monotonic.after_ms(wait_ms + self.settings.timeout_ms));

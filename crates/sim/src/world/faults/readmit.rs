@@ -30,7 +30,8 @@ impl World {
             return false;
         };
         let process = self.nodes[leader].process.as_ref();
-        let members = process.map(|process| process.node.cluster_view().members).unwrap_or_default();
+        let mut members = process.map(|process| process.node.cluster_view().members).unwrap_or_default();
+        members.retain(|member| member.role != "no_replica");
         !self.resizer.is_changing
             && members.len() == self.in_use().len()
             && members.iter().all(|member| member.role == "voter")
@@ -67,7 +68,8 @@ impl World {
     pub(crate) fn with_promise(&self, node: usize, mut journal: JournalBatchWriter) -> JournalBatchWriter {
         if let Some(mut promise) = self.identity_of(node).filter(|identity| identity.state == IdentityState::Promise) {
             let disk = self.nodes[node].disk.clone();
-            journal.bootstrap_with_first_batch(move || promise.fulfil(&disk, Path::new(DATA_DIR)));
+            let dir = self.data_dir();
+            journal.bootstrap_with_first_batch(move || promise.fulfil(&disk, &dir));
         }
         journal
     }
@@ -80,7 +82,8 @@ impl World {
 
     /// Returns the identity of a starting node's data. The founders need no bootstrap, because the simulator knows their cluster.
     pub(super) fn claim(&self, node: usize) -> Result<Identity, ForeignData> {
-        let (disk, dir) = (&self.nodes[node].disk, Path::new(DATA_DIR));
+        let disk = &self.nodes[node].disk;
+        let dir = &self.data_dir();
         let lacks_file = self.nodes[node].damages.iter().any(|damage| matches!(damage.harm, Harm::Missing { .. }));
         match &self.founders(node)[..] {
             [] => match find_as_peer(disk, dir, node_id(node), &[]) {
@@ -100,7 +103,7 @@ impl World {
     }
 
     pub(crate) fn identity_of(&self, node: usize) -> Option<Identity> {
-        Identity::read(&self.nodes[node].disk, Path::new(DATA_DIR)).ok().flatten()
+        Identity::read(&self.nodes[node].disk, &self.data_dir()).ok().flatten()
     }
 
     /// Queries the reachable peers for a node without data and takes the next readmission step. The node starts once it
@@ -214,7 +217,7 @@ fn standing(identity: Option<&Identity>) -> (DataState, u32) {
     let standing = match identity.state {
         IdentityState::Asks => DataState::AwaitingAdmission(CLUSTER_ID),
         IdentityState::Promise => DataState::PendingBootstrap(CLUSTER_ID),
-        IdentityState::Made => DataState::Established(CLUSTER_ID),
+        IdentityState::Made | IdentityState::NoReplica => DataState::Established(CLUSTER_ID),
     };
     (standing, identity.incarnation)
 }

@@ -89,9 +89,14 @@ impl Script {
         self.disconnect(connection);
 
         let Ok(Response::Declared { topic, .. }) = result else { panic!("cannot declare {name}: {result:?}") };
+        self.add_topic(topic, name, partitions, options);
+        topic
+    }
+
+    /// Makes a topic of this shard available to producers and consumers.
+    pub(in crate::world) fn add_topic(&mut self, topic: TopicIncarnation, name: &str, partitions: u16, options: &str) {
         self.world.topics.add(topic, name, partitions, options);
         self.world.topic_is_new(topic);
-        topic
     }
 
     /// Adds a producer with an id. Successive producers start on successive nodes.
@@ -209,7 +214,7 @@ impl Script {
         self.clients.responses.remove(&id).expect("the query gets a response in time")
     }
 
-    pub(super) fn has_load(&self) -> bool {
+    pub(in crate::world) fn has_load(&self) -> bool {
         self.clients.stopped < self.clients.loads.len()
     }
 

@@ -13,7 +13,8 @@ impl Script {
     /// # Panics
     /// If the next publish takes over five seconds, the clients take over a minute, or a check fails.
     pub fn end(&mut self) {
-        self.recover_all();
+        let awake_ms = self.recover_all();
+        self.run_for(awake_ms);
 
         let confirmed = self.confirmed();
         let is_serving = !self.has_load() || self.run_until(5000, |script| script.confirmed() > confirmed);
@@ -34,16 +35,21 @@ impl Script {
     /// If they do not.
     #[track_caller]
     pub fn check_equal(&mut self) {
-        let commit_index = self.node(0).position().commit_index;
-        let expected = self.partition_files(0);
+        let first = self.world.next_in_use(0);
+        let commit_index = self.node(first).position().commit_index;
+        let expected = self.partition_files(first);
 
-        for node in self.nodes() {
+        for node in self.world.in_use() {
             self.world.check_all(node);
-            assert_eq!(self.node(node).position().commit_index, commit_index, "node 0 or {node} is behind");
+            assert_eq!(self.node(node).position().commit_index, commit_index, "node {first} or {node} is behind");
 
             let found = self.partition_files(node);
             for path in expected.keys().chain(found.keys()) {
-                assert!(found.get(path) == expected.get(path), "{} differs on nodes 0 and {node}", path.display());
+                assert!(
+                    found.get(path) == expected.get(path),
+                    "{} differs on nodes {first} and {node}",
+                    path.display()
+                );
             }
         }
     }
@@ -55,7 +61,8 @@ impl Script {
         self.files(node, "topics", "").into_iter().map(read).collect()
     }
 
-    fn recover_all(&mut self) {
+    /// Ends all faults, and returns the time until the last pause is over.
+    pub(in crate::world) fn recover_all(&mut self) -> u64 {
         self.world.is_healing = true;
         self.heal();
         self.resume_segments();
@@ -70,10 +77,10 @@ impl Script {
         }
 
         let awake_us = self.world.nodes.iter().map(|machine| machine.paused_until_us).max().unwrap_or(0);
-        self.run_for(awake_us.saturating_sub(self.now_us()) / 1000 + 1);
+        awake_us.saturating_sub(self.now_us()) / 1000 + 1
     }
 
-    fn check_history(&mut self) {
+    pub(in crate::world) fn check_history(&mut self) {
         // Requests in flight enter the history with an unknown outcome.
         let world = &mut self.world;
         for number in 0..world.producers.len() {

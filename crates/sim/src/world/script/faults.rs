@@ -6,7 +6,6 @@ use mortarmq_storage::MemoryDisk;
 
 use super::Script;
 use crate::plan::{Anchor, Fault, FaultKind, Part, Shape, Site, Way};
-use crate::world::faults::DATA_DIR;
 use crate::world::faults::damage::{Damage, Harm, walk};
 use crate::world::net::links_of;
 use crate::world::promises::Promises;
@@ -103,7 +102,7 @@ impl Script {
     #[must_use]
     pub fn files(&self, node: usize, directory: &str, suffix: &str) -> Vec<PathBuf> {
         let mut files = Vec::new();
-        if let Err(error) = walk(self.disk(node), &Path::new(DATA_DIR).join(directory), &mut files) {
+        if let Err(error) = walk(self.disk(node), &self.world.data_dir().join(directory), &mut files) {
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "cannot list {directory}: {error}");
         }
 

@@ -26,7 +26,7 @@ pub use clients::{Activity, Inbox, Load};
 ///
 /// The clients' history goes to the checker in [`Script::end`], or else when the script is dropped.
 pub struct Script {
-    world: World,
+    pub(super) world: World,
     clients: clients::Clients,
     /// The nodes whose segment writers are stalled.
     stalled: BTreeSet<usize>,
@@ -73,6 +73,17 @@ impl Script {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let version = settings.apply_version;
+        let mut script = Self::unstarted(settings);
+
+        script.wait_for_leader();
+        script.expect_within(2000, |script| {
+            script.world.in_use().into_iter().all(|node| script.apply_version(node) == Some(version))
+        });
+        script
+    }
+
+    /// A cluster whose nodes are about to start.
+    pub(super) fn unstarted(settings: Settings) -> Self {
         let mut world = World::new(&Plan { settings, ..Plan::default() }, None);
         world.is_scripted = true;
         world.topics = Topics::default();
@@ -80,10 +91,7 @@ impl Script {
         world.consumers.clear();
         world.queue.retain(|due| matches!(due.event, Event::Start { .. } | Event::Patience));
 
-        let mut script = Self { world, clients: clients::Clients::default(), stalled: BTreeSet::new(), events: 0 };
-        script.wait_for_leader();
-        script.expect_within(2000, |script| script.nodes().all(|node| script.apply_version(node) == Some(version)));
-        script
+        Self { world, clients: clients::Clients::default(), stalled: BTreeSet::new(), events: 0 }
     }
 
     /// The settings. A change of a latency or a probability takes effect at once.

@@ -14,5 +14,6 @@ mod readmit;
 mod rebuild;
 mod repair;
 mod routes;
+mod shards;
 mod tasks;
 mod transfer;

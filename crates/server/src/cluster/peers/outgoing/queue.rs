@@ -1,6 +1,7 @@
 //! The send queue of one outbound link.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::BytesMut;
@@ -17,42 +18,61 @@ pub(super) struct Queue {
     lane: Lane,
     waiting: Mutex<Waiting>,
     wake: Notify,
+    /// The bytes in the queues of all links.
+    total_bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
 struct Waiting {
     /// A node table to send before any message.
     table: Option<Arc<NodeTable>>,
-    messages: VecDeque<PeerFrame>,
+    messages: VecDeque<(ShardId, PeerFrame)>,
     bytes: usize,
     is_up: bool,
     is_closed: bool,
 }
 
 impl Queue {
-    pub(super) fn new(lane: Lane) -> Self {
-        Self { lane, waiting: Mutex::default(), wake: Notify::new() }
+    pub(super) fn new(lane: Lane, total_bytes: Arc<AtomicUsize>) -> Self {
+        Self { lane, waiting: Mutex::default(), wake: Notify::new(), total_bytes }
+    }
+
+    /// Takes the oldest message.
+    fn pop(&self, waiting: &mut Waiting) -> Option<(ShardId, PeerFrame)> {
+        let (shard, message) = waiting.messages.pop_front()?;
+        waiting.bytes -= message.held_bytes();
+        self.total_bytes.fetch_sub(message.held_bytes(), Ordering::Relaxed);
+        Some((shard, message))
+    }
+
+    /// Whether a log link may queue this much more. One with an empty queue always may, so that no slow node stops the others.
+    fn has_room(&self, waiting: &Waiting, bytes: usize) -> bool {
+        waiting.bytes + bytes <= LOG_BYTES_MAX
+            && (waiting.bytes == 0 || self.total_bytes.load(Ordering::Relaxed) + bytes <= TOTAL_BYTES_MAX)
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, message: PeerFrame) {
+    pub(super) fn push(&self, shard: ShardId, message: PeerFrame) {
         let mut waiting = self.waiting();
         let bytes = message.held_bytes();
         match self.lane {
+            // A late announcement would name a leader that may be gone.
+            _ if !waiting.is_up && matches!(message, PeerFrame::Leads(_)) => return,
             // Keep these while the link is down, since a vote is requested only once. When full, drop the oldest.
             Lane::Control | Lane::Query | Lane::Clients => {
                 if waiting.messages.len() >= CONTROL_MESSAGES_MAX {
-                    waiting.bytes -= waiting.messages.pop_front().map_or(0, |message| message.held_bytes());
+                    self.pop(&mut waiting);
                 }
             }
-            Lane::Log if !waiting.is_up || waiting.bytes + bytes > LOG_BYTES_MAX => return,
+            Lane::Log if !waiting.is_up || !self.has_room(&waiting, bytes) => return,
             Lane::Log => {}
         }
         let was_empty = waiting.messages.is_empty();
-        waiting.messages.push_back(message);
+        waiting.messages.push_back((shard, message));
+        self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         waiting.bytes += bytes;
         drop(waiting);
         if was_empty {
@@ -83,15 +103,14 @@ impl Queue {
         waiting.is_up = is_up;
         if !is_up && self.lane == Lane::Log {
             // Safe to drop: the follower reports where its missing entries start.
-            waiting.messages.clear();
-            waiting.bytes = 0;
+            while self.pop(&mut waiting).is_some() {}
         }
     }
 
     /// Waits for messages and encodes about one buffer of them into `out`, with MACs. Returns `false` once the queue is closed.
     pub(super) async fn take(&self, sealer: &mut MacWriter, out: &mut BytesMut) -> bool {
         loop {
-            let taken: Vec<PeerFrame> = {
+            let taken: Vec<(ShardId, PeerFrame)> = {
                 let mut waiting = self.waiting();
                 if waiting.is_closed {
                     return false;
@@ -102,23 +121,28 @@ impl Queue {
                 }
                 let (mut taken, mut bytes) = (Vec::new(), 0);
                 while bytes < WRITE_BYTES
-                    && let Some(message) = waiting.messages.pop_front()
+                    && let Some((shard, message)) = self.pop(&mut waiting)
                 {
                     bytes += message.held_bytes();
-                    taken.push(message);
+                    taken.push((shard, message));
                 }
-                waiting.bytes -= bytes;
                 taken
             };
             if taken.is_empty() {
                 self.wake.notified().await;
                 continue;
             }
-            for message in taken {
-                sealer.seal(out, |out| message.encode(ShardId::ZERO, out));
+            for (shard, message) in taken {
+                sealer.seal(out, |out| message.encode(shard, out));
             }
             return true;
         }
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.total_bytes.fetch_sub(self.waiting().bytes, Ordering::Relaxed);
     }
 }
 
@@ -126,5 +150,8 @@ impl Queue {
 const CONTROL_MESSAGES_MAX: usize = 256;
 /// The limit on log bytes queued for one node.
 const LOG_BYTES_MAX: usize = 32 << 20;
+/// The limit for all nodes together: that of a full queue to each of eight voters.
+const TOTAL_BYTES_MAX: usize = 8 * LOG_BYTES_MAX;
+
 /// The bytes to encode before each write.
 const WRITE_BYTES: usize = 256 << 10;

@@ -461,6 +461,7 @@ impl Model {
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),
+            Command::Placement(_) => unreachable!("no history adds a shard"),
             Command::Family(_) => unreachable!("`contract::families` moves topics without the model"),
             Command::Commit(commit) => self.commit(commit, seen),
             Command::Transaction(both) => self.transact(both, seen),

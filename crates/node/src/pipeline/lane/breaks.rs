@@ -8,13 +8,13 @@ use mortarmq_shard::NoticeKind;
 use mortarmq_types::mutant;
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use super::{Pending, Pipeline, PipelineEvent, Pull};
+use super::{Lane, Pending, PipelineEvent, Pull};
 use crate::api::output::StreamEnd;
-use crate::api::refusal::unknown;
+use crate::api::refusal::{isolated, unknown};
 
-impl Pipeline {
+impl Lane {
     /// Handles [`Output::StreamBroken`](crate::Output::StreamBroken), and opens the next stream.
-    pub fn handle_break(&mut self, end: StreamEnd) {
+    pub(in crate::pipeline) fn handle_break(&mut self, end: StreamEnd) {
         self.requeue(end.admitted);
         self.sent = 0;
         self.resumes = 0;
@@ -135,8 +135,7 @@ impl Pipeline {
 
     /// Gives up the subscriptions, and refuses the requests that were waiting for them.
     fn isolate(&mut self, refusal: Option<Failure>) {
-        let text = "this node has lost its connection to the leader; nothing was stored: reconnect and resume";
-        let refusal = refusal.unwrap_or_else(|| Failure::new(ErrorCode::ReadOnlyDegraded, text));
+        let refusal = refusal.unwrap_or_else(isolated);
         self.queued.extend(take(&mut self.pulls).into_values().flatten().map(|pull| pull.pending));
         self.reply_to_queued(Some(&refusal));
 

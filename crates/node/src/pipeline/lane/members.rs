@@ -4,9 +4,9 @@ use mortarmq_calls::{MemberAction, MemberRequest, Reply, Request, Response, Resu
 use mortarmq_shard::queue::QUEUE_GROUP;
 
 use super::subscription::Subscription;
-use super::{Pipeline, PipelineEvent};
+use super::{Lane, PipelineEvent};
 
-impl Pipeline {
+impl Lane {
     /// Forgets a member that is leaving, so that no resume or heartbeat reports its session as lost.
     pub(super) fn forget_if_leaving(&mut self, request: &MemberRequest) {
         if matches!(request.action, MemberAction::Leave(_)) {

@@ -1,0 +1,53 @@
+//! The bodies of `/v1/cluster/shards`.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The shards of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct ShardsView {
+    /// The shards, by ascending id.
+    pub shards: Vec<ShardView>,
+}
+
+/// One shard.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct ShardView {
+    /// Its id.
+    pub id: u32,
+    /// The node that leads it, if any.
+    pub leader_id: Option<u16>,
+    /// The nodes that vote. Without a leader, those that are to hold it.
+    pub replicas: Vec<u16>,
+    /// Whether it takes topics. A new shard does once all its replicas vote.
+    pub open: bool,
+    /// The number of its topics, without dead-letter topics.
+    pub topics: u64,
+    /// The size of its retained messages on one replica; absent without a leader.
+    pub bytes: Option<u64>,
+    /// 0 healthy, 1 degraded, 2 read-only.
+    pub quorum_state: u8,
+}
+
+/// A request to add shards.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AddShardsRequest {
+    /// Their number; 1 by default.
+    pub count: Option<u8>,
+    /// The nodes of each; by default, those with the fewest replicas.
+    pub nodes: Vec<u16>,
+    /// Accepts that a cluster with several shards cannot move topics, remove shards or take backups yet.
+    pub experimental: bool,
+}
+
+/// The state of one shard from which a combined response has its rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct ShardPosition {
+    /// The shard.
+    pub shard: u32,
+    /// The epoch of its last command.
+    pub epoch: u64,
+    /// Its last command.
+    pub commit_index: u64,
+}

@@ -1,0 +1,204 @@
+//! Nodes without a replica, and clusters with several shards.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::LONG;
+use super::load::Load;
+use super::machines::Machines;
+use super::resize::assert_refused;
+use crate::http::client::{Api, assert_fields, column, sorted_payloads};
+use crate::support::{Broker, run, wait_for};
+use crate::{released, sqs};
+
+impl Machines {
+    /// Starts nodes, and adds them without a replica.
+    fn add_without_replica(&mut self, nodes: &[usize]) {
+        for &node in nodes {
+            self.launch(&[node], &[0, node], true);
+            let listen = &self.nodes[node].listen;
+            let addresses = ["--peer", &listen.peer, "--client", &listen.client];
+            self.rows(&[&["members", "add", &node.to_string(), "--no-replica"], &addresses[..]].concat());
+            self.nodes[node].wait_until_ready();
+        }
+        self.wait_until_ready(nodes);
+    }
+
+    /// Shard 0 with the topic `old` on nodes 0 to 2, and the empty shard 1 on nodes 2 to 4.
+    fn with_two_shards() -> Self {
+        let mut machines = Self::founded_by(&[0, 1, 2]);
+        machines.rows(&["topics", "create", "old"]);
+        machines.add_without_replica(&[3, 4]);
+        machines.rows(&["shards", "add", "--nodes", "2,3,4", "--experimental"]);
+        machines
+    }
+
+    fn shard_of(&self, topic: &str) -> Value {
+        let list = self.http(2).get("/v1/topics").expect(200).json();
+        list["topics"].as_array().unwrap().iter().find(|row| row["name"] == topic).unwrap()["shard"].clone()
+    }
+
+    fn leader_of(&self, shard: usize) -> usize {
+        let leader = |node: usize| {
+            let list = self.http(node).try_send("GET", "/v1/cluster/shards", b"").ok()?;
+            serde_json::from_str::<Value>(&list.text).ok()?["shards"][shard]["leader_id"].as_u64()
+        };
+        wait_for(LONG, || (0..5).find_map(leader)) as usize
+    }
+}
+
+/// A single node with the topic `old` in shard 0, and the empty shard 1.
+fn single_with_two_shards(folder: &tempfile::TempDir, flags: &[&str]) -> Broker {
+    let broker = Broker::start_with(&folder.path().join("data"), flags);
+    broker.rows(&["topics", "create", "old"]);
+    broker.rows(&["shards", "add", "--experimental"]);
+    broker
+}
+
+#[test]
+fn a_node_without_a_replica_serves_clients_until_it_is_removed() {
+    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    machines.add_without_replica(&[3]);
+    assert!(machines.rows(&["members", "list"]).lines().last().unwrap().contains("\tno_replica\t"));
+
+    let load = Load::start_on(&machines, &machines.nodes[3].client_addr);
+    let jobs = machines.http(3).create("jobs", json!({}));
+    jobs.fill(3);
+    machines.crash_leader();
+    load.go_on();
+    machines.restart(3);
+    load.go_on();
+    load.check(&machines);
+
+    assert_eq!(sorted_payloads(&machines.http(3).topic("jobs").drain("")), [0, 1, 2]);
+    assert!(!machines.data(3).join("journal").exists());
+    assert!(!machines.http(3).get("/v1/topics").text.contains("shard"), "one shard goes unmentioned");
+
+    machines.rows(&["members", "remove", "3"]);
+    machines.wait_until_unready(3, "this node was removed");
+}
+
+#[test]
+fn rule_4_a_node_without_a_replica_needs_readmission_after_losing_its_directory() {
+    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    machines.add_without_replica(&[3]);
+    machines.kill(&[3]);
+    std::fs::remove_dir_all(machines.data(3)).unwrap();
+
+    machines.nodes[3].spawn();
+    machines.wait_until_unready(3, "mortarmq members");
+    wait_for(LONG, || (machines.nodes[0].run(&["members", "readmit", "3"]).code == Some(0)).then_some(()));
+    machines.nodes[3].wait_until_ready();
+    machines.wait_until_ready(&[3]);
+    assert!(!machines.data(3).join("journal").exists());
+}
+
+#[test]
+fn p1_a_second_shard_survives_kills_and_a_lost_replica_under_load() {
+    let mut machines = Machines::with_two_shards();
+    let load = Load::start_on(&machines, &[0, 3].map(|node| machines.nodes[node].client_addr.clone()).join(","));
+    assert_eq!([machines.shard_of("old"), machines.shard_of("load")], [0, 1]);
+
+    for shard in [1, 0, 1] {
+        let leader = machines.leader_of(shard);
+        machines.restart(leader);
+        load.go_on();
+        machines.wait_until_ready(&[leader]);
+    }
+
+    machines.kill(&[4]);
+    std::fs::remove_dir_all(machines.data(4).join("shards/1")).unwrap();
+    machines.restart(4);
+    load.go_on();
+    let is_healthy = |rows: String| rows.lines().all(|row| row.ends_with("\t0"));
+    wait_for(LONG, || {
+        (machines.data(4).join("shards/1/journal").exists() && is_healthy(machines.run(&["shards", "list"]).stdout))
+            .then_some(())
+    });
+
+    machines.kill(&[3]);
+    load.go_on();
+    load.check(&machines);
+    assert_eq!(run(&["verify", machines.data(3).to_str().unwrap()]).code, Some(0));
+}
+
+#[test]
+fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
+    let mut machines = Machines::with_two_shards();
+    machines.rows(&["topics", "create", "new"]);
+    machines.kill(&[3, 4]);
+    machines.wait_until_degraded(0, "shard 1 has no leader");
+
+    let http = machines.http(0);
+    http.topic("old").fill(1);
+    http.topic("new").produce("", "1").expect_refused(503, "shard 1 has no leader");
+    http.get("/v1/topics").expect(503);
+    assert_eq!(column(&http.get("/v1/topics?partial=true").expect(200).json()["topics"], "name"), json!(["old"]));
+
+    machines.restart(3);
+    machines.restart(4);
+    machines.kill(&[0, 1]);
+    machines.restart(3);
+    machines.wait_until_degraded(3, "shard 0 has no leader");
+    machines.nodes[3].rows(&["pub", "new", "1"]);
+    assert_eq!(sorted_payloads(&machines.http(3).topic("new").drain("")), [1]);
+}
+
+#[test]
+fn interfaces_share_the_topics_of_another_shard_across_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut broker = single_with_two_shards(&folder, &sqs::LISTEN);
+    let created =
+        sqs::call(&broker, "CreateQueue", json!({"QueueName": "jobs", "Attributes": {"VisibilityTimeout": "600"}}));
+    let queue = &created["QueueUrl"];
+
+    broker.rows(&["pub", "jobs", "wire"]);
+    let received = sqs::call(&broker, "ReceiveMessage", json!({"QueueUrl": queue}))["Messages"][0].clone();
+    assert_eq!(received["Body"], "wire");
+
+    broker.restart();
+    wait_for(LONG, || broker.get("/readyz").ok().filter(|(code, text)| *code == 200 && !text.contains("shard")));
+    sqs::call(&broker, "DeleteMessage", json!({"QueueUrl": queue, "ReceiptHandle": received["ReceiptHandle"]}));
+    sqs::call(&broker, "SendMessage", json!({"QueueUrl": queue, "MessageBody": "7"}));
+
+    let jobs = Api::new(&broker.listen.http).topic("jobs");
+    assert_eq!(sorted_payloads(&jobs.drain("")), [7]);
+    assert_fields(&jobs.get("/groups/default").json(), json!({"delivered": 2, "depth": 0}));
+    assert!(broker.metric(r#"mortarmq_commit_index{shard="1"}"#) > Some(0));
+    assert!(broker.data_dir.join("shards/1/topics").exists());
+}
+
+#[test]
+fn related_topics_share_a_shard_and_other_ties_are_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = single_with_two_shards(&folder, &[]);
+    let http = Api::new(&broker.listen.http);
+
+    let jobs = http.create("jobs", json!({"max_attempts": 1}));
+    broker.rows(&["topics", "create", "child", "--parent", "jobs"]);
+    broker.rows(&["topics", "create", "second-child", "--parent", "jobs"]);
+    jobs.fill(1);
+    jobs.settle(&jobs.take(""), "extend=0").expect(204);
+
+    wait_for(Duration::from_secs(5), || broker.rows(&["dlq", "list", "jobs"]).lines().next().map(drop));
+    assert_eq!(column(&http.get("/v1/cluster/shards").json()["shards"], "topics"), json!([1, 3]));
+    assert_refused(&broker.run(&["topics", "attach", "jobs", "old"]), "different shards");
+}
+
+#[test]
+fn released_data_gains_a_shard_and_is_then_neither_backed_up_nor_restored() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut broker = Broker::start(&released::unpack(folder.path()));
+    let before = broker.rows(&["peek", "orders"]);
+
+    assert_eq!(broker.run(&["shards", "add"]).code, Some(2));
+    wait_for(LONG, || (broker.run(&["shards", "add", "--experimental"]).code == Some(0)).then_some(()));
+    assert_eq!(broker.rows(&["peek", "orders"]), before);
+
+    let target = folder.path().join("copy");
+    let target = target.to_str().unwrap();
+    assert!(broker.run(&["backup", target]).stderr.contains("several shards"));
+    assert_eq!(broker.stop(), Some(0));
+    assert!(run(&["restore", &broker.data_dir(), "--data-dir", target]).stderr.contains("several shards"));
+}

@@ -1,0 +1,30 @@
+//! The parts of responses that name shards. A cluster with one shard leaves them out.
+
+use mortarmq_admin_api::{ShardPosition, ShardView};
+use mortarmq_shard::placement::ShardRow;
+use mortarmq_shard::{Placement, State};
+use mortarmq_types::ShardId;
+
+pub(crate) fn id(state: &State) -> Option<u32> {
+    state.is_sharded().then(|| state.shard_id().get())
+}
+
+pub(crate) fn positions(state: &State) -> Vec<ShardPosition> {
+    let position = |shard| ShardPosition { shard, epoch: state.epoch.get(), commit_index: state.commit_index.get() };
+    id(state).map(position).into_iter().collect()
+}
+
+/// Describes a shard by what the placement table says of it.
+pub(crate) fn without_leader(table: &Placement, id: ShardId, row: &ShardRow) -> ShardView {
+    ShardView {
+        id: id.get(),
+        leader_id: None,
+        replicas: row.replicas.keys().map(|node| node.get()).collect(),
+        open: row.is_open,
+        topics: table.topic_count(id) as u64,
+        bytes: None,
+        quorum_state: READ_ONLY,
+    }
+}
+
+const READ_ONLY: u8 = 2;

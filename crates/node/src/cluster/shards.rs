@@ -1,0 +1,121 @@
+//! An operator's requests about shards: adding them, and describing this one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_admin_api::{Objection, ShardView, ShardsView};
+use mortarmq_calls::{Failure, NewShards, QueryResponse};
+use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::placement::SHARDS_MAX;
+use mortarmq_shard::{Command, NodeStatus};
+use mortarmq_types::NodeId;
+
+use super::membership::steps::pending_nodes;
+use super::peers::quorum_state;
+use crate::api::config::node_of;
+use crate::api::views::shards::without_leader;
+use crate::base::Base;
+use crate::engine::Engine;
+use crate::write::waiter::{Change, WaiterKind};
+
+/// Handles a request whose read index is confirmed. The response lists the objections, or else the new shards once they are recorded.
+pub(crate) fn add_shards(engine: &mut Engine, query: u64, request: &NewShards) -> Result<(), Failure> {
+    engine.base.check_apply_version(&add_shard(BTreeSet::new()))?;
+
+    match plan(&engine.base, request) {
+        Ok(mut plan) => {
+            let waiter = WaiterKind::Change { query, change: Box::new(Change::Shards { count: plan.len() }) };
+            let last = plan.pop().expect("a plan has at least one shard");
+
+            for nodes in plan {
+                engine.writes.add_command(&add_shard(nodes), WaiterKind::Nobody);
+            }
+            engine.writes.add_command(&add_shard(last), waiter);
+        }
+        Err(objection) => engine.base.reply(query, Ok(QueryResponse::Objections(vec![objection]))),
+    }
+    Ok(())
+}
+
+/// Describes this shard.
+pub(crate) fn view(engine: &Engine) -> ShardsView {
+    let base = &engine.base;
+    let topics = || base.state().topics.values();
+
+    let shard = ShardView {
+        id: base.config.shard.get(),
+        leader_id: base.leader().map(NodeId::get),
+        replicas: voters(base).into_iter().map(NodeId::get).collect(),
+        open: true,
+        topics: topics().filter(|topic| !topic.holds_dead_letters()).count() as u64,
+        bytes: Some(topics().flat_map(|topic| &topic.partitions).map(|partition| partition.kept_bytes()).sum()),
+        quorum_state: quorum_state(engine),
+    };
+    ShardsView { shards: vec![shard] }
+}
+
+/// Describes the shards that were added last.
+pub(crate) fn newest(base: &Base, count: usize) -> ShardsView {
+    let all = base.state().placement.shards();
+    let shards = all
+        .iter()
+        .skip(all.len().saturating_sub(count))
+        .map(|(id, row)| without_leader(&base.state().placement, *id, row));
+    ShardsView { shards: shards.collect() }
+}
+
+fn add_shard(nodes: BTreeSet<NodeId>) -> Command {
+    Command::Placement(Box::new(PlacementCommand::AddShard(nodes)))
+}
+
+fn voters(base: &Base) -> BTreeSet<NodeId> {
+    base.replica.members().voters().iter().copied().map(node_of).collect()
+}
+
+/// Chooses the nodes of each new shard: as many as shard 0 has voters, and those with the fewest replicas unless the request names them.
+fn plan(base: &Base, NewShards { count, nodes }: &NewShards) -> Result<Vec<BTreeSet<NodeId>>, Objection> {
+    let object = |code: &str, message: String| Err(Objection { code: code.to_owned(), message });
+    let size = voters(base).len();
+    let mut loads = replica_counts(base);
+
+    if let Some((node, _)) = pending_nodes(base).next() {
+        return object("members_changing", format!("node {node} is joining or leaving: wait until that is done"));
+    }
+    if *count == 0 || base.state().placement.shards().len().max(1) + usize::from(*count) > SHARDS_MAX {
+        return object("shard_count", format!("add at least one shard; a cluster can have at most {SHARDS_MAX}"));
+    }
+    if let Some(node) = nodes.iter().find(|node| !loads.contains_key(node)) {
+        return object("unknown_node", format!("node {node} is not in this cluster"));
+    }
+    if !nodes.is_empty() && nodes.len() != size {
+        return object("replica_count", format!("name {size} different nodes, as many as shard 0 has voters"));
+    }
+    loads.retain(|node, _| nodes.is_empty() || nodes.contains(node));
+
+    let mut plan = Vec::new();
+    for _ in 0..*count {
+        let mut emptiest: Vec<(&NodeId, &mut usize)> = loads.iter_mut().collect();
+        emptiest.sort_by_key(|(_, load)| **load);
+        emptiest.truncate(size);
+
+        for (node, load) in &mut emptiest {
+            **load += 1;
+            if **load > REPLICAS_PER_NODE_MAX {
+                return object("node_full", format!("node {node} would have over {REPLICAS_PER_NODE_MAX} replicas"));
+            }
+        }
+        plan.push(emptiest.into_iter().map(|(node, _)| *node).collect());
+    }
+    Ok(plan)
+}
+
+/// The number of replicas on each node.
+fn replica_counts(base: &Base) -> BTreeMap<NodeId, usize> {
+    let state = base.state();
+    let of_shard_0 = voters(base).into_iter().map(|node| (node, 1));
+    let others = state.nodes.with_status(NodeStatus::NoReplica).map(|node| (node, 0));
+
+    of_shard_0.chain(others).map(|(node, count)| (node, count + state.placement.shards_on(node).count())).collect()
+}
+
+/// Each replica has its own threads, caches and open files.
+pub const REPLICAS_PER_NODE_MAX: usize = 12;

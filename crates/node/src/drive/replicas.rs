@@ -1,0 +1,162 @@
+//! A node's replicas of shards other than 0, and its saved copy of the table that lists them.
+//!
+//! Each replica has a directory `shards/ID` with its own identity. It draws an incarnation, has that registered in the placement
+//! table, and only then starts. A directory that was lost therefore returns as a new member, and never as a voter with an empty
+//! log (failure rule 4).
+//!
+//! The file `tables` is a [`SealedFile`] with the magic `MMQO`. Its body is the cluster id (16 bytes) and an encoded overview.
+
+use std::path::{Path, PathBuf};
+
+use mortarmq_shard::Overview;
+use mortarmq_shard::overview::Changes;
+use mortarmq_shard::placement::ShardRow;
+use mortarmq_storage::{Disk, Identity, IdentityError, IdentityState, SealedFile, SealedFileError};
+use mortarmq_types::ShardId;
+
+use super::identity::{ForeignData, find_as_peer, next_incarnation, persist_readmission_request};
+use crate::api::config::NodeConfig;
+use crate::node::Node;
+
+/// What a node does next about a replica that the table wants on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaStep {
+    /// Pass this incarnation to [`Host::handle_new_replica`](crate::Host::handle_new_replica), and wait for the table.
+    Register(u32),
+    /// Recover and run it.
+    Start(Identity),
+    /// The table has a later incarnation, so the directory is an old copy and must not be used.
+    Replaced,
+}
+
+/// The directory of a replica. That of shard 0 is the data directory itself.
+#[must_use]
+pub fn replica_dir(data_dir: &Path, shard: ShardId) -> PathBuf {
+    if shard == ShardId::ZERO { data_dir.to_path_buf() } else { data_dir.join(SHARDS_DIR).join(shard.to_string()) }
+}
+
+/// The shards other than 0 that have a directory in a data directory.
+#[must_use]
+pub fn stored_replicas(disk: &dyn Disk, data_dir: &Path) -> Vec<ShardId> {
+    let names = disk.list(&data_dir.join(SHARDS_DIR)).unwrap_or_default();
+    names.iter().filter_map(|name| name.parse().ok().filter(|id| *id > 0).map(ShardId::new)).collect()
+}
+
+/// The shard whose replica has this directory.
+pub(super) fn shard_of_dir(dir: &Path) -> ShardId {
+    let name = dir.file_name().filter(|_| dir.parent().is_some_and(|parent| parent.ends_with(SHARDS_DIR)));
+    name.and_then(|name| name.to_str()?.parse().ok()).map_or(ShardId::ZERO, ShardId::new)
+}
+
+/// Takes the next step toward running a replica. `node` is the identity of the data directory.
+///
+/// # Durability
+/// An incarnation is durable before it is returned.
+/// # Errors
+/// If the directory holds something else, has lost its journal, or cannot be written.
+pub fn prepare_replica(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    node: &Identity,
+    (shard, row): (ShardId, &ShardRow),
+    random: u32,
+) -> Result<ReplicaStep, ForeignData> {
+    let dir = replica_dir(data_dir, shard);
+    let registered = row.replicas.get(&node.node_id).copied().unwrap_or(0);
+    let exhausted = ForeignData::Identity(IdentityError::Invalid { what: "no incarnation numbers are left" });
+    let next = next_incarnation(registered, random).ok_or(exhausted);
+
+    let mut identity = match find_as_peer(disk, &dir, node.node_id, &[])? {
+        Some(found) if found.cluster_id != node.cluster_id => {
+            return Err(ForeignData::OtherOwner { path: dir, found, expected: node.node_id, peers: Vec::new() });
+        }
+        Some(found) => found,
+        None => {
+            let identity = persist_readmission_request(disk, &dir, node.node_id, &[], (node.cluster_id, next?))?;
+            return Ok(ReplicaStep::Register(identity.incarnation));
+        }
+    };
+
+    match identity.state {
+        IdentityState::Asks if identity.incarnation > registered => Ok(ReplicaStep::Register(identity.incarnation)),
+        IdentityState::Asks if identity.incarnation < registered => {
+            identity.ask_as(disk, &dir, next?).map_err(ForeignData::Identity)?;
+            Ok(ReplicaStep::Register(identity.incarnation))
+        }
+        IdentityState::Asks => {
+            // This makes the name of `shards` durable.
+            disk.sync_dir(data_dir).map_err(|source| ForeignData::Read { path: data_dir.to_path_buf(), source })?;
+
+            let is_founder = row.founder == Some((node.node_id, identity.incarnation));
+            let admitted = if is_founder { identity.admit_as_founder(disk, &dir) } else { identity.admit(disk, &dir) };
+            admitted.map(|()| ReplicaStep::Start(identity)).map_err(ForeignData::Identity)
+        }
+        _ if identity.incarnation < registered => Ok(ReplicaStep::Replaced),
+        _ => Ok(ReplicaStep::Start(identity)),
+    }
+}
+
+impl NodeConfig {
+    /// Turns a node's configuration into that of its replica of a shard other than 0, which has this many replicas.
+    pub fn set_replica(&mut self, shard: ShardId, identity: &Identity, replicas: usize) {
+        self.set_identity(identity, &Default::default());
+        self.shard = shard;
+        self.listed_nodes = Some(replicas);
+
+        // The lineage and the defaults come from shard 0.
+        self.cluster_id = None;
+        self.initial = mortarmq_shard::Defaults::BUILD;
+        self.initial_set.clear();
+    }
+}
+
+/// Reads the tables that [`write_tables`] has saved; `None` if there are none, or they are of another cluster.
+///
+/// # Errors
+/// If the file is damaged or cannot be read.
+pub fn read_tables(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    cluster_id: [u8; 16],
+) -> Result<Option<Overview>, SealedFileError> {
+    let found = TABLES.read(disk, data_dir, |body| {
+        let (id, changes) = body.split_first_chunk::<16>()?;
+        Some((*id, Changes::decode(changes)?))
+    })?;
+
+    Ok(found.filter(|(id, _)| *id == cluster_id).map(|(_, changes)| {
+        let mut tables = Overview::default();
+        tables.apply(changes);
+        tables
+    }))
+}
+
+/// The tables for a host to start from: those in the node's replica of shard 0 or the saved ones, whichever are newer.
+#[must_use]
+pub fn first_tables(replica: Option<&Node>, saved: Option<Overview>) -> Option<Overview> {
+    let applied = replica.map(Node::overview).filter(|applied| applied.placement.is_in_use());
+    let saved = saved.filter(|saved| applied.as_ref().is_none_or(|applied| applied.version < saved.version));
+
+    // Saved tables lack the listings, so they cannot be the base of any changes.
+    saved.map(|saved| Overview { version: 0, ..saved }).or(applied)
+}
+
+/// Saves the [tables](Overview::tables) of shard 0, so that the node finds the other shards while that one is down.
+///
+/// # Durability
+/// The file and its name.
+/// # Errors
+/// Disk errors.
+pub fn write_tables(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    cluster_id: [u8; 16],
+    overview: &Overview,
+) -> Result<(), SealedFileError> {
+    let changes = overview.tables().changes_since(&Overview::default());
+    TABLES.write(disk, data_dir, &[&cluster_id[..], &changes.encode()].concat())
+}
+
+const SHARDS_DIR: &str = "shards";
+pub(super) const TABLES_FILE: &str = "tables";
+const TABLES: SealedFile = SealedFile { name: TABLES_FILE, magic: *b"MMQO" };

@@ -1,0 +1,169 @@
+//! Carries out the placement table: sends each shard its instructions, opens new shards, and removes the rows of deleted topics.
+//!
+//! Only the node that leads shard 0 does this, but nothing depends on that. Every command can be repeated or delayed without harm,
+//! and follows from the mirrors alone, so a new controller needs nothing from the previous one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Query, QueryResponse};
+use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::placement::ShardRow;
+use mortarmq_types::{MonotonicTime, NodeId, ShardId, TopicIncarnation};
+
+use super::Purpose;
+use super::mirrors::{Mirrors, Presence};
+use super::routers::Routers;
+
+/// The work of a node on behalf of the table.
+#[derive(Debug)]
+pub(super) struct Controller {
+    node: NodeId,
+    /// The incarnations of this node's replicas that the table may not have yet.
+    pub(super) unregistered: BTreeMap<ShardId, u32>,
+    running: BTreeSet<Chore>,
+    /// The last call of each chore since the last tick. Repeating it sooner would only race with the mirror.
+    recent: BTreeMap<Chore, Option<PlacementCommand>>,
+    /// The voters of each shard that is not open yet.
+    voters: BTreeMap<ShardId, BTreeSet<u16>>,
+    /// When each unused permit was first seen.
+    permits: BTreeMap<TopicIncarnation, MonotonicTime>,
+}
+
+/// A kind of call, of which at most one is in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Chore {
+    Register(ShardId),
+    Follow(ShardId),
+    Confirm(ShardId),
+    CountVoters(ShardId),
+    Open(ShardId),
+    Revoke(ShardId),
+    Forget,
+}
+
+impl Chore {
+    /// The shard that serves its call.
+    const fn recipient(self) -> ShardId {
+        match self {
+            Self::Follow(shard) | Self::CountVoters(shard) | Self::Revoke(shard) => shard,
+            Self::Register(_) | Self::Confirm(_) | Self::Open(_) | Self::Forget => ShardId::ZERO,
+        }
+    }
+}
+
+impl Controller {
+    pub(super) const fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            unregistered: BTreeMap::new(),
+            running: BTreeSet::new(),
+            recent: BTreeMap::new(),
+            voters: BTreeMap::new(),
+            permits: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.recent.clear();
+    }
+
+    pub(super) fn handle_reply(&mut self, chore: Chore, reply: &CallReply) {
+        self.running.remove(&chore);
+
+        if let (Chore::CountVoters(shard), Ok(CallResponse::Query(response))) = (chore, &reply.result)
+            && let QueryResponse::Shards(view) = &**response
+        {
+            self.voters.insert(shard, view.shards.iter().flat_map(|shard| &shard.replicas).copied().collect());
+        }
+    }
+
+    pub(super) fn start_chores(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
+        let mut chores = self.registrations(mirrors);
+        if routers.leader(ShardId::ZERO) == Some(self.node) {
+            for (shard, row) in mirrors.placement().shards() {
+                self.add_shard_chores(*shard, row, mirrors.applied(*shard), &mut chores);
+            }
+            self.add_cleanup(mirrors, routers.now, &mut chores);
+        }
+
+        for (chore, command) in chores {
+            let is_new = !self.running.contains(&chore) && self.recent.get(&chore) != Some(&command);
+            if is_new && routers.leader(chore.recipient()).is_some() {
+                self.running.insert(chore);
+                self.recent.insert(chore, command.clone());
+
+                let call = command.map_or(Call::Query(Query::Shards), |it| Call::Admin(AdminOperation::Placement(it)));
+                routers.call(chore.recipient(), Purpose::Chore(chore), call);
+            }
+        }
+    }
+
+    fn registrations(&mut self, mirrors: &Mirrors) -> Chores {
+        let registered = |shard| mirrors.placement().shards().get(&shard)?.replicas.get(&self.node).copied();
+        self.unregistered.retain(|shard, incarnation| registered(*shard).is_some_and(|known| known < *incarnation));
+
+        let register = |(shard, incarnation): (&ShardId, &u32)| {
+            (Chore::Register(*shard), Some(PlacementCommand::Register(*shard, self.node, *incarnation)))
+        };
+        self.unregistered.iter().map(register).collect()
+    }
+
+    fn add_shard_chores(&mut self, shard: ShardId, row: &ShardRow, applied: u64, chores: &mut Chores) {
+        let applied = applied.clamp(row.confirmed, row.issued());
+        if applied < row.issued() {
+            let rest = row.instructions[(applied - row.confirmed) as usize..].to_vec();
+            chores.push((Chore::Follow(shard), Some(PlacementCommand::Follow(applied, rest))));
+        }
+        if applied > row.confirmed {
+            chores.push((Chore::Confirm(shard), Some(PlacementCommand::Confirm(shard, applied))));
+        }
+
+        let votes = |node: &NodeId| self.voters.get(&shard).is_some_and(|voters| voters.contains(&node.get()));
+        if row.is_open {
+            self.voters.remove(&shard);
+        } else if row.replicas.keys().all(votes) {
+            chores.push((Chore::Open(shard), Some(PlacementCommand::Open(shard))));
+        } else {
+            chores.push((Chore::CountVoters(shard), None));
+        }
+    }
+
+    /// Frees the names of deleted topics, and of those whose creation has failed.
+    fn add_cleanup(&mut self, mirrors: &Mirrors, now: MonotonicTime, chores: &mut Chores) {
+        let seen = std::mem::take(&mut self.permits);
+        let mut gone = Vec::new();
+        let mut expired: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+
+        for row in mirrors.unlisted() {
+            let (name, id) = (&row.permit.name, row.permit.id);
+            match mirrors.presence(row) {
+                Presence::Gone => gone.push((name.clone(), id)),
+                Presence::Permitted => {
+                    let since = *self.permits.entry(id).or_insert(seen.get(&id).copied().unwrap_or(now));
+                    if now.since_ms(since) >= PERMIT_MS {
+                        expired.entry(row.shard).or_default().push((name.clone(), id));
+                    }
+                }
+                Presence::Unknown | Presence::Instructed | Presence::Live => {}
+            }
+        }
+
+        for (shard, mut permits) in expired {
+            permits.truncate(NAMES_MAX);
+            chores.push((Chore::Revoke(shard), Some(PlacementCommand::Revoke(permits))));
+        }
+        if !gone.is_empty() {
+            gone.truncate(NAMES_MAX);
+            chores.push((Chore::Forget, Some(PlacementCommand::Forget(gone))));
+        }
+    }
+}
+
+/// Chores with their commands. The one without a command is a query.
+type Chores = Vec<(Chore, Option<PlacementCommand>)>;
+
+/// A creation takes a few commits. One that takes longer than this is placed again.
+const PERMIT_MS: u64 = 2000;
+
+/// Keeps a command within a small part of a batch.
+const NAMES_MAX: usize = 1024;

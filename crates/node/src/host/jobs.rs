@@ -1,0 +1,357 @@
+//! The calls of the driver and the questions of pipelines, from their arrival until their reply.
+//!
+//! # Invariants
+//! 1. A job gets exactly one reply, unless it is dropped.
+//! 2. A job either has calls in the routers, which end by their own deadlines, or is in `parked`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, QueryResponse};
+use mortarmq_shard::command::PlacementCommand;
+use mortarmq_types::{ConnectionId, MonotonicTime, Position, ShardId, TopicIncarnation};
+use mortarmq_wire::Outcome;
+
+use super::locate::{Location, locate, locate_topic};
+use super::{Host, HostOutput, Purpose, merge};
+use crate::api::connection::{Answer, Question, ToConnection};
+use crate::api::needs::{Needs, Scope, TopicKey};
+use crate::api::output::UnfinishedCall;
+use crate::api::refusal::{not_leader, unplaced};
+use crate::calls::origin::after_uncertain_attempt;
+use crate::calls::streams::LEADERLESS_MS;
+
+/// The unfinished jobs.
+#[derive(Debug)]
+pub(super) struct Jobs {
+    timeout_ms: u64,
+    open: BTreeMap<Asker, Job>,
+    /// The jobs that wait for news.
+    parked: BTreeSet<Asker>,
+    detached: u64,
+}
+
+/// Identifies a job by the recipient of its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Asker {
+    Call(u64),
+    Pipeline(ConnectionId),
+    Nobody(u64),
+}
+
+#[derive(Debug)]
+struct Job {
+    work: Work,
+    deadline: MonotonicTime,
+    /// The sync that it has started, if any.
+    sync: Option<u64>,
+    /// The ids of its calls in the routers, by shard.
+    calls: BTreeMap<ShardId, u64>,
+}
+
+#[derive(Debug)]
+enum Work {
+    /// Finds a shard. Then it sends a call there, or else names it to a pipeline.
+    Locate(Needs, Option<UnfinishedCall>),
+    /// Waits for the reply to that call.
+    Forwarded(Needs),
+    /// Asks several shards, and merges their responses.
+    Survey { query: Query, is_partial: bool, parts: BTreeMap<ShardId, CallReply> },
+    /// Brings the catalog up to date: for one topic, or for all.
+    Sync(Option<TopicIncarnation>),
+}
+
+/// The result of trying to advance a job.
+enum Progress {
+    /// It waits for its calls.
+    Sent,
+    /// It waits for news of this shard.
+    Parked(ShardId),
+    Located(Option<ShardId>),
+    Done(CallReply),
+}
+
+impl Jobs {
+    pub(super) const fn new(timeout_ms: u64) -> Self {
+        Self { timeout_ms, open: BTreeMap::new(), parked: BTreeSet::new(), detached: 0 }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// A new asker that takes no reply.
+    pub(super) const fn nobody(&mut self) -> Asker {
+        self.detached += 1;
+        Asker::Nobody(self.detached)
+    }
+}
+
+impl Job {
+    const fn new(work: Work, deadline: MonotonicTime) -> Self {
+        Self { work, deadline, sync: None, calls: BTreeMap::new() }
+    }
+
+    /// Its error, which is `unknown` if an earlier attempt may have taken effect (P2).
+    fn failed(&self, failure: Failure) -> CallReply {
+        let is_uncertain = matches!(&self.work, Work::Locate(_, Some(call)) if call.is_uncertain);
+        let failure = if is_uncertain { after_uncertain_attempt(&failure) } else { failure };
+        CallReply { position: Position::default(), is_stale: false, result: Err(failure) }
+    }
+}
+
+impl Host {
+    pub(super) fn begin_call(&mut self, asker: Asker, call: UnfinishedCall, is_partial: bool) {
+        let deadline = call.deadline(self.jobs.timeout_ms);
+        let work = match (Scope::of(&call.call), &call.call) {
+            (Scope::Everywhere, Call::Query(query)) => survey(query.clone(), is_partial),
+            (Scope::Everywhere, Call::SyncTopic(topic)) => Work::Sync(Some(*topic)),
+            (Scope::Everywhere, _) => Work::Sync(None),
+            (Scope::Cluster, _) => Work::Locate(Needs::default(), Some(call)),
+            (Scope::One(needs), _) => Work::Locate(needs, Some(call)),
+        };
+        self.advance(asker, Job::new(work, deadline));
+    }
+
+    pub(super) fn begin_question(&mut self, connection: ConnectionId, question: Question) {
+        let asker = Asker::Pipeline(connection);
+        let deadline = self.routers.now.after_ms(self.jobs.timeout_ms);
+
+        match question {
+            Question::Locate { needs, is_retry: true } => {
+                self.park(asker, Job::new(Work::Locate(needs, None), deadline))
+            }
+            Question::Locate { needs, .. } => self.advance(asker, Job::new(Work::Locate(needs, None), deadline)),
+            Question::Metadata(names) => {
+                self.advance(asker, Job::new(survey(Query::Metadata { names }, false), deadline))
+            }
+        }
+    }
+
+    /// Ends a job without a reply, if it is open.
+    pub(super) fn drop_job(&mut self, asker: Asker) {
+        self.jobs.parked.remove(&asker);
+        if let Some(mut job) = self.jobs.open.remove(&asker) {
+            self.abandon_calls(&mut job);
+        }
+    }
+
+    pub(super) fn retry_jobs(&mut self) {
+        for asker in std::mem::take(&mut self.jobs.parked) {
+            let job = self.jobs.open.remove(&asker).expect("invariant 2: a parked job is open");
+            self.advance(asker, job);
+        }
+    }
+
+    /// A shard has sent a job's call back, so the job starts over once the mirrors have news.
+    pub(super) fn handle_misrouted(&mut self, asker: Asker, call: UnfinishedCall) {
+        let mut job = self.jobs.open.remove(&asker).expect("the calls of a job end with it");
+        self.abandon_calls(&mut job);
+
+        match &mut job.work {
+            Work::Forwarded(needs) => job.work = Work::Locate(std::mem::take(needs), Some(call)),
+            Work::Survey { parts, .. } => parts.clear(),
+            Work::Locate(..) | Work::Sync(_) => {}
+        }
+
+        if self.routers.now < job.deadline {
+            self.park(asker, Job { sync: None, ..job });
+        } else {
+            self.finish(asker, job.failed(unplaced()));
+        }
+    }
+
+    pub(super) fn handle_job_reply(&mut self, asker: Asker, shard: ShardId, reply: CallReply) {
+        let mut job = self.jobs.open.remove(&asker).expect("the calls of a job end with it");
+        job.calls.remove(&shard);
+
+        match (&mut job.work, &reply.result) {
+            (Work::Forwarded(_) | Work::Sync(_), _) => self.finish(asker, reply),
+            // The topic has a row now, which the mirror may show already.
+            (Work::Locate(..), Ok(_)) => {
+                job.sync = Some(self.mirrors.begin_sync());
+                self.advance(asker, job);
+            }
+            (Work::Survey { is_partial: false, .. } | Work::Locate(..), Err(failure)) => {
+                self.abandon_calls(&mut job);
+                self.finish(asker, job.failed(Failure { outcome: Outcome::Refused, ..failure.clone() }));
+            }
+            (Work::Survey { query, parts, .. }, _) => {
+                parts.insert(shard, reply);
+                if job.calls.is_empty() {
+                    self.finish(asker, merge::merge(query, std::mem::take(parts), self.mirrors.placement()));
+                } else {
+                    self.jobs.open.insert(asker, job);
+                }
+            }
+        }
+    }
+
+    fn advance(&mut self, asker: Asker, mut job: Job) {
+        let progress = match job.work {
+            Work::Locate(..) => self.advance_locate(asker, &mut job),
+            Work::Survey { .. } => self.advance_survey(asker, &mut job),
+            Work::Sync(topic) => self.advance_sync(&mut job, topic),
+            Work::Forwarded(_) => Progress::Sent,
+        };
+
+        match progress {
+            Progress::Sent => _ = self.jobs.open.insert(asker, job),
+            Progress::Parked(shard) if self.may_wait(asker, &job, shard) => self.park(asker, job),
+            Progress::Parked(shard) => {
+                let failure = match self.routers.leader(shard) {
+                    _ if let Some(fence) = &self.routers.fence => fence.clone(),
+                    Some(_) if matches!(job.work, Work::Locate(..)) => unplaced(),
+                    Some(_) | None => self.routers.leaderless(shard, not_leader(None)),
+                };
+                self.finish(asker, job.failed(failure));
+            }
+            Progress::Located(shard) => self.answer(asker, Ok(Answer::Shard(shard))),
+            Progress::Done(reply) => self.finish(asker, reply),
+        }
+    }
+
+    /// A question holds up its whole connection, so it waits no longer for a leader than a request of a stream does.
+    fn may_wait(&self, asker: Asker, job: &Job, shard: ShardId) -> bool {
+        let is_urgent = matches!(asker, Asker::Pipeline(_)) && self.routers.leader(shard).is_none();
+        let forgone_ms = if is_urgent { self.jobs.timeout_ms.saturating_sub(LEADERLESS_MS) } else { 0 };
+        self.routers.now.after_ms(forgone_ms) < job.deadline
+    }
+
+    fn advance_locate(&mut self, asker: Asker, job: &mut Job) -> Progress {
+        let Work::Locate(needs, call) = &mut job.work else { unreachable!("the caller has matched the work") };
+        let is_synced = job.sync.is_some_and(|sync| self.mirrors.require(ShardId::ZERO, sync));
+
+        match locate(&self.mirrors, needs, is_synced) {
+            Location::Found(shard) => {
+                let Some(call) = call.take() else { return Progress::Located(shard) };
+                let shard = shard.unwrap_or_default();
+
+                job.work = Work::Forwarded(std::mem::take(needs));
+                job.calls.insert(shard, self.routers.resume(shard, Purpose::Job(asker), call));
+                Progress::Sent
+            }
+            Location::Unplaced(beside) if (is_synced || job.sync.is_none()) && self.routers.now < job.deadline => {
+                let reachable = self.leaders().filter_map(|(shard, leader)| leader.and(Some(shard)));
+                let fits =
+                    |shard: &ShardId| beside.is_none_or(|only| only == *shard) && self.mirrors.takes_permits(*shard);
+                let among: Vec<ShardId> = reachable.filter(fits).collect();
+                if among.is_empty() {
+                    return Progress::Parked(beside.unwrap_or_default());
+                }
+
+                let place = PlacementCommand::Place(needs.new_topic.clone().unwrap_or_default(), among);
+                let call = Call::Admin(AdminOperation::Placement(place));
+                job.calls.insert(ShardId::ZERO, self.routers.call(ShardId::ZERO, Purpose::Job(asker), call));
+                Progress::Sent
+            }
+            Location::Unplaced(_) | Location::Unsure => {
+                self.is_synced(job, ShardId::ZERO);
+                Progress::Parked(ShardId::ZERO)
+            }
+            Location::Pending(shard) => Progress::Parked(shard),
+            Location::Refused(failure) => Progress::Done(job.failed(failure)),
+        }
+    }
+
+    fn advance_survey(&mut self, asker: Asker, job: &mut Job) -> Progress {
+        let Work::Survey { query, is_partial, .. } = &job.work else { unreachable!("the caller has matched the work") };
+        let (query, is_partial) = (query.clone(), *is_partial);
+
+        let asked = match &query {
+            Query::Metadata { names } if !names.is_empty() => self.split_names(names),
+            // A shard that the table does not show yet could have topics.
+            _ if self.is_synced(job, ShardId::ZERO) || (is_partial && self.routers.leader(ShardId::ZERO).is_none()) => {
+                let is_asked = |shard: &ShardId| merge::concerns(&query, *shard, self.mirrors.placement());
+                Ok(self.mirrors.shards().filter(is_asked).map(|shard| (shard, merge::part_of(&query))).collect())
+            }
+            _ => Err(ShardId::ZERO),
+        };
+        let mut asked: BTreeMap<ShardId, Query> = match asked {
+            Ok(asked) => asked,
+            Err(awaited) => return Progress::Parked(awaited),
+        };
+
+        let is_leaderless = |shard: &ShardId| self.routers.leader(*shard).is_none();
+        if is_partial {
+            asked.retain(|shard, _| !is_leaderless(shard));
+        } else if let Some(awaited) = asked.keys().copied().find(is_leaderless) {
+            return Progress::Parked(awaited);
+        }
+
+        for (shard, part) in asked {
+            job.calls.insert(shard, self.routers.call(shard, Purpose::Job(asker), Call::Query(part)));
+        }
+        if job.calls.is_empty() { Progress::Parked(ShardId::ZERO) } else { Progress::Sent }
+    }
+
+    /// Divides a lookup among the shards of its names. The error is a shard whose news is needed first.
+    fn split_names(&self, names: &[String]) -> Result<BTreeMap<ShardId, Query>, ShardId> {
+        let mut shares: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
+        for name in names {
+            match locate_topic(&self.mirrors, &TopicKey::Name(name.clone())) {
+                Location::Pending(awaited) => return Err(awaited),
+                Location::Found(Some(shard)) => shares.entry(shard).or_default().push(name.clone()),
+                _ => shares.entry(ShardId::ZERO).or_default().push(name.clone()),
+            }
+        }
+        Ok(shares.into_iter().map(|(shard, names)| (shard, Query::Metadata { names })).collect())
+    }
+
+    /// The sync of a topic waits for its shard alone. Any other waits for shard 0 and the shards whose leaders are in reach.
+    fn advance_sync(&mut self, job: &mut Job, topic: Option<TopicIncarnation>) -> Progress {
+        let is_awaited =
+            |(shard, leader): (ShardId, Option<_>)| (shard == ShardId::ZERO || leader.is_some()).then_some(shard);
+        let mut awaited: Vec<ShardId> = match topic.and_then(|topic| self.mirrors.placement().shard_of(topic)) {
+            Some(shard) => vec![shard],
+            None => self.leaders().filter_map(is_awaited).collect(),
+        };
+        awaited.retain(|shard| !self.is_synced(job, *shard));
+
+        let synced = CallReply { position: self.mirrors.position(), is_stale: false, result: Ok(CallResponse::Synced) };
+        awaited.first().map_or(Progress::Done(synced), |shard| Progress::Parked(*shard))
+    }
+
+    /// Whether the mirror of a shard is as new as a job needs it. This starts the job's sync, if it has none.
+    fn is_synced(&mut self, job: &mut Job, shard: ShardId) -> bool {
+        let sync = *job.sync.get_or_insert_with(|| self.mirrors.begin_sync());
+        self.mirrors.require(shard, sync)
+    }
+
+    fn park(&mut self, asker: Asker, job: Job) {
+        self.jobs.open.insert(asker, job);
+        self.jobs.parked.insert(asker);
+    }
+
+    fn abandon_calls(&mut self, job: &mut Job) {
+        for id in std::mem::take(&mut job.calls).into_values() {
+            self.routers.abandon(id);
+        }
+    }
+
+    fn finish(&mut self, asker: Asker, reply: CallReply) {
+        match (asker, reply.result) {
+            (Asker::Call(id), result) => self.outputs.push_back(HostOutput::Call(id, CallReply { result, ..reply })),
+            (_, Err(failure)) => self.answer(asker, Err(failure)),
+            // A leader without a majority may lack a topic that exists.
+            (_, Ok(_)) if reply.is_stale => self.answer(asker, Err(not_leader(None))),
+            (_, Ok(CallResponse::Query(response))) => {
+                if let QueryResponse::Metadata(view) = *response {
+                    self.answer(asker, Ok(Answer::Metadata(view)));
+                }
+            }
+            (_, Ok(_)) => {}
+        }
+    }
+
+    fn answer(&mut self, asker: Asker, answer: Result<Answer, Failure>) {
+        if let Asker::Pipeline(connection) = asker {
+            let output = ToConnection::Answer(Box::new(answer));
+            self.outputs.push_back(HostOutput::Connection(connection, ShardId::ZERO, output));
+        }
+    }
+}
+
+fn survey(query: Query, is_partial: bool) -> Work {
+    // The list of shards is how an operator finds those without a leader.
+    Work::Survey { is_partial: is_partial || query == Query::Shards, query, parts: BTreeMap::new() }
+}

@@ -1,0 +1,124 @@
+//! Combines the responses of all shards to a query about all topics. Each row comes from one state, so it balances (P9).
+
+use std::collections::BTreeMap;
+
+use mortarmq_admin_api::{BalanceView, ShardsView, StatsView};
+use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, TopicSelection};
+use mortarmq_shard::Placement;
+use mortarmq_types::ShardId;
+
+use crate::admin::summary;
+use crate::api::refusal::not_leader;
+use crate::api::views::shards::without_leader;
+
+/// Whether a shard has anything to add to a query. One that is not open yet has no topics.
+pub(super) fn concerns(query: &Query, shard: ShardId, table: &Placement) -> bool {
+    *query == Query::Shards || table.shards().get(&shard).is_none_or(|row| row.is_open)
+}
+
+/// The query for each shard. Any of them may hold all rows up to the end of a page.
+pub(super) fn part_of(query: &Query) -> Query {
+    match query {
+        Query::Summary(selection) => Query::Summary(TopicSelection {
+            offset: 0,
+            limit: selection.offset.saturating_add(selection.limit),
+            ..selection.clone()
+        }),
+        other => other.clone(),
+    }
+}
+
+/// Merges the replies of the shards. The result has the position of the lowest one, and is stale if any is stale or missing.
+pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &Placement) -> CallReply {
+    let is_complete = |shard: &ShardId| parts.get(shard).is_some_and(|part| part.result.is_ok() && !part.is_stale);
+    let is_stale = !parts.keys().all(is_complete)
+        || (!matches!(query, Query::Metadata { .. })
+            && table.shards().keys().any(|shard| concerns(query, *shard, table) && !is_complete(shard)));
+
+    let mut merged: Option<CallReply> = None;
+    for part in parts.into_values() {
+        match (merged.as_mut().map(|merged| &mut merged.result), part.result) {
+            (Some(Ok(CallResponse::Query(all))), Ok(CallResponse::Query(more))) => add(all, *more),
+            (Some(Ok(_)), _) => {}
+            (Some(Err(_)) | None, result) => merged = Some(CallReply { result, ..part }),
+        }
+    }
+
+    let unanswered = || CallReply { position: Default::default(), is_stale, result: Err(not_leader(None)) };
+    let mut merged = merged.unwrap_or_else(unanswered);
+    if let Ok(CallResponse::Query(response)) = &mut merged.result {
+        arrange(query, response, table, is_stale);
+    }
+    CallReply { is_stale, ..merged }
+}
+
+fn add_stats(all: &mut StatsView, more: StatsView) {
+    all.quorum_state = all.quorum_state.max(more.quorum_state);
+    all.stale |= more.stale;
+    all.groups_expired += more.groups_expired;
+
+    all.topics.extend(more.topics);
+    all.links.extend(more.links);
+    all.exchanges.extend(more.exchanges);
+    all.shards.extend(more.shards);
+}
+
+fn add(all: &mut QueryResponse, more: QueryResponse) {
+    match (all, more) {
+        (QueryResponse::Stats(all), QueryResponse::Stats(more)) => add_stats(all, more),
+        (QueryResponse::Balance(all), QueryResponse::Balance(more)) => add_balance(all, more),
+        (QueryResponse::Summary(all), QueryResponse::Summary(more)) => summary::add(all, more),
+        (QueryResponse::Schedules(all), QueryResponse::Schedules(more)) => {
+            all.schedules.extend(more.schedules);
+            all.next = all.next.take().into_iter().chain(more.next).min();
+        }
+        (QueryResponse::Topics(all), QueryResponse::Topics(more)) => all.topics.extend(more.topics),
+        (QueryResponse::Metadata(all), QueryResponse::Metadata(more)) => all.topics.extend(more.topics),
+        (QueryResponse::Shards(all), QueryResponse::Shards(more)) => all.shards.extend(more.shards),
+        _ => {}
+    }
+}
+
+fn add_balance(all: &mut BalanceView, more: BalanceView) {
+    all.paths.extend(more.paths);
+    all.links.extend(more.links);
+    all.exchanges.extend(more.exchanges);
+    all.without_group.extend(more.without_group);
+    all.shards.extend(more.shards);
+}
+
+/// Restores the order that one shard would give the rows, and cuts the page.
+fn arrange(query: &Query, response: &mut QueryResponse, table: &Placement, is_stale: bool) {
+    match (query, response) {
+        (_, QueryResponse::Stats(view)) => {
+            view.stale |= is_stale;
+            view.topics.sort_by(|one, other| one.id.cmp(&other.id));
+        }
+        (Query::Summary(selection), QueryResponse::Summary(view)) => summary::cut_page(view, selection),
+        (Query::Schedules(selection), QueryResponse::Schedules(list)) => cut_schedules(list, selection.limit),
+        (_, QueryResponse::Topics(view)) => view.topics.sort_by(|one, other| one.id.cmp(&other.id)),
+        (_, QueryResponse::Metadata(view)) => view.topics.sort_by_key(|topic| topic.topic),
+        (_, QueryResponse::Shards(view)) => complete_shards(view, table),
+        _ => {}
+    }
+}
+
+/// Ends the page where the first shard's page ends, or at the limit.
+fn cut_schedules(list: &mut ScheduleList, limit: usize) {
+    let place = |status: &mortarmq_calls::ScheduleStatus| (status.stored.topic.clone(), status.stored.name.clone());
+    list.schedules.sort_by_key(place);
+
+    list.next = list.next.take().into_iter().chain(list.schedules.get(limit).map(place)).min();
+    list.schedules.retain(|status| list.next.as_ref().is_none_or(|next| place(status) < *next));
+}
+
+/// Adds what only the table knows: whether each shard is open, and the shards that did not answer.
+fn complete_shards(view: &mut ShardsView, table: &Placement) {
+    for (id, row) in table.shards() {
+        match view.shards.iter_mut().find(|shard| shard.id == id.get()) {
+            Some(shard) => shard.open = row.is_open,
+            None => view.shards.push(without_leader(table, *id, row)),
+        }
+    }
+    view.shards.sort_by_key(|shard| shard.id);
+}

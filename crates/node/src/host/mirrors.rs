@@ -1,0 +1,302 @@
+//! This node's copy of each shard's overview, and the catalog that combines them.
+//!
+//! One call per shard waits at its leader for the next change. A **sync** makes another call, which returns at once.
+//!
+//! # Invariants
+//! 1. The catalog lists a topic only under a row of the placement table, once that table is in use.
+//! 2. Every row is either listed by its shard or in `unlisted`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use mortarmq_calls::{Call, CallReply, CallResponse, Query, QueryResponse};
+use mortarmq_shard::names::dead_letter_name;
+use mortarmq_shard::placement::{TopicRow, key_of};
+use mortarmq_shard::{Catalog, Listing, Overview, Placement};
+use mortarmq_types::{Position, ShardId, TopicIncarnation};
+
+use super::Purpose;
+use super::routers::Routers;
+
+/// The mirrors of all shards in the placement table.
+#[derive(Debug)]
+pub(super) struct Mirrors {
+    shards: BTreeMap<ShardId, Mirror>,
+    last_sync: u64,
+    /// Whether a mirror may need a call.
+    is_due: bool,
+    catalog: Arc<Catalog>,
+    /// The overview of shard 0 that the catalog is based on.
+    merged: Overview,
+    /// The keys of the topics that may have changed since then.
+    changed: BTreeSet<String>,
+    /// The keys of the rows whose topics are not created yet, or are deleted.
+    unlisted: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+struct Mirror {
+    overview: Overview,
+    /// The position of the last reply that a quorum has confirmed.
+    position: Position,
+    /// The latest sync that needs this shard.
+    wanted: u64,
+    /// The latest sync that the overview is new enough for.
+    synced: u64,
+    /// The oldest reply to a refresh that the overview has yet to reach.
+    awaited: Option<Refreshed>,
+    is_watching: bool,
+    is_refreshing: bool,
+    /// Whether a call has failed since the last tick.
+    is_paused: bool,
+}
+
+/// The version that a leader had after a sync began.
+#[derive(Clone, Copy, Debug)]
+struct Refreshed {
+    sync: u64,
+    version: u64,
+    position: Position,
+}
+
+/// The state of a row's topic, as far as the mirror of its shard shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    /// The shard was never reached.
+    Unknown,
+    /// The shard has yet to receive the permit.
+    Instructed,
+    /// The shard has the permit, but not the topic.
+    Permitted,
+    Live,
+    /// The topic was deleted or its permit revoked. This is final.
+    Gone,
+}
+
+impl Mirrors {
+    pub(super) fn new() -> Self {
+        Self {
+            shards: BTreeMap::from([(ShardId::ZERO, Mirror::default())]),
+            last_sync: 0,
+            is_due: true,
+            catalog: Arc::default(),
+            merged: Overview::default(),
+            changed: BTreeSet::new(),
+            unlisted: BTreeSet::new(),
+        }
+    }
+
+    /// Starts from an overview of shard 0 that the node has from elsewhere, unless the mirror has a placement table already.
+    pub(super) fn adopt(&mut self, tables: Overview) {
+        if !self.placement().is_in_use() && tables.version >= self.tables().version {
+            self.shards.entry(ShardId::ZERO).or_default().overview = tables;
+            self.update_catalog(|_| false);
+        }
+    }
+
+    pub(super) const fn catalog(&self) -> &Arc<Catalog> {
+        &self.catalog
+    }
+
+    pub(super) fn tables(&self) -> &Overview {
+        &self.shards[&ShardId::ZERO].overview
+    }
+
+    pub(super) fn placement(&self) -> &Placement {
+        &self.tables().placement
+    }
+
+    /// Whether this node has ever learned how many shards there are.
+    pub(super) fn has_tables(&self) -> bool {
+        self.tables().version > 0 || self.placement().is_in_use()
+    }
+
+    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.shards.keys().copied()
+    }
+
+    /// The number of instructions that a shard is known to have applied.
+    pub(super) fn applied(&self, shard: ShardId) -> u64 {
+        self.shards.get(&shard).map_or(0, |mirror| mirror.overview.mandate.applied)
+    }
+
+    /// Whether a shard may get another permit. Creations that fail leave theirs unused for a while.
+    pub(super) fn takes_permits(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_some_and(|mirror| mirror.overview.mandate.unused_permits() < UNUSED_PERMITS_MAX)
+    }
+
+    /// The position of shard 0 at the last sync.
+    pub(super) fn position(&self) -> Position {
+        self.shards[&ShardId::ZERO].position
+    }
+
+    /// The rows whose topics are not live.
+    pub(super) fn unlisted(&self) -> impl Iterator<Item = &TopicRow> {
+        self.unlisted.iter().filter_map(|key| self.placement().topic(key))
+    }
+
+    pub(super) fn presence(&self, row: &TopicRow) -> Presence {
+        let overview = self.shards.get(&row.shard).map(|mirror| &mirror.overview);
+        let Some(Overview { mandate, .. }) = overview.filter(|overview| overview.version > 0) else {
+            return Presence::Unknown;
+        };
+
+        match mandate.permit(&row.permit.name) {
+            _ if self.listing(row, &row.permit.name, row.permit.id).is_some() => Presence::Live,
+            _ if mandate.applied < row.since => Presence::Instructed,
+            Some(permit) if permit.id == row.permit.id => Presence::Permitted,
+            Some(_) | None => Presence::Gone,
+        }
+    }
+
+    /// Starts a sync, and returns its number.
+    pub(super) const fn begin_sync(&mut self) -> u64 {
+        self.last_sync += 1;
+        self.last_sync
+    }
+
+    /// Whether the mirror of a shard has everything that was committed before a sync began. If not, it will be refreshed.
+    pub(super) fn require(&mut self, shard: ShardId, sync: u64) -> bool {
+        let mirror = self.shards.entry(shard).or_default();
+        self.is_due |= mirror.wanted < sync;
+        mirror.wanted = mirror.wanted.max(sync);
+        mirror.synced >= sync
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.is_due = true;
+        for mirror in self.shards.values_mut() {
+            mirror.is_paused = false;
+        }
+    }
+
+    /// Makes the calls that the mirrors need. Returns whether it looked for any.
+    pub(super) fn send_due(&mut self, routers: &mut Routers<Purpose>) -> bool {
+        if !std::mem::take(&mut self.is_due) {
+            return false;
+        }
+
+        for (shard, mirror) in self.shards.iter_mut().filter(|(_, mirror)| !mirror.is_paused) {
+            let since = mirror.overview.version;
+            let query = |waits| Call::Query(Query::Overview { since, waits });
+
+            if !std::mem::replace(&mut mirror.is_watching, true) {
+                routers.call(*shard, Purpose::Watch, query(true));
+            }
+            if mirror.wanted > mirror.synced && !std::mem::replace(&mut mirror.is_refreshing, true) {
+                routers.call(*shard, Purpose::Refresh(self.last_sync), query(false));
+            }
+        }
+        true
+    }
+
+    /// Handles the reply to a watch, or to the refresh for a sync. Returns whether it brought anything.
+    pub(super) fn handle_changes(&mut self, shard: ShardId, sync: Option<u64>, reply: CallReply) -> bool {
+        let mirror = self.shards.entry(shard).or_default();
+        *if sync.is_some() { &mut mirror.is_refreshing } else { &mut mirror.is_watching } = false;
+        self.is_due = true;
+
+        let response = if let Ok(CallResponse::Query(response)) = reply.result { Some(*response) } else { None };
+        let Some(QueryResponse::Overview(changes)) = response else {
+            mirror.is_paused = true;
+            return false;
+        };
+
+        // A complete overview replaces the mirror, and does not name what it lacks.
+        if changes.base == 0 && changes.version > mirror.overview.version {
+            let Overview { catalog, placement, .. } = &mirror.overview;
+            let names = catalog.topics().map(|(name, _)| name).chain(placement.topics().map(|row| &row.permit.name));
+            self.changed.extend(names.map(|name| key_of(name)));
+        }
+        self.changed.extend(changes.names().map(key_of));
+
+        let refreshed = sync.map(|sync| Refreshed { sync, version: changes.version, position: reply.position });
+        mirror.overview.apply(*changes);
+        mirror.is_paused = reply.is_stale;
+        mirror.note_refreshes(refreshed.filter(|_| !reply.is_stale));
+        true
+    }
+
+    /// Brings the catalog and the set of mirrors up to date with the overviews.
+    pub(super) fn update_catalog(&mut self, has_leader: impl Fn(ShardId) -> bool) {
+        let tables = self.tables().clone();
+        let before = std::mem::replace(&mut self.merged, tables.clone());
+        let mut keys = std::mem::take(&mut self.changed);
+        if !tables.placement.is_in_use() {
+            self.catalog = tables.catalog;
+            return;
+        }
+
+        if !before.placement.is_in_use() {
+            self.catalog = Arc::new(tables.catalog.with_topics_of(&Catalog::default()));
+            keys.extend(tables.placement.topics().map(|row| key_of(&row.permit.name)));
+        } else if !Arc::ptr_eq(&before.catalog, &tables.catalog) {
+            self.catalog = Arc::new(tables.catalog.with_topics_of(&self.catalog));
+        }
+        for shard in tables.placement.shards().keys() {
+            self.shards.entry(*shard).or_default();
+        }
+
+        keys.append(&mut self.unlisted);
+        for key in keys {
+            let row = tables.placement.topic(&key);
+            if let Some(old) = before.placement.topic(&key).filter(|old| Some(*old) != row) {
+                self.set_listing(&old.permit.name, None);
+                self.set_listing(&dead_letter_name(&old.permit.name), None);
+            }
+            if let Some(row) = row {
+                self.list(key, row, has_leader(row.shard));
+            }
+        }
+    }
+
+    /// Copies the listings of a row into the catalog.
+    fn list(&mut self, key: String, row: &TopicRow, has_leader: bool) {
+        let name = &row.permit.name;
+        let presence = self.presence(row);
+
+        // A shard that cannot be asked may have the topic. Requests must then fail for that reason, not find the topic missing.
+        let may_exist = match presence {
+            Presence::Unknown => true,
+            Presence::Instructed | Presence::Permitted => !has_leader,
+            Presence::Live | Presence::Gone => false,
+        };
+        for (name, id) in [(name, row.permit.id), (&dead_letter_name(name), row.permit.dead_letters)] {
+            let placeholder =
+                || may_exist.then(|| Arc::new(Listing { id, is_placeholder: true, ..Listing::default() }));
+            self.set_listing(name, self.listing(row, name, id).or_else(placeholder));
+        }
+
+        if presence != Presence::Live {
+            self.unlisted.insert(key);
+        }
+    }
+
+    fn listing(&self, row: &TopicRow, name: &str, id: TopicIncarnation) -> Option<Arc<Listing>> {
+        self.shards.get(&row.shard)?.overview.catalog.topic(name).filter(|listing| listing.id == id).cloned()
+    }
+
+    fn set_listing(&mut self, name: &str, listing: Option<Arc<Listing>>) {
+        if self.catalog.topic(name) != listing.as_ref() {
+            Arc::make_mut(&mut self.catalog).set_listing(name.to_owned(), listing);
+        }
+    }
+}
+
+impl Mirror {
+    /// Completes the syncs whose versions the overview has reached. It may get there through the watch, whose reply can make that
+    /// of a refresh useless.
+    fn note_refreshes(&mut self, latest: Option<Refreshed>) {
+        for refreshed in self.awaited.take().into_iter().chain(latest) {
+            if refreshed.version <= self.overview.version {
+                self.synced = refreshed.sync;
+                self.position = refreshed.position;
+                self.awaited = None;
+            } else {
+                self.awaited.get_or_insert(refreshed);
+            }
+        }
+    }
+}
+
+const UNUSED_PERMITS_MAX: usize = 1024;

@@ -1,0 +1,246 @@
+//! A node's view of the whole cluster: it reaches every shard, whether or not the node has a replica of it
+//! (docs/internals/shards.md).
+//!
+//! A [`Host`] talks to all leaders through frames, even to those on its own node. Its `routers` carry calls and streams to them, and
+//! its `mirrors` copy their catalogs. `jobs` finds the shard of each call with `locate`, and combines the responses of all shards
+//! with `merge`. On the node that leads shard 0, the `controller` carries out the placement table.
+//!
+//! A node with a replica of shard 0 needs no host until a shard is added.
+
+mod controller;
+mod jobs;
+mod locate;
+mod merge;
+mod mirrors;
+mod routers;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use mortarmq_calls::{Call, CallReply, Failure, Query, StreamInput};
+use mortarmq_shard::{Catalog, Overview};
+use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, ShardId};
+
+use self::controller::{Chore, Controller};
+use self::jobs::{Asker, Jobs};
+use self::mirrors::Mirrors;
+use self::routers::{Routed, Routers};
+use crate::api::config::NodeConfig;
+use crate::api::connection::{FromConnection, ToConnection};
+use crate::api::needs::Scope;
+use crate::api::output::UnfinishedCall;
+use crate::api::peer_frame::PeerFrame;
+use crate::base::fence::PeerFindings;
+
+/// The part of a node that belongs to no shard.
+///
+/// A driver calls any `handle_*`, then [`Host::poll_output`] until it returns `None`. It calls [`Host::handle_tick`] every
+/// [`crate::TICK_MS`].
+#[derive(Debug)]
+pub struct Host {
+    routers: Routers<Purpose>,
+    mirrors: Mirrors,
+    jobs: Jobs,
+    controller: Controller,
+    /// Whether a mirror or a leader has changed, or a tick has passed, since waiting work was last tried.
+    has_news: bool,
+    outputs: VecDeque<HostOutput>,
+}
+
+/// An action for the driver to execute.
+#[derive(Debug)]
+pub enum HostOutput {
+    /// Send a frame to a node's replica of a shard. The node may be this one.
+    Send(NodeId, ShardId, PeerFrame),
+    /// Reply to the call with this id.
+    Call(u64, CallReply),
+    /// Pass an output to a connection's pipeline.
+    Connection(ConnectionId, ShardId, ToConnection),
+}
+
+/// The reason for a call to a leader.
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    /// It waits for changes of the overview.
+    Watch,
+    /// It brings the mirror up to date, for all syncs up to this one.
+    Refresh(u64),
+    Job(Asker),
+    Chore(Chore),
+}
+
+impl Host {
+    /// Creates the host of a node.
+    #[must_use]
+    pub fn new(config: NodeConfig) -> Self {
+        Self {
+            jobs: Jobs::new(config.publish_timeout_ms),
+            controller: Controller::new(config.node_id),
+            routers: Routers::new(config),
+            mirrors: Mirrors::new(),
+            has_news: true,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Whether a call depends on the placement of topics. Any other is for shard 0.
+    #[must_use]
+    pub fn is_needed_for(call: &Call) -> bool {
+        !matches!(Scope::of(call), Scope::Cluster)
+    }
+
+    /// Starts from the overview of the node's own replica of shard 0, or from saved tables, until a leader provides a later one.
+    pub fn handle_tables(&mut self, tables: Overview) {
+        self.mirrors.adopt(tables);
+        self.has_news = true;
+    }
+
+    /// Accepts a call, or one that the node's replica of shard 0 has given up. Its reply arrives as [`HostOutput::Call`].
+    pub fn handle_call(&mut self, now: MonotonicTime, id: u64, call: UnfinishedCall) {
+        self.routers.now = now;
+        self.begin_call(Asker::Call(id), call, false);
+    }
+
+    /// As [`Self::handle_call`], but a query about all topics leaves out the shards that have no leader, and is then marked stale.
+    pub fn handle_partial_query(&mut self, now: MonotonicTime, id: u64, query: Query) {
+        self.routers.now = now;
+        self.begin_call(Asker::Call(id), UnfinishedCall::new(now, Call::Query(query)), true);
+    }
+
+    /// Makes a call whose reply nobody waits for.
+    pub fn handle_detached_call(&mut self, now: MonotonicTime, call: Call) {
+        self.routers.now = now;
+        let asker = self.jobs.nobody();
+        self.begin_call(asker, UnfinishedCall::new(now, call), false);
+    }
+
+    /// The caller has gone, and the call gets no reply.
+    pub fn handle_call_abandoned(&mut self, now: MonotonicTime, id: u64) {
+        self.routers.now = now;
+        self.drop_job(Asker::Call(id));
+    }
+
+    /// Handles an input of a connection's pipeline.
+    pub fn handle_connection(&mut self, now: MonotonicTime, connection: ConnectionId, input: FromConnection) {
+        self.routers.now = now;
+        match input {
+            FromConnection::Stream(shard, input) => self.routers.pass_stream(shard, connection, input),
+            FromConnection::Question(question) => self.begin_question(connection, question),
+        }
+    }
+
+    /// A connection has closed, and with it all its streams.
+    pub fn handle_disconnected(&mut self, now: MonotonicTime, connection: ConnectionId) {
+        self.routers.now = now;
+        self.drop_job(Asker::Pipeline(connection));
+        for shard in self.routers.shards_of(connection) {
+            self.routers.pass_stream(shard, connection, StreamInput::Close);
+        }
+    }
+
+    /// Reports that a connection reads too slowly, or has caught up.
+    pub fn handle_congestion(&mut self, now: MonotonicTime, connection: ConnectionId, is_congested: bool) {
+        self.routers.now = now;
+        self.routers.set_congested(connection, is_congested);
+    }
+
+    /// Handles a frame that [is for the host](PeerFrame::is_for_host).
+    pub fn handle_peer_frame(&mut self, now: MonotonicTime, shard: ShardId, frame: &PeerFrame) {
+        self.routers.now = now;
+        match frame {
+            PeerFrame::Leads(announcement) => self.has_news |= self.routers.note_leader(shard, *announcement),
+            PeerFrame::Calls(frame) => self.routers.handle_frame(shard, frame),
+            PeerFrame::Log(_) | PeerFrame::CatchUp(_) | PeerFrame::Forward(_) => {}
+        }
+    }
+
+    /// Replaces the driver's findings.
+    pub fn handle_peer_findings(&mut self, findings: &PeerFindings) {
+        self.routers.fence = findings.removed();
+    }
+
+    /// Has the incarnation of this node's new replica of a shard registered in the placement table.
+    pub fn handle_new_replica(&mut self, shard: ShardId, incarnation: u32) {
+        self.controller.unregistered.insert(shard, incarnation);
+        self.has_news = true;
+    }
+
+    /// Runs the timers.
+    pub fn handle_tick(&mut self, now: MonotonicTime) {
+        self.routers.now = now;
+        self.routers.tick();
+        self.mirrors.tick();
+        self.controller.tick();
+        self.has_news = true;
+    }
+
+    /// Returns the next output, or `None` if there is nothing to do until the next input.
+    pub fn poll_output(&mut self, now: MonotonicTime) -> Option<HostOutput> {
+        self.routers.now = now;
+        loop {
+            if let Some(output) = self.outputs.pop_front() {
+                return Some(output);
+            }
+
+            match self.routers.poll() {
+                Some(Routed::Output(output)) => return Some(output),
+                Some(Routed::Reply(shard, purpose, reply)) => self.handle_reply(shard, purpose, reply),
+                Some(Routed::Misrouted(Purpose::Job(asker), call)) => self.handle_misrouted(asker, *call),
+                Some(Routed::Misrouted(..)) => unreachable!("only the call of a job names a topic"),
+                None if std::mem::take(&mut self.has_news) => self.act_on_news(),
+                None if self.mirrors.send_due(&mut self.routers) => {}
+                None => return self.routers.poll_frame(),
+            }
+        }
+    }
+
+    /// The users and exchanges of shard 0, and the topics of all shards. The pointer changes whenever the catalog does.
+    #[must_use]
+    pub const fn catalog(&self) -> &Arc<Catalog> {
+        self.mirrors.catalog()
+    }
+
+    /// The overview of shard 0, which has the node table and the placement table.
+    #[must_use]
+    pub fn tables(&self) -> &Overview {
+        self.mirrors.tables()
+    }
+
+    /// Whether the host has learned how many shards there are. Until then, its catalog is empty.
+    #[must_use]
+    pub fn has_tables(&self) -> bool {
+        self.mirrors.has_tables()
+    }
+
+    /// Each shard with its leader, if this node has heard of one lately.
+    pub fn leaders(&self) -> impl Iterator<Item = (ShardId, Option<NodeId>)> {
+        self.mirrors.shards().map(|shard| (shard, self.routers.leader(shard)))
+    }
+
+    /// The error for every request but a query, once this node was removed.
+    #[must_use]
+    pub const fn fence(&self) -> Option<&Failure> {
+        self.routers.fence.as_ref()
+    }
+
+    /// Whether a call of the driver or a question is not finished.
+    #[must_use]
+    pub fn has_calls(&self) -> bool {
+        !self.jobs.is_empty()
+    }
+
+    fn handle_reply(&mut self, shard: ShardId, purpose: Purpose, reply: CallReply) {
+        match purpose {
+            Purpose::Watch => self.has_news |= self.mirrors.handle_changes(shard, None, reply),
+            Purpose::Refresh(sync) => self.has_news |= self.mirrors.handle_changes(shard, Some(sync), reply),
+            Purpose::Job(asker) => self.handle_job_reply(asker, shard, reply),
+            Purpose::Chore(chore) => self.controller.handle_reply(chore, &reply),
+        }
+    }
+
+    fn act_on_news(&mut self) {
+        self.mirrors.update_catalog(|shard| self.routers.leader(shard).is_some());
+        self.retry_jobs();
+        self.controller.start_chores(&self.mirrors, &mut self.routers);
+    }
+}

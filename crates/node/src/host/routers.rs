@@ -1,0 +1,240 @@
+//! One router for each shard, which follows the announcements of that shard's leaders.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use mortarmq_calls::{Call, CallReply, Failure, StreamInput};
+use mortarmq_shard::APPLY_VERSION_MAX;
+use mortarmq_shard::placement::SHARDS_MAX;
+use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position, ShardId};
+
+use super::HostOutput;
+use crate::api::announcement::Announcement;
+use crate::api::call_frame::CallFrame;
+use crate::api::config::{HOST_INCARNATION, NodeConfig, node_of};
+use crate::api::output::{Output, UnfinishedCall};
+use crate::api::peer_frame::PeerFrame;
+use crate::api::refusal::blame_shard;
+use crate::calls::Effect;
+use crate::calls::router::{Leader, Router, View};
+
+/// The ways to all shards. Each call carries a purpose of type `P`, which returns with its reply.
+#[derive(Debug)]
+pub(super) struct Routers<P> {
+    config: NodeConfig,
+    /// The time of the last input.
+    pub(super) now: MonotonicTime,
+    pub(super) fence: Option<Failure>,
+    shards: BTreeMap<ShardId, Way>,
+    /// The shards whose routers may have a frame to send.
+    active: BTreeSet<ShardId>,
+    calls: BTreeMap<u64, (ShardId, P)>,
+    last_call: u64,
+    effects: VecDeque<(ShardId, Effect)>,
+}
+
+/// The way to one shard.
+#[derive(Debug)]
+struct Way {
+    router: Router,
+    /// The announcement with the highest epoch.
+    leader: Option<Announcement>,
+    /// The ticks since it was last repeated.
+    silent_ticks: u32,
+}
+
+/// A result of routing.
+#[derive(Debug)]
+pub(super) enum Routed<P> {
+    Output(HostOutput),
+    Reply(ShardId, P, CallReply),
+    /// The shard does not have the call's topic.
+    Misrouted(P, Box<UnfinishedCall>),
+}
+
+impl<P> Routers<P> {
+    pub(super) fn new(config: NodeConfig) -> Self {
+        Self {
+            config: NodeConfig { data_incarnation: HOST_INCARNATION, ..config },
+            now: MonotonicTime::ZERO,
+            fence: None,
+            shards: BTreeMap::new(),
+            active: BTreeSet::new(),
+            calls: BTreeMap::new(),
+            last_call: 0,
+            effects: VecDeque::new(),
+        }
+    }
+
+    /// The node that has lately announced that it leads a shard.
+    pub(super) fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        Some(node_of(self.shards.get(&shard)?.current_leader()?.raft_id))
+    }
+
+    /// Records an announcement. Returns whether the leader has changed.
+    pub(super) fn note_leader(&mut self, shard: ShardId, announcement: Announcement) -> bool {
+        let way = self.shards.get(&shard);
+        let is_outdated = way.and_then(|way| way.leader).is_some_and(|known| known.epoch > announcement.epoch);
+        if is_outdated || shard.get() as usize >= SHARDS_MAX {
+            return false;
+        }
+
+        let way = self.way(shard);
+        let is_new = way.current_leader() != Some(announcement);
+        way.leader = Some(announcement);
+        way.silent_ticks = 0;
+
+        if is_new {
+            self.with_router(shard, Router::handle_role);
+        }
+        is_new
+    }
+
+    /// Starts a call, and returns its id.
+    pub(super) fn call(&mut self, shard: ShardId, purpose: P, call: Call) -> u64 {
+        self.resume(shard, purpose, UnfinishedCall::new(self.now, call))
+    }
+
+    /// As [`Self::call`], for a call that has waited or was tried in another shard.
+    pub(super) fn resume(&mut self, shard: ShardId, purpose: P, call: UnfinishedCall) -> u64 {
+        self.last_call += 1;
+        let id = self.last_call;
+
+        self.calls.insert(id, (shard, purpose));
+        self.with_router(shard, |router, view| router.handle_call(view, id, call));
+        id
+    }
+
+    /// Ends a call without a reply, unless it has ended.
+    pub(super) fn abandon(&mut self, id: u64) {
+        if let Some((shard, _)) = self.calls.remove(&id) {
+            self.with_router(shard, |router, view| router.handle_call_abandoned(view, id));
+        }
+    }
+
+    pub(super) fn pass_stream(&mut self, shard: ShardId, connection: ConnectionId, input: StreamInput) {
+        self.with_router(shard, |router, view| router.handle_stream(view, connection, input));
+    }
+
+    /// The shards to which a connection has a stream.
+    pub(super) fn shards_of(&self, connection: ConnectionId) -> Vec<ShardId> {
+        self.shards.iter().filter(|(_, way)| way.router.has_stream(connection)).map(|(shard, _)| *shard).collect()
+    }
+
+    pub(super) fn set_congested(&mut self, connection: ConnectionId, is_congested: bool) {
+        for shard in self.shards_of(connection) {
+            self.with_router(shard, |router, view| router.handle_congestion(view, connection, is_congested));
+        }
+    }
+
+    pub(super) fn handle_frame(&mut self, shard: ShardId, frame: &CallFrame) {
+        if self.shards.contains_key(&shard) && frame.to == self.config.raft_id() {
+            self.with_router(shard, |router, view| router.handle_frame(view, frame));
+        }
+    }
+
+    /// Runs the timers. Silence is counted in ticks, so that a stall of this node is not blamed on another.
+    pub(super) fn tick(&mut self) {
+        for shard in self.shards.keys().copied().collect::<Vec<_>>() {
+            let way = self.way(shard);
+            way.silent_ticks = way.silent_ticks.saturating_add(1);
+
+            if way.silent_ticks == SILENT_TICKS_MAX {
+                self.with_router(shard, Router::handle_role);
+            }
+            self.with_router(shard, Router::tick);
+        }
+    }
+
+    /// The next result, other than a frame.
+    pub(super) fn poll(&mut self) -> Option<Routed<P>> {
+        while let Some((shard, effect)) = self.effects.pop_front() {
+            let Effect::Output(output) = effect else { unreachable!("a router without a replica serves nothing") };
+            if let Some(routed) = self.convert(shard, output) {
+                return Some(routed);
+            }
+        }
+        None
+    }
+
+    /// The next frame for a leader.
+    pub(super) fn poll_frame(&mut self) -> Option<HostOutput> {
+        while let Some(&shard) = self.active.first() {
+            if let Some(frame) = self.way(shard).router.poll_frame() {
+                return Some(HostOutput::Send(node_of(frame.to), shard, PeerFrame::Calls(frame)));
+            }
+            self.active.pop_first();
+        }
+        None
+    }
+
+    /// The error for a request that found no leader of its shard.
+    pub(super) fn leaderless(&self, shard: ShardId, failure: Failure) -> Failure {
+        let reaches_others = self.shards.iter().any(|(other, way)| *other != shard && way.current_leader().is_some());
+        if reaches_others && self.fence.is_none() { blame_shard(shard, failure) } else { failure }
+    }
+
+    fn convert(&mut self, shard: ShardId, mut output: Output) -> Option<Routed<P>> {
+        if let Output::StreamBroken { end, .. } = &mut output {
+            end.refusal = end.refusal.take().map(|failure| self.leaderless(shard, failure));
+        }
+
+        match output {
+            Output::Call { id, mut reply } => {
+                reply.result = reply.result.map_err(|failure| self.leaderless(shard, failure));
+                self.deliver(shard, id, reply)
+            }
+            Output::Misrouted { id, call } => Some(Routed::Misrouted(self.calls.remove(&id)?.1, call)),
+            other => {
+                let (connection, output) = other.for_connection().expect("a router has no other outputs");
+                Some(Routed::Output(HostOutput::Connection(connection, shard, output)))
+            }
+        }
+    }
+
+    /// Returns a reply with its purpose. If the call was abandoned after its reply was queued, releases its messages instead.
+    fn deliver(&mut self, shard: ShardId, id: u64, reply: CallReply) -> Option<Routed<P>> {
+        if let Some((_, purpose)) = self.calls.remove(&id) {
+            return Some(Routed::Reply(shard, purpose, reply));
+        }
+
+        self.with_router(shard, |router, view| router.discard(view, reply));
+        None
+    }
+
+    fn way(&mut self, shard: ShardId) -> &mut Way {
+        let new = || Way { router: Router::new(&self.config), leader: None, silent_ticks: 0 };
+        self.shards.entry(shard).or_insert_with(new)
+    }
+
+    fn with_router(&mut self, shard: ShardId, input: impl FnOnce(&mut Router, &View)) {
+        let remote = |Announcement { raft_id, epoch }| Leader::Remote { raft_id, epoch, has_streams: true };
+        let view = View {
+            leader: self.way(shard).current_leader().map_or(Leader::Unknown, remote),
+            now: self.now,
+            position: Position::default(),
+            apply_version: APPLY_VERSION_MAX,
+            has_replica: false,
+            holds_writes: false,
+            awaits_transferee: false,
+            fence: self.fence.clone(),
+        };
+
+        let router = &mut self.shards.get_mut(&shard).expect("created for the view").router;
+        input(router, &view);
+        while router.has_work(view.position) {
+            router.poll(&view);
+        }
+
+        self.effects.extend(router.effects.drain(..).map(|effect| (shard, effect)));
+        self.active.insert(shard);
+    }
+}
+
+impl Way {
+    fn current_leader(&self) -> Option<Announcement> {
+        self.leader.filter(|_| self.silent_ticks < SILENT_TICKS_MAX)
+    }
+}
+
+/// One second, in which a leader announces itself five times.
+const SILENT_TICKS_MAX: u32 = 20;

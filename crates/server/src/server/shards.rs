@@ -1,0 +1,190 @@
+//! The thread that keeps this node's replicas of other shards in step with the placement table, and saves that table.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use mortarmq_node::drive::{ReplicaStep, first_tables, prepare_replica, read_tables, write_tables};
+use mortarmq_node::{Host, Node};
+use mortarmq_shard::Overview;
+use mortarmq_shard::placement::ShardRow;
+use mortarmq_storage::{Identity, IdentityState};
+use mortarmq_types::ShardId;
+use mortarmq_util::error_chain;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use super::StartError;
+use super::replica::{Machine, Replica, join};
+use crate::disk::recovery::node_config;
+use crate::host::open_files::{FILES_PER_REPLICA, Permits};
+use crate::runtime::host_loop::{HostEvent, HostLoop};
+use crate::runtime::shared::{ReplicaStatus, Status};
+use crate::runtime::threads::spawn;
+
+/// This node's replicas of shards other than 0.
+struct Shards {
+    machine: Machine,
+    /// The identity of the data directory.
+    identity: Identity,
+    /// The status of the process, which lists these replicas.
+    status: Arc<Status>,
+    /// The number of replicas that there are file descriptors for.
+    capacity: u64,
+    running: BTreeMap<ShardId, Replica>,
+    /// The replicas that could not start, each with the reason and the time of that attempt.
+    failed: BTreeMap<ShardId, (String, Instant)>,
+    saved: Overview,
+    saved_at: Instant,
+}
+
+/// Starts the host and this thread. `node` is the replica of shard 0, if there is one. Sending `None` ends the thread.
+pub(super) fn start(
+    machine: &Machine,
+    identity: Identity,
+    node: Option<&Node>,
+    status: &Arc<Status>,
+    permits: Permits,
+    inbox: UnboundedReceiver<HostEvent>,
+) -> Result<(Sender<Option<Overview>>, JoinHandle<()>), StartError> {
+    let mut host = Host::new(node_config(&machine.config)?);
+    if let Some(tables) = first_tables(node, saved_tables(machine, &identity)) {
+        host.handle_tables(tables);
+    }
+
+    let tables = host.tables().clone();
+    let stored = tables.placement.shards_on(identity.node_id);
+    status.set_replicas(stored.map(|shard| (shard, ReplicaStatus::Recovering)).collect());
+
+    let (sender, versions) = channel();
+    let host_loop = HostLoop::new(host, machine.peers.clone(), Arc::clone(status), sender.clone(), node.is_some());
+    machine.runtime.spawn(host_loop.run(inbox));
+
+    let shards = Shards {
+        machine: machine.clone(),
+        identity,
+        status: Arc::clone(status),
+        capacity: permits.replica_files / FILES_PER_REPLICA,
+        running: BTreeMap::new(),
+        failed: BTreeMap::new(),
+        saved: Overview::default(),
+        saved_at: Instant::now(),
+    };
+    let thread = spawn("shards", move || shards.run(tables, &versions));
+    Ok((sender, thread.map_err(StartError::Thread)?))
+}
+
+/// The file is only a copy, so a damaged one does not stop the node.
+fn saved_tables(machine: &Machine, identity: &Identity) -> Option<Overview> {
+    let tables = read_tables(&*machine.disk, &machine.config.data_dir, identity.cluster_id);
+    tables.inspect_err(|error| tracing::warn!("{}; asking shard 0 instead", error_chain(error))).ok()?
+}
+
+impl Shards {
+    /// Follows the versions of the tables until `None` arrives, and then stops the replicas.
+    fn run(mut self, mut tables: Overview, versions: &Receiver<Option<Overview>>) {
+        loop {
+            if tables.placement.is_in_use() {
+                self.save(&tables, false);
+                self.follow(&tables);
+            }
+
+            let next = match versions.recv_timeout(SAVE_INTERVAL) {
+                Ok(first) => versions.try_iter().fold(first, Option::and),
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => None,
+            };
+            let Some(next) = next else { break };
+            tables = next;
+        }
+
+        if tables.placement.is_in_use() {
+            self.save(&tables, true);
+        }
+        join(self.running.into_values().flat_map(Replica::stop).collect::<Vec<_>>());
+    }
+
+    /// Saves new tables: at once if the replicas have changed, and otherwise at intervals.
+    fn save(&mut self, tables: &Overview, is_last: bool) {
+        let replicas = |tables: &Overview| -> Vec<_> {
+            tables.placement.shards().values().map(|row| row.replicas.clone()).collect()
+        };
+        let is_due = is_last || self.saved_at.elapsed() >= SAVE_INTERVAL || replicas(tables) != replicas(&self.saved);
+        if tables.version <= self.saved.version || !is_due {
+            return;
+        }
+
+        self.saved_at = Instant::now();
+        match write_tables(&*self.machine.disk, &self.machine.config.data_dir, self.identity.cluster_id, tables) {
+            Ok(()) => self.saved = tables.clone(),
+            Err(error) => tracing::warn!("{}; trying again", error_chain(&error)),
+        }
+    }
+
+    fn follow(&mut self, tables: &Overview) {
+        for shard in tables.placement.shards_on(self.identity.node_id) {
+            let rests = self.failed.get(&shard).is_some_and(|(_, at)| at.elapsed() < RETRY_INTERVAL);
+            if self.running.contains_key(&shard) || rests {
+                continue;
+            }
+
+            let before = self.failed.remove(&shard).map(|(reason, _)| reason);
+            if let Err(error) = self.advance(shard, &tables.placement.shards()[&shard]) {
+                let reason = format!("the replica of shard {shard} does not run: {}", error_chain(&error));
+                if before.as_ref() != Some(&reason) {
+                    tracing::error!("{reason}");
+                }
+                self.failed.insert(shard, (reason, Instant::now()));
+            }
+        }
+
+        // The replicas of a new shard catch up on all its nodes at once, which must not make those unready.
+        let open = self
+            .running
+            .iter()
+            .filter(|(shard, _)| tables.placement.shards().get(shard).is_some_and(|row| row.is_open));
+        let running = open.map(|(shard, replica)| (*shard, ReplicaStatus::Running(Arc::clone(&replica.status))));
+        let failed = self.failed.iter().map(|(shard, (reason, _))| (*shard, ReplicaStatus::Failed(reason.clone())));
+        self.status.set_replicas(running.chain(failed).collect());
+    }
+
+    fn advance(&mut self, shard: ShardId, row: &ShardRow) -> Result<(), StartError> {
+        let Machine { disk, config, peers, .. } = &self.machine;
+        let random = getrandom::u32().map_err(|error| StartError::Random(error.to_string()))?;
+        let step = prepare_replica(&**disk, &config.data_dir, &self.identity, (shard, row), random);
+
+        match step.map_err(StartError::ForeignData)? {
+            ReplicaStep::Register(incarnation) => {
+                peers.inboxes.send_to_host(HostEvent::NewReplica { shard, incarnation })
+            }
+            ReplicaStep::Replaced => return Err(StartError::ReplicaReplaced(self.machine.dir_of(shard))),
+            ReplicaStep::Start(_) if self.running.len() as u64 >= self.capacity => {
+                return Err(StartError::NeedsRestart("the open file limit was divided up without it"));
+            }
+            ReplicaStep::Start(identity) => {
+                let replica = self.start(shard, identity, row.replicas.len())?;
+                self.running.insert(shard, replica);
+            }
+        }
+        Ok(())
+    }
+
+    fn start(&self, shard: ShardId, mut identity: Identity, replicas: usize) -> Result<Replica, StartError> {
+        let machine = &self.machine;
+        let mut config = node_config(&machine.config)?;
+        config.set_replica(shard, &identity, replicas);
+        let mut new = machine.recover(config, Arc::new(Status::new()))?;
+
+        if identity.state == IdentityState::Promise {
+            let (disk, dir) = (Arc::clone(&machine.disk), machine.dir_of(shard));
+            new.bootstrap = Some(Box::new(move || identity.fulfil(&*disk, &dir)));
+        }
+        machine.start(new)
+    }
+}
+
+/// The saved tables are needed only while shard 0 is down, and each new topic changes them.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,0 +1,92 @@
+//! A shard's side of the placement table: applies each instruction once and in order, and creates topics only with a permit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mortarmq_types::{DeliveryId, Mutant, ShardId, TopicIncarnation};
+
+use super::change_defaults;
+use crate::effect::Effect;
+use crate::lineage::{Generation, Lineage};
+use crate::outcome::Refusal;
+use crate::placement::{Instruction, Permit, PlacementError, TopicRow, key_of};
+use crate::state::State;
+
+pub(super) fn follow(
+    state: &mut State,
+    after: u64,
+    instructions: Vec<Instruction>,
+    effects: &mut Vec<Effect>,
+) -> Result<(), PlacementError> {
+    let repeated = state.mandate.applied.checked_sub(after).ok_or(PlacementError::Gap)?;
+
+    for (index, instruction) in (0..).zip(instructions) {
+        if index >= repeated {
+            Arc::make_mut(&mut state.mandate).applied += 1;
+        } else if !Mutant::InstructionTwice.is_on() {
+            continue;
+        }
+
+        match instruction {
+            Instruction::Lineage(generations) => inherit_lineage(state, generations),
+            Instruction::Defaults(patch) => change_defaults::change(state, &patch, effects),
+            Instruction::Replica(node, incarnation) => {
+                Arc::make_mut(&mut state.mandate).replicas.insert(node, incarnation);
+            }
+            Instruction::Permit(permit) => add_permit(state, permit),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn revoke(state: &mut State, name: &str, id: TopicIncarnation) {
+    if state.mandate.permit(name).is_some_and(|permit| permit.id == id) {
+        Arc::make_mut(&mut state.mandate).permits.remove(&key_of(name));
+    }
+}
+
+/// Checks that the shard may create a topic that it does not have.
+pub(super) fn check_permit(state: &State, name: &str) -> Result<(), Refusal> {
+    match state.mandate.permit(name) {
+        Some(permit) if permit.name != name => Err(Refusal::NameCase { existing: permit.name.clone() }),
+        None if state.is_sharded() => Err(PlacementError::NoPermit.into()),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The incarnation of a topic that is being created. This uses up its permit, if it has one.
+pub(super) fn take_incarnation(state: &mut State, name: &str) -> TopicIncarnation {
+    let Some(&Permit { id, dead_letters, .. }) = state.mandate.permit(name) else { return state.next_incarnation() };
+
+    revoke(state, name, id);
+    state.dead_letter_ids.insert(id, dead_letters);
+    id
+}
+
+/// Ignores a permit whose incarnations the shard may have seen. The table issues none, but any command must apply (P11).
+fn add_permit(state: &mut State, permit: Permit) {
+    let is_new = if state.placement.is_in_use() {
+        let expected = TopicRow { permit: permit.clone(), shard: ShardId::ZERO, since: state.mandate.applied };
+        state.placement.topic(&permit.name) == Some(&expected)
+    } else {
+        permit.id > state.last_topic
+    };
+    if !is_new {
+        return;
+    }
+
+    state.last_topic = state.last_topic.max(permit.dead_letters);
+    Arc::make_mut(&mut state.mandate).permits.insert(key_of(&permit.name), permit);
+}
+
+fn inherit_lineage(state: &mut State, generations: Vec<([u8; 16], DeliveryId)>) {
+    let mut lineage = Lineage::default();
+    for (cluster_id, last_delivery) in generations {
+        state.last_delivery = state.last_delivery.max(last_delivery);
+
+        // Only receipts depend on this shard's lineage. Other handles are made from shard 0's.
+        let State { commit_index, last_topic, .. } = *state;
+        lineage.0.push(Generation { cluster_id, commit_index, last_delivery, last_topic, last_seqs: BTreeMap::new() });
+    }
+    Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage);
+}

@@ -1,0 +1,139 @@
+//! `Placement`: changes the placement table of shard 0.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mortarmq_types::{Mutant, NodeId, ShardId, TopicIncarnation};
+
+use super::mandate;
+use crate::command::PlacementCommand;
+use crate::defaults::DefaultsPatch;
+use crate::effect::Effect;
+use crate::names::check_topic_name_at;
+use crate::outcome::{Outcome, Refusal};
+use crate::placement::{Instruction, Permit, PlacementError, SHARDS_MAX, ShardRow, TopicRow};
+use crate::state::State;
+
+pub(super) fn apply(
+    state: &mut State,
+    command: PlacementCommand,
+    effects: &mut Vec<Effect>,
+) -> Result<Outcome, Refusal> {
+    match command {
+        PlacementCommand::AddShard(nodes) => add_shard(state, nodes)?,
+        PlacementCommand::Register(shard, node, incarnation) => register(state, shard, node, incarnation)?,
+        PlacementCommand::Open(shard) => row_of(state, shard)?.is_open = true,
+        PlacementCommand::Place(name, among) => place(state, name, &among)?,
+        PlacementCommand::Confirm(shard, applied) => confirm(row_of(state, shard)?, applied),
+        PlacementCommand::Forget(topics) => forget(state, &topics),
+        PlacementCommand::Follow(after, instructions) => mandate::follow(state, after, instructions, effects)?,
+        PlacementCommand::Revoke(permits) => permits.iter().for_each(|(name, id)| mandate::revoke(state, name, *id)),
+    }
+    Ok(Outcome::Done)
+}
+
+/// Passes a change of shard 0's defaults on to the other shards.
+pub(super) fn spread_defaults(state: &mut State, patch: &DefaultsPatch) {
+    if state.placement.is_in_use() {
+        for row in Arc::make_mut(&mut state.placement).shards.values_mut().skip(1) {
+            row.issue(Instruction::Defaults(patch.clone()));
+        }
+    }
+}
+
+fn row_of(state: &mut State, shard: ShardId) -> Result<&mut ShardRow, PlacementError> {
+    Arc::make_mut(&mut state.placement).shards.get_mut(&shard).ok_or(PlacementError::UnknownShard(shard))
+}
+
+fn add_shard(state: &mut State, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> {
+    state.check_not_moving(|_| true)?;
+    if state.placement.shards.len() >= SHARDS_MAX {
+        return Err(Refusal::CatalogQuota { what: "shards", limit: SHARDS_MAX });
+    }
+
+    if !state.placement.is_in_use() {
+        begin_table(state);
+    }
+
+    let generations = state.catalog.lineage.0.iter().map(|found| (found.cluster_id, found.last_delivery));
+    let row = ShardRow {
+        replicas: nodes.into_iter().map(|node| (node, 0)).collect(),
+        instructions: vec![
+            Instruction::Lineage(generations.collect()),
+            Instruction::Defaults(DefaultsPatch::of(state.defaults())),
+        ],
+        ..ShardRow::default()
+    };
+
+    let shards = &mut Arc::make_mut(&mut state.placement).shards;
+    shards.insert(ShardId::new(shards.len() as u32), row);
+    Ok(())
+}
+
+/// Enters shard 0 and its topics into the empty table.
+fn begin_table(state: &mut State) {
+    Arc::make_mut(&mut state.placement).shards.insert(ShardId::ZERO, ShardRow { is_open: true, ..ShardRow::default() });
+
+    let sources = state.topics.iter().filter(|(_, topic)| !topic.holds_dead_letters());
+    let sources: Vec<_> = sources.map(|(id, topic)| (*id, topic.name.clone())).collect();
+    for (id, name) in sources {
+        let dead_letters = state.dead_letters_of(id).unwrap_or_else(|| {
+            let reserved = state.next_incarnation();
+            state.dead_letter_ids.insert(id, reserved);
+            reserved
+        });
+
+        let row = TopicRow { permit: Permit { name, id, dead_letters }, shard: ShardId::ZERO, since: 0 };
+        Arc::make_mut(&mut state.placement).insert(row);
+    }
+}
+
+fn register(state: &mut State, shard: ShardId, node: NodeId, incarnation: u32) -> Result<(), PlacementError> {
+    let row = row_of(state, shard)?;
+    let known = row.replicas.get_mut(&node).ok_or(PlacementError::UnknownShard(shard))?;
+    if *known >= incarnation {
+        return Ok(());
+    }
+
+    *known = incarnation;
+    if row.founder.is_none_or(|(founder, _)| founder == node && Mutant::FoundedTwice.is_on()) {
+        row.founder = Some((node, incarnation));
+    }
+    row.issue(Instruction::Replica(node, incarnation));
+    Ok(())
+}
+
+fn place(state: &mut State, name: String, among: &[ShardId]) -> Result<(), Refusal> {
+    check_topic_name_at(state.defaults().apply_version, &name).map_err(Refusal::Name)?;
+    let table = &state.placement;
+    if table.topic(&name).is_some() {
+        return Ok(());
+    }
+
+    let takes_topics =
+        |id: &ShardId| table.shards.get(id).is_some_and(|row| row.is_open && row.instructions.len() < UNCONFIRMED_MAX);
+    let emptiest = among.iter().copied().filter(takes_topics).min_by_key(|id| table.topic_count(*id));
+    let shard = emptiest.ok_or(PlacementError::NoShard)?;
+
+    let permit = Permit { name, id: state.next_incarnation(), dead_letters: state.next_incarnation() };
+    let since = row_of(state, shard)?.issue(Instruction::Permit(permit.clone()));
+    Arc::make_mut(&mut state.placement).insert(TopicRow { permit, shard, since });
+    Ok(())
+}
+
+fn confirm(row: &mut ShardRow, applied: u64) {
+    let count = applied.min(row.issued()).saturating_sub(row.confirmed);
+    row.instructions.drain(..count as usize);
+    row.confirmed += count;
+}
+
+fn forget(state: &mut State, topics: &[(String, TopicIncarnation)]) {
+    for (name, id) in topics {
+        if state.placement.topic(name).is_some_and(|row| row.permit.id == *id) {
+            Arc::make_mut(&mut state.placement).remove(name);
+        }
+    }
+}
+
+/// A shard with this many unconfirmed instructions gets no further topics, which bounds the table while the shard is down.
+const UNCONFIRMED_MAX: usize = 1024;

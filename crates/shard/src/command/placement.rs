@@ -1,0 +1,70 @@
+//! The commands that change the [placement table](crate::placement), and those that bring its instructions to a shard.
+//!
+//! They are rare and nested, so they are encoded as MessagePack with positional fields.
+
+use std::collections::BTreeSet;
+
+use bytes::{BufMut, BytesMut};
+use mortarmq_types::{NodeId, ShardId, TopicIncarnation};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::CommandError;
+use crate::placement::Instruction;
+
+/// A command about shards. Apart from the first, each can be repeated or delayed without harm.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum PlacementCommand {
+    /// Adds a shard with a replica on each of these nodes.
+    AddShard(BTreeSet<NodeId>),
+    /// Records the incarnation of a replica, unless a later one has registered.
+    Register(ShardId, NodeId, u32),
+    /// Lets a shard take topics.
+    Open(ShardId),
+    /// Gives a name that has no row to the shard with the fewest topics among these.
+    Place(String, Vec<ShardId>),
+    /// Records the number of instructions that a shard has applied.
+    Confirm(ShardId, u64),
+    /// Removes the rows of topics that were deleted, or whose permits were revoked.
+    Forget(Vec<(String, TopicIncarnation)>),
+    /// In any shard: applies the instructions that follow the one with this number, apart from those that it has applied.
+    Follow(u64, Vec<Instruction>),
+    /// In any shard: drops those of these permits that are unused.
+    Revoke(Vec<(String, TopicIncarnation)>),
+}
+
+impl PlacementCommand {
+    /// Whether its numbers are in range, as they must be in the log (P11).
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        match self {
+            Self::Register(_, _, incarnation) => *incarnation > 0,
+            Self::Follow(_, instructions) => instructions.iter().all(Instruction::is_valid),
+            Self::AddShard(_)
+            | Self::Open(_)
+            | Self::Place(..)
+            | Self::Confirm(..)
+            | Self::Forget(_)
+            | Self::Revoke(..) => true,
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
+        let invalid = CommandError::Field { field: "placement", found: bytes.len() as u64 };
+        unpack(bytes).filter(Self::is_valid).ok_or(invalid)
+    }
+}
+
+/// Appends a value as MessagePack.
+pub(crate) fn pack(out: &mut BytesMut, value: &impl Serialize) {
+    rmp_serde::encode::write(&mut out.writer(), value).expect("the value serializes");
+}
+
+/// Decodes the output of [`pack`]; `None` for any other bytes, so that equal values have equal encodings.
+pub(crate) fn unpack<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Option<T> {
+    let value = rmp_serde::from_slice(bytes).ok()?;
+
+    let mut canonical = BytesMut::new();
+    pack(&mut canonical, &value);
+    (canonical == bytes).then_some(value)
+}

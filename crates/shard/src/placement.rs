@@ -1,0 +1,182 @@
+//! The placement table: the cluster's shards, and the shard of each topic. Only shard 0 has one, and only once a shard was added.
+//!
+//! The table changes a shard through numbered [`Instruction`]s, which the shard records in its [`Mandate`].
+//!
+//! # Invariants
+//! 1. A topic is created only with a permit, and its row exists from before the permit until after its deletion.
+//! 2. Each row has a name and two incarnations that no other row has, and is counted in its shard.
+
+mod mandate;
+
+use std::collections::BTreeMap;
+
+use imbl::OrdMap;
+use mortarmq_types::{NodeId, ShardId, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+pub use mandate::{Instruction, Mandate, Permit};
+
+use crate::names::source_name;
+
+/// The shards and their topics. The maps are persistent, because other threads and snapshots share the table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Placement {
+    pub(crate) shards: BTreeMap<ShardId, ShardRow>,
+    /// By [`key_of`] their names.
+    pub(crate) topics: OrdMap<String, TopicRow>,
+    by_id: OrdMap<TopicIncarnation, ShardId>,
+    counts: BTreeMap<ShardId, usize>,
+}
+
+/// One shard of the table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ShardRow {
+    /// The nodes that are to hold it, each with the incarnation of its replica, or 0 until that has registered. Shard 0 lists
+    /// none, because it follows the node table.
+    pub replicas: BTreeMap<NodeId, u32>,
+    /// The first replica that registered. It alone may start the shard's log.
+    pub founder: Option<(NodeId, u32)>,
+    /// Whether all its replicas have become voters, so that it takes topics.
+    pub is_open: bool,
+    /// The number of instructions that it is known to have applied.
+    pub confirmed: u64,
+    /// The instructions after those.
+    pub instructions: Vec<Instruction>,
+}
+
+/// The place of one topic and its dead letters.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TopicRow {
+    /// Its name and incarnations.
+    pub permit: Permit,
+    /// Its shard.
+    pub shard: ShardId,
+    /// The number of the instruction with its permit; 0 if it is older than the table.
+    pub since: u64,
+}
+
+/// The reason that a command about shards is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlacementError {
+    /// The table has no such shard, or does not want a replica of it on that node.
+    #[error("shard {0} or its replica does not exist")]
+    UnknownShard(ShardId),
+    /// The table has not given this shard a permit for a new topic.
+    #[error("the topic has no place in a shard yet")]
+    NoPermit,
+    /// None of the proposed shards is open and keeps up with its instructions.
+    #[error("no shard can take a new topic now")]
+    NoShard,
+    /// Instructions do not follow those that the shard has applied.
+    #[error("the shard has missed an instruction")]
+    Gap,
+    /// The command names topics of different shards.
+    #[error("the request involves topics or exchanges in different shards, and one commit cannot change both")]
+    Apart,
+    /// The command needs a cluster with one shard.
+    #[error("this is not supported in a cluster with several shards")]
+    Sharded,
+}
+
+impl Placement {
+    /// Whether a shard was ever added.
+    #[must_use]
+    pub fn is_in_use(&self) -> bool {
+        !self.shards.is_empty()
+    }
+
+    /// The shards; none unless the table is in use.
+    #[must_use]
+    pub const fn shards(&self) -> &BTreeMap<ShardId, ShardRow> {
+        &self.shards
+    }
+
+    /// The row of a topic, or of the source of a dead-letter topic. Case does not matter.
+    #[must_use]
+    pub fn topic(&self, name: &str) -> Option<&TopicRow> {
+        self.topics.get(&key_of(name))
+    }
+
+    /// All rows.
+    pub fn topics(&self) -> impl Iterator<Item = &TopicRow> {
+        self.topics.values()
+    }
+
+    /// The shard of a topic or dead-letter topic.
+    #[must_use]
+    pub fn shard_of(&self, id: TopicIncarnation) -> Option<ShardId> {
+        self.by_id.get(&id).copied()
+    }
+
+    /// The number of topics in a shard, without dead-letter topics.
+    #[must_use]
+    pub fn topic_count(&self, shard: ShardId) -> usize {
+        self.counts.get(&shard).copied().unwrap_or(0)
+    }
+
+    /// The shards, other than shard 0, that want a replica on a node.
+    pub fn shards_on(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
+        self.shards.iter().filter(move |(_, row)| row.replicas.contains_key(&node)).map(|(id, _)| *id)
+    }
+
+    /// Adds or replaces a row.
+    pub(crate) fn insert(&mut self, row: TopicRow) {
+        self.remove(&row.permit.name);
+
+        self.by_id.extend([(row.permit.id, row.shard), (row.permit.dead_letters, row.shard)]);
+        *self.counts.entry(row.shard).or_default() += 1;
+        self.topics.insert(key_of(&row.permit.name), row);
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        let Some(row) = self.topics.remove(&key_of(name)) else { return };
+
+        self.by_id.remove(&row.permit.id);
+        self.by_id.remove(&row.permit.dead_letters);
+        self.counts.entry(row.shard).and_modify(|count| *count -= 1);
+        self.counts.retain(|_, count| *count > 0);
+    }
+
+    /// Describes a violation of invariant 2 or of a limit, if there is one. `last` is the highest assigned incarnation.
+    pub(crate) fn fault(&self, last: TopicIncarnation) -> Option<&'static str> {
+        let has_shard = |row: &TopicRow| self.shards.get(&row.shard).is_some_and(|shard| row.since <= shard.issued());
+        let is_valid =
+            |row: &ShardRow| row.confirmed < NUMBER_MAX && row.instructions.iter().all(Instruction::is_valid);
+
+        if !self.shards.keys().map(|id| id.get() as usize).eq(0..self.shards.len()) || self.shards.len() > SHARDS_MAX {
+            Some("shard ids")
+        } else if !self.shards.values().all(is_valid) {
+            Some("instructions")
+        } else if self.by_id.len() != 2 * self.topics.len() || self.by_id.get_max().is_some_and(|(id, _)| *id > last) {
+            Some("incarnations")
+        } else {
+            (!self.topics().all(has_shard)).then_some("shard of a topic")
+        }
+    }
+}
+
+impl ShardRow {
+    /// The number of its last instruction.
+    #[must_use]
+    pub const fn issued(&self) -> u64 {
+        self.confirmed + self.instructions.len() as u64
+    }
+
+    /// Adds an instruction, and returns its number.
+    pub(crate) fn issue(&mut self, instruction: Instruction) -> u64 {
+        self.instructions.push(instruction);
+        self.issued()
+    }
+}
+
+/// The name under which a topic and its dead-letter topic are placed.
+#[must_use]
+pub fn key_of(name: &str) -> String {
+    source_name(name).unwrap_or(name).to_ascii_lowercase()
+}
+
+/// The most shards of a cluster.
+pub const SHARDS_MAX: usize = 256;
+
+/// The bound on every number that an instruction brings, which leaves counters room to grow.
+pub(crate) const NUMBER_MAX: u64 = 1 << 61;

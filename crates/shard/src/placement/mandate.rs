@@ -1,0 +1,97 @@
+//! The instructions of the placement table, and what a shard keeps of them.
+
+use std::collections::BTreeMap;
+
+use mortarmq_types::{DeliveryId, NodeId, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+use super::{NUMBER_MAX, key_of};
+use crate::defaults::DefaultsPatch;
+use crate::state::State;
+
+/// A change that the table makes to one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Instruction {
+    /// Gives a new shard the id and first delivery of each cluster in shard 0's lineage, so that both salt receipts alike.
+    Lineage(Vec<([u8; 16], DeliveryId)>),
+    /// Changes the defaults.
+    Defaults(DefaultsPatch),
+    /// Adds a replica, or replaces the one on that node.
+    Replica(NodeId, u32),
+    /// Allows the creation of one topic.
+    Permit(Permit),
+}
+
+/// The right to create one topic. Shard 0 assigns all incarnations, so that they are unique in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Permit {
+    /// The topic's exact name.
+    pub name: String,
+    /// Its incarnation.
+    pub id: TopicIncarnation,
+    /// The incarnation of its dead-letter topic, once that exists.
+    pub dead_letters: TopicIncarnation,
+}
+
+/// The result of the instructions that a shard has applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Mandate {
+    /// Their number.
+    pub applied: u64,
+    /// The wanted replicas, each with its incarnation.
+    pub replicas: BTreeMap<NodeId, u32>,
+    /// The permits that are neither used nor revoked, by [`key_of`] their names.
+    pub(crate) permits: BTreeMap<String, Permit>,
+}
+
+impl Instruction {
+    /// Whether its numbers are in range.
+    pub(crate) fn is_valid(&self) -> bool {
+        match self {
+            Self::Lineage(generations) => generations.iter().all(|(_, first)| first.get() < NUMBER_MAX),
+            Self::Defaults(_) => true,
+            Self::Replica(_, incarnation) => *incarnation > 0,
+            Self::Permit(permit) => permit.id < permit.dead_letters && permit.dead_letters.get() < NUMBER_MAX,
+        }
+    }
+}
+
+impl Mandate {
+    /// The unused permit for a name, in any case.
+    #[must_use]
+    pub fn permit(&self, name: &str) -> Option<&Permit> {
+        self.permits.get(&key_of(name))
+    }
+
+    /// The number of permits that are neither used nor revoked.
+    #[must_use]
+    pub fn unused_permits(&self) -> usize {
+        self.permits.len()
+    }
+}
+
+impl State {
+    /// Whether this is one of several shards, so that the table decides which topics it may create.
+    #[must_use]
+    pub fn is_sharded(&self) -> bool {
+        self.placement.is_in_use() || self.mandate.applied > 0
+    }
+
+    /// Describes a way in which the table or the incarnations that this shard has been given are inconsistent, if any.
+    pub(crate) fn placement_fault(&self) -> Option<&'static str> {
+        let permitted = self.mandate.permits.values().flat_map(|permit| [permit.id, permit.dead_letters]);
+        let mut unused: Vec<_> = permitted.chain(self.dead_letter_ids.values().copied()).collect();
+        unused.sort_unstable();
+
+        let is_free = |id: &TopicIncarnation| id.get() > 0 && *id <= self.last_topic && !self.topics.contains_key(id);
+        if !unused.is_sorted_by(|one, next| one < next) || !unused.iter().all(is_free) {
+            Some("reserved incarnation")
+        } else if !self.dead_letter_ids.keys().all(|source| self.topics.contains_key(source)) {
+            Some("source of a reserved incarnation")
+        } else if self.mandate.applied >= NUMBER_MAX {
+            Some("applied instructions")
+        } else {
+            self.placement.fault(self.last_topic)
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Goal: commands about shards keep the invariants among any others, and a mirror that applies changes equals its shard. Method:
+//! add them to the random batches.
+
+use bytes::BytesMut;
+use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::overview::Changes;
+use mortarmq_shard::placement::{Instruction, Permit};
+use mortarmq_shard::{BatchBuilder, BatchTime, Command, Overview, Shard, State};
+use mortarmq_types::{ClusterTime, DeliveryId, Epoch, NodeId, ShardId, TopicIncarnation, WallTime};
+use mortarmq_util::Rng;
+
+use crate::random::{batch, first_seed};
+
+#[test]
+fn mirrors_and_snapshots_follow_random_placement() {
+    let mut placed = 0;
+    for seed in first_seed()..first_seed() + 200 {
+        let mut random = Rng::new(seed);
+        let mut shard = Shard::default();
+        let mut time = 0;
+        let mut sent = Overview::default();
+        let mut mirror = Overview::default();
+
+        for version in 1..=60 {
+            let bytes = batch(&mut random, &mut time, shard.state());
+            shard.apply(bytes, Epoch::new(1)).unwrap();
+            if version > seed % 80 {
+                apply_placement(&mut shard, &mut random, time);
+            }
+            shard.check();
+
+            if random.coin() {
+                let current = Overview::of(shard.state(), version);
+                assert!(mirror.apply(Changes::decode(&current.changes_since(&sent).encode()).unwrap()));
+                assert_eq!(mirror, current, "seed {seed}");
+                sent = current;
+            }
+        }
+
+        let mut bytes = BytesMut::new();
+        shard.snapshot().encode(&mut bytes);
+        let restored = Shard::from_snapshot(bytes.freeze()).unwrap();
+        assert_eq!(Overview::of(restored.state(), 0), Overview::of(shard.state(), 0), "seed {seed}");
+        placed += shard.state().placement.topics().filter(|row| row.since > 0).count();
+    }
+    assert!(placed > 20, "the table is hardly used: {placed} rows");
+}
+
+fn apply_placement(shard: &mut Shard, random: &mut Rng, time: u64) {
+    let mut builder = BatchBuilder::default();
+    for _ in 0..3 {
+        builder.add(&Command::Placement(Box::new(command(random, shard.state()))));
+    }
+
+    let stamp = BatchTime { time: ClusterTime::new(time), gap_ms: 0, wall: WallTime::ZERO };
+    shard.apply(builder.close(stamp), Epoch::new(1)).unwrap();
+}
+
+fn command(random: &mut Rng, state: &State) -> PlacementCommand {
+    let shard = ShardId::new(random.below(3) as u32);
+    let node = NodeId::new(random.below(2) as u16);
+    let name = (*random.pick(&["a", "b", "A", "orders", "$dlq.a", ""])).to_owned();
+    let id = TopicIncarnation::new(random.below(12));
+
+    match random.below(12) {
+        0 => PlacementCommand::AddShard([node].into()),
+        1 => PlacementCommand::Register(shard, node, 1 + random.below(3) as u32),
+        2 => PlacementCommand::Open(shard),
+        3 | 4 => PlacementCommand::Place(name, vec![shard]),
+        5 => PlacementCommand::Confirm(shard, random.below(4)),
+        6 => PlacementCommand::Forget(vec![(name, id)]),
+        7 => PlacementCommand::Revoke(vec![(name, id)]),
+        8 | 9 if let Some(row) = state.placement.shards().get(&shard) => {
+            PlacementCommand::Follow(row.confirmed, row.instructions.clone())
+        }
+        _ => {
+            let permit = Permit { name, id, dead_letters: id.next() };
+            let lineage = (0..random.below(3)).map(|_| ([random.below(2) as u8; 16], DeliveryId::new(random.below(9))));
+            let instructions = [Instruction::Lineage(lineage.collect()), Instruction::Permit(permit)];
+            PlacementCommand::Follow(state.mandate.applied, vec![random.pick(&instructions).clone()])
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Checks that the shards agree with each other, with the placement table and with the hosts.
+
+use std::collections::BTreeMap;
+
+use mortarmq_node::Node;
+use mortarmq_shard::placement::key_of;
+use mortarmq_shard::{Catalog, Overview};
+use mortarmq_types::TopicIncarnation;
+
+use super::{Fleet, shard_id};
+
+/// The committed state of all shards.
+#[derive(Default)]
+pub(super) struct Seen {
+    /// The latest overview that any replica of each shard has applied.
+    pub(super) overviews: Vec<Overview>,
+    /// Every topic that has ever been live.
+    topics: BTreeMap<TopicIncarnation, Topic>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Topic {
+    name: String,
+    shard: usize,
+    is_live: bool,
+}
+
+impl Fleet {
+    /// Whether every running host has the latest tables, knows every leader, and lists exactly the live topics.
+    #[must_use]
+    pub fn are_hosts_current(&self) -> bool {
+        let live = self.seen.topics.iter().filter(|(_, topic)| topic.is_live);
+        let live: BTreeMap<&str, _> = live.map(|(id, topic)| (topic.name.as_str(), *id)).collect();
+
+        self.machines.iter().filter_map(|machine| machine.host.as_ref()).all(|host| {
+            *host.tables().placement == *self.table()
+                && host.leaders().all(|(_, leader)| leader.is_some())
+                && ids_by_name(host.catalog()) == live
+        })
+    }
+
+    /// Describes what the controller or the hosts have yet to do, if anything.
+    pub(super) fn unfinished_placement(&self) -> Option<String> {
+        let is_live = |id| self.seen.topics.get(id).is_some_and(|topic| topic.is_live);
+        let defaults = |shard: usize| Some(self.shards[shard].world.main_node()?.shard().state().defaults());
+        let has_calls = |node: &usize| self.host(*node).has_calls();
+
+        if let Some((shard, row)) =
+            self.table().shards().iter().find(|(_, row)| !row.is_open || row.issued() > row.confirmed)
+        {
+            Some(format!("shard {shard} lags behind the table: {row:?}"))
+        } else if let Some(shard) = (1..self.shards.len()).find(|shard| !self.may_lose_replica(*shard)) {
+            Some(format!("a replica of shard {shard} does not vote"))
+        } else if let Some(shard) = (1..self.shards.len()).find(|shard| defaults(*shard) != defaults(0)) {
+            Some(format!("shard {shard} has other defaults than shard 0"))
+        } else if let Some(row) = self.table().topics().find(|row| !is_live(&row.permit.id)) {
+            Some(format!("a row has no topic: {row:?}"))
+        } else if let Some(node) = self.nodes().find(has_calls) {
+            Some(format!("the host of node {node} has unfinished calls"))
+        } else {
+            (!self.are_hosts_current()).then(|| "a host is out of date".to_owned())
+        }
+    }
+
+    /// Looks at what the shards have committed since the last step.
+    pub(super) fn check_shards(&mut self) {
+        self.seen.overviews.resize_with(self.shards.len(), Overview::default);
+
+        let mut has_changed = false;
+        for (script, known) in self.shards.iter().zip(&mut self.seen.overviews) {
+            let running = script.nodes().filter(|node| script.is_up(*node)).map(|node| script.node(node));
+            let latest = running.max_by_key(|replica| replica.applied_log_index());
+            let is_news = |replica: &&Node| {
+                replica.applied_log_index() > known.version && !known.is_current(replica.shard().state())
+            };
+
+            if let Some(replica) = latest.filter(is_news) {
+                *known = replica.overview();
+                has_changed = true;
+            }
+        }
+
+        if has_changed {
+            self.check_topics();
+        }
+        while self.shards.len() < self.table().shards().len() {
+            self.add_world();
+        }
+    }
+
+    /// Checks that each name and each incarnation stands for one topic in one shard, and that a deleted topic cannot return.
+    fn check_topics(&mut self) {
+        let Seen { overviews, topics } = &mut self.seen;
+        let table = &overviews[0].placement;
+        let mut shards = BTreeMap::new();
+
+        for (shard, overview) in overviews.iter().enumerate() {
+            for (name, id) in ids_by_name(&overview.catalog) {
+                let holder = *shards.entry(key_of(name)).or_insert(shard);
+                assert_eq!(holder, shard, "{name} is live in two shards");
+                assert!(!table.is_in_use() || table.shard_of(id) == Some(shard_id(shard)), "{name} lacks its row");
+
+                let topic = || Topic { name: name.to_owned(), shard, is_live: true };
+                assert_eq!(*topics.entry(id).or_insert_with(topic), topic(), "incarnation {id} is used again");
+            }
+        }
+
+        for (id, topic) in topics {
+            let Overview { catalog, mandate, .. } = &overviews[topic.shard];
+            topic.is_live = catalog.topic(&topic.name).is_some_and(|listing| listing.id == *id);
+
+            let is_permitted = mandate.permit(&topic.name).is_some_and(|permit| permit.id == *id);
+            assert!(!is_permitted, "shard {} may create incarnation {id} a second time", topic.shard);
+        }
+    }
+}
+
+fn ids_by_name(catalog: &Catalog) -> BTreeMap<&str, TopicIncarnation> {
+    catalog.topics().map(|(name, listing)| (name.as_str(), listing.id)).collect()
+}

@@ -1,0 +1,231 @@
+//! Starts and stops a machine's host and replicas as the server does, and injects the faults that hit all of them.
+
+use std::path::Path;
+
+use mortarmq_node::drive::{ReplicaStep, first_tables, prepare_replica, read_tables, write_tables};
+use mortarmq_node::{AdminOperation, Host, Node, NodeChange, NodeConfig, NodeEdit, Peer, TICK_MS};
+use mortarmq_shard::{NodeStatus, Overview};
+use mortarmq_storage::disk::create_dir_durable;
+use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
+use mortarmq_types::{MonotonicTime, ShardId};
+
+use super::{CONNECTIONS_PER_SHARD, Fleet, shard_id};
+use crate::plan::{Settings, Shape};
+use crate::world::Input;
+use crate::world::faults::readmit::node_id;
+use crate::world::faults::{CLUSTER_ID, DATA_DIR};
+use crate::world::promises::Promises;
+use crate::world::resize::with_addresses;
+use crate::world::script::Script;
+
+/// The parts of a machine that belong to no shard.
+pub(super) struct Machine {
+    /// Absent while the machine is down.
+    pub(super) host: Option<Host>,
+    next_tick: MonotonicTime,
+    /// Holds the saved tables.
+    disk: MemoryDisk,
+    saved_version: u64,
+}
+
+impl Machine {
+    pub(super) fn new() -> Self {
+        Self { host: None, next_tick: MonotonicTime::ZERO, disk: disk_with_data_dir(), saved_version: 0 }
+    }
+}
+
+impl Fleet {
+    /// Whether a node is running.
+    #[must_use]
+    pub fn is_up(&self, node: usize) -> bool {
+        self.machines[node].host.is_some()
+    }
+
+    /// Starts a node unless it is running. Its replicas of other shards follow once its host has the placement table.
+    pub fn start(&mut self, node: usize) {
+        if self.is_up(node) {
+            return;
+        }
+
+        let mut config = NodeConfig::new(node_id(node), [0; 16], self.shards[0].world.loss.next_u64());
+        config.publish_timeout_ms = self.settings.timeout_ms;
+        let mut host = Host::new(config);
+
+        self.shards[0].start(node);
+        let saved = read_tables(&self.machines[node].disk, Path::new(DATA_DIR), CLUSTER_ID).expect("the file is whole");
+        if let Some(tables) = first_tables(self.first_replica(node), saved) {
+            host.handle_tables(tables);
+        }
+
+        let machine = &mut self.machines[node];
+        machine.host = Some(host);
+        machine.next_tick = MonotonicTime::ZERO;
+    }
+
+    /// Kills a node's process.
+    pub fn kill(&mut self, node: usize) {
+        self.stop_with(node, Script::kill);
+    }
+
+    /// Cuts the power of a node.
+    pub fn lose_power(&mut self, node: usize) {
+        self.stop_with(node, Script::lose_power);
+    }
+
+    /// Kills a node, and deletes the directory of its replica of a shard other than 0.
+    pub fn lose_replica(&mut self, shard: usize, node: usize) {
+        self.kill(node);
+
+        let world = &mut self.shards[shard].world;
+        world.wipe(node);
+        let machine = &mut world.nodes[node];
+        machine.disk = disk_with_data_dir();
+        machine.promises = Promises::default();
+        machine.is_wiped = false;
+        machine.is_spare = true;
+    }
+
+    /// Whether a shard can lose a replica's data within the guarantees.
+    #[must_use]
+    pub fn may_lose_replica(&self, shard: usize) -> bool {
+        let world = &self.shards[shard].world;
+        self.is_open(shard) && world.in_use().len() as u64 == self.settings.nodes && world.all_vote()
+    }
+
+    /// Cuts peer links, in addition to those that are already cut.
+    pub fn cut(&mut self, shape: Shape, node: usize) {
+        for shard in &mut self.shards {
+            shard.cut(shape, node);
+        }
+    }
+
+    /// Restores all peer links.
+    pub fn heal(&mut self) {
+        self.shards.iter_mut().for_each(Script::heal);
+    }
+
+    /// Has shard 0 invite and admit the machines that have no replica of it.
+    pub(super) fn admit_spare_nodes(&mut self) {
+        let spare = self.settings.nodes as usize..self.machines.len();
+        if spare.is_empty() {
+            return;
+        }
+
+        let leader = self.shards[0].wait_for_leader();
+        let edit = NodeEdit::Invite(spare.clone().map(with_addresses).collect());
+        let configured = self.nodes().map(with_addresses).collect();
+        self.shards[0].admin(leader, AdminOperation::Nodes(NodeChange { edit, configured, dry_run: false }));
+
+        for node in spare {
+            let peer = Peer { node_id: node_id(node), data_incarnation: 2 };
+            self.shards[0].world.give(leader, Input::Asking { peer });
+
+            let is_admitted = |tables: &Overview| tables.nodes.status(peer.node_id) == Some(NodeStatus::NoReplica);
+            self.expect_within(2000, |fleet| is_admitted(fleet.host(node).tables()));
+        }
+    }
+
+    /// Runs the timers of a host, and brings its machine in step with its tables.
+    pub(super) fn tick(&mut self, node: usize) {
+        let now = self.now(node);
+        if !self.is_up(node) || now < self.machines[node].next_tick {
+            return;
+        }
+
+        let applied = first_tables(self.first_replica(node), None);
+        let Machine { host: Some(host), next_tick, disk, saved_version } = &mut self.machines[node] else { return };
+        *next_tick = now.after_ms(TICK_MS);
+        applied.into_iter().for_each(|tables| host.handle_tables(tables));
+        host.handle_tick(now);
+
+        let tables = host.tables().clone();
+        if tables.placement.is_in_use() && tables.version > *saved_version {
+            write_tables(disk, Path::new(DATA_DIR), CLUSTER_ID, &tables).expect("the disk has no faults");
+            *saved_version = tables.version;
+        }
+        for shard in tables.placement.shards_on(node_id(node)) {
+            self.run_replica(node, shard, &tables);
+        }
+    }
+
+    /// Adds the world of the next shard, in which no replica runs yet.
+    pub(super) fn add_world(&mut self) {
+        let shard = self.shards.len();
+        let seed = self.settings.seed ^ (shard as u64) << 40;
+        let mut script = Script::unstarted(Settings { seed, ..self.settings.clone() });
+
+        let world = &mut script.world;
+        world.shard = shard_id(shard);
+        world.host_inputs = Some(Vec::new());
+        world.now_us = self.shards[0].now_us();
+        world.last_connection = shard as u64 * CONNECTIONS_PER_SHARD;
+        for mut due in std::mem::take(&mut world.queue) {
+            due.at_us += world.now_us;
+            world.queue.push(due);
+        }
+
+        for (machine, first) in world.nodes.iter_mut().zip(&self.shards[0].world.nodes) {
+            machine.clock = first.clock;
+            machine.disk = disk_with_data_dir();
+            machine.is_spare = true;
+            machine.joins = true;
+        }
+        self.shards.push(script);
+    }
+
+    /// Takes the next step toward running a replica, unless it runs.
+    fn run_replica(&mut self, node: usize, shard: ShardId, tables: &Overview) {
+        let script = &mut self.shards[shard.get() as usize];
+        if script.is_up(node) {
+            return;
+        }
+
+        let owner = Identity {
+            cluster_id: CLUSTER_ID,
+            node_id: node_id(node),
+            incarnation: 1,
+            peers: Vec::new(),
+            state: IdentityState::Made,
+        };
+        let row = &tables.placement.shards()[&shard];
+        let random = script.world.loss.next_u64() as u32;
+        let step = prepare_replica(script.disk(node), Path::new(DATA_DIR), &owner, (shard, row), random);
+
+        match step.expect("the directory is whole") {
+            ReplicaStep::Register(incarnation) => {
+                self.machines[node].host.as_mut().expect("it has ticked").handle_new_replica(shard, incarnation);
+            }
+            ReplicaStep::Start(_) => {
+                let machine = &mut script.world.nodes[node];
+                machine.counts &= !std::mem::take(&mut machine.is_spare);
+                script.start(node);
+            }
+            ReplicaStep::Replaced => panic!("the table disowns node {node}'s only directory of shard {shard}"),
+        }
+    }
+
+    /// A node's replica of shard 0, if that runs.
+    fn first_replica(&self, node: usize) -> Option<&Node> {
+        self.shards[0].is_up(node).then(|| self.shards[0].node(node))
+    }
+
+    fn stop_with(&mut self, node: usize, fault: fn(&mut Script, usize)) {
+        self.machines[node].host = None;
+        for shard in &mut self.shards {
+            fault(shard, node);
+            shard.world.host_inputs.iter_mut().for_each(|inputs| inputs.retain(|(to, _)| *to != node));
+        }
+
+        // All replicas of a machine share the clock that its new boot has.
+        let clock = self.shards[0].world.nodes[node].clock;
+        for shard in &mut self.shards {
+            shard.world.nodes[node].clock = clock;
+        }
+    }
+}
+
+fn disk_with_data_dir() -> MemoryDisk {
+    let disk = MemoryDisk::new();
+    create_dir_durable(&disk, Path::new(DATA_DIR)).expect("the disk has no faults");
+    disk
+}
