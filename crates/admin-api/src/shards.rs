@@ -19,6 +19,8 @@ pub struct ShardView {
     pub leader_id: Option<u16>,
     /// The nodes that vote. Without a leader, those that are to hold it.
     pub replicas: Vec<u16>,
+    /// The nodes whose replicas are being replaced.
+    pub leaving: Vec<u16>,
     /// Whether it takes topics. A new shard does once all its replicas vote.
     pub open: bool,
     /// The number of its topics, without dead-letter topics.
@@ -50,4 +52,14 @@ pub struct ShardPosition {
     pub epoch: u64,
     /// Its last command.
     pub commit_index: u64,
+}
+
+/// The body of `POST /v1/cluster/shards/{id}/move`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MoveReplicaRequest {
+    /// The node that has the replica.
+    pub from: u16,
+    /// The node that is to have it.
+    pub to: u16,
 }

@@ -248,6 +248,15 @@ pub enum AdminOperation {
     Backup(BackupId, BackupOperation),
     /// Adds shards. The response is sent once the placement table has them. Needs apply version 3.
     AddShards(crate::NewShards),
+    /// Replaces a replica of a shard other than 0. The response is sent once the placement table says so. Needs apply version 3.
+    MoveReplica {
+        /// The shard.
+        shard: ShardId,
+        /// The node that has the replica.
+        from: NodeId,
+        /// The node that is to have it.
+        to: NodeId,
+    },
     /// As [`Self::Transfer`], in any shard. Needs apply version 3.
     TransferShard {
         /// The shard.
@@ -280,6 +289,7 @@ impl AdminOperation {
             | Self::Readmit { .. }
             | Self::Nodes(_)
             | Self::AddShards(_)
+            | Self::MoveReplica { .. }
             | Self::TransferShard { .. }
             | Self::Placement(_)
             | Self::BeginBackup

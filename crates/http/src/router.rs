@@ -92,6 +92,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::leader::answer))
         .routes(routes!(to::transfer::answer))
         .routes(routes!(to::shards::list, to::shards::add))
+        .routes(routes!(to::shards::move_replica))
         .routes(routes!(to::readmit::answer))
         .routes(routes!(to::change_members::readdress))
         .routes(routes!(to::decommission::start, to::decommission::cancel))

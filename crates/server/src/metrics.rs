@@ -184,6 +184,11 @@ impl Metrics {
         self.meters.scrub_damaged.inc_by(damaged.wrapping_sub(before).cast_signed());
     }
 
+    /// Takes back the corrupt ranges of a scrub that ends, because its replica may be deleted.
+    pub fn forget_scrub(&self, damaged: u64) {
+        self.meters.scrub_damaged.dec_by(damaged.cast_signed());
+    }
+
     /// Corrupt ranges found by the last complete scrub pass.
     #[must_use]
     pub fn scrub_damaged(&self) -> u64 {

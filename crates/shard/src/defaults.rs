@@ -225,17 +225,17 @@ impl TryFrom<Vec<(u8, u64)>> for DefaultsPatch {
 }
 
 impl DefaultsPatch {
-    /// The patch that gives a new shard these defaults.
-    pub(crate) fn of(defaults: &Defaults) -> Self {
+    /// The patch that gives a new shard the settings of these defaults.
+    pub(crate) fn of_settings(defaults: &Defaults) -> Self {
         let is_explicit =
             |key| matches!(key, DefaultKey::Setting(it) if defaults.settings.source(it) == Source::Cluster);
         let value = |key| match defaults.get(key) {
-            value if value != Defaults::BUILD.get(key) => value,
+            value if value != Defaults::BUILD.get(key) && key.range().accepts(value) => value,
             _ if is_explicit(key) => PIN,
             _ => UNSET,
         };
 
-        let keys: BTreeSet<DefaultKey> = DefaultKey::all().collect();
+        let keys: BTreeSet<DefaultKey> = Setting::ALL.iter().copied().map(DefaultKey::Setting).collect();
         Self { values: keys.into_iter().map(|key| (key, value(key))).collect() }
     }
 

@@ -34,6 +34,10 @@ pub struct ShardRow {
     /// The nodes that are to hold it, each with the incarnation of its replica, or 0 until that has registered. Shard 0 lists
     /// none, because it follows the node table.
     pub replicas: BTreeMap<NodeId, u32>,
+    /// Those of them that are being replaced, each with the number of the instruction that says so.
+    pub leaving: BTreeMap<NodeId, u64>,
+    /// The last incarnation that has left on each node. Its directory can be deleted.
+    pub retired: BTreeMap<NodeId, u32>,
     /// The first replica that registered. It alone may start the shard's log.
     pub founder: Option<(NodeId, u32)>,
     /// Whether all its replicas have become voters, so that it takes topics.
@@ -61,6 +65,9 @@ pub enum PlacementError {
     /// The table has no such shard, or does not want a replica of it on that node.
     #[error("shard {0} or its replica does not exist")]
     UnknownShard(ShardId),
+    /// A replica cannot move to a node that keeps one of that shard, or is leaving the cluster.
+    #[error("node {0} already has a replica of this shard, or is leaving")]
+    Unfit(NodeId),
     /// The table has not given this shard a permit for a new topic.
     #[error("the topic has no place in a shard yet")]
     NoPermit,
@@ -160,6 +167,17 @@ impl ShardRow {
     #[must_use]
     pub const fn issued(&self) -> u64 {
         self.confirmed + self.instructions.len() as u64
+    }
+
+    /// The nodes that are to keep their replicas.
+    pub fn staying(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas.keys().copied().filter(|node| !self.leaving.contains_key(node))
+    }
+
+    /// The highest incarnation on a node that has registered or left; 0 for none.
+    #[must_use]
+    pub fn latest(&self, node: NodeId) -> u32 {
+        self.replicas.get(&node).max(self.retired.get(&node)).copied().unwrap_or(0)
     }
 
     /// Adds an instruction, and returns its number.

@@ -351,7 +351,8 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Identit
 }
 
 /// The identity file's name in the data directory.
-const IDENTITY_FILE: &str = "identity";
+/// The name of the file in a data directory.
+pub const IDENTITY_FILE: &str = "identity";
 /// The temporary name while the file is being written.
 const UNFINISHED_FILE: &str = "identity.new";
 const MAGIC: &[u8; 4] = b"MMQI";

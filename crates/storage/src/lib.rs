@@ -42,7 +42,7 @@ pub use checkpoint::{
 pub use damaged_range::DamagedRange;
 pub use disk::{DirectoryLock, LockError, make_private};
 pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk, Reread};
-pub use identity::{Identity, IdentityError, IdentityState, has_data};
+pub use identity::{IDENTITY_FILE, Identity, IdentityError, IdentityState, has_data};
 pub use journal::{
     Clock, Covered, HardState, Journal, JournalBatch, JournalEntry, JournalError, JournalOptions, RecoverStop,
     Recovered, Released, TornTail,

@@ -1,12 +1,14 @@
-//! `GET` and `POST /v1/cluster/shards`: list the shards, and add some.
+//! `/v1/cluster/shards`: list the shards, add some, and move their replicas.
 
 use axum::http::StatusCode;
-use mortarmq_admin_api::{AddShardsRequest, Committed, Objection, ShardsView};
+use axum::response::IntoResponse;
+use mortarmq_admin_api::{AddShardsRequest, Committed, MoveReplicaRequest, Objection, ShardsView};
 use mortarmq_node::{AdminOperation, NewShards, Query, QueryResponse};
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 
 use crate::body::JsonBody;
 use crate::intake::Context;
+use crate::parameters::Segments;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask, change, committed, json};
 
@@ -47,4 +49,24 @@ pub(crate) async fn add(node: Context, JsonBody(request): JsonBody<AddShardsRequ
 
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
+}
+
+/// Move a replica of a shard to another node
+#[utoipa::path(post, path = "/v1/cluster/shards/{id}/move", operation_id = "move_replica", tag = "cluster",
+    request_body = MoveReplicaRequest,
+    responses((status = 202, description = "The move is recorded, and ends later.")),
+)]
+pub(crate) async fn move_replica(
+    node: Context,
+    Segments(id): Segments<String>,
+    JsonBody(MoveReplicaRequest { from, to }): JsonBody<MoveReplicaRequest>,
+) -> RouteResult {
+    let shard =
+        id.parse().map(ShardId::new).map_err(|_| Refusal::parameter(format!("{id} is not a valid shard id")))?;
+
+    match change(&node, AdminOperation::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to) }).await? {
+        (_, QueryResponse::Done) => Ok(StatusCode::ACCEPTED.into_response()),
+        (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
+        _ => Err(Refusal::other_answer()),
+    }
 }

@@ -90,6 +90,7 @@ impl FakeNode {
             AdminOperation::Readmit { node } => QueryResponse::Nodes(cluster(node.get(), 77, "learner")),
             AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
             AdminOperation::AddShards(_) => QueryResponse::Shards(Default::default()),
+            AdminOperation::MoveReplica { .. } => QueryResponse::Done,
             AdminOperation::Placement(_) => unreachable!("only a host places topics"),
             AdminOperation::Job(_) => unreachable!("only tests with a real node change a job"),
             AdminOperation::DeadLetters(_) => {

@@ -1,20 +1,20 @@
-//! `shards list` and `shards add`. The command is hidden until topics can move between shards.
+//! `shards list`, `shards add` and `shards move`. The command is hidden until topics can move between shards.
 
 use std::time::{Duration, Instant};
 
-use mortarmq_admin_api::{AddShardsRequest, ShardsView};
+use mortarmq_admin_api::{AddShardsRequest, MoveReplicaRequest, ShardsView};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
-/// List or add shards (experimental)
+/// List and add shards, and move their replicas (experimental)
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:\n  mortarmq shards list")]
 pub(crate) enum Command {
     /// List the shards
     ///
-    /// Columns: id, leader_id, replicas, open, topics, bytes, quorum_state (as in `broker status`).
+    /// Columns: id, leader_id, replicas, leaving, open, topics, bytes, quorum_state (as in `broker status`).
     #[command(after_help = "Examples:\n  mortarmq shards list")]
     List(ListArgs),
     /// Add shards, which take new topics
@@ -22,6 +22,11 @@ pub(crate) enum Command {
     /// Each gets as many replicas as shard 0 has voters. Waits until they all vote.
     #[command(after_help = "Examples:\n  mortarmq shards add --experimental")]
     Add(AddArgs),
+    /// Move a shard's replica to another node
+    ///
+    /// The new replica copies the data and votes before the old one leaves. The old one may be down.
+    #[command(after_help = "Examples:\n  mortarmq shards move 1 2 5")]
+    Move(MoveArgs),
 }
 
 /// Arguments of `shards list`.
@@ -42,10 +47,28 @@ pub(crate) struct AddArgs {
     /// IDs of the nodes to hold them, separated by commas [default: those with the fewest replicas]
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     nodes: Vec<u16>,
-    /// Accept that the cluster then cannot take backups, and that its shards and their topics stay where they are
+    /// Accept that the cluster then cannot take backups, remove shards or move topics between them
     #[arg(long, required = true)]
     experimental: bool,
     /// Return at once; the shards open in the background
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    admin: AdminArgs,
+    #[command(flatten)]
+    rows: RowArgs,
+}
+
+/// Arguments of `shards move`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MoveArgs {
+    /// ID of the shard
+    shard: u32,
+    /// ID of the node that has the replica
+    from: u16,
+    /// ID of the node that is to have it
+    to: u16,
+    /// Return at once; the replica moves in the background
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -59,6 +82,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::List(args) => print(&Admin::new(&args.admin)?.get(ROUTE)?, args.rows),
         Command::Add(args) => add(args),
+        Command::Move(args) => move_replica(args),
     }
 }
 
@@ -88,14 +112,42 @@ fn add(args: &AddArgs) -> Result<(), Failure> {
     Err(Failure::local("the shards were added, but are not open yet", remedy))
 }
 
+fn move_replica(args: &MoveArgs) -> Result<(), Failure> {
+    let admin = Admin::new(&args.admin)?;
+    let id = args.shard.to_string();
+    let route = Route { path: &["v1", "cluster", "shards", &id, "move"], query: &[] };
+    let body = serde_json::json!(MoveReplicaRequest { from: args.from, to: args.to });
+    admin.post::<()>(route, &body, REMEDY)?;
+    note(format_args!("the replica moves once node {} has caught up, even if this command is interrupted", args.to));
+
+    // No overall timeout: the copy can take long.
+    let mut heard = Instant::now();
+    loop {
+        match admin.get::<ShardsView>(ROUTE) {
+            Ok(mut all) => {
+                all.shards.retain(|shard| shard.id == args.shard);
+                if args.no_wait || all.shards.iter().all(|shard| !shard.leaving.contains(&args.from)) {
+                    return print(&all, args.rows);
+                }
+                heard = Instant::now();
+            }
+            Err(failure) if heard.elapsed() > PATIENCE => return Err(failure),
+            Err(_) => {}
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
 fn print(view: &ShardsView, rows: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(&["id", "leader_id", "replicas", "open", "topics", "bytes", "quorum_state"], rows);
+    let ids = |nodes: &[u16]| Cell::Text(nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
+    let mut rows =
+        Rows::listed(&["id", "leader_id", "replicas", "leaving", "open", "topics", "bytes", "quorum_state"], rows);
     for shard in &view.shards {
-        let replicas: Vec<String> = shard.replicas.iter().map(u16::to_string).collect();
         rows.push(vec![
             Cell::Number(shard.id.into()),
             Cell::number(shard.leader_id.map(u64::from)),
-            Cell::Text(replicas.join(",")),
+            ids(&shard.replicas),
+            ids(&shard.leaving),
             Cell::Text(if shard.open { "yes" } else { "no" }.to_owned()),
             Cell::Number(shard.topics),
             Cell::number(shard.bytes),

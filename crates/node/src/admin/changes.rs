@@ -62,6 +62,7 @@ pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminO
         | AdminOperation::Transfer { .. }
         | AdminOperation::Nodes(_)
         | AdminOperation::AddShards(_)
+        | AdminOperation::MoveReplica { .. }
         | AdminOperation::TransferShard { .. }
         | AdminOperation::BeginBackup
         | AdminOperation::Backup(..)

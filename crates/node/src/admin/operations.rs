@@ -100,6 +100,7 @@ fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>
         | AdminOperation::Readmit { .. }
         | AdminOperation::Nodes(_)
         | AdminOperation::AddShards(_)
+        | AdminOperation::MoveReplica { .. }
         | AdminOperation::TransferShard { .. }
         | AdminOperation::Placement(_)
         | AdminOperation::BeginBackup

@@ -53,6 +53,11 @@ impl Overviews {
         }
     }
 
+    /// The number of queries that wait for a change.
+    pub(crate) fn watchers(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(crate) fn forget(&mut self, query: u64) {
         self.waiting.remove(&query);
     }

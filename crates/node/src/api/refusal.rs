@@ -42,7 +42,9 @@ pub fn failure(refusal: &Refusal) -> Failure {
             return unplaced();
         }
         Refusal::Placement(PlacementError::Apart) => ErrorCode::QuotaExceeded,
-        Refusal::Placement(PlacementError::UnknownShard(_) | PlacementError::Sharded) => ErrorCode::MalformedPayload,
+        Refusal::Placement(PlacementError::UnknownShard(_) | PlacementError::Unfit(_) | PlacementError::Sharded) => {
+            ErrorCode::MalformedPayload
+        }
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
         | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })

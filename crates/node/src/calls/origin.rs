@@ -409,7 +409,9 @@ fn needs_version_3(call: &Call) -> bool {
         Call::Admin(AdminOperation::SetPaused { .. }) | Call::Query(Query::Schedules(_) | Query::Exchanges { .. }) => {
             true
         }
-        Call::Admin(AdminOperation::AddShards(_) | AdminOperation::TransferShard { .. })
+        Call::Admin(
+            AdminOperation::AddShards(_) | AdminOperation::MoveReplica { .. } | AdminOperation::TransferShard { .. },
+        )
         | Call::Query(Query::Shards) => true,
         Call::Admin(AdminOperation::Nodes(change)) => matches!(change.edit, NodeEdit::Invite(_)),
         Call::Publish(run) => run.is_routes(),

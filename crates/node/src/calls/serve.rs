@@ -206,8 +206,9 @@ impl ServedCalls {
         }
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
-        self.slots.is_empty() && self.abandonable.is_empty()
+    /// The number of calls that it has any state for.
+    pub(crate) fn count(&self) -> usize {
+        self.slots.len().max(self.abandonable.len())
     }
 
     /// The number of messages that have been read for a receive.

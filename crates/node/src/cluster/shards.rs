@@ -1,4 +1,4 @@
-//! An operator's requests about shards: adding them, and describing this one.
+//! An operator's requests about shards: adding them, moving their replicas, and describing this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,9 +6,10 @@ use mortarmq_admin_api::{Objection, ShardView, ShardsView};
 use mortarmq_calls::{Failure, NewShards, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::SHARDS_MAX;
-use mortarmq_shard::{Command, NodeStatus};
-use mortarmq_types::NodeId;
+use mortarmq_shard::{Command, NodeStatus, State};
+use mortarmq_types::{NodeId, ShardId};
 
+use super::Cluster;
 use super::membership::steps::pending_nodes;
 use super::peers::quorum_state;
 use crate::api::config::node_of;
@@ -36,6 +37,34 @@ pub(crate) fn add_shards(engine: &mut Engine, query: u64, request: &NewShards) -
     Ok(())
 }
 
+/// Handles a request whose read index is confirmed. The response lists the objections, or else follows once the move is recorded.
+pub(crate) fn move_replica(engine: &mut Engine, query: u64, shard: ShardId, from: NodeId, to: NodeId) {
+    match check_move(&engine.base, shard, from, to) {
+        Ok(()) => {
+            let command = Command::Placement(Box::new(PlacementCommand::MoveReplica(shard, from, to)));
+            engine.writes.add_command(&command, WaiterKind::Change { query, change: Box::new(Change::Other) });
+        }
+        Err(objection) => engine.base.reply(query, Ok(QueryResponse::Objections(vec![objection]))),
+    }
+}
+
+impl Cluster {
+    /// The move of a replica from a leaving node to the running node with the fewest replicas, if one is needed and possible.
+    pub(super) fn next_replica_move(&self, base: &Base) -> Option<PlacementCommand> {
+        let State { nodes, placement, .. } = base.state();
+        let is_leaving = |node: &NodeId| nodes.status(*node) == Some(NodeStatus::Leaving);
+
+        placement.shards().iter().find_map(|(shard, row)| {
+            let from = row.staying().find(is_leaving)?;
+            let takes_it =
+                |node: &NodeId| self.hears_host(base, *node) && check_move(base, *shard, from, *node).is_ok();
+            let (to, _) =
+                replica_counts(base).into_iter().filter(|(node, _)| takes_it(node)).min_by_key(|(_, count)| *count)?;
+            Some(PlacementCommand::MoveReplica(*shard, from, to))
+        })
+    }
+}
+
 /// Describes this shard.
 pub(crate) fn view(engine: &Engine) -> ShardsView {
     let base = &engine.base;
@@ -45,6 +74,7 @@ pub(crate) fn view(engine: &Engine) -> ShardsView {
         id: base.config.shard.get(),
         leader_id: base.leader().map(NodeId::get),
         replicas: voters(base).into_iter().map(NodeId::get).collect(),
+        leaving: Vec::new(),
         open: true,
         topics: topics().filter(|topic| !topic.holds_dead_letters()).count() as u64,
         bytes: Some(topics().flat_map(|topic| &topic.partitions).map(|partition| partition.kept_bytes()).sum()),
@@ -73,7 +103,6 @@ fn voters(base: &Base) -> BTreeSet<NodeId> {
 
 /// Chooses the nodes of each new shard: as many as shard 0 has voters, and those with the fewest replicas unless the request names them.
 fn plan(base: &Base, NewShards { count, nodes }: &NewShards) -> Result<Vec<BTreeSet<NodeId>>, Objection> {
-    let object = |code: &str, message: String| Err(Objection { code: code.to_owned(), message });
     let size = voters(base).len();
     let mut loads = replica_counts(base);
 
@@ -108,10 +137,41 @@ fn plan(base: &Base, NewShards { count, nodes }: &NewShards) -> Result<Vec<BTree
     Ok(plan)
 }
 
-/// The number of replicas on each node.
+fn check_move(base: &Base, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), Objection> {
+    let Some(row) = base.state().placement.shards().get(&shard).filter(|_| shard != ShardId::ZERO) else {
+        return object(
+            "unknown_shard",
+            format!("shard {shard} was not added; for shard 0, use mortarmq members replace"),
+        );
+    };
+
+    match replica_counts(base).get(&to) {
+        _ if row.leaving.contains_key(&from) => {
+            object("moving", format!("the replica on node {from} is already moving"))
+        }
+        _ if !row.replicas.contains_key(&from) => {
+            object("no_replica", format!("node {from} has no replica of shard {shard}"))
+        }
+        _ if row.staying().any(|node| node == to) => {
+            object("has_replica", format!("node {to} has a replica of shard {shard}"))
+        }
+        None => object("unknown_node", format!("node {to} is not in this cluster, or is joining or leaving")),
+        Some(REPLICAS_PER_NODE_MAX..) if !row.leaving.contains_key(&to) => {
+            object("node_full", format!("node {to} has {REPLICAS_PER_NODE_MAX} replicas"))
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+fn object<T>(code: &str, message: String) -> Result<T, Objection> {
+    Err(Objection { code: code.to_owned(), message })
+}
+
+/// The number of replicas on each node that has joined and is not leaving.
 fn replica_counts(base: &Base) -> BTreeMap<NodeId, usize> {
     let state = base.state();
-    let of_shard_0 = voters(base).into_iter().map(|node| (node, 1));
+    let stays = |node: &NodeId| state.nodes.status(*node) != Some(NodeStatus::Leaving);
+    let of_shard_0 = voters(base).into_iter().filter(stays).map(|node| (node, 1));
     let others = state.nodes.with_status(NodeStatus::NoReplica).map(|node| (node, 0));
 
     of_shard_0.chain(others).map(|(node, count)| (node, count + state.placement.shards_on(node).count())).collect()

@@ -32,7 +32,8 @@ pub use nodes_file::{NODES_FILE, read_nodes, write_nodes};
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode, recover};
 pub use replicas::{
-    ReplicaStep, first_tables, prepare_replica, read_tables, replica_dir, stored_replicas, write_tables,
+    ReplicaStep, delete_replica, first_tables, is_retired, prepare_replica, read_tables, replica_dir, stored_replicas,
+    write_tables,
 };
 pub use restore::{RestoreError, Restored, describe_damage, restore, restore_damaged};
 pub use segment_writer::{CheckpointJob, DeferReason, Flushed, SegmentWorkWriter};

@@ -6,12 +6,13 @@
 //!
 //! The file `tables` is a [`SealedFile`] with the magic `MMQO`. Its body is the cluster id (16 bytes) and an encoded overview.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use mortarmq_shard::Overview;
 use mortarmq_shard::overview::Changes;
 use mortarmq_shard::placement::ShardRow;
-use mortarmq_storage::{Disk, Identity, IdentityError, IdentityState, SealedFile, SealedFileError};
+use mortarmq_storage::{Disk, IDENTITY_FILE, Identity, IdentityError, IdentityState, SealedFile, SealedFileError};
 use mortarmq_types::ShardId;
 
 use super::identity::{ForeignData, find_as_peer, next_incarnation, persist_readmission_request};
@@ -25,7 +26,7 @@ pub enum ReplicaStep {
     Register(u32),
     /// Recover and run it.
     Start(Identity),
-    /// The table has a later incarnation, so the directory is an old copy and must not be used.
+    /// The table has retired its incarnation or has a later one, so the directory is an old copy and must not be used.
     Replaced,
 }
 
@@ -62,7 +63,7 @@ pub fn prepare_replica(
     random: u32,
 ) -> Result<ReplicaStep, ForeignData> {
     let dir = replica_dir(data_dir, shard);
-    let registered = row.replicas.get(&node.node_id).copied().unwrap_or(0);
+    let registered = row.latest(node.node_id);
     let exhausted = ForeignData::Identity(IdentityError::Invalid { what: "no incarnation numbers are left" });
     let next = next_incarnation(registered, random).ok_or(exhausted);
 
@@ -79,7 +80,7 @@ pub fn prepare_replica(
 
     match identity.state {
         IdentityState::Asks if identity.incarnation > registered => Ok(ReplicaStep::Register(identity.incarnation)),
-        IdentityState::Asks if identity.incarnation < registered => {
+        IdentityState::Asks if row.replicas.get(&node.node_id) != Some(&identity.incarnation) => {
             identity.ask_as(disk, &dir, next?).map_err(ForeignData::Identity)?;
             Ok(ReplicaStep::Register(identity.incarnation))
         }
@@ -91,9 +92,48 @@ pub fn prepare_replica(
             let admitted = if is_founder { identity.admit_as_founder(disk, &dir) } else { identity.admit(disk, &dir) };
             admitted.map(|()| ReplicaStep::Start(identity)).map_err(ForeignData::Identity)
         }
-        _ if identity.incarnation < registered => Ok(ReplicaStep::Replaced),
+        _ if identity.incarnation < registered || row.retired.get(&node.node_id) == Some(&identity.incarnation) => {
+            Ok(ReplicaStep::Replaced)
+        }
         _ => Ok(ReplicaStep::Start(identity)),
     }
+}
+
+/// Whether a node has a directory of a shard that its replica has left for good. It must be deleted before anything else is done.
+#[must_use]
+pub fn is_retired(disk: &dyn Disk, data_dir: &Path, node: &Identity, (shard, row): (ShardId, &ShardRow)) -> bool {
+    let Some(&retired) = row.retired.get(&node.node_id) else { return false };
+    let found = Identity::read(disk, &replica_dir(data_dir, shard)).ok().flatten();
+    let is_own = |found: &Identity| (found.cluster_id, found.node_id) == (node.cluster_id, node.node_id);
+
+    // One that the table never registered has no data.
+    let is_unused = |found: &Identity| found.state == IdentityState::Asks && !row.replicas.contains_key(&node.node_id);
+    found.filter(is_own).is_some_and(|found| found.incarnation <= retired || is_unused(&found))
+}
+
+/// Deletes the directory of a [retired](is_retired) replica, which must not be running.
+///
+/// # Durability
+/// The identity is deleted last, so after a crash the directory is still retired, or empty.
+/// # Errors
+/// Disk errors.
+pub fn delete_replica(disk: &dyn Disk, data_dir: &Path, shard: ShardId) -> io::Result<()> {
+    let dir = replica_dir(data_dir, shard);
+    for name in disk.list(&dir)?.into_iter().filter(|name| name != IDENTITY_FILE) {
+        delete_tree(disk, &dir.join(name))?;
+    }
+
+    disk.sync_dir(&dir)?;
+    delete_tree(disk, &dir)?;
+    disk.sync_dir(&data_dir.join(SHARDS_DIR))
+}
+
+fn delete_tree(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let Ok(names) = disk.list(path) else { return disk.remove(path) };
+    for name in names {
+        delete_tree(disk, &path.join(name))?;
+    }
+    disk.remove_dir(path)
 }
 
 impl NodeConfig {

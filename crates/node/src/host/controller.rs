@@ -1,4 +1,4 @@
-//! Carries out the placement table: sends each shard its instructions, opens new shards, and removes the rows of deleted topics.
+//! Carries out the placement table: sends each shard its instructions, opens new shards, retires replicas, and removes the rows of deleted topics.
 //!
 //! Only the node that leads shard 0 does this, but nothing depends on that. Every command can be repeated or delayed without harm,
 //! and follows from the mirrors alone, so a new controller needs nothing from the previous one.
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Query, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
-use mortarmq_shard::placement::ShardRow;
+use mortarmq_shard::placement::{Mandate, ShardRow};
 use mortarmq_types::{MonotonicTime, NodeId, ShardId, TopicIncarnation};
 
 use super::Purpose;
@@ -37,6 +37,7 @@ pub(super) enum Chore {
     Confirm(ShardId),
     CountVoters(ShardId),
     Open(ShardId),
+    Retire(ShardId),
     Revoke(ShardId),
     Forget,
 }
@@ -46,7 +47,7 @@ impl Chore {
     const fn recipient(self) -> ShardId {
         match self {
             Self::Follow(shard) | Self::CountVoters(shard) | Self::Revoke(shard) => shard,
-            Self::Register(_) | Self::Confirm(_) | Self::Open(_) | Self::Forget => ShardId::ZERO,
+            Self::Register(_) | Self::Confirm(_) | Self::Open(_) | Self::Retire(_) | Self::Forget => ShardId::ZERO,
         }
     }
 }
@@ -61,6 +62,11 @@ impl Controller {
             voters: BTreeMap::new(),
             permits: BTreeMap::new(),
         }
+    }
+
+    /// Whether this node leads shard 0, as far as it knows.
+    pub(super) fn is_in_charge(&self, routers: &Routers<Purpose>) -> bool {
+        routers.leader(ShardId::ZERO) == Some(self.node)
     }
 
     pub(super) fn tick(&mut self) {
@@ -79,9 +85,9 @@ impl Controller {
 
     pub(super) fn start_chores(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
         let mut chores = self.registrations(mirrors);
-        if routers.leader(ShardId::ZERO) == Some(self.node) {
+        if self.is_in_charge(routers) {
             for (shard, row) in mirrors.placement().shards() {
-                self.add_shard_chores(*shard, row, mirrors.applied(*shard), &mut chores);
+                self.add_shard_chores(*shard, row, mirrors.mandate(*shard), &mut chores);
             }
             self.add_cleanup(mirrors, routers.now, &mut chores);
         }
@@ -99,8 +105,9 @@ impl Controller {
     }
 
     fn registrations(&mut self, mirrors: &Mirrors) -> Chores {
-        let registered = |shard| mirrors.placement().shards().get(&shard)?.replicas.get(&self.node).copied();
-        self.unregistered.retain(|shard, incarnation| registered(*shard).is_some_and(|known| known < *incarnation));
+        let row = |shard| mirrors.placement().shards().get(&shard).filter(|row| row.replicas.contains_key(&self.node));
+        self.unregistered
+            .retain(|shard, incarnation| row(*shard).is_some_and(|row| row.latest(self.node) < *incarnation));
 
         let register = |(shard, incarnation): (&ShardId, &u32)| {
             (Chore::Register(*shard), Some(PlacementCommand::Register(*shard, self.node, *incarnation)))
@@ -108,8 +115,8 @@ impl Controller {
         self.unregistered.iter().map(register).collect()
     }
 
-    fn add_shard_chores(&mut self, shard: ShardId, row: &ShardRow, applied: u64, chores: &mut Chores) {
-        let applied = applied.clamp(row.confirmed, row.issued());
+    fn add_shard_chores(&mut self, shard: ShardId, row: &ShardRow, mandate: &Mandate, chores: &mut Chores) {
+        let applied = mandate.applied.clamp(row.confirmed, row.issued());
         if applied < row.issued() {
             let rest = row.instructions[(applied - row.confirmed) as usize..].to_vec();
             chores.push((Chore::Follow(shard), Some(PlacementCommand::Follow(applied, rest))));
@@ -118,10 +125,16 @@ impl Controller {
             chores.push((Chore::Confirm(shard), Some(PlacementCommand::Confirm(shard, applied))));
         }
 
-        let votes = |node: &NodeId| self.voters.get(&shard).is_some_and(|voters| voters.contains(&node.get()));
+        let has_left =
+            |(node, number): &(&NodeId, &u64)| mandate.applied >= **number && !mandate.leaving.contains(node);
+        if let Some((node, number)) = row.leaving.iter().find(has_left) {
+            chores.push((Chore::Retire(shard), Some(PlacementCommand::Retire(shard, *node, *number))));
+        }
+
+        let votes = |node: NodeId| self.voters.get(&shard).is_some_and(|voters| voters.contains(&node.get()));
         if row.is_open {
             self.voters.remove(&shard);
-        } else if row.replicas.keys().all(votes) {
+        } else if row.staying().all(votes) {
             chores.push((Chore::Open(shard), Some(PlacementCommand::Open(shard))));
         } else {
             chores.push((Chore::CountVoters(shard), None));

@@ -112,12 +112,16 @@ fn cut_schedules(list: &mut ScheduleList, limit: usize) {
     list.schedules.retain(|status| list.next.as_ref().is_none_or(|next| place(status) < *next));
 }
 
-/// Adds what only the table knows: whether each shard is open, and the shards that did not answer.
+/// Adds what only the table knows: whether each shard is open, its leaving replicas, and the shards that did not answer.
 fn complete_shards(view: &mut ShardsView, table: &Placement) {
     for (id, row) in table.shards() {
+        let listed = without_leader(table, *id, row);
         match view.shards.iter_mut().find(|shard| shard.id == id.get()) {
-            Some(shard) => shard.open = row.is_open,
-            None => view.shards.push(without_leader(table, *id, row)),
+            Some(shard) => {
+                shard.open = listed.open;
+                shard.leaving = listed.leaving;
+            }
+            None => view.shards.push(listed),
         }
     }
     view.shards.sort_by_key(|shard| shard.id);

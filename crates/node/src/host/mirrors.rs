@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use mortarmq_calls::{Call, CallReply, CallResponse, Query, QueryResponse};
 use mortarmq_shard::names::dead_letter_name;
-use mortarmq_shard::placement::{TopicRow, key_of};
+use mortarmq_shard::placement::{Mandate, TopicRow, key_of};
 use mortarmq_shard::{Catalog, Listing, Overview, Placement};
 use mortarmq_types::{Position, ShardId, TopicIncarnation};
 
@@ -115,9 +115,9 @@ impl Mirrors {
         self.shards.keys().copied()
     }
 
-    /// The number of instructions that a shard is known to have applied.
-    pub(super) fn applied(&self, shard: ShardId) -> u64 {
-        self.shards.get(&shard).map_or(0, |mirror| mirror.overview.mandate.applied)
+    /// What a shard of the table is known to have made of its instructions.
+    pub(super) fn mandate(&self, shard: ShardId) -> &Mandate {
+        &self.shards[&shard].overview.mandate
     }
 
     /// Whether a shard may get another permit. Creations that fail leave theirs unused for a while.

@@ -3,12 +3,14 @@
 //!
 //! A [`Host`] talks to all leaders through frames, even to those on its own node. Its `routers` carry calls and streams to them, and
 //! its `mirrors` copy their catalogs. `jobs` finds the shard of each call with `locate`, and combines the responses of all shards
-//! with `merge`. On the node that leads shard 0, the `controller` carries out the placement table.
+//! with `merge`. On the node that leads shard 0, the `controller` carries out the placement table, and `leaders` spreads the
+//! leaderships.
 //!
 //! A node with a replica of shard 0 needs no host until a shard is added.
 
 mod controller;
 mod jobs;
+mod leaders;
 mod locate;
 mod merge;
 mod mirrors;
@@ -17,12 +19,13 @@ mod routers;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use mortarmq_calls::{Call, CallReply, Failure, Query, StreamInput};
+use mortarmq_calls::{AdminOperation, Call, CallReply, Failure, Query, StreamInput};
 use mortarmq_shard::{Catalog, Overview};
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, ShardId};
 
 use self::controller::{Chore, Controller};
 use self::jobs::{Asker, Jobs};
+use self::leaders::LeaderBalancer;
 use self::mirrors::Mirrors;
 use self::routers::{Routed, Routers};
 use crate::api::config::NodeConfig;
@@ -42,6 +45,7 @@ pub struct Host {
     mirrors: Mirrors,
     jobs: Jobs,
     controller: Controller,
+    balancer: LeaderBalancer,
     /// Whether a mirror or a leader has changed, or a tick has passed, since waiting work was last tried.
     has_news: bool,
     outputs: VecDeque<HostOutput>,
@@ -67,6 +71,8 @@ enum Purpose {
     Refresh(u64),
     Job(Asker),
     Chore(Chore),
+    /// It makes this node a leader.
+    Transfer(NodeId),
 }
 
 impl Host {
@@ -76,6 +82,7 @@ impl Host {
         Self {
             jobs: Jobs::new(config.publish_timeout_ms),
             controller: Controller::new(config.node_id),
+            balancer: LeaderBalancer::default(),
             routers: Routers::new(config),
             mirrors: Mirrors::new(),
             has_news: true,
@@ -171,6 +178,7 @@ impl Host {
         self.routers.tick();
         self.mirrors.tick();
         self.controller.tick();
+        self.balance_leaders(now);
         self.has_news = true;
     }
 
@@ -235,6 +243,20 @@ impl Host {
             Purpose::Refresh(sync) => self.has_news |= self.mirrors.handle_changes(shard, Some(sync), reply),
             Purpose::Job(asker) => self.handle_job_reply(asker, shard, reply),
             Purpose::Chore(chore) => self.controller.handle_reply(chore, &reply),
+            Purpose::Transfer(to) if reply.result.is_err() => self.balancer.note_failure(self.routers.now, to),
+            Purpose::Transfer(_) => {}
+        }
+    }
+
+    fn balance_leaders(&mut self, now: MonotonicTime) {
+        for shard in self.mirrors.shards() {
+            self.balancer.observe(now, shard, self.routers.leader(shard));
+        }
+
+        if self.controller.is_in_charge(&self.routers)
+            && let Some((shard, to)) = self.balancer.next_transfer(now, self.mirrors.placement())
+        {
+            self.routers.call(shard, Purpose::Transfer(to), Call::Admin(AdminOperation::TransferShard { shard, to }));
         }
     }
 

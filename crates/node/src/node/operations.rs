@@ -71,6 +71,9 @@ impl Node {
                     self.engine.base.reply(query_id, Err(failure));
                 }
             }
+            &AdminOperation::MoveReplica { shard, from, to } => {
+                shards::move_replica(&mut self.engine, query_id, shard, from, to)
+            }
             AdminOperation::BeginBackup if self.engine.base.state().is_sharded() => {
                 self.engine.base.reply(query_id, Err(failure(&PlacementError::Sharded.into())));
             }

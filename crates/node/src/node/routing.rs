@@ -52,10 +52,10 @@ impl Node {
         }
     }
 
-    /// Whether this node has accepted a call, or is serving one, that is not finished.
+    /// Whether this node has accepted a call, or is serving one, that is not finished. Those of mirrors, which always wait for the next change, do not count.
     #[must_use]
     pub fn has_calls(&self) -> bool {
-        self.calls.router.has_calls() || !self.calls.served.is_idle()
+        self.calls.router.has_calls() || self.calls.served.count() > self.overviews.watchers()
     }
 
     /// Whether a write is in flight, whose caller would not learn its outcome if this node or the leader stopped now.

@@ -68,7 +68,7 @@ impl Pace {
                 }
             };
             if self.stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-                return;
+                return metrics.forget_scrub(damaged);
             }
         }
     }

@@ -39,6 +39,10 @@ impl Inboxes {
         self.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(shard, events);
     }
 
+    pub(crate) fn remove(&self, shard: ShardId) {
+        self.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+    }
+
     /// The shards that this node runs a replica of.
     pub(crate) fn shards(&self) -> Vec<ShardId> {
         self.replicas().keys().copied().collect()

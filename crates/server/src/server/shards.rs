@@ -6,7 +6,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use mortarmq_node::drive::{ReplicaStep, first_tables, prepare_replica, read_tables, write_tables};
+use mortarmq_node::drive::{
+    ReplicaStep, delete_replica, first_tables, is_retired, prepare_replica, read_tables, write_tables,
+};
 use mortarmq_node::{Host, Node};
 use mortarmq_shard::Overview;
 use mortarmq_shard::placement::ShardRow;
@@ -123,6 +125,14 @@ impl Shards {
     }
 
     fn follow(&mut self, tables: &Overview) {
+        // After a crash, older tables would start what is left of a replica.
+        for (shard, row) in Arc::clone(&self.saved.placement).shards() {
+            if is_retired(&*self.machine.disk, &self.machine.config.data_dir, &self.identity, (*shard, row)) {
+                self.delete(*shard);
+            }
+        }
+
+        self.failed.retain(|shard, _| tables.placement.shards_on(self.identity.node_id).any(|own| own == *shard));
         for shard in tables.placement.shards_on(self.identity.node_id) {
             let rests = self.failed.get(&shard).is_some_and(|(_, at)| at.elapsed() < RETRY_INTERVAL);
             if self.running.contains_key(&shard) || rests {
@@ -139,14 +149,23 @@ impl Shards {
             }
         }
 
-        // The replicas of a new shard catch up on all its nodes at once, which must not make those unready.
-        let open = self
-            .running
-            .iter()
-            .filter(|(shard, _)| tables.placement.shards().get(shard).is_some_and(|row| row.is_open));
+        // New and moved replicas may catch up on all nodes at once, which must not make those unready.
+        let open = self.running.iter().filter(|(shard, _)| {
+            tables.placement.shards().get(shard).is_some_and(|row| row.is_open && row.leaving.is_empty())
+        });
         let running = open.map(|(shard, replica)| (*shard, ReplicaStatus::Running(Arc::clone(&replica.status))));
         let failed = self.failed.iter().map(|(shard, (reason, _))| (*shard, ReplicaStatus::Failed(reason.clone())));
         self.status.set_replicas(running.chain(failed).collect());
+    }
+
+    fn delete(&mut self, shard: ShardId) {
+        self.machine.peers.inboxes.remove(shard);
+        join(self.running.remove(&shard).into_iter().flat_map(Replica::stop));
+
+        match delete_replica(&*self.machine.disk, &self.machine.config.data_dir, shard) {
+            Ok(()) => tracing::info!(%shard, "deleted the replica, which has moved to another node"),
+            Err(error) => tracing::warn!(%shard, %error, "cannot delete the replica that has moved; trying again"),
+        }
     }
 
     fn advance(&mut self, shard: ShardId, row: &ShardRow) -> Result<(), StartError> {

@@ -67,6 +67,9 @@ impl Audit {
             AdminOperation::ChangeDefaults { values } => ("change defaults", json!({"settings": values})),
             AdminOperation::Transfer { to } => ("transfer leadership", json!({"to": to})),
             AdminOperation::TransferShard { shard, to } => ("transfer leadership", json!({"to": to, "shard": shard})),
+            AdminOperation::MoveReplica { shard, from, to } => {
+                ("move replica", json!({"shard": shard, "from": from, "to": to}))
+            }
             AdminOperation::AddShards(shards) => ("add shards", json!(shards)),
             AdminOperation::Readmit { node } => ("readmit node", json!({"node": node})),
             AdminOperation::Nodes(change) if change.dry_run => return None,

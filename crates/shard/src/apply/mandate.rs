@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mortarmq_types::{DeliveryId, Mutant, ShardId, TopicIncarnation};
 
 use super::change_defaults;
+use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
 use crate::lineage::{Generation, Lineage};
 use crate::outcome::Refusal;
@@ -29,9 +30,20 @@ pub(super) fn follow(
 
         match instruction {
             Instruction::Lineage(generations) => inherit_lineage(state, generations),
+            Instruction::Limits(values) => {
+                let values = DefaultKey::OF_THE_SHARD.into_iter().zip(values).collect();
+                change_defaults::change(state, &DefaultsPatch { values }, effects);
+            }
             Instruction::Defaults(patch) => change_defaults::change(state, &patch, effects),
             Instruction::Replica(node, incarnation) => {
-                Arc::make_mut(&mut state.mandate).replicas.insert(node, incarnation);
+                let mandate = Arc::make_mut(&mut state.mandate);
+                mandate.leaving.remove(&node);
+                mandate.replicas.insert(node, incarnation);
+            }
+            Instruction::Leave(node) => {
+                let mandate = Arc::make_mut(&mut state.mandate);
+                mandate.replicas.remove(&node);
+                mandate.leaving.insert(node);
             }
             Instruction::Permit(permit) => add_permit(state, permit),
         }

@@ -7,7 +7,7 @@ use mortarmq_types::{Mutant, NodeId, ShardId, TopicIncarnation};
 
 use super::mandate;
 use crate::command::PlacementCommand;
-use crate::defaults::DefaultsPatch;
+use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
 use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
@@ -22,6 +22,9 @@ pub(super) fn apply(
     match command {
         PlacementCommand::AddShard(nodes) => add_shard(state, nodes)?,
         PlacementCommand::Register(shard, node, incarnation) => register(state, shard, node, incarnation)?,
+        PlacementCommand::MoveReplica(shard, from, to) => move_replica(state, shard, from, to)?,
+        PlacementCommand::Retire(shard, node, number) => retire(row_of(state, shard)?, node, number),
+        PlacementCommand::Left(node) => _ = Arc::make_mut(&mut state.mandate).leaving.remove(&node),
         PlacementCommand::Open(shard) => row_of(state, shard)?.is_open = true,
         PlacementCommand::Place(name, among) => place(state, name, &among)?,
         PlacementCommand::Confirm(shard, applied) => confirm(row_of(state, shard)?, applied),
@@ -60,7 +63,8 @@ fn add_shard(state: &mut State, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> 
         replicas: nodes.into_iter().map(|node| (node, 0)).collect(),
         instructions: vec![
             Instruction::Lineage(generations.collect()),
-            Instruction::Defaults(DefaultsPatch::of(state.defaults())),
+            Instruction::Limits(DefaultKey::OF_THE_SHARD.map(|key| state.defaults().get(key))),
+            Instruction::Defaults(DefaultsPatch::of_settings(state.defaults())),
         ],
         ..ShardRow::default()
     };
@@ -90,17 +94,54 @@ fn begin_table(state: &mut State) {
 
 fn register(state: &mut State, shard: ShardId, node: NodeId, incarnation: u32) -> Result<(), PlacementError> {
     let row = row_of(state, shard)?;
-    let known = row.replicas.get_mut(&node).ok_or(PlacementError::UnknownShard(shard))?;
-    if *known >= incarnation {
+    if !row.replicas.contains_key(&node) {
+        return Err(PlacementError::UnknownShard(shard));
+    }
+    if row.latest(node) >= incarnation {
         return Ok(());
     }
 
-    *known = incarnation;
+    row.replicas.insert(node, incarnation);
+    if row.leaving.contains_key(&node) {
+        return Ok(());
+    }
+
     if row.founder.is_none_or(|(founder, _)| founder == node && Mutant::FoundedTwice.is_on()) {
         row.founder = Some((node, incarnation));
     }
     row.issue(Instruction::Replica(node, incarnation));
     Ok(())
+}
+
+fn move_replica(state: &mut State, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), PlacementError> {
+    if state.nodes.status(to).is_some_and(|status| !status.stays()) {
+        return Err(PlacementError::Unfit(to));
+    }
+
+    let row = row_of(state, shard)?;
+    if !row.staying().any(|node| node == from) {
+        return Err(PlacementError::UnknownShard(shard));
+    }
+    if row.staying().any(|node| node == to) {
+        return Err(PlacementError::Unfit(to));
+    }
+
+    // A replica that is leaving is not retired yet, so it has its data and can stay.
+    row.leaving.remove(&to);
+    let incarnation = *row.replicas.entry(to).or_default();
+    row.issue(Instruction::Replica(to, incarnation));
+
+    let number = row.issue(Instruction::Leave(from));
+    row.leaving.insert(from, number);
+    Ok(())
+}
+
+fn retire(row: &mut ShardRow, node: NodeId, number: u64) {
+    if row.leaving.get(&node) == Some(&number) {
+        row.retired.insert(node, row.latest(node));
+        row.leaving.remove(&node);
+        row.replicas.remove(&node);
+    }
 }
 
 fn place(state: &mut State, name: String, among: &[ShardId]) -> Result<(), Refusal> {

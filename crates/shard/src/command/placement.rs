@@ -12,11 +12,15 @@ use serde::{Deserialize, Serialize};
 use super::CommandError;
 use crate::placement::Instruction;
 
-/// A command about shards. Apart from the first, each can be repeated or delayed without harm.
+/// A command about shards. Apart from the first two, each can be repeated or delayed without harm.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum PlacementCommand {
     /// Adds a shard with a replica on each of these nodes.
     AddShard(BTreeSet<NodeId>),
+    /// Replaces a shard's replica on the first node with one on the second.
+    MoveReplica(ShardId, NodeId, NodeId),
+    /// Records that a replica has left as the instruction with this number said.
+    Retire(ShardId, NodeId, u64),
     /// Records the incarnation of a replica, unless a later one has registered.
     Register(ShardId, NodeId, u32),
     /// Lets a shard take topics.
@@ -29,6 +33,8 @@ pub enum PlacementCommand {
     Forget(Vec<(String, TopicIncarnation)>),
     /// In any shard: applies the instructions that follow the one with this number, apart from those that it has applied.
     Follow(u64, Vec<Instruction>),
+    /// In any shard: ends the removal of a replica. Its commit proves that a majority will not need that replica's vote.
+    Left(NodeId),
     /// In any shard: drops those of these permits that are unused.
     Revoke(Vec<(String, TopicIncarnation)>),
 }
@@ -41,6 +47,9 @@ impl PlacementCommand {
             Self::Register(_, _, incarnation) => *incarnation > 0,
             Self::Follow(_, instructions) => instructions.iter().all(Instruction::is_valid),
             Self::AddShard(_)
+            | Self::MoveReplica(..)
+            | Self::Retire(..)
+            | Self::Left(_)
             | Self::Open(_)
             | Self::Place(..)
             | Self::Confirm(..)

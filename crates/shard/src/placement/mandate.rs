@@ -1,6 +1,6 @@
 //! The instructions of the placement table, and what a shard keeps of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_types::{DeliveryId, NodeId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -14,10 +14,15 @@ use crate::state::State;
 pub enum Instruction {
     /// Gives a new shard the id and first delivery of each cluster in shard 0's lineage, so that both salt receipts alike.
     Lineage(Vec<([u8; 16], DeliveryId)>),
+    /// Gives a new shard the values of [`DefaultKey::OF_THE_SHARD`](crate::DefaultKey::OF_THE_SHARD). Unlike a change, the first
+    /// defaults are not bound to the ranges of these keys.
+    Limits([u64; 6]),
     /// Changes the defaults.
     Defaults(DefaultsPatch),
-    /// Adds a replica, or replaces the one on that node.
+    /// Adds, keeps or replaces the replica on a node. With incarnation 0, it announces one that has yet to register.
     Replica(NodeId, u32),
+    /// Removes a replica, once all others have caught up.
+    Leave(NodeId),
     /// Allows the creation of one topic.
     Permit(Permit),
 }
@@ -40,6 +45,8 @@ pub struct Mandate {
     pub applied: u64,
     /// The wanted replicas, each with its incarnation.
     pub replicas: BTreeMap<NodeId, u32>,
+    /// The nodes whose replicas are to leave, until a majority knows that they have.
+    pub leaving: BTreeSet<NodeId>,
     /// The permits that are neither used nor revoked, by [`key_of`] their names.
     pub(crate) permits: BTreeMap<String, Permit>,
 }
@@ -49,8 +56,7 @@ impl Instruction {
     pub(crate) fn is_valid(&self) -> bool {
         match self {
             Self::Lineage(generations) => generations.iter().all(|(_, first)| first.get() < NUMBER_MAX),
-            Self::Defaults(_) => true,
-            Self::Replica(_, incarnation) => *incarnation > 0,
+            Self::Limits(_) | Self::Defaults(_) | Self::Replica(..) | Self::Leave(_) => true,
             Self::Permit(permit) => permit.id < permit.dead_letters && permit.dead_letters.get() < NUMBER_MAX,
         }
     }

@@ -5,10 +5,10 @@
 //! | field | meaning | guards against |
 //! |---|---|---|
 //! | shards, topics | the [placement table](crate::placement); empty except in shard 0 | a name in two shards |
-//! | applied, replicas, permits | the [`Mandate`] | an instruction that is applied twice |
+//! | applied, replicas, leaving, permits | the [`Mandate`] | an instruction that is applied twice |
 //! | dead-letter ids | the incarnations that are reserved for dead-letter topics, by source | an incarnation in two shards |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
@@ -27,6 +27,7 @@ struct Fields {
     topics: Vec<TopicRow>,
     applied: u64,
     replicas: BTreeMap<NodeId, u32>,
+    leaving: BTreeSet<NodeId>,
     permits: Vec<Permit>,
     dead_letter_ids: BTreeMap<TopicIncarnation, TopicIncarnation>,
 }
@@ -42,6 +43,7 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         topics: placement.topics().cloned().collect(),
         applied: mandate.applied,
         replicas: mandate.replicas.clone(),
+        leaving: mandate.leaving.clone(),
         permits: mandate.permits.values().cloned().collect(),
         dead_letter_ids: dead_letter_ids.clone().into_iter().collect(),
     };
@@ -67,7 +69,8 @@ pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), Snapsho
     let permits = fields.permits.into_iter().map(|permit| (key_of(&permit.name), permit)).collect();
 
     state.placement = Arc::new(placement);
-    state.mandate = Arc::new(Mandate { applied: fields.applied, replicas: fields.replicas, permits });
+    state.mandate =
+        Arc::new(Mandate { applied: fields.applied, replicas: fields.replicas, leaving: fields.leaving, permits });
     state.dead_letter_ids = fields.dead_letter_ids.into_iter().collect();
 
     match state.placement_fault() {

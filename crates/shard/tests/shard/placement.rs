@@ -62,7 +62,7 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
     let name = (*random.pick(&["a", "b", "A", "orders", "$dlq.a", ""])).to_owned();
     let id = TopicIncarnation::new(random.below(12));
 
-    match random.below(12) {
+    match random.below(14) {
         0 => PlacementCommand::AddShard([node].into()),
         1 => PlacementCommand::Register(shard, node, 1 + random.below(3) as u32),
         2 => PlacementCommand::Open(shard),
@@ -73,6 +73,8 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
         8 | 9 if let Some(row) = state.placement.shards().get(&shard) => {
             PlacementCommand::Follow(row.confirmed, row.instructions.clone())
         }
+        10 => PlacementCommand::MoveReplica(shard, node, NodeId::new(random.below(3) as u16)),
+        11 => PlacementCommand::Retire(shard, node, random.below(8)),
         _ => {
             let permit = Permit { name, id, dead_letters: id.next() };
             let lineage = (0..random.below(3)).map(|_| ([random.below(2) as u8; 16], DeliveryId::new(random.below(9))));

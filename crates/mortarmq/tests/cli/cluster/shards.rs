@@ -28,7 +28,7 @@ impl Machines {
     /// Shard 0 with the topic `old` on nodes 0 to 2, and the empty shard 1 on nodes 2 to 4.
     fn with_two_shards() -> Self {
         let mut machines = Self::founded_by(&[0, 1, 2]);
-        machines.rows(&["topics", "create", "old"]);
+        machines.nodes[0].rows(&["topics", "create", "old"]);
         machines.add_without_replica(&[3, 4]);
         machines.rows(&["shards", "add", "--nodes", "2,3,4", "--experimental"]);
         machines
@@ -126,7 +126,7 @@ fn p1_a_second_shard_survives_kills_and_a_lost_replica_under_load() {
 #[test]
 fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
     let mut machines = Machines::with_two_shards();
-    machines.rows(&["topics", "create", "new"]);
+    machines.nodes[0].rows(&["topics", "create", "new"]);
     machines.kill(&[3, 4]);
     machines.wait_until_degraded(0, "shard 1 has no leader");
 
@@ -146,6 +146,33 @@ fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
 }
 
 #[test]
+fn p1_replicas_move_on_request_and_off_removed_nodes() {
+    let mut machines = Machines::with_two_shards();
+    let load = Load::start_on(&machines, &machines.nodes[0].client_addr);
+    assert_refused(&machines.run(&["shards", "move", "1", "3", "4"]), "node 4 has a replica of shard 1");
+    assert_refused(&machines.run(&["shards", "move", "0", "1", "4"]), "members replace");
+
+    assert!(machines.rows(&["shards", "move", "1", "2", "0"]).contains("\t0,3,4\t"));
+    wait_for(LONG, || (!machines.data(2).join("shards/1").exists()).then_some(()));
+    load.go_on();
+
+    machines.kill(&[3]);
+    machines.rows(&["members", "remove", "3", "4"]);
+    assert!(machines.rows(&["shards", "list"]).lines().all(|row| row.contains("\t0,1,2\t")));
+    machines.kill(&[4]);
+    load.go_on();
+
+    assert_refused(&machines.run(&["members", "remove", "2", "--force"]), "do not fit on 2 nodes");
+
+    machines.launch(&[5], &[0, 5], true);
+    let listen = &machines.nodes[5].listen;
+    machines.nodes[2].rows(&["members", "replace", "2", "5", "--peer", &listen.peer, "--client", &listen.client]);
+    machines.kill(&[2]);
+    assert!(machines.nodes[0].rows(&["shards", "list"]).lines().all(|row| row.contains("\t0,1,5\t")));
+    load.check(&machines);
+}
+
+#[test]
 fn interfaces_share_the_topics_of_another_shard_across_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let mut broker = single_with_two_shards(&folder, &sqs::LISTEN);
@@ -157,7 +184,7 @@ fn interfaces_share_the_topics_of_another_shard_across_a_restart() {
     let received = sqs::call(&broker, "ReceiveMessage", json!({"QueueUrl": queue}))["Messages"][0].clone();
     assert_eq!(received["Body"], "wire");
 
-    broker.restart();
+    broker.restart_with(&sqs::LISTEN);
     wait_for(LONG, || broker.get("/readyz").ok().filter(|(code, text)| *code == 200 && !text.contains("shard")));
     sqs::call(&broker, "DeleteMessage", json!({"QueueUrl": queue, "ReceiptHandle": received["ReceiptHandle"]}));
     sqs::call(&broker, "SendMessage", json!({"QueueUrl": queue, "MessageBody": "7"}));

@@ -12,8 +12,7 @@ use mortarmq_shard::{NodeStatus, NodeTable, State};
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
-use crate::api::config::NODES_MAX;
-use crate::api::config::{Now, Peer, node_of};
+use crate::api::config::{NODES_MAX, Now, Peer, node_of};
 use crate::api::refusal::not_leader;
 use crate::base::{Base, NO_MAJORITY_TICKS};
 use crate::cluster::Cluster;
@@ -128,7 +127,7 @@ impl Cluster {
     }
 
     /// Whether the host of a node has called this leader lately. A running one does on every tick.
-    pub(super) fn hears_host(&self, base: &Base, node: NodeId) -> bool {
+    pub(crate) fn hears_host(&self, base: &Base, node: NodeId) -> bool {
         self.hosts.get(&node).is_some_and(|at| base.clock.last_turn().since_ms(*at) < HOST_SILENCE_MS)
     }
 

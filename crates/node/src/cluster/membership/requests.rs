@@ -4,17 +4,17 @@ use mortarmq_admin_api::{AddressRequest, Objection};
 use mortarmq_calls::{Failure, NodeChange, NodeEdit, QueryResponse, SizeRule};
 use mortarmq_replica::NodeRole;
 use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
-use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable};
+use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable, Placement};
 use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
-use crate::api::config::NODES_MAX;
-use crate::api::config::{PEERS_MAX, node_of, peer_of};
+use crate::api::config::{NODES_MAX, PEERS_MAX, node_of, peer_of};
 use crate::base::Base;
 use crate::cluster::Cluster;
 use crate::cluster::membership::readmission::is_reachable;
 use crate::cluster::membership::steps::role_of;
 use crate::cluster::peers::{PeerState, PeerView};
+use crate::cluster::shards::REPLICAS_PER_NODE_MAX;
 use crate::engine::Engine;
 use crate::write::waiter::{Change, WaiterKind};
 
@@ -35,6 +35,18 @@ impl Draft {
             let text = format!("node {node} is not in this cluster, whose nodes are {}", nodes.join(", "));
             Failure::new(ErrorCode::UnknownNode, text)
         })
+    }
+
+    /// Checks that the nodes that stay can take the replicas of those that leave.
+    fn check_room(&mut self, placement: &Placement) {
+        let staying = self.table.rows.values().filter(|row| row.status.stays()).count();
+        let sizes = || placement.shards().values().map(|row| row.staying().count());
+        let replicas = sizes().sum::<usize>() + self.table.with_status(NodeStatus::Wanted).count();
+
+        if sizes().any(|size| size > staying) || replicas > staying * REPLICAS_PER_NODE_MAX {
+            let text = format!("the replicas of the shards do not fit on {staying} nodes: add another node first");
+            self.add_objection("no_room_for_replicas", text);
+        }
     }
 
     /// Adds a node. Adding it again at the same addresses changes nothing, so that a request can be repeated.
@@ -170,6 +182,7 @@ impl Cluster {
         let is_changed = draft.table != before;
         if is_changed {
             draft.check_addresses()?;
+            draft.check_room(&base.state().placement);
         }
         if !draft.table.with_status(NodeStatus::Wanted).eq(before.with_status(NodeStatus::Wanted)) {
             self.check_voters(base, &mut draft, sizes);
@@ -266,13 +279,6 @@ fn first_table(base: &Base, configured: &[(NodeId, NodeAddresses)]) -> Draft {
 }
 
 fn mark_leaving(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
-    if let Some(shard) = base.state().placement.shards_on(node).next() {
-        draft.add_objection(
-            "holds_replicas",
-            format!("node {node} has a replica of shard {shard}, which cannot move yet"),
-        );
-    }
-
     let row = draft.row(node)?;
     if row.status.stays() {
         let member = base.replica.members().life_of(node.get().into());
@@ -290,6 +296,11 @@ fn cancel_removal(base: &Base, draft: &mut Draft, node: NodeId) -> Result<(), Fa
         NodeStatus::Wanted | NodeStatus::Invited | NodeStatus::NoReplica => {}
         NodeStatus::Leaving if role_of(base, node).is_some() => {
             (row.status, row.incarnation) = (NodeStatus::Wanted, incarnation);
+        }
+        NodeStatus::Leaving if base.state().placement.shards_on(node).next().is_some() => {
+            let text =
+                format!("node {node} must finish leaving: keep it running with its data until its replicas have moved");
+            draft.add_objection("replicas_moving", text);
         }
         NodeStatus::Leaving | NodeStatus::Removed => {
             let text = format!("node {node} was already removed: empty its data directory, and add it again");

@@ -5,11 +5,11 @@
 //! so that no step stalls writes.
 
 use mortarmq_replica::{Change, Follower, NodeRole};
-use mortarmq_shard::{NodeAddresses, NodeStatus, NodeTable, State};
+use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::{Command, NodeAddresses, NodeStatus, NodeTable, State};
 use mortarmq_types::{Mutant, NodeId};
 
-use crate::api::config::peer_of;
-use crate::api::config::{Now, Peer, node_of};
+use crate::api::config::{Now, Peer, node_of, peer_of};
 use crate::base::{Base, NO_MAJORITY_TICKS};
 use crate::cluster::Cluster;
 use crate::cluster::membership::readmission::{Readmissions, is_reachable};
@@ -25,6 +25,8 @@ enum Step {
     Retire(NodeId),
     /// Records the incarnation of a node that joins without a replica.
     Admit(Peer),
+    /// Moves a replica of another shard off a leaving node or, in such a shard, does what `Retire` does in shard 0.
+    Placement(PlacementCommand),
 }
 
 impl Cluster {
@@ -61,15 +63,29 @@ impl Cluster {
 
                 self.membership.propose_table(engine, table, WaiterKind::Nobody);
             }
-            Some(Step::Transfer(_) | Step::Retire(_) | Step::Admit(_)) => {}
+            Some(Step::Placement(command)) if engine.writes.log_has_capacity(&engine.base, 0) => {
+                engine.writes.add_command(&Command::Placement(Box::new(command)), WaiterKind::Nobody);
+            }
+            Some(Step::Transfer(_) | Step::Retire(_) | Step::Admit(_) | Step::Placement(_)) => {}
         }
     }
 
     fn next_step(&self, base: &Base) -> Option<Step> {
-        let (members, table, followers) = (base.replica.members(), &base.state().nodes, base.replica.followers());
+        let State { nodes: table, mandate, placement, .. } = base.state();
+        let members = base.replica.members();
+        let followers = base.replica.followers();
+        if let Some(command) = self.next_replica_move(base) {
+            return Some(Step::Placement(command));
+        }
+
         let mut leaving = Vec::new();
-        for node in table.with_status(NodeStatus::Leaving) {
+        for (node, _) in pending_nodes(base).filter(|(_, status)| *status == NodeStatus::Leaving) {
+            let has_replicas = placement.shards_on(node).next().is_some();
             match members.life_of(node.get().into()) {
+                None if mandate.leaving.contains(&node) => return Some(Step::Placement(PlacementCommand::Left(node))),
+                // Peers reject a removed node, so its replicas of other shards must have left first.
+                None if has_replicas => {}
+                Some(id) if has_replicas && (id == base.replica.id() || is_reachable(base, id)) => {}
                 None => return Some(Step::Retire(node)),
                 Some(id) if members.role(id) == Some(NodeRole::Learner) => {
                     return Some(Step::Change(Change::Remove { id }));
@@ -100,10 +116,10 @@ impl Cluster {
             return Some(step);
         }
         // An odd number of voters tolerates more failures than one fewer, so such a promotion waits for no other learner.
-        let may_promote = is_staffed || members.voters().len().is_multiple_of(2) || !table.is_in_use();
+        let is_planned = table.is_in_use() || !mandate.leaving.is_empty();
+        let may_promote = is_staffed || members.voters().len().is_multiple_of(2) || !is_planned;
         if let Some(learner) = followers.iter().find(|found| found.learns && has_caught_up(base, found)) {
-            let is_safe =
-                !table.is_in_use() || is_up_to_date(base, members.voters().iter().copied().chain([learner.id]));
+            let is_safe = !is_planned || is_up_to_date(base, members.voters().iter().copied().chain([learner.id]));
             return (may_promote && is_safe).then_some(Step::Change(Change::Promote { id: learner.id }));
         }
         if leaving.contains(&base.replica.id()) && !Mutant::LeaderRemovesItself.is_on() {
@@ -135,9 +151,14 @@ impl Readmissions {
     }
 }
 
-/// The nodes whose status in the node table differs from their role: those that are joining or leaving.
+/// The nodes whose status differs from their role: those that are joining or leaving. Shard 0 follows the node table, and any other
+/// its mandate.
 pub(crate) fn pending_nodes(base: &Base) -> impl Iterator<Item = (NodeId, NodeStatus)> + '_ {
-    let rows = base.state().nodes.rows.iter().map(|(node, row)| (*node, row.status));
+    let State { nodes, mandate, .. } = base.state();
+    let wanted = mandate.replicas.keys().map(|node| (*node, NodeStatus::Wanted));
+    let leaving = mandate.leaving.iter().map(|node| (*node, NodeStatus::Leaving));
+    let rows = nodes.rows.iter().map(|(node, row)| (*node, row.status)).chain(wanted).chain(leaving);
+
     rows.filter(|(node, status)| match status {
         NodeStatus::Wanted => role_of(base, *node) != Some(NodeRole::Voter),
         NodeStatus::Leaving | NodeStatus::Invited => true,
@@ -150,7 +171,7 @@ fn missing_replica(base: &Base) -> Option<Change> {
     base.state().mandate.replicas.iter().find_map(|(&node_id, &data_incarnation)| {
         let new = Peer { node_id, data_incarnation }.raft_id();
         match base.replica.members().life_of(node_id.get().into()) {
-            None => Some(Change::AddLearner { id: new }),
+            None => (data_incarnation > 0).then_some(Change::AddLearner { id: new }),
             Some(old) => (old < new && old != base.replica.id()).then_some(Change::Replace { old, new }),
         }
     })

@@ -61,6 +61,9 @@ impl Cluster {
         let others = || awaited.iter().map(|node| format!("node {node}")).collect::<Vec<_>>().join(" and ");
         let progress = match id {
             _ if !base.is_leader() => "waiting for a leader".to_owned(),
+            _ if leaving && let Some(shard) = base.state().placement.shards_on(node).next() => {
+                format!("moving its replica of shard {shard} to another node: see mortarmq shards list")
+            }
             None if leaving => "being removed".to_owned(),
             None if let Some(warning) = base.findings.warning(node) => warning,
             None if let Some(failure) = self.readmissions.refusal_for_build(base.state(), node) => failure.message,

@@ -4,7 +4,9 @@ use mortarmq_types::{NodeId, ShardId, TopicIncarnation};
 
 use super::routes::topic;
 use super::{Bench, Shard, TOPIC};
-use crate::command::PlacementCommand::{AddShard, Confirm, Follow, Forget, Open, Place, Register, Revoke};
+use crate::command::PlacementCommand::{
+    AddShard, Confirm, Follow, Forget, MoveReplica, Open, Place, Register, Retire, Revoke,
+};
 use crate::command::{Command, PlacementCommand};
 use crate::placement::{PlacementError, ShardRow};
 use crate::settings::Setting;
@@ -110,11 +112,11 @@ fn late_cleanup_spares_the_next_topic_of_that_name() {
 #[test]
 fn instructions_apply_once_and_in_order() {
     let (mut first, mut second) = two_shards();
-    first.placement(Confirm(ONE, 2));
+    first.placement(Confirm(ONE, 3));
     first.change_default(Setting::LeaseMs, 7000);
     let earlier = first.instructions(ONE);
 
-    first.placement(Confirm(ONE, 3));
+    first.placement(Confirm(ONE, 4));
     first.change_default(Setting::LeaseMs, 9000);
     let later = first.instructions(ONE);
 
@@ -147,6 +149,24 @@ fn p1_only_the_first_registered_incarnation_founds_a_shard() {
     assert_eq!(first.row(ONE).founder, Some((NodeId::new(2), 40)));
     assert!(first.row(ONE).replicas.values().eq(&[50, 60]));
     assert_eq!(first.placement(Register(ONE, NodeId::new(3), 1)), refused(PlacementError::UnknownShard(ONE)));
+}
+
+#[test]
+fn a_replica_that_has_left_does_not_return_through_a_late_command() {
+    let (mut first, _) = two_shards();
+    let [one, three] = [1, 3].map(NodeId::new);
+    first.placement(Register(ONE, one, 40));
+    first.placement(MoveReplica(ONE, one, three));
+    let retirement = Retire(ONE, one, first.row(ONE).leaving[&one]);
+    first.placement(retirement.clone());
+
+    first.placement(MoveReplica(ONE, three, one));
+    first.placement(Register(ONE, one, 40));
+    assert_eq!(first.row(ONE).replicas[&one], 0);
+
+    first.placement(MoveReplica(ONE, one, NodeId::new(4)));
+    first.placement(retirement);
+    assert!(first.row(ONE).leaving.contains_key(&one));
 }
 
 #[test]

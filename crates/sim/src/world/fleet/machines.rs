@@ -2,8 +2,11 @@
 
 use std::path::Path;
 
-use mortarmq_node::drive::{ReplicaStep, first_tables, prepare_replica, read_tables, write_tables};
+use mortarmq_node::drive::{
+    ReplicaStep, delete_replica, first_tables, is_retired, prepare_replica, read_tables, write_tables,
+};
 use mortarmq_node::{AdminOperation, Host, Node, NodeChange, NodeConfig, NodeEdit, Peer, TICK_MS};
+use mortarmq_shard::placement::ShardRow;
 use mortarmq_shard::{NodeStatus, Overview};
 use mortarmq_storage::disk::create_dir_durable;
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
@@ -76,20 +79,21 @@ impl Fleet {
     pub fn lose_replica(&mut self, shard: usize, node: usize) {
         self.kill(node);
 
-        let world = &mut self.shards[shard].world;
-        world.wipe(node);
-        let machine = &mut world.nodes[node];
-        machine.disk = disk_with_data_dir();
-        machine.promises = Promises::default();
-        machine.is_wiped = false;
-        machine.is_spare = true;
+        let script = &mut self.shards[shard];
+        script.world.nodes[node].disk = disk_with_data_dir();
+        switch_off(script, node);
     }
 
     /// Whether a shard can lose a replica's data within the guarantees.
     #[must_use]
     pub fn may_lose_replica(&self, shard: usize) -> bool {
         let world = &self.shards[shard].world;
-        self.is_open(shard) && world.in_use().len() as u64 == self.settings.nodes && world.all_vote()
+        let is_settled = |row: &ShardRow| {
+            row.is_open
+                && row.replicas.keys().copied().eq(world.in_use().into_iter().map(node_id))
+                && row.leaving.is_empty()
+        };
+        self.table().shards().get(&shard_id(shard)).is_some_and(is_settled) && world.all_vote()
     }
 
     /// Cuts peer links, in addition to those that are already cut.
@@ -143,8 +147,11 @@ impl Fleet {
             write_tables(disk, Path::new(DATA_DIR), CLUSTER_ID, &tables).expect("the disk has no faults");
             *saved_version = tables.version;
         }
-        for shard in tables.placement.shards_on(node_id(node)) {
-            self.run_replica(node, shard, &tables);
+        for (shard, row) in tables.placement.shards() {
+            self.delete_if_retired(node, *shard, row);
+            if row.replicas.contains_key(&node_id(node)) {
+                self.run_replica(node, *shard, row);
+            }
         }
     }
 
@@ -173,23 +180,24 @@ impl Fleet {
         self.shards.push(script);
     }
 
+    fn delete_if_retired(&mut self, node: usize, shard: ShardId, row: &ShardRow) {
+        let script = &mut self.shards[shard.get() as usize];
+        if is_retired(script.disk(node), Path::new(DATA_DIR), &owner(node), (shard, row)) {
+            script.world.restart(node);
+            delete_replica(script.disk(node), Path::new(DATA_DIR), shard).expect("the disk has no faults");
+            switch_off(script, node);
+        }
+    }
+
     /// Takes the next step toward running a replica, unless it runs.
-    fn run_replica(&mut self, node: usize, shard: ShardId, tables: &Overview) {
+    fn run_replica(&mut self, node: usize, shard: ShardId, row: &ShardRow) {
         let script = &mut self.shards[shard.get() as usize];
         if script.is_up(node) {
             return;
         }
 
-        let owner = Identity {
-            cluster_id: CLUSTER_ID,
-            node_id: node_id(node),
-            incarnation: 1,
-            peers: Vec::new(),
-            state: IdentityState::Made,
-        };
-        let row = &tables.placement.shards()[&shard];
         let random = script.world.loss.next_u64() as u32;
-        let step = prepare_replica(script.disk(node), Path::new(DATA_DIR), &owner, (shard, row), random);
+        let step = prepare_replica(script.disk(node), Path::new(DATA_DIR), &owner(node), (shard, row), random);
 
         match step.expect("the directory is whole") {
             ReplicaStep::Register(incarnation) => {
@@ -221,6 +229,25 @@ impl Fleet {
         for shard in &mut self.shards {
             shard.world.nodes[node].clock = clock;
         }
+    }
+}
+
+/// Takes a machine that has no replica any more out of a shard's checks. The next replica has made no promises.
+fn switch_off(script: &mut Script, node: usize) {
+    let machine = &mut script.world.nodes[node];
+    machine.promises = Promises::default();
+    machine.fetches_in = None;
+    machine.is_spare = true;
+}
+
+/// The identity of a machine's data directory.
+fn owner(node: usize) -> Identity {
+    Identity {
+        cluster_id: CLUSTER_ID,
+        node_id: node_id(node),
+        incarnation: 1,
+        peers: Vec::new(),
+        state: IdentityState::Made,
     }
 }
 

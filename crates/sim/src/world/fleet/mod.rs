@@ -12,7 +12,7 @@ use mortarmq_node::{
     AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, FromConnection, Host, HostOutput, NewShards,
     PeerFrame, Settings as TopicSettings, StreamInput, TICK_MS, ToConnection, UnfinishedCall,
 };
-use mortarmq_shard::Placement;
+use mortarmq_shard::{Overview, Placement};
 use mortarmq_types::{ConnectionId, MonotonicTime, ShardId, TopicIncarnation};
 
 use self::checks::Seen;
@@ -170,7 +170,8 @@ impl Fleet {
     #[track_caller]
     pub fn add_shard(&mut self, nodes: &[usize]) -> usize {
         let shard = self.begin_shard(nodes);
-        self.expect_within(10_000, |fleet| fleet.is_open(shard) && fleet.are_hosts_current());
+        let is_usable = self.run_until(10_000, |fleet| fleet.is_open(shard) && fleet.are_hosts_current());
+        assert!(is_usable, "P12: {:?}", self.unfinished_placement());
         shard
     }
 
@@ -185,7 +186,10 @@ impl Fleet {
     pub fn creation(name: &str) -> Call {
         Call::Admin(AdminOperation::Catalog(CatalogChange::CreateTopic {
             name: name.to_owned(),
-            settings: TopicSettings::from_iter([("partitions".to_owned(), PARTITIONS.into())]),
+            settings: TopicSettings::from_iter([
+                ("partitions".to_owned(), PARTITIONS.into()),
+                ("preset".to_owned(), "standard".into()),
+            ]),
             queue: TopicSettings::new(),
             omits_queue: true,
             owner: None,
@@ -202,8 +206,8 @@ impl Fleet {
         let result = self.ask(node, Self::creation(name));
         assert!(result.is_ok(), "cannot create {name}: {result:?}");
 
-        let row = self.table().topic(name).expect("a topic has a row");
-        let (shard, topic) = (row.shard.get() as usize, row.permit.id);
+        let listed = |(shard, overview): (usize, &Overview)| Some((shard, overview.catalog.topic(name)?.id));
+        let (shard, topic) = self.seen.overviews.iter().enumerate().find_map(listed).expect("a shard has created it");
         self.shards[shard].add_topic(topic, name, PARTITIONS, "");
         (shard, topic)
     }

@@ -13,7 +13,7 @@ use mortarmq_types::{Mutant, ShardId, TopicIncarnation, mutants};
 use mortarmq_util::Rng;
 use mortarmq_util::testing::Sample;
 
-use crate::support::{message, message_with};
+use crate::support::{message, message_with, node_id};
 
 fn five_nodes(seed: u64) -> Fleet {
     Fleet::new(Settings { spare_nodes: 2, ..Script::settings(seed) })
@@ -43,6 +43,14 @@ fn publish(fleet: &mut Fleet, node: usize, topic: TopicIncarnation) -> Result<()
 
 fn deletion(name: &str) -> Call {
     Call::Admin(AdminOperation::DeleteTopic { name: name.to_owned() })
+}
+
+fn replica_move(shard: u32, from: usize, to: usize) -> Call {
+    Call::Admin(AdminOperation::MoveReplica { shard: ShardId::new(shard), from: node_id(from), to: node_id(to) })
+}
+
+fn replicas(fleet: &Fleet, shard: u32) -> Vec<u16> {
+    fleet.table().shards()[&ShardId::new(shard)].replicas.keys().map(|node| node.get()).collect()
 }
 
 fn change_lease(lease_ms: u64) -> Call {
@@ -111,8 +119,56 @@ fn a_deleted_name_is_free_at_once_and_its_incarnation_is_not() {
 }
 
 #[test]
+fn p1_replicas_move_away_and_back_under_load() {
+    let (mut fleet, [_, topic]) = two_shards(8);
+    add_clients(&mut fleet, 1, topic);
+
+    for (from, to, expected) in [(2, 0, [0, 3, 4]), (3, 1, [0, 1, 4]), (4, 2, [0, 1, 2])] {
+        fleet.ask(3, replica_move(1, from, to)).unwrap();
+        fleet.expect_within(5000, |fleet| replicas(fleet, 1) == expected && fleet.may_lose_replica(1));
+        assert!(fleet.shards()[1].files(from, "", "").is_empty(), "the old replica keeps files");
+    }
+    fleet.end();
+}
+
+#[test]
+fn p12_a_replica_stays_until_its_successor_has_caught_up() {
+    let (mut fleet, [_, topic]) = two_shards(9);
+    fleet.kill(0);
+    fleet.run_for(2000);
+    fleet.ask(1, replica_move(1, 4, 0)).unwrap();
+    fleet.run_for(3000);
+
+    fleet.kill(3);
+    fleet.run_for(2000);
+    assert_eq!(publish(&mut fleet, 1, topic), Ok(()), "nodes 2 and 4 are a majority");
+
+    // Moving the new replica back cancels the move, although its node is still down.
+    fleet.ask(1, replica_move(1, 0, 4)).unwrap();
+    fleet.expect_within(2000, |fleet| replicas(fleet, 1) == [2, 3, 4]);
+    fleet.end();
+}
+
+#[test]
+fn leaders_spread_after_a_minute_and_pass_over_a_dead_node() {
+    let mut fleet = five_nodes(10);
+    for shard in 1..=3 {
+        fleet.add_shard(&[2, 3, 4]);
+        fleet
+            .ask(0, Call::Admin(AdminOperation::TransferShard { shard: ShardId::new(shard), to: node_id(2) }))
+            .unwrap();
+    }
+    fleet.kill(3);
+
+    let led_by = |fleet: &Fleet, node| fleet.shards().iter().filter(|shard| shard.leader() == Some(node)).count();
+    assert!(!fleet.run_until(50_000, |fleet| led_by(fleet, 4) > 0), "a new leader is left alone");
+    fleet.expect_within(45_000, |fleet| led_by(fleet, 4) > 0 && led_by(fleet, 2) == 2);
+}
+
+#[test]
 fn random_faults_keep_guarantees_in_every_shard() {
-    for seed in Sample::one_in(10).of(1..=40) {
+    let first = std::env::var("MORTARMQ_SEED").map_or(1, |seed| seed.parse().unwrap());
+    for seed in Sample::one_in(10).of(first..first + 40) {
         let mut rng = Rng::new(seed);
         let (mut fleet, topics) = two_shards(seed);
         add_clients(&mut fleet, 0, topics[0]);
@@ -136,9 +192,10 @@ fn random_faults_keep_guarantees_in_every_shard() {
 
 fn change_catalog(fleet: &mut Fleet, rng: &mut Rng) {
     let name = *rng.pick(&["a", "A", "b"]);
-    let call = match rng.below(7) {
+    let call = match rng.below(9) {
         0..4 => Fleet::creation(name),
         4..6 => deletion(name),
+        6..8 => replica_move(rng.range(1, 2) as u32, rng.below(5) as usize, rng.below(5) as usize),
         _ => change_lease(rng.range(20_000, 40_000)),
     };
     fleet.call(rng.below(5) as usize, call);
