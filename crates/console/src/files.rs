@@ -24,6 +24,7 @@ const FILES: &[(&str, &str)] = files![
     "components/problems.js",
     "components/settings-form.js",
     "components/settle.js",
+    "components/shards.js",
     "components/timeline.js",
     "components/topic-frame.js",
     "components/waiting.js",

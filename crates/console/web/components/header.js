@@ -5,10 +5,8 @@ import { clock } from "../lib/format.js";
 import { events, live, staleness } from "../lib/live.js";
 import { identity, signOut } from "../lib/session.js";
 import { problemSign } from "./problems.js";
+import { loadNodes } from "./shards.js";
 import { button, userText } from "./widgets.js";
-
-/** @import { Reader } from "../lib/live.js" */
-/** @import { Broker, Members } from "../lib/types.js" */
 
 const THEME_KEY = "mortarmq.theme";
 /** @type {[string, string][]} */
@@ -38,24 +36,15 @@ export function header(main) {
   addEventListener("hashchange", markCurrent);
   const skip = button("Skip to content", main.focus.bind(main, {}), { class: "skip" });
   const user = identity.name !== null && [userText(identity.name), button("Sign out", signOut)];
-  const node = live(new AbortController().signal, loadNode, ({ broker, cluster }) =>
+  const node = live(new AbortController().signal, loadNodes, ({ broker, cluster, shards }) =>
     h(
       "div",
       { class: "row" },
-      problemSign(broker, cluster),
+      problemSign({ broker, cluster, shards }),
       h("span", { class: "node", title: `MortarMQ ${broker.version}` }, `Node ${broker.node_id}`),
     ),
   );
   return h("header", { class: "top" }, skip, brand(), sections, h("div", { class: "row" }, node, themeButton(), user));
-}
-
-/** @type {(reader: Reader) => Promise<{ broker: Broker, cluster: Members }>} */
-async function loadNode(reader) {
-  /** @type {[Broker, Members]} */
-  const responses = await Promise.all([reader.get("v1/broker"), reader.get("v1/cluster/members")]);
-  const [broker, cluster] = responses;
-  reader.isStale = broker.leader_id === undefined;
-  return { broker, cluster };
 }
 
 /** @type {() => HTMLElement} */

@@ -7,6 +7,7 @@ import { badge, muted, table } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Broker, Health, Member } from "../lib/types.js" */
+/** @import { Nodes } from "./shards.js" */
 
 /** @type {(broker: Broker, id: number) => Health | undefined} */
 export const healthOf = (broker, id) => (id === broker.node_id ? broker.health : linkTo(broker, id)?.health);
@@ -23,24 +24,26 @@ export function isUnresponsive(broker, id) {
   return link !== undefined && (!link.up || (!link.health && link.version !== "0.1.0"));
 }
 
-/** @type {(broker: Broker, members: Member[]) => HTMLElement} */
-export const nodeTable = (broker, members) =>
+/** @type {(nodes: Nodes) => HTMLElement} */
+export const nodeTable = ({ broker, cluster, shards }) =>
   table(
     "Nodes",
     [
       { title: "Node", cell: ({ id }) => [String(id), id === broker.node_id && muted(" (this one)")] },
-      { title: "State", cell: (member) => state(broker, member) },
+      { title: "State", cell: (member) => state(broker, member, shards.length > 0) },
       { title: "Lag", class: "number", cell: lag },
       { title: "Disk", class: "number", cell: ({ id }) => disk(healthOf(broker, id)) },
     ],
-    members,
+    cluster.members,
     ({ id, incarnation }) => String([id, incarnation]),
   );
 
-/** @type {(broker: Broker, member: Member) => Child} */
-function state(broker, { id, leader, voter, role, state }) {
+/** @type {(broker: Broker, member: Member, hasShards: boolean) => Child} */
+function state(broker, { id, leader, voter, role, state }, hasShards) {
   if (leader) return badge("leader", "info");
-  if (role === "no_replica" && !isUnresponsive(broker, id)) return badge("no replica", "good");
+  // The role refers to shard 0, so the node may have replicas of others.
+  if (role === "no_replica" && !isUnresponsive(broker, id))
+    return badge(hasShards ? "not in shard 0" : "no replica", "good");
   // Only a leader knows how far the others are.
   if (!state) return isUnresponsive(broker, id) ? badge("unreachable", "bad") : badge("no leader", "warn");
   if (state === "current") return voter ? badge("follower", "good") : badge("learner", "warn");

@@ -4,9 +4,11 @@ import { h } from "../lib/dom.js";
 import { plural, size } from "../lib/format.js";
 import { runbookUrl } from "../lib/urls.js";
 import { healthOf, isUnresponsive } from "./nodes.js";
+import { isDown, isWorking } from "./shards.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Broker, Members, Summary } from "../lib/types.js" */
+/** @import { Summary } from "../lib/types.js" */
+/** @import { Nodes } from "./shards.js" */
 
 /** @typedef {{ text: string, tone: "warn" | "bad", runbook: [string, string] }} Problem */
 
@@ -27,22 +29,33 @@ const FOLLOWER_STATES = {
   catching_up: "is catching up from a snapshot",
 };
 
-/** The sign in the header of every page. @type {(broker: Broker, cluster: Members) => Child} */
-export function problemSign(broker, cluster) {
-  const found = nodeProblems(broker, cluster);
+/** The sign in the header of every page. @type {(nodes: Nodes) => Child} */
+export function problemSign(nodes) {
+  const found = nodeProblems(nodes);
   const worst = found.find(({ tone }) => tone === "bad") ?? found[0];
   const title = found.map(({ text }) => text).join("\n");
   return worst && h("a", { class: `badge ${worst.tone}`, href: "#/", title }, `Degraded: ${worst.runbook[1]}`);
 }
 
-/** @type {(broker: Broker, cluster: Members) => Problem[]} */
-function nodeProblems(broker, cluster) {
+/** @type {(nodes: Nodes) => string[]} */
+function outages({ broker, shards }) {
+  // These two fields describe shard 0.
+  const lacksMajority = broker.leader_id === undefined || broker.quorum_state === 2;
+  if (lacksMajority && !shards.slice(1).some(isWorking))
+    return ["This node cannot reach a majority, so it rejects publishes and acks. Confirmed messages are safe."];
+
+  const down = shards.filter((shard) => (shard.id === 0 ? lacksMajority : isDown(shard)));
+  return down.map(({ id }) => {
+    const more = id === 0 ? " Creating topics, using exchanges and some logins also fail." : "";
+    return `Shard ${id} has no leader. Only its topics are stopped, and their confirmed messages are safe.${more}`;
+  });
+}
+
+/** @type {(nodes: Nodes) => Problem[]} */
+function nodeProblems(nodes) {
+  const { broker, cluster } = nodes;
   /** @type {Problem[]} */
-  const found = [];
-  if (broker.leader_id === undefined || broker.quorum_state === 2) {
-    const text = "This node cannot reach a majority, so it rejects publishes and acks. Confirmed messages are safe.";
-    found.push({ text, tone: "bad", runbook: RUNBOOKS.quorum });
-  }
+  const found = outages(nodes).map((text) => ({ text, tone: "bad", runbook: RUNBOOKS.quorum }));
   for (const { id, state = "", voter, role } of cluster.members) {
     const node = `Node ${id}`;
     const health = healthOf(broker, id);
@@ -71,11 +84,11 @@ function nodeProblems(broker, cluster) {
 }
 
 /**
- * @param {{ broker: Broker, cluster: Members, summary: Summary, linksLag: boolean }} status
+ * @param {{ nodes: Nodes, summary: Summary, linksLag: boolean }} status
  * @returns {Child}
  */
-export function problems({ broker, cluster, summary, linksLag }) {
-  const found = nodeProblems(broker, cluster);
+export function problems({ nodes, summary, linksLag }) {
+  const found = nodeProblems(nodes);
 
   const { unreadable, link_due } = summary.totals;
   if (unreadable > 0) {

@@ -30,6 +30,18 @@
 
 /** @typedef {{ members: Member[], asking?: { id: number }[] }} Members */
 
+/**
+ * @typedef {object} Shard
+ * @property {number} id
+ * @property {number | null} leader_id
+ * @property {number[]} replicas
+ * @property {number[]} leaving
+ * @property {boolean} open
+ * @property {number} topics
+ * @property {number | null} bytes
+ * @property {number} quorum_state
+ */
+
 /** @typedef {{ produced: number, delivered: number, dropped: number, dlq: number, depth: number }} Balance */
 
 /**
@@ -50,6 +62,7 @@
  * @property {{ topic: string, group: string, reason: string, depth: number }[]} [stalled]
  * @property {number} [stalled_count]
  * @property {boolean} [stale]
+ * @property {number[]} missing The shards that it leaves out. `loadSummary` adds this.
  */
 
 /** @typedef {Record<string, number | boolean | string>} Settings */
@@ -62,6 +75,7 @@
  * @typedef {object} Topic
  * @property {string} name
  * @property {string} id
+ * @property {number} [shard] Only in a cluster with several.
  * @property {number} [max_priority]
  * @property {string} [preset]
  * @property {number} [unread]

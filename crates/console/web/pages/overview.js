@@ -5,6 +5,7 @@ import { chart, SPAN_MAX_MS } from "../components/chart.js";
 import { newTopicButton } from "../components/create.js";
 import { nodeTable } from "../components/nodes.js";
 import { problems } from "../components/problems.js";
+import { loadNodes, loadSummary, missingNotice, noWorkingTopics, shardTable } from "../components/shards.js";
 import { badge, card, empty, figure, heading, muted, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
@@ -14,12 +15,13 @@ import { identity } from "../lib/session.js";
 import { topicUrl } from "../lib/urls.js";
 
 /** @import { Point } from "../components/chart.js" */
+/** @import { Nodes } from "../components/shards.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Broker, Members, Summary, Totals } from "../lib/types.js" */
+/** @import { Summary, Totals } from "../lib/types.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** The totals that this tab has seen. The node keeps no history. @type {{ time: number, totals: Totals }[]} */
+/** The totals that this tab has seen. The node keeps no history. @type {{ time: number, totals: Totals, missing: string }[]} */
 let samples = [];
 /** A busy link always has something to copy, so it lags only if that has not shrunk for this long. */
 const LINK_LAG_MS = 20_000;
@@ -27,19 +29,19 @@ const LINK_LAG_MS = 20_000;
 /** @type {(route: Route) => Child} */
 export const overviewPage = ({ signal }) => [heading("Overview"), live(signal, load, view)];
 
-/** @type {(reader: Reader) => Promise<{ summary: Summary, cluster: Members, broker: Broker }>} */
+/** @type {(reader: Reader) => Promise<{ summary: Summary, nodes: Nodes }>} */
 async function load(reader) {
-  /** @type {Summary} */
-  const summary = await reader.get("v1/summary", { sort: "depth", limit: 5 });
+  const summary = await loadSummary(reader, { sort: "depth", limit: 5 });
   const time = performance.now();
   samples = samples.filter((sample) => time - sample.time <= SPAN_MAX_MS);
   if (!summary.stale && time - (samples.at(-1)?.time ?? -Infinity) >= GAP_MIN_MS)
-    samples.push({ time, totals: summary.totals });
-  return { summary, cluster: await reader.get("v1/cluster/members"), broker: await reader.get("v1/broker") };
+    samples.push({ time, totals: summary.totals, missing: summary.missing.join() });
+  return { summary, nodes: await loadNodes(reader) };
 }
 
-/** @type {(status: { summary: Summary, cluster: Members, broker: Broker }) => Child} */
-function view({ summary, cluster, broker }) {
+/** @type {(status: { summary: Summary, nodes: Nodes }) => Child} */
+function view({ summary, nodes }) {
+  const hasShards = nodes.shards.length > 0;
   const backlog = series(backlogOf);
   const charts = [
     chart({ title: "Published", unit: "per second", color: "published" }, rates("stored")),
@@ -51,13 +53,22 @@ function view({ summary, cluster, broker }) {
     h(
       "div",
       { class: "contents" },
-      problems({ broker, cluster, summary, linksLag: linksLag() }),
+      problems({ nodes, summary, linksLag: linksLag() }),
+      missingNotice(summary),
       stalledGroups(summary),
     ),
-    balance(summary),
+    balance(summary, hasShards),
     h("div", { class: "charts" }, charts),
-    h("div", { class: "columns" }, backlogs(summary), card("Nodes", nodeTable(broker, cluster.members))),
+    h("div", { class: "columns" }, backlogs(summary), nodeCard(nodes)),
+    hasShards && card("Shards", shardTable(nodes.shards)),
   ];
+}
+
+/** @type {(nodes: Nodes) => HTMLElement} */
+function nodeCard(nodes) {
+  if (nodes.cluster.members.length === 0)
+    return card("Nodes", empty("Not available", "While shard 0 has no leader, only its replicas can list the nodes."));
+  return card("Nodes", nodeTable(nodes), nodes.shards.length > 0 && muted("State and lag in shard 0"));
 }
 
 /** @type {(summary: Summary) => Child} */
@@ -80,8 +91,8 @@ function stalledGroups({ stalled = [], stalled_count = 0 }) {
   return stalled.length > 0 && card(title, list, cut);
 }
 
-/** @type {(summary: Summary) => HTMLElement} */
-function balance({ totals, unbalanced, topic_count, commit_index }) {
+/** @type {(summary: Summary, hasShards: boolean) => HTMLElement} */
+function balance({ totals, unbalanced, topic_count, commit_index }, hasShards) {
   const scope = [plural(topic_count, "topic"), plural(totals.groups, "group"), plural(totals.links, "link")].join(", ");
   const isBalanced = unbalanced.length === 0;
   const verdict = isBalanced
@@ -97,12 +108,14 @@ function balance({ totals, unbalanced, topic_count, commit_index }) {
       totals.unread !== undefined &&
         muted(`Topics without a group also have ${plural(totals.unread, "unread message")}.`),
     ],
-    muted(`${scope}, at commit ${count(commit_index)}`),
+    // Each shard counts its own commits.
+    muted(hasShards ? scope : `${scope}, at commit ${count(commit_index)}`),
   );
 }
 
 /** @type {(summary: Summary) => HTMLElement} */
-function backlogs({ topics }) {
+function backlogs({ topics, missing }) {
+  if (topics.length === 0 && missing.length > 0) return card("Topics", noWorkingTopics());
   if (topics.length === 0) return card("Topics", empty("No topics yet", newTopicButton()));
   const list = table(
     "Largest backlogs",
@@ -119,9 +132,10 @@ function backlogs({ topics }) {
 
 /** @type {(value: (totals: Totals, before?: Totals, seconds?: number) => number | undefined) => Point[]} */
 const series = (value) =>
-  samples.flatMap(({ time, totals }, index) => {
+  samples.flatMap(({ time, totals, missing }, index) => {
     const before = samples[index - 1];
-    if (before && time - before.time <= GAP_MAX_MS)
+    // The counters of a shard that returns would look like a burst.
+    if (before?.missing === missing && time - before.time <= GAP_MAX_MS)
       return { time, value: value(totals, before.totals, (time - before.time) / 1000) };
     return [undefined, value(totals)].map((value) => ({ time, value }));
   });

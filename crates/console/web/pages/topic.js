@@ -74,6 +74,7 @@ function description(topic) {
     preset !== undefined && ["Preset", preset],
     ["Retention", retention_ms ? duration(retention_ms) : "forever"],
     schema_version > 0 && ["Schema", `version ${count(schema_version)}`],
+    topic.shard !== undefined && ["Shard", String(topic.shard)],
     owner !== undefined && ["Owner", userText(owner)],
     parent !== undefined && ["Parent", h("a", { href: topicUrl(parent) }, parent)],
   );

@@ -2,6 +2,7 @@
 
 import { backlogOf, balanceBar } from "../components/balance.js";
 import { newTopicButton } from "../components/create.js";
+import { loadSummary, missingNotice, noWorkingTopics } from "../components/shards.js";
 import { card, empty, figure, heading, muted, pager, table } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { count, plural, size } from "../lib/format.js";
@@ -47,11 +48,10 @@ export function topicsPage({ signal, query }) {
     async (reader) => {
       const { search, sort, page } = state;
       const offset = Math.max(0, (page ?? 1) - 1) * PAGE_SIZE;
-      /** @type {Summary} */
-      const summary = await reader.get("v1/summary", { search, sort, offset, limit: PAGE_SIZE });
+      const summary = await loadSummary(reader, { search, sort, offset, limit: PAGE_SIZE });
       return { summary, search, sort, page: offset / PAGE_SIZE + 1 };
     },
-    topicList,
+    (list) => [missingNotice(list.summary), topicList(list)],
   );
   return [heading("Topics", { actions: [input, newTopicButton()] }), list];
 }
@@ -59,7 +59,10 @@ export function topicsPage({ signal, query }) {
 /** @type {(list: { summary: Summary, search?: string, sort?: string, page: number }) => Child} */
 function topicList({ summary, search, sort = "name", page }) {
   if (summary.topic_count === 0) {
-    const first = empty("No topics yet", "Create one, then publish a test message to it.");
+    const first =
+      summary.missing.length > 0
+        ? noWorkingTopics()
+        : empty("No topics yet", "Create one, then publish a test message to it.");
     return h(
       "div",
       { class: "card" },
@@ -113,7 +116,11 @@ export function deadLetterTopicsPage({ signal }) {
     const more = rows.length === PAGE_SIZE && h("a", { href: "#/topics?sort=dead_letters&page=2" }, "More topics");
     return card(plural(totals.dead_letters, "dead letter"), list, more);
   };
-  const list = live(signal, (reader) => reader.get("v1/summary", { sort: "dead_letters", limit: PAGE_SIZE }), view);
+  const list = live(
+    signal,
+    (reader) => loadSummary(reader, { sort: "dead_letters", limit: PAGE_SIZE }),
+    (summary) => [missingNotice(summary), view(summary)],
+  );
   return [heading("Dead letters"), list];
 }
 
