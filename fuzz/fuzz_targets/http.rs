@@ -20,10 +20,10 @@ use mortarmq_admin_api::{BrokerStatus, SqsConfig};
 use mortarmq_calls::{Item, ToLeader};
 use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
 use mortarmq_node::{
-    Call, CallReply, CallResponse, Delivery, ErrorCode, Failure, NodeAddresses, Received, Settlement, StreamInput,
+    Call, CallReply, CallResponse, Delivery, ErrorCode, Failure, FromConnection, NodeAddresses, Received, Settlement,
 };
 use mortarmq_service::access::Access;
-use mortarmq_service::pipeline::channel::ConnectionReceiver;
+use mortarmq_service::pipeline::channel::{ConnectionReceiver, ConnectionSender};
 use mortarmq_service::{Backend, Limits, Queue, QueueEdit, Responder};
 use mortarmq_shard::command::CreateTopic;
 use mortarmq_shard::record::{Record, open_record};
@@ -168,7 +168,7 @@ impl Backend for Node {
                 Ok(CallResponse::Received(Received { group: receive.group, messages, is_repeatable: false }))
             }
             Call::Settle { items, .. } => Ok(CallResponse::Settled(vec![Settlement::Done; items.len()])),
-            Call::Sync => Ok(CallResponse::Synced),
+            Call::Sync | Call::SyncTopic(_) => Ok(CallResponse::Synced),
             Call::Query(_) | Call::Admin(_) => Err(Failure::new(ErrorCode::UnknownOp, UNSUPPORTED)),
         };
         responder.send(CallReply { position: Position::default(), is_stale: false, result });
@@ -183,7 +183,11 @@ impl Backend for Node {
         unreachable!("the HTTP API makes only calls")
     }
 
-    fn send(&self, _connection: ConnectionId, _input: StreamInput) {}
+    fn join_host(&self, _connection: ConnectionId, _sender: ConnectionSender) {}
+
+    fn send(&self, _connection: ConnectionId, _input: FromConnection) {}
+
+    fn close(&self, _connection: ConnectionId, _has_joined_host: bool) {}
 
     fn catalog(&self) -> Arc<Catalog> {
         Arc::new(Catalog::clone(&self.shard.state().catalog))

@@ -35,12 +35,6 @@ def add_shard(node, holders):
     create(node, "old")
     ids = [holder.config["node_id"] for holder in holders]
     node.http("POST", "/v1/cluster/shards", {"nodes": ids, "experimental": True})
-    # If the open file limit has no room for a new replica, it starts with its node's next start.
-    for holder in holders:
-        until((holder.directory / "data/shards/1/identity").exists)
-        holder.kill()
-        holder.start()
-        until(holder.is_ready)
     until(lambda: node.http("GET", "/v1/cluster/shards").json()["shards"][1]["open"])
     create(node, "new")
     publish(node, "old", [{"payload": 0}])

@@ -32,6 +32,15 @@ pub struct BalanceView {
     pub shards: Vec<crate::ShardPosition>,
 }
 
+impl BalanceView {
+    /// The epoch and the commit index of the snapshot that a row comes from.
+    #[must_use]
+    pub fn position_of(&self, path: &PathBalance) -> (u64, u64) {
+        let shard = self.shards.iter().find(|position| Some(position.shard) == path.shard);
+        shard.map_or((self.epoch, self.commit_index), |position| (position.epoch, position.commit_index))
+    }
+}
+
 /// The message counters of one consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct PathBalance {

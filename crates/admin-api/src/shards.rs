@@ -19,6 +19,8 @@ pub struct ShardView {
     pub leader_id: Option<u16>,
     /// The nodes that vote. Without a leader, those that are to hold it.
     pub replicas: Vec<u16>,
+    /// The nodes whose replicas do not vote yet, if it has a leader.
+    pub joining: Vec<u16>,
     /// The nodes whose replicas are being replaced.
     pub leaving: Vec<u16>,
     /// Whether it takes topics. A new shard does once all its replicas vote.

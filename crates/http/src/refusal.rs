@@ -190,6 +190,7 @@ fn cut(message: &str) -> &str {
 pub fn status(code: ErrorCode, outcome: Outcome) -> StatusCode {
     match (outcome, code.outcome()) {
         (Outcome::Unknown, Outcome::Refused) => StatusCode::INTERNAL_SERVER_ERROR,
+        (Outcome::Refused, _) if code == ErrorCode::QuorumLost => StatusCode::SERVICE_UNAVAILABLE,
         (Outcome::Unknown, Outcome::Unknown) | (Outcome::Refused, _) => status_of_code(code),
     }
 }

@@ -71,6 +71,11 @@ impl Listener {
         Self { socket, kind, acceptor, permits, rejecter: Rejecter::new(kind, limit), meters }
     }
 
+    /// The free slots for connections.
+    pub(crate) fn slots(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.permits)
+    }
+
     /// Waits for the next connection within the limit, and rejects the others. Canceling it loses no connection.
     pub(crate) async fn accept(&self) -> Accepted {
         loop {

@@ -24,7 +24,6 @@ use crate::disk::recovery::{RecoverySummary, node_config};
 use crate::disk::space_watch;
 use crate::host::allocator::release_unused_memory;
 use crate::host::open_files::{Permits, permits};
-use crate::metrics::Metrics;
 use crate::runtime::event::Event;
 use crate::runtime::host_loop::HostEvent;
 use crate::runtime::inboxes::Inboxes;
@@ -37,7 +36,6 @@ use mortarmq_service::access::Access;
 use mortarmq_shard::Overview;
 use mortarmq_storage::{DirectoryLock, Disk, Identity, IdentityState, LockError, RealDisk};
 use mortarmq_transport::FileFault;
-use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 /// Starts nodes.
@@ -81,7 +79,7 @@ struct Process {
     all_closed: mpsc::Receiver<()>,
     shared: Arc<Shared>,
     peers: Peers,
-    space: Arc<DiskSpace>,
+    machine: Machine,
     /// Dropping this stops the disk watch.
     watch_disk: std_mpsc::Sender<()>,
     disk_watch: JoinHandle<()>,
@@ -116,16 +114,10 @@ impl Server {
         crate::host::file_system::warn_unless_durable(&config.data_dir);
 
         let (inboxes, host_inbox) = Inboxes::new();
-        let machine = Machine {
-            space: open_disk_space(&config, &disk, &inboxes)?,
-            metrics: Arc::new(Metrics::new()),
-            peers: peers.sender(config.node_id, inboxes.clone()),
-            runtime: Handle::clone(&runtime),
-            config: Arc::clone(&config),
-            disk,
-        };
+        let machine = Machine::open(&config, disk, peers.sender(config.node_id, inboxes.clone()), &runtime)?;
 
-        let (status, begun) = (Arc::new(Status::new()), Instant::now());
+        let status = Arc::new(Status::new());
+        let begun = Instant::now();
         let new_replica = match identity.state {
             IdentityState::NoReplica => None,
             _ => Some(recover_first_shard(&machine, &identity, &peers, peer.as_ref(), &status)?),
@@ -135,12 +127,8 @@ impl Server {
         let has_peers = node.is_none_or(Node::has_peers);
 
         cluster::check_peers(&config, &identity.peers, &peers.directory.table(), has_peers)?;
-        runtime.spawn(nodes_file::save(
-            peers.directory.clone(),
-            machine.disk.clone(),
-            config.data_dir.clone(),
-            cluster_id,
-        ));
+        let directory = peers.directory.clone();
+        runtime.spawn(nodes_file::save(directory, machine.disk.clone(), config.data_dir.clone(), cluster_id));
         if let Err(error) = mortarmq_storage::make_private(&config.data_dir) {
             tracing::warn!(%error, "cannot close the data directory to other users");
         }
@@ -157,13 +145,22 @@ impl Server {
             new_replica.map(|new| machine.start(NewReplica { sockets: runtime.loan(), ..new })).transpose()?;
 
         let events = replica.as_ref().map(|replica| replica.events.clone());
-        let shared = Arc::new(Shared::new(events, inboxes, &config, machine.metrics, status));
+        let shared = Arc::new(Shared::new(events, inboxes, &config, Arc::clone(&machine.metrics), status));
         runtime.spawn(Arc::clone(&shared.queue).revalidate_schedules());
 
         let (alive, all_closed) = mpsc::channel(1);
-        let space = machine.space;
-        let process =
-            Process { runtime, all_closed, shared, peers, space, watch_disk, disk_watch, replica, shards, _lock: lock };
+        let process = Process {
+            runtime,
+            all_closed,
+            shared,
+            peers,
+            machine,
+            watch_disk,
+            disk_watch,
+            replica,
+            shards,
+            _lock: lock,
+        };
 
         let listeners =
             Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits };
@@ -175,7 +172,8 @@ impl Server {
         addresses.peer = peer.map(|peer| peer.address);
         recovery.seconds = begun.elapsed().as_secs_f64();
 
-        let (access, data_dir) = (process.shared.queue.access().clone(), config.data_dir.clone());
+        let access = process.shared.queue.access().clone();
+        let data_dir = config.data_dir.clone();
         Ok(Running { addresses, recovery, process: Some(process), certificates, access, data_dir, permits })
     }
 }
@@ -240,7 +238,7 @@ impl Process {
     /// Waits until a single node leads and has counted its messages. A cluster node instead reports its own readiness.
     fn await_leadership(&self, config: &Config, recovery: &mut RecoverySummary) -> Result<(), StartError> {
         let counted = self.replica.as_ref().and_then(|replica| replica.ready.recv_timeout(READY_TIME).ok());
-        recovery.messages = counted.ok_or_else(|| not_ready(config, &self.space))?;
+        recovery.messages = counted.ok_or_else(|| not_ready(config, &self.machine.space))?;
         Ok(())
     }
 
@@ -336,15 +334,6 @@ fn watch_disk(
         });
     });
     Ok((watch, thread.map_err(StartError::Thread)?))
-}
-
-/// Allocates the disk reserve before any other write.
-fn open_disk_space(config: &Config, disk: &Arc<dyn Disk>, inboxes: &Inboxes) -> Result<Arc<DiskSpace>, StartError> {
-    let (path, reserve_bytes) = (&config.data_dir, config.disk_reserve_bytes);
-    let space = space_watch::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, inboxes.clone())
-        .map_err(|source| StartError::Reserve { path: path.clone(), source })?;
-    space.check();
-    Ok(Arc::new(space))
 }
 
 /// Waits for SIGTERM or SIGINT.

@@ -211,7 +211,8 @@ fn may_be_outdated(failure: &Failure) -> bool {
 
 /// The error for a topic whose listing is a placeholder.
 pub(crate) fn out_of_reach(name: &str) -> Failure {
-    Failure::new(ErrorCode::QuorumLost, format!("the shard of topic {name} has no leader: retry shortly"))
+    let message = format!("the shard of topic {name} has no leader: retry shortly");
+    Failure { outcome: Outcome::Refused, ..Failure::new(ErrorCode::QuorumLost, message) }
 }
 
 pub(crate) fn unknown_topic(name: &str) -> Failure {

@@ -205,7 +205,7 @@ mod tests {
         assert!((0..bytes.len()).all(|length| NodeTable::decode(&bytes[..length]).is_none()));
         assert_eq!(NodeTable::decode(&[&bytes[..], &[0]].concat()), None);
         // The second id, then the first status.
-        for (offset, value) in [(29, 1), (14, 3)] {
+        for (offset, value) in [(29, 1), (14, 5)] {
             let mut changed = bytes.clone();
             changed[offset] = value;
             assert_eq!(NodeTable::decode(&changed), None, "offset {offset}");

@@ -78,7 +78,10 @@ pub enum PlacementError {
     #[error("the shard has missed an instruction")]
     Gap,
     /// The command names topics of different shards.
-    #[error("the request involves topics or exchanges in different shards, and one commit cannot change both")]
+    #[error(
+        "the request ties topics or exchanges of different shards, which a retry cannot change: see the limits in \
+         docs/internals/shards.md"
+    )]
     Apart,
     /// The command needs a cluster with one shard.
     #[error("this is not supported in a cluster with several shards")]

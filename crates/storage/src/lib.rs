@@ -57,4 +57,4 @@ pub use segment::{
     SegmentOptions, SegmentReader, SegmentRecord, SegmentWriter, StoredRecord,
 };
 pub use staging::{Staging, StagingError, StagingStep, finish_install, resume_install};
-pub use verify::{Finding, FindingAt, Summary, VerifyError, verify};
+pub use verify::{Finding, FindingAt, Summary, VerifyError, verify, verify_replica};

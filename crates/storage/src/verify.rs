@@ -12,7 +12,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Partition, Seq, ShardId, TopicIncarnation};
 
 use crate::checkpoint::{CheckpointFiles, Newest};
 use crate::disk::{Disk, ReadOnly};
@@ -89,10 +89,24 @@ pub enum VerifyError {
 /// # Source
 /// P11; failure rules 3 and 4.
 pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Finding)) -> Result<Summary, VerifyError> {
+    verify_replica(disk, data_dir, ShardId::ZERO, on_finding)
+}
+
+/// As [`verify`], for the directory of any shard's replica.
+///
+/// # Errors
+/// As [`verify`].
+pub fn verify_replica(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    shard: ShardId,
+    on_finding: &mut dyn FnMut(Finding),
+) -> Result<Summary, VerifyError> {
     let disk = &ReadOnly(disk);
     let mut report = Report::new(on_finding);
     let newest = checkpoint::verify(disk, data_dir, &mut report)?;
-    let has_journal = journal::verify(disk, data_dir, newest.as_ref().map(|newest| newest.log_index), &mut report)?;
+    let has_journal =
+        journal::verify(disk, data_dir, shard, newest.as_ref().map(|newest| newest.log_index), &mut report)?;
     let list = match &newest {
         None => List::Absent,
         Some(Newest { files: None, .. }) => List::Lost,

@@ -308,11 +308,14 @@ fn sharded_positions_are_compared_within_a_topic() {
             "call": time, "ret": time + 1, "epoch": epoch, "commit": commit,
         })
     };
-    let apart = [publish("a", 10, (5, 90)), publish("b", 20, (2, 7))];
-    let together = [publish("a", 10, (5, 90)), publish("a", 20, (2, 7))];
     let sharded = Options { is_sharded: true, ..Options::default() };
 
-    assert_eq!(found(&judge(&apart, &Options::default())), ["commit-order", "going-back"]);
-    assert_eq!(found(&judge(&together, &sharded)), ["commit-order", "going-back"]);
-    assert_eq!(found(&judge(&apart, &sharded)), [""; 0]);
+    for (later, rule) in [((5, 7), "commit-order"), ((2, 91), "going-back")] {
+        let apart = [publish("a", 10, (5, 90)), publish("b", 20, later)];
+        let together = [publish("a", 10, (5, 90)), publish("a", 20, later)];
+
+        assert_eq!(found(&judge(&apart, &Options::default())), [rule]);
+        assert_eq!(found(&judge(&together, &sharded)), [rule]);
+        assert_eq!(found(&judge(&apart, &sharded)), [""; 0]);
+    }
 }

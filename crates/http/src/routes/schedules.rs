@@ -17,7 +17,7 @@ use crate::page::Paging;
 use crate::parameters::{Parameters, Segments};
 use crate::payload::{Encoding, text_or_base64};
 use crate::refusal::Refusal;
-use crate::response::{Mark, RouteResult, ask, json_with_status};
+use crate::response::{Mark, Partial, RouteResult, ask, json_with_status, survey};
 
 /// A message, and either a cron expression or an interval.
 #[derive(Deserialize, ToSchema)]
@@ -36,7 +36,7 @@ struct SetSchedule<'a> {
 }
 
 /// List all schedules
-#[utoipa::path(get, path = "/v1/schedules", tag = "schedules", params(Paging, Encoding),
+#[utoipa::path(get, path = "/v1/schedules", tag = "schedules", params(Paging, Encoding, Partial),
     responses((status = 200, description = "One page, of 100 by default.", body = SchedulePage)),
 )]
 pub(crate) async fn list_schedules(node: Context, parameters: Parameters) -> RouteResult {
@@ -125,7 +125,9 @@ async fn list(node: &Context, topic: Option<String>, parameters: &Parameters) ->
         selection.start = (topic.to_owned(), name.to_owned());
     }
 
-    let (mark, list) = select(node, selection).await?;
+    let (mark, QueryResponse::Schedules(list)) = survey(node, parameters, Query::Schedules(selection)).await? else {
+        return Err(Refusal::other_answer());
+    };
     mark.json(&SchedulePage {
         schedules: list.schedules.into_iter().map(|status| view(status, encoding)).collect(),
         next_page_token: list.next.map(|(topic, name)| format!("{topic}/{name}")).unwrap_or_default(),

@@ -69,6 +69,9 @@ pub(crate) fn verdict(balance: &BalanceView) -> String {
         }
     }
 
+    if faults.is_empty() && balance.shards.len() > 1 {
+        return format!("balanced in {} shards", balance.shards.len());
+    }
     if faults.is_empty() {
         return format!("balanced at commit index {} (epoch {})", balance.commit_index, balance.epoch);
     }

@@ -14,7 +14,7 @@ use crate::output::{Cell, RowArgs, Rows, note};
 pub(crate) enum Command {
     /// List the shards
     ///
-    /// Columns: id, leader_id, replicas, leaving, open, topics, bytes, quorum_state (as in `broker status`).
+    /// Columns: id, leader_id, replicas, joining, leaving, open, topics, bytes, quorum_state (as in `broker status`).
     #[command(after_help = "Examples:\n  mortarmq shards list")]
     List(ListArgs),
     /// Add shards, which take new topics
@@ -140,13 +140,16 @@ fn move_replica(args: &MoveArgs) -> Result<(), Failure> {
 
 fn print(view: &ShardsView, rows: RowArgs) -> Result<(), Failure> {
     let ids = |nodes: &[u16]| Cell::Text(nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
-    let mut rows =
-        Rows::listed(&["id", "leader_id", "replicas", "leaving", "open", "topics", "bytes", "quorum_state"], rows);
+    let mut rows = Rows::listed(
+        &["id", "leader_id", "replicas", "joining", "leaving", "open", "topics", "bytes", "quorum_state"],
+        rows,
+    );
     for shard in &view.shards {
         rows.push(vec![
             Cell::Number(shard.id.into()),
             Cell::number(shard.leader_id.map(u64::from)),
             ids(&shard.replicas),
+            ids(&shard.joining),
             ids(&shard.leaving),
             Cell::Text(if shard.open { "yes" } else { "no" }.to_owned()),
             Cell::Number(shard.topics),

@@ -168,7 +168,12 @@ impl Needs {
     }
 
     fn with_settings(self, settings: &Settings) -> Self {
-        self.routed_if(settings.get(Setting::DeadLetterExchange.key()).is_some_and(|exchange| !exchange.is_null()))
+        let text = |setting: Setting| settings.get(setting.key())?.as_str();
+        let exchange = text(Setting::DeadLetterExchange);
+
+        // The default exchange takes the key for the name of a topic.
+        let target = text(Setting::DeadLetterRoutingKey).filter(|_| exchange == Some(""));
+        self.with_name(target).routed_if(exchange.is_some())
     }
 
     fn routed_if(self, is_routed: bool) -> Self {

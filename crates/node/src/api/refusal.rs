@@ -41,7 +41,8 @@ pub fn failure(refusal: &Refusal) -> Failure {
         Refusal::Placement(PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap) => {
             return unplaced();
         }
-        Refusal::Placement(PlacementError::Apart) => ErrorCode::QuotaExceeded,
+        // Clients would repeat the request after `QUOTA_EXCEEDED`.
+        Refusal::Placement(PlacementError::Apart) => ErrorCode::LinkConflict,
         Refusal::Placement(PlacementError::UnknownShard(_) | PlacementError::Unfit(_) | PlacementError::Sharded) => {
             ErrorCode::MalformedPayload
         }

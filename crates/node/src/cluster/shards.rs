@@ -74,6 +74,7 @@ pub(crate) fn view(engine: &Engine) -> ShardsView {
         id: base.config.shard.get(),
         leader_id: base.leader().map(NodeId::get),
         replicas: voters(base).into_iter().map(NodeId::get).collect(),
+        joining: Vec::new(),
         leaving: Vec::new(),
         open: true,
         topics: topics().filter(|topic| !topic.holds_dead_letters()).count() as u64,
@@ -141,7 +142,7 @@ fn check_move(base: &Base, shard: ShardId, from: NodeId, to: NodeId) -> Result<(
     let Some(row) = base.state().placement.shards().get(&shard).filter(|_| shard != ShardId::ZERO) else {
         return object(
             "unknown_shard",
-            format!("shard {shard} was not added; for shard 0, use mortarmq members replace"),
+            format!("{shard} is not the id of an added shard; shard 0 moves with mortarmq members replace"),
         );
     };
 

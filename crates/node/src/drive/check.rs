@@ -7,8 +7,6 @@
 //! # Source
 //! P10; failure rules 3 and 4.
 
-use super::replicas::{TABLES_FILE, read_tables, replica_dir, shard_of_dir, stored_replicas};
-use crate::api::config::PEERS_MAX;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -27,6 +25,8 @@ use mortarmq_util::error_chain;
 use super::identity::{ForeignData, find_as_peer};
 use super::nodes_file::{NODES_FILE, read_nodes};
 use super::recover::{RecoverError, stop};
+use super::replicas::{TABLES_FILE, read_tables, replica_dir, shard_of_dir, stored_replicas};
+use crate::api::config::PEERS_MAX;
 use crate::api::config::{NodeConfig, Now};
 use crate::api::error::NodeError;
 use crate::node::recovery::NodeRecovery;
@@ -40,7 +40,7 @@ pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Findi
     if backup::is_backup(disk, data_dir) {
         return Ok(backup::verify(disk, data_dir, on_finding));
     }
-    let mut summary = mortarmq_storage::verify(disk, data_dir, on_finding)?;
+    let mut summary = mortarmq_storage::verify_replica(disk, data_dir, shard_of_dir(data_dir), on_finding)?;
     let nodes = read_nodes(disk, data_dir, [0; 16]).err();
     let tables = read_tables(disk, data_dir, [0; 16]).err();
     for (name, error) in [(NODES_FILE, nodes), (TABLES_FILE, tables)] {
@@ -66,7 +66,11 @@ pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Findi
     }
 
     for shard in stored_replicas(disk, data_dir) {
-        let Summary { files, bytes, damages, notes } = verify(disk, &replica_dir(data_dir, shard), on_finding)?;
+        let Summary { files, bytes, damages, notes } = match verify(disk, &replica_dir(data_dir, shard), on_finding) {
+            // A crash can leave an empty directory, while a replica is created or deleted.
+            Err(VerifyError::NoData { .. }) => continue,
+            other => other?,
+        };
         summary.files += files;
         summary.bytes += bytes;
         summary.damages += damages;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{BalanceView, ShardsView, StatsView};
 use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, TopicSelection};
 use mortarmq_shard::Placement;
-use mortarmq_types::ShardId;
+use mortarmq_types::{NodeId, ShardId};
 
 use crate::admin::summary;
 use crate::api::refusal::not_leader;
@@ -31,9 +31,14 @@ pub(super) fn part_of(query: &Query) -> Query {
 /// Merges the replies of the shards. The result has the position of the lowest one, and is stale if any is stale or missing.
 pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &Placement) -> CallReply {
     let is_complete = |shard: &ShardId| parts.get(shard).is_some_and(|part| part.result.is_ok() && !part.is_stale);
-    let is_stale = !parts.keys().all(is_complete)
-        || (!matches!(query, Query::Metadata { .. })
-            && table.shards().keys().any(|shard| concerns(query, *shard, table) && !is_complete(shard)));
+    let is_stale = match query {
+        // The list itself names the shards that have no leader.
+        Query::Shards => !is_complete(&ShardId::ZERO),
+        Query::Metadata { .. } => !parts.keys().all(is_complete),
+        _ => {
+            !parts.keys().chain(table.shards().keys().filter(|shard| concerns(query, **shard, table))).all(is_complete)
+        }
+    };
 
     let mut merged: Option<CallReply> = None;
     for part in parts.into_values() {
@@ -112,13 +117,14 @@ fn cut_schedules(list: &mut ScheduleList, limit: usize) {
     list.schedules.retain(|status| list.next.as_ref().is_none_or(|next| place(status) < *next));
 }
 
-/// Adds what only the table knows: whether each shard is open, its leaving replicas, and the shards that did not answer.
+/// Adds what only the table knows: whether each shard is open, its moving replicas, and the shards that did not answer.
 fn complete_shards(view: &mut ShardsView, table: &Placement) {
     for (id, row) in table.shards() {
         let listed = without_leader(table, *id, row);
         match view.shards.iter_mut().find(|shard| shard.id == id.get()) {
             Some(shard) => {
                 shard.open = listed.open;
+                shard.joining = row.staying().map(NodeId::get).filter(|node| !shard.replicas.contains(node)).collect();
                 shard.leaving = listed.leaving;
             }
             None => view.shards.push(listed),

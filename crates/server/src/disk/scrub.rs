@@ -130,8 +130,10 @@ mod tests {
         while metrics.scrub_damaged() == 0 {
             std::thread::yield_now();
         }
+        assert_eq!(metrics.scrub_damaged(), 1);
+
         drop(stop);
         thread.join().expect("it ends in the pause between two passes");
-        assert_eq!(metrics.scrub_damaged(), 1);
+        assert_eq!(metrics.scrub_damaged(), 0, "its replica may have moved away");
     }
 }

@@ -1,8 +1,11 @@
 //! Derives connection limits from the open file limit, so that connections never use the descriptors that storage needs. Failing
 //! to open a segment file terminates the process (failure rule 2), and no number of clients may cause that.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use mortarmq_node::PEERS_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::platform::OPEN_FILES_MAX;
 use crate::config::Config;
@@ -33,6 +36,25 @@ impl Permits {
         let admins = self.admins.min(rest - rest / 4);
         let handshakes = HANDSHAKES_MAX.min((rest - admins) / 2);
         Self { admins, handshakes, ..self }
+    }
+}
+
+/// The connection slots of the listeners, which lend descriptors to replicas that the node gains while it runs.
+#[derive(Debug, Default)]
+pub(crate) struct Lenders(Mutex<Vec<Arc<Semaphore>>>);
+
+impl Lenders {
+    pub(crate) fn add(&self, slots: Arc<Semaphore>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(slots);
+    }
+
+    /// Takes the descriptors of one replica from the listener with the most free slots, if that keeps as many.
+    pub(crate) fn borrow(&self) -> Option<OwnedSemaphorePermit> {
+        let lenders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let slots = lenders.iter().max_by_key(|slots| slots.available_permits())?;
+
+        let can_spare = slots.available_permits() as u64 >= 2 * FILES_PER_REPLICA;
+        can_spare.then(|| Arc::clone(slots).try_acquire_many_owned(FILES_PER_REPLICA as u32).ok())?
     }
 }
 

@@ -88,7 +88,7 @@ impl Listeners<'_> {
 
     /// Serves the HTTP API on the admin listener and on `listen_http`, and the console on the former.
     fn serve_http(&self, admin_listener: TcpListener, http_listener: Option<TcpListener>) {
-        let Self { process: Process { shared, space, peers, .. }, config, cluster_id, .. } = self;
+        let Self { process: Process { shared, machine, peers, .. }, config, cluster_id, .. } = self;
         let handle = AdminHandle {
             scrapes: Semaphore::new(handle::SCRAPES_MAX),
             node_id: config.node_id,
@@ -99,7 +99,7 @@ impl Listeners<'_> {
             metrics_enabled: config.metrics_enabled,
             metrics_per_partition: config.metrics_per_partition,
             data_dir: config.data_dir.clone(),
-            disk_space: Arc::clone(space),
+            disk_space: Arc::clone(&machine.space),
             stopping: shared.stop.subscribe(),
         };
         let api = Api::new(Arc::clone(&shared.queue), handle, config.http);
@@ -155,7 +155,10 @@ impl Listeners<'_> {
     fn listener(&self, socket: TcpListener, kind: ListenerKind) -> listener::Listener {
         let limit = if kind == ListenerKind::Admin { self.permits.admins } else { self.permits.clients };
         let meters = self.process.shared.metrics.listener(kind.name());
-        listener::Listener::new(socket, kind, self.certificates.acceptor(), limit, meters)
+        let listener = listener::Listener::new(socket, kind, self.certificates.acceptor(), limit, meters);
+
+        self.process.machine.lenders.add(listener.slots());
+        listener
     }
 
     /// Binds an address unless it is off. With a `fallback`, a failure only logs a warning that ends with that text.

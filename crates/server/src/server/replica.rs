@@ -17,7 +17,8 @@ use crate::cluster::peers::PeerSender;
 use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::recover;
-use crate::disk::{read_pool, scrub, segment_writer};
+use crate::disk::{read_pool, scrub, segment_writer, space_watch};
+use crate::host::open_files::Lenders;
 use crate::metrics::Metrics;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{EventSender, Inbox, inbox};
@@ -34,6 +35,7 @@ pub(super) struct Machine {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) space: Arc<DiskSpace>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) lenders: Arc<Lenders>,
     pub(super) peers: PeerSender,
     pub(super) runtime: Handle,
 }
@@ -63,6 +65,35 @@ pub(super) struct Replica {
 }
 
 impl Machine {
+    /// Allocates the disk reserve, which must precede any other write.
+    pub(super) fn open(
+        config: &Arc<Config>,
+        disk: Arc<dyn Disk>,
+        peers: PeerSender,
+        runtime: &Handle,
+    ) -> Result<Self, StartError> {
+        let Config { data_dir, disk_reserve_bytes, journal_file_bytes, .. } = &**config;
+        let space = space_watch::open(
+            Arc::clone(&disk),
+            data_dir,
+            *disk_reserve_bytes,
+            *journal_file_bytes,
+            peers.inboxes.clone(),
+        );
+        let space = space.map_err(|source| StartError::Reserve { path: data_dir.clone(), source })?;
+        space.check();
+
+        Ok(Self {
+            config: Arc::clone(config),
+            disk,
+            space: Arc::new(space),
+            metrics: Arc::new(Metrics::new()),
+            lenders: Arc::default(),
+            peers,
+            runtime: runtime.clone(),
+        })
+    }
+
     pub(super) fn dir_of(&self, shard: ShardId) -> PathBuf {
         replica_dir(&self.config.data_dir, shard)
     }

@@ -15,6 +15,7 @@ use mortarmq_shard::placement::ShardRow;
 use mortarmq_storage::{Identity, IdentityState};
 use mortarmq_types::ShardId;
 use mortarmq_util::error_chain;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::StartError;
@@ -32,8 +33,10 @@ struct Shards {
     identity: Identity,
     /// The status of the process, which lists these replicas.
     status: Arc<Status>,
-    /// The number of replicas that there are file descriptors for.
+    /// The number of replicas that file descriptors were set aside for.
     capacity: u64,
+    /// The connection slots that the listeners have lent for the others.
+    loans: Vec<OwnedSemaphorePermit>,
     running: BTreeMap<ShardId, Replica>,
     /// The replicas that could not start, each with the reason and the time of that attempt.
     failed: BTreeMap<ShardId, (String, Instant)>,
@@ -68,6 +71,7 @@ pub(super) fn start(
         identity,
         status: Arc::clone(status),
         capacity: permits.replica_files / FILES_PER_REPLICA,
+        loans: Vec::new(),
         running: BTreeMap::new(),
         failed: BTreeMap::new(),
         saved: Overview::default(),
@@ -178,13 +182,24 @@ impl Shards {
                 peers.inboxes.send_to_host(HostEvent::NewReplica { shard, incarnation })
             }
             ReplicaStep::Replaced => return Err(StartError::ReplicaReplaced(self.machine.dir_of(shard))),
-            ReplicaStep::Start(_) if self.running.len() as u64 >= self.capacity => {
-                return Err(StartError::NeedsRestart("the open file limit was divided up without it"));
-            }
             ReplicaStep::Start(identity) => {
+                self.reserve_files()?;
                 let replica = self.start(shard, identity, row.replicas.len())?;
                 self.running.insert(shard, replica);
             }
+        }
+        Ok(())
+    }
+
+    /// Finds the file descriptors for one more replica.
+    fn reserve_files(&mut self) -> Result<(), StartError> {
+        if self.running.len() as u64 >= self.capacity + self.loans.len() as u64 {
+            let loan = self.machine.lenders.borrow();
+            self.loans
+                .push(loan.ok_or(StartError::NeedsRestart("the open file limit is too low; raise it (ulimit -n)"))?);
+            tracing::warn!(
+                "the open file limit is low: a listener gives up {FILES_PER_REPLICA} connections to a replica"
+            );
         }
         Ok(())
     }

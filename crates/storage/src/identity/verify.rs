@@ -4,7 +4,7 @@ use std::path::Path;
 
 use mortarmq_util::error_chain;
 
-use super::{IDENTITY_FILE, Identity, IdentityError, UNFINISHED_FILE};
+use super::{IDENTITY_FILE, Identity, IdentityError, IdentityState, UNFINISHED_FILE};
 use crate::disk::Disk;
 use crate::verify::{Report, VerifyError, list};
 
@@ -19,7 +19,10 @@ pub(crate) fn verify(
         let what = "an unfinished identity file; the next start removes it";
         report.note(&data_dir.join(UNFINISHED_FILE), 0, what);
     }
-    if check(disk, data_dir, has_data, report) && !has_data {
+
+    let needs_journal =
+        || !Identity::read(disk, data_dir).is_ok_and(|it| it.is_some_and(|it| it.state == IdentityState::NoReplica));
+    if check(disk, data_dir, has_data, report) && !has_data && needs_journal() {
         let what = "an identity file without a journal: the node's first start was interrupted, or its data is gone";
         report.note(&data_dir.join(IDENTITY_FILE), 0, what);
     }

@@ -19,6 +19,7 @@ use crate::verify::{Report, VerifyError, list};
 pub(crate) fn verify(
     disk: &dyn Disk,
     data_dir: &Path,
+    shard: ShardId,
     covered: Option<u64>,
     report: &mut Report<'_>,
 ) -> Result<bool, VerifyError> {
@@ -36,8 +37,7 @@ pub(crate) fn verify(
         lowest_index = lowest_index.or(index);
         Ok(())
     };
-    // A node has a single shard, number 0.
-    let options = JournalOptions::new(ShardId::ZERO);
+    let options = JournalOptions::new(shard);
     let mut replay = Replay::new(disk, options, covered.is_some(), &mut on_batch);
     let mut expected = if covered.is_some() { first } else { 1 };
     for file in &files {

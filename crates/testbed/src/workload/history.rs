@@ -50,13 +50,14 @@ impl History {
     pub fn record_scrape(&self, balance: &BalanceView, node: Option<usize>, call_ns: u64) {
         let ret = Some(Recording::now_ns());
         for path in &balance.paths {
+            let (epoch, commit_index) = balance.position_of(path);
             self.record(&Record::Scrape(Scrape {
                 path: path.path().into(),
                 node: node.map(|node| node.to_string().into()),
                 call: call_ns,
                 ret,
-                commit: Some(balance.commit_index),
-                epoch: Some(balance.epoch),
+                commit: Some(commit_index),
+                epoch: Some(epoch),
                 counters: counters(path),
                 stale: balance.stale,
             }));

@@ -50,7 +50,12 @@ impl Machines {
 
 /// A single node with the topic `old` in shard 0, and the empty shard 1.
 fn single_with_two_shards(folder: &tempfile::TempDir, flags: &[&str]) -> Broker {
-    let broker = Broker::start_with(&folder.path().join("data"), flags);
+    // The listeners then take every file descriptor, and must lend some to the new replica.
+    let mut broker = Broker::new(&folder.path().join("data"), flags);
+    broker.set_prelude("ulimit -n 4096");
+    broker.spawn();
+    broker.wait_until_ready();
+
     broker.rows(&["topics", "create", "old"]);
     broker.rows(&["shards", "add", "--experimental"]);
     broker
@@ -120,7 +125,9 @@ fn p1_a_second_shard_survives_kills_and_a_lost_replica_under_load() {
     machines.kill(&[3]);
     load.go_on();
     load.check(&machines);
-    assert_eq!(run(&["verify", machines.data(3).to_str().unwrap()]).code, Some(0));
+
+    let verified = run(&["verify", machines.data(3).to_str().unwrap()]);
+    assert!(verified.code == Some(0) && !verified.stderr.contains("identity"), "{verified:?}");
 }
 
 #[test]
@@ -211,6 +218,23 @@ fn related_topics_share_a_shard_and_other_ties_are_refused() {
     wait_for(Duration::from_secs(5), || broker.rows(&["dlq", "list", "jobs"]).lines().next().map(drop));
     assert_eq!(column(&http.get("/v1/cluster/shards").json()["shards"], "topics"), json!([1, 3]));
     assert_refused(&broker.run(&["topics", "attach", "jobs", "old"]), "different shards");
+
+    let forwarding = ["--set", "dead_letter_exchange=", "--set", "dead_letter_routing_key=jobs"];
+    assert_refused(&broker.run(&[&["topics", "create", "source"], &forwarding[..]].concat()), "different shards");
+}
+
+#[test]
+fn a_soak_in_a_further_shard_passes_the_checker() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = single_with_two_shards(&folder, &[]);
+    let history = folder.path().join("history.jsonl");
+    let history = history.to_str().unwrap();
+
+    broker.rows(&["soak", "--server", &broker.client_addr, "--seconds", "2", "--rate", "100", "--history", history]);
+    assert!(broker.data_dir.join("shards/1/topics").exists());
+
+    let checked = run(&["check", "--sharded", history]);
+    assert_eq!(checked.code, Some(0), "{checked:?}");
 }
 
 #[test]

@@ -20,6 +20,7 @@ pub(crate) fn without_leader(table: &Placement, id: ShardId, row: &ShardRow) -> 
         id: id.get(),
         leader_id: None,
         replicas: row.replicas.keys().map(|node| node.get()).collect(),
+        joining: Vec::new(),
         leaving: row.leaving.keys().map(|node| node.get()).collect(),
         open: row.is_open,
         topics: table.topic_count(id) as u64,

@@ -141,6 +141,10 @@ impl Cluster {
     /// The Raft id of a member, or an error with this code that lists the members.
     pub(super) fn raft_id_of(&self, base: &Base, node: NodeId, code: ErrorCode) -> Result<u64, Failure> {
         base.replica.members().life_of(node.get().into()).ok_or_else(|| {
+            if base.state().is_sharded() || base.state().nodes.without_replica(node).is_some() {
+                return Failure::new(code, format!("node {node} has no replica of shard {}", base.config.shard));
+            }
+
             let nodes: Vec<String> = self.cluster_view(base).members.iter().map(|view| view.id.to_string()).collect();
             Failure::new(code, format!("node {node} is not in this cluster, whose nodes are {}", nodes.join(", ")))
         })

@@ -34,7 +34,7 @@ impl Bench {
 
     fn change_default(&mut self, setting: Setting, value: u64) {
         let patch = DefaultsPatch::try_from(vec![(DefaultKey::Setting(setting).number(), value)]).unwrap();
-        assert_eq!(self.outcome(Command::ChangeDefaults(patch)), Outcome::Done);
+        assert_eq!(self.outcome(Command::ChangeDefaults(patch)), Outcome::Changed);
     }
 }
 
