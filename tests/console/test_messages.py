@@ -253,4 +253,5 @@ def test_a_link_with_an_invalid_name_makes_no_request(page, node, path):
         "v1/whoami",
         "v1/broker",
         "v1/cluster/members",
+        "v1/cluster/shards",
     }
