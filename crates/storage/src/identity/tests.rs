@@ -153,7 +153,7 @@ fn p11_what_a_checksum_does_not_show_is_not_believed() {
     assert_eq!(error.to_string(), format!("data/identity has version 9; this build reads version {VERSION}"));
     // Invalid state, incarnation 0, a nonzero reserved byte, a wrong peer count, unsorted peers.
     let state = "the state field has an unknown value";
-    assert_eq!(corrupt(&with(30, 4)), (30, state));
+    assert_eq!(corrupt(&with(30, 5)), (30, state));
     assert_eq!(corrupt(&with(24, 0)), (0, "the incarnation is 0"));
     assert_eq!(corrupt(&with(31, 1)), (0, "the fields are inconsistent"));
     assert_eq!(corrupt(&with(32, 2)), (0, "the fields are inconsistent"));
