@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use mortarmq_admin_api::NodeView;
 use mortarmq_node::drive::{
     DataState, ForeignData, JournalBatchWriter, PeerReport, Step, claim, claim_as_peer, find_as_peer, next_incarnation,
     next_step, next_step_to_join, persist_bootstrap, persist_readmission_request,
@@ -13,7 +14,7 @@ use mortarmq_node::drive::{
 use mortarmq_node::{AdminOperation, Now, Peer};
 use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 use mortarmq_util::error_chain;
 
 use super::damage::Harm;
@@ -32,7 +33,14 @@ impl World {
         let process = self.nodes[leader].process.as_ref();
         let mut members = process.map(|process| process.node.cluster_view().members).unwrap_or_default();
         members.retain(|member| member.role != "no_replica");
+
+        // The new replica of a further shard starts before the leader knows of it.
+        let is_current = |member: &NodeView| {
+            self.shard == ShardId::ZERO
+                || self.identity_of(member.id.into()).is_some_and(|identity| identity.incarnation == member.incarnation)
+        };
         !self.resizer.is_changing
+            && members.iter().all(is_current)
             && members.len() == self.in_use().len()
             && members.iter().all(|member| member.role == "voter")
     }
