@@ -55,7 +55,9 @@ pub use messages::{
 };
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
-pub use shards::{AddShardsRequest, MoveReplicaRequest, ShardPosition, ShardView, ShardsView};
+pub use shards::{
+    AddShardsRequest, MovePhase, MoveReplicaRequest, ShardPosition, ShardView, ShardsView, TopicMoveView,
+};
 pub use sqs::{SqsConfig, SqsView};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};
 pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};

@@ -8,6 +8,46 @@ use utoipa::ToSchema;
 pub struct ShardsView {
     /// The shards, by ascending id.
     pub shards: Vec<ShardView>,
+    /// The unfinished moves and the latest finished ones, by ascending id.
+    pub moves: Vec<TopicMoveView>,
+}
+
+/// The move of a family of topics from one shard to another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct TopicMoveView {
+    /// Its id.
+    pub id: u64,
+    /// While it copies, up to 100 topics of the family. Otherwise, the topic or exchange that it was started for.
+    pub topics: Vec<String>,
+    /// The source shard.
+    pub from: u32,
+    /// The target shard.
+    pub to: u32,
+    /// How far it has come.
+    pub phase: MovePhase,
+    /// Why it was aborted.
+    pub reason: Option<String>,
+    /// The bytes that the target has; 0 once it is decided.
+    pub copied_bytes: u64,
+    /// An estimate of all bytes to copy; 0 once it is decided.
+    pub total_bytes: u64,
+}
+
+/// The phase of a move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MovePhase {
+    /// The source serves the family while it is copied.
+    #[default]
+    Copying,
+    /// The family is paused, and the move can still abort.
+    Paused,
+    /// The target is about to serve the family.
+    Finishing,
+    /// The target serves the family.
+    Done,
+    /// The source keeps the family.
+    Aborted,
 }
 
 /// One shard.

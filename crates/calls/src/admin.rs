@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 
 use mortarmq_admin_api::{DeadLetterAction, TopicOrder};
 use mortarmq_shard::command::ExchangeCommand;
+use mortarmq_shard::family::Key;
+use mortarmq_shard::placement::NewMove;
 use mortarmq_shard::{ChangeUser, EndMove, NewLink, NextSchema, Profile, SeekTarget, StartMove};
-use mortarmq_types::{NodeId, Partition, Seq, ShardId, TopicIncarnation, WallTime};
+use mortarmq_types::{MoveId, NodeId, Partition, Seq, ShardId, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -122,6 +124,10 @@ pub enum Query {
         /// Whether to respond only once there is a later one.
         waits: bool,
     },
+    /// The size of a family, for a host that is about to tie it. Needs apply version 3.
+    FamilySize(Key),
+    /// The ties that may lead to another shard, for the controller. Needs apply version 3.
+    LooseTies,
 }
 
 impl Query {
@@ -142,6 +148,8 @@ impl Query {
             | Self::Trace { topic: name, .. } => Some(name),
             Self::Metadata { .. }
             | Self::Shards
+            | Self::FamilySize(_)
+            | Self::LooseTies
             | Self::Overview { .. }
             | Self::Summary(_)
             | Self::Topics
@@ -266,6 +274,12 @@ pub enum AdminOperation {
     },
     /// Commits a command of a node's host. Needs apply version 3.
     Placement(PlacementCommand),
+    /// Starts a move. The response lists the objections, or else the move once the placement table has it. Needs apply version 3.
+    MoveTopic(NewMove),
+    /// Aborts a move, unless it is done. The response is as for [`Self::MoveTopic`]. Needs apply version 3.
+    CancelMove(MoveId),
+    /// Takes a step of a move for a node's host. Needs apply version 3.
+    Move(MoveId, crate::MoveCall),
 }
 
 impl AdminOperation {
@@ -292,6 +306,9 @@ impl AdminOperation {
             | Self::MoveReplica { .. }
             | Self::TransferShard { .. }
             | Self::Placement(_)
+            | Self::MoveTopic(_)
+            | Self::CancelMove(_)
+            | Self::Move(..)
             | Self::BeginBackup
             | Self::Backup(..) => None,
         }
@@ -312,7 +329,7 @@ pub enum CatalogChange {
         /// Whether to leave the queue to its first consumer. Needs apply version 3.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         omits_queue: bool,
-        /// Whether it is to receive routes, and must therefore start in the shard of the exchanges.
+        /// Whether it is to receive routes, and should therefore start where new exchanges do.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_routed: bool,
         /// The name of the creator, if credentials are required.

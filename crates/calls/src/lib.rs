@@ -11,6 +11,7 @@ mod call;
 mod delivery;
 mod item;
 mod jobs;
+mod moves;
 mod nodes;
 mod numbered;
 mod reply;
@@ -27,6 +28,7 @@ pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Recei
 pub use delivery::Delivery;
 pub use item::{DecodeError, Item, ToFollower, ToLeader};
 pub use jobs::{JobAddress, JobChange, JobResponse, JobSummary};
+pub use moves::{MoveCall, MoveResponse};
 pub use nodes::{NewShards, NodeChange, NodeEdit, SizeRule};
 pub use reply::{Failure, QueryResponse};
 pub use request::members::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};

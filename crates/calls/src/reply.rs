@@ -110,4 +110,10 @@ pub enum QueryResponse {
     Shards(mortarmq_admin_api::ShardsView),
     /// For [`crate::Query::Overview`].
     Overview(Box<mortarmq_shard::overview::Changes>),
+    /// For [`crate::AdminOperation::Move`], [`crate::Query::FamilySize`] and [`crate::Query::LooseTies`].
+    Move(crate::MoveResponse),
+    /// For [`crate::AdminOperation::MoveTopic`] and [`crate::AdminOperation::CancelMove`].
+    TopicMove(mortarmq_admin_api::TopicMoveView),
+    /// The topic has left the shard since the call arrived. The caller gets [`crate::CallResponse::Moved`] instead.
+    Misrouted,
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod members;
 
+use mortarmq_shard::family::Key;
 use mortarmq_shard::{NoticeKind, PublishRun, SettleItem, StartPolicy};
 use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -130,6 +131,8 @@ pub enum Request {
         /// Whether the member leaves.
         leave: bool,
     },
+    /// States that these names in the next request exist in no shard. Only a pipeline makes this request.
+    Absent(Vec<Key>),
 }
 
 /// The part of a [`Request::Commit`] that settles deliveries of one group. It names no subscription, so that it can be repeated
@@ -158,7 +161,7 @@ impl Request {
         if let Self::Publish(run) = self { u64::from(run.count) } else { 1 }
     }
 
-    /// Whether it names a topic by name, so that a shard may answer [`crate::Response::Moved`].
+    /// Whether it names a topic by name.
     #[must_use]
     pub const fn names_topic(&self) -> bool {
         matches!(
@@ -170,6 +173,20 @@ impl Request {
                 | Self::Metadata { .. }
                 | Self::Member(_)
         )
+    }
+
+    /// The existing subscription that it uses, if any.
+    #[must_use]
+    pub const fn subscription(&self) -> Option<u16> {
+        match *self {
+            Self::Credit { subscription, .. }
+            | Self::Pull { subscription, .. }
+            | Self::Settle { subscription, .. }
+            | Self::Transaction { source: Source::Subscription(subscription), .. }
+            | Self::ConfirmNotice { subscription, .. }
+            | Self::Heartbeat { subscription, .. } => Some(subscription),
+            _ => None,
+        }
     }
 
     /// The messages that it stores, if any.
@@ -205,6 +222,7 @@ impl Request {
             Self::Resume(resume) => (resume.held.len() + resume.ownerships.len()) * size_of::<u64>(),
             Self::Member(request) => request.held_bytes(),
             Self::Metadata { names } => names.iter().map(String::len).sum(),
+            Self::Absent(keys) => keys.len() * size_of::<Key>(),
             Self::Ping
             | Self::Refused(_)
             | Self::Delete { .. }

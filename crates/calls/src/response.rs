@@ -79,8 +79,6 @@ pub enum Response {
     },
     /// A session was kept alive or ended, or a notice was confirmed.
     Heartbeat,
-    /// The request belongs to another shard, and had no effect here. Its pipeline looks for that shard, so no client sees this.
-    Moved,
 }
 
 /// A credit window after a change.

@@ -157,7 +157,6 @@ fn write_response(
             IdentifyOk { cluster_id: session.api.config.cluster_id }.encode(out)
         }
         Response::Pong => PingOk.encode(out),
-        Response::Moved => unreachable!("the pipeline repeats such a request in another shard"),
         Response::Declared { topic, partitions, existed, .. } => {
             let topic_id = handle_of(session, topic)?;
             DeclareOk { topic_id, partition_count: partitions, existed, incarnation: topic, position }.encode(out);

@@ -42,6 +42,7 @@ pub mod drive;
 mod engine;
 mod host;
 mod links;
+mod moves;
 mod node;
 mod pipeline;
 mod read;

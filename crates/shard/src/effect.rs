@@ -1,13 +1,15 @@
 //! Effects: the actions that apply asks its driver to perform. A batch's effects are ordered; the state depends on none of them.
 
-use crate::command::Grant;
+use crate::command::{Chunk, Grant};
 use crate::dead_letter::Envelope;
 use crate::ledger::LedgerEvent;
 use crate::link_event::LinkEvent;
+use crate::state::State;
 use crate::state::assignment::Notice;
 use bytes::Bytes;
 use mortarmq_delivery::{Leased, MessageMeta};
-use mortarmq_types::{CommitIndex, KeyHash, MemberId, Partition, PathId, Position, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, KeyHash, MemberId, MoveId, Partition, PathId, Position, Seq, TopicIncarnation};
+use std::sync::Arc;
 
 /// An action for the driver to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +65,16 @@ pub enum Effect {
     PathChanged(PathId),
     /// Delayed messages of a topic are due: its groups may have messages to deliver.
     TopicMoved(TopicIncarnation),
+    /// Start the files of a topic that this move brings.
+    Arriving(TopicIncarnation, MoveId),
+    /// Append entries that another shard has stored.
+    Import(Box<Chunk>),
+    /// The family with this state has left the live state. Its files stay.
+    Exported(Arc<State>),
+    /// The family with this state has become live.
+    Adopted(Arc<State>),
+    /// The command with this index has raised the shard's position, from which the next command continues.
+    Jumped(CommitIndex, Position),
 }
 
 /// A message to append.

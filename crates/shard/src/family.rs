@@ -4,6 +4,7 @@
 //! moving a family, and `transfer` copies one between two states.
 
 pub(crate) mod moves;
+mod progress;
 pub(crate) mod ties;
 mod transfer;
 
@@ -13,9 +14,11 @@ use std::sync::Arc;
 
 use mortarmq_types::TopicIncarnation;
 
+use crate::placement::key_of;
 use crate::state::{State, Topic};
 
 pub use moves::{IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError};
+pub use progress::{Cursor, LedgerOffset, Progress};
 
 /// A topic or an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -26,9 +29,40 @@ pub enum Entity {
     Exchange(Arc<str>),
 }
 
+/// The way in which a request or a setting names an entity, which may not exist.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum Key {
+    /// A topic's incarnation.
+    Id(TopicIncarnation),
+    /// A topic's name.
+    Name(String),
+    /// An exchange's name.
+    Exchange(String),
+}
+
 /// Topics and exchanges that are tied to each other, and to nothing else.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Family(pub BTreeSet<Entity>);
+
+impl Key {
+    /// The entity at which dead letters with these settings enter. The default exchange takes the key for the name of a topic.
+    #[must_use]
+    pub fn of_forward(exchange: Option<&str>, routing_key: Option<&str>) -> Option<Self> {
+        Some(match exchange? {
+            "" => Self::Name(routing_key?.to_owned()),
+            name => Self::Exchange(name.to_owned()),
+        })
+    }
+}
+
+impl From<Entity> for Key {
+    fn from(entity: Entity) -> Self {
+        match entity {
+            Entity::Topic(id) => Self::Id(id),
+            Entity::Exchange(name) => Self::Exchange(name.to_string()),
+        }
+    }
+}
 
 impl Family {
     /// Its topics, ascending.
@@ -49,6 +83,28 @@ impl Family {
 }
 
 impl State {
+    /// The live entity that a key belongs to. Any name that shares a topic's row in the placement table belongs to that topic.
+    #[must_use]
+    pub fn entity_of(&self, key: &Key) -> Option<Entity> {
+        match key {
+            Key::Id(id) => self.topics.contains_key(id).then_some(Entity::Topic(*id)),
+            Key::Name(name) => self.names.get(&key_of(name)).copied().map(Entity::Topic),
+            Key::Exchange(name) => self.catalog.exchanges.get(name).map(|_| Entity::Exchange(name.as_str().into())),
+        }
+    }
+
+    /// The settings that name something which this shard lacks, each with the entity that has the setting.
+    #[must_use]
+    pub fn loose_ties(&self) -> Vec<(Entity, Key)> {
+        self.named_ties().filter(|(_, key)| self.entity_of(key).is_none()).collect()
+    }
+
+    /// The size of a family's retained messages.
+    #[must_use]
+    pub fn family_bytes(&self, family: &Family) -> u64 {
+        family.topics().flat_map(|id| &self.topics[&id].partitions).map(|partition| partition.kept_bytes()).sum()
+    }
+
     /// The family of a topic or exchange; `None` if that does not exist. This visits every tie of the shard.
     #[must_use]
     pub fn family_of(&self, entity: &Entity) -> Option<Family> {
@@ -73,18 +129,14 @@ impl State {
         let mut graph = Graph(self.entities().map(|entity| (entity, Vec::new())).collect());
 
         for (id, topic) in &self.topics {
-            for other in self.ties_from(*id, topic) {
-                graph.connect(Entity::Topic(*id), other);
+            let parent = topic.parent.map(|link| self.links[link].parent);
+            for other in [self.dead_letters_of(*id), parent, self.ties.label(*id)].into_iter().flatten() {
+                graph.connect(Entity::Topic(*id), Entity::Topic(other));
             }
         }
-
-        for exchange in self.catalog.exchanges.iter() {
-            let definition = &exchange.definition;
-            if let Some(alternate) = &definition.settings.alternate {
-                graph.connect(
-                    Entity::Exchange(definition.name.as_str().into()),
-                    Entity::Exchange(alternate.as_str().into()),
-                );
+        for (entity, key) in self.named_ties() {
+            if let Some(other) = self.entity_of(&key) {
+                graph.connect(entity, other);
             }
         }
         for (destination, source) in self.catalog.exchanges.connections() {
@@ -93,20 +145,25 @@ impl State {
         graph
     }
 
-    /// The entities that a topic names. An exchange among them may not exist.
-    fn ties_from(&self, id: TopicIncarnation, topic: &Topic) -> impl Iterator<Item = Entity> {
-        let by_name = |name: Option<&str>| Some(self.catalog.topic(name?)?.id);
-        let exchange = topic.settings.dead_letter_exchange();
+    /// The ties that are made by a name, so that their other end may not exist.
+    fn named_ties(&self) -> impl Iterator<Item = (Entity, Key)> {
+        let alternates = self.catalog.exchanges.iter().filter_map(|exchange| {
+            let alternate = exchange.definition.settings.alternate.clone()?;
+            Some((Entity::Exchange(exchange.definition.name.as_str().into()), Key::Exchange(alternate)))
+        });
 
-        let topics = [
-            self.dead_letters_of(id),
-            topic.parent.map(|link| self.links[link].parent),
-            by_name(topic.dead_letter_topic.as_deref()),
-            by_name(self.move_tasks.running_of(id).and_then(|task| task.destination.as_deref())),
-            if exchange == Some("") { by_name(topic.settings.dead_letter_routing_key()) } else { None },
-            self.ties.label(id),
-        ];
-        topics.into_iter().flatten().map(Entity::Topic).chain(exchange.map(|name| Entity::Exchange(name.into())))
+        let topics = self.topics.iter();
+        topics.flat_map(|(id, topic)| self.named_by(*id, topic).map(|key| (Entity::Topic(*id), key))).chain(alternates)
+    }
+
+    fn named_by(&self, id: TopicIncarnation, topic: &Topic) -> impl Iterator<Item = Key> {
+        let destination = self.move_tasks.running_of(id).and_then(|task| task.destination.clone());
+        let topics = topic.dead_letter_topic.clone().into_iter().chain(destination);
+
+        let settings = &topic.settings;
+        topics
+            .map(Key::Name)
+            .chain(Key::of_forward(settings.dead_letter_exchange(), settings.dead_letter_routing_key()))
     }
 }
 

@@ -12,6 +12,8 @@ use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
 pub enum Outcome {
     /// The command was applied and has no further result.
     Done,
+    /// The placement table has a new move.
+    MoveBegun(mortarmq_types::MoveId),
     /// A schedule has the given definition.
     RecurringSet {
         /// Whether it existed before.

@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use mortarmq_types::ShardId;
+use mortarmq_types::{MoveId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use self::exchanges::ExchangeChange;
 use crate::catalog::{Catalog, Listing, StoredUser};
 use crate::lineage::Lineage;
 use crate::nodes::NodeTable;
-use crate::placement::{Mandate, Placement, ShardRow, TopicRow};
+use crate::placement::{ExchangeRow, Mandate, MoveRow, Placement, ShardRow, TopicRow};
 use crate::state::State;
 
 /// One version of a shard's catalog and tables. It shares them with the state.
@@ -45,6 +45,8 @@ pub struct Changes {
     users: Vec<(String, Option<Arc<StoredUser>>)>,
     exchanges: Vec<(String, Option<ExchangeChange>)>,
     rows: Vec<(String, Option<TopicRow>)>,
+    exchange_rows: Vec<(String, Option<ExchangeRow>)>,
+    moves: Option<BTreeMap<MoveId, MoveRow>>,
     lineage: Option<Arc<Lineage>>,
     nodes: Option<Arc<NodeTable>>,
     shards: Option<BTreeMap<ShardId, ShardRow>>,
@@ -83,6 +85,8 @@ impl Overview {
             users: changed_entries(&old.catalog.users, &self.catalog.users),
             exchanges: exchanges::changes(&old.catalog.exchanges, &self.catalog.exchanges),
             rows: changed_entries(&old.placement.topics, &self.placement.topics),
+            exchange_rows: changed_entries(&old.placement.exchanges, &self.placement.exchanges),
+            moves: if_changed(&old.placement.moves, &self.placement.moves),
             lineage: if_changed(&old.catalog.lineage, &self.catalog.lineage),
             nodes: if_changed(&old.nodes, &self.nodes),
             shards: if_changed(&old.placement.shards, &self.placement.shards),
@@ -116,6 +120,13 @@ impl Overview {
                 None => placement.remove(&name),
             }
         }
+        for (name, row) in changes.exchange_rows {
+            match row {
+                Some(row) => placement.exchanges.insert(name, row),
+                None => placement.exchanges.remove(&name),
+            };
+        }
+        replace(&mut placement.moves, changes.moves);
         replace(&mut placement.shards, changes.shards);
 
         replace(&mut self.nodes, changes.nodes);

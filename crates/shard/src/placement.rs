@@ -7,15 +7,18 @@
 //! 2. Each row has a name and two incarnations that no other row has, and is counted in its shard.
 
 mod mandate;
+mod moves;
 
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
-use mortarmq_types::{NodeId, ShardId, TopicIncarnation};
+use mortarmq_types::{MoveId, NodeId, ShardId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 pub use mandate::{Instruction, Mandate, Permit};
+pub use moves::{Decision, MoveRow, MoveTarget, NewMove, REASON_BYTES_MAX};
 
+use crate::family::Key;
 use crate::names::source_name;
 
 /// The shards and their topics. The maps are persistent, because other threads and snapshots share the table.
@@ -24,7 +27,11 @@ pub struct Placement {
     pub(crate) shards: BTreeMap<ShardId, ShardRow>,
     /// By [`key_of`] their names.
     pub(crate) topics: OrdMap<String, TopicRow>,
-    by_id: OrdMap<TopicIncarnation, ShardId>,
+    /// The exchanges that have moved. Any other is in shard 0, which alone creates them.
+    pub(crate) exchanges: OrdMap<String, ExchangeRow>,
+    pub(crate) moves: BTreeMap<MoveId, MoveRow>,
+    /// The keys of `topics`, by both incarnations.
+    by_id: OrdMap<TopicIncarnation, String>,
     counts: BTreeMap<ShardId, usize>,
 }
 
@@ -55,7 +62,16 @@ pub struct TopicRow {
     pub permit: Permit,
     /// Its shard.
     pub shard: ShardId,
-    /// The number of the instruction with its permit; 0 if it is older than the table.
+    /// The number of the instruction with its permit or its adoption; 0 if it is older than the table.
+    pub since: u64,
+}
+
+/// The place of an exchange outside shard 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ExchangeRow {
+    /// Its shard.
+    pub shard: ShardId,
+    /// The number of the instruction with its adoption.
     pub since: u64,
 }
 
@@ -78,11 +94,17 @@ pub enum PlacementError {
     #[error("the shard has missed an instruction")]
     Gap,
     /// The command names topics of different shards.
-    #[error(
-        "the request ties topics or exchanges of different shards, which a retry cannot change: see the limits in \
-         docs/internals/shards.md"
-    )]
+    #[error("the request names topics or exchanges of different shards")]
     Apart,
+    /// The shard is not open.
+    #[error("shard {0} takes no topics; see mortarmq shards list")]
+    NotOpen(ShardId),
+    /// The table has no such move.
+    #[error("move {0} does not exist, or ended long ago")]
+    UnknownMove(MoveId),
+    /// A move cannot be aborted any more.
+    #[error("move {0} is already done")]
+    Done(MoveId),
     /// The command needs a cluster with one shard.
     #[error("this is not supported in a cluster with several shards")]
     Sharded,
@@ -115,7 +137,43 @@ impl Placement {
     /// The shard of a topic or dead-letter topic.
     #[must_use]
     pub fn shard_of(&self, id: TopicIncarnation) -> Option<ShardId> {
-        self.by_id.get(&id).copied()
+        Some(self.topic_by_id(id)?.shard)
+    }
+
+    /// The row of a topic or dead-letter topic.
+    #[must_use]
+    pub fn topic_by_id(&self, id: TopicIncarnation) -> Option<&TopicRow> {
+        self.topics.get(self.by_id.get(&id)?)
+    }
+
+    /// The row of the topic that a key names.
+    #[must_use]
+    pub fn topic_by_key(&self, key: &Key) -> Option<&TopicRow> {
+        match key {
+            Key::Id(id) => self.topic_by_id(*id),
+            Key::Name(name) => self.topic(name),
+            Key::Exchange(_) => None,
+        }
+    }
+
+    /// The row of an exchange, unless that is in shard 0 or does not exist.
+    #[must_use]
+    pub fn exchange(&self, name: &str) -> Option<ExchangeRow> {
+        self.exchanges.get(name).copied()
+    }
+
+    /// All rows of exchanges.
+    pub fn exchanges(&self) -> impl Iterator<Item = (&String, &ExchangeRow)> {
+        self.exchanges.iter()
+    }
+
+    /// The shard that answers for a key. Shard 0 does for everything that does not exist.
+    #[must_use]
+    pub fn shard_for(&self, key: &Key) -> ShardId {
+        match key {
+            Key::Exchange(name) => self.exchange(name).map_or(ShardId::ZERO, |row| row.shard),
+            Key::Id(_) | Key::Name(_) => self.topic_by_key(key).map_or(ShardId::ZERO, |row| row.shard),
+        }
     }
 
     /// The number of topics in a shard, without dead-letter topics.
@@ -133,7 +191,7 @@ impl Placement {
     pub(crate) fn insert(&mut self, row: TopicRow) {
         self.remove(&row.permit.name);
 
-        self.by_id.extend([(row.permit.id, row.shard), (row.permit.dead_letters, row.shard)]);
+        self.by_id.extend([row.permit.id, row.permit.dead_letters].map(|id| (id, key_of(&row.permit.name))));
         *self.counts.entry(row.shard).or_default() += 1;
         self.topics.insert(key_of(&row.permit.name), row);
     }
@@ -150,6 +208,8 @@ impl Placement {
     /// Describes a violation of invariant 2 or of a limit, if there is one. `last` is the highest assigned incarnation.
     pub(crate) fn fault(&self, last: TopicIncarnation) -> Option<&'static str> {
         let has_shard = |row: &TopicRow| self.shards.get(&row.shard).is_some_and(|shard| row.since <= shard.issued());
+        let moving = self.moves.values().flat_map(|row| [row.from, row.to]);
+        let mut named = moving.chain(self.exchanges.values().map(|row| row.shard));
         let is_valid =
             |row: &ShardRow| row.confirmed < NUMBER_MAX && row.instructions.iter().all(Instruction::is_valid);
 
@@ -157,6 +217,8 @@ impl Placement {
             Some("shard ids")
         } else if !self.shards.values().all(is_valid) {
             Some("instructions")
+        } else if !named.all(|id| self.shards.contains_key(&id)) || self.moves.keys().any(|id| id.get() >= NUMBER_MAX) {
+            Some("moves")
         } else if self.by_id.len() != 2 * self.topics.len() || self.by_id.get_max().is_some_and(|(id, _)| *id > last) {
             Some("incarnations")
         } else {

@@ -4,6 +4,8 @@
 //! remembers where each message was stored and a hash of its content, so that a retry gets the original response and two
 //! producers that share an id are detected.
 
+mod sessions;
+
 use mortarmq_types::{Mutant, Partition, ProducerId, ProducerSeq, Seq, TopicTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

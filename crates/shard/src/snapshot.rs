@@ -176,9 +176,10 @@ impl StateSnapshot {
             recurring::put(out, &self.recurring);
             topic::lifetimes::put(out, self);
             families::put_ties(out, &self.ties);
+            families::put_reserved(out, &self.dead_letter_ids);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
-            families::put_moves(out, &self.moves);
             placement::put(out, self);
+            families::put_moves(out, &self.moves);
         }
     }
 }
@@ -220,8 +221,8 @@ impl Shard {
         let mut reader = Reader::open(bytes)?;
         let mut state = take_state(&mut reader)?;
         if reader.version >= 3 {
-            families::take_moves(&mut reader, &mut state)?;
             placement::take(&mut reader, &mut state)?;
+            families::take_moves(&mut reader, &mut state)?;
         }
 
         reader.finish()?;
@@ -269,6 +270,7 @@ fn take_state(reader: &mut Reader) -> Result<State, SnapshotError> {
         recurring::take(reader, &mut state)?;
         topic::lifetimes::take(reader, &mut state)?;
         families::take_ties(reader, &mut state)?;
+        families::take_reserved(reader, &mut state)?;
         let mut body = reader.section(Section::Lineage)?;
         Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
         body.finish()?;

@@ -3,7 +3,7 @@
 //! A range starts at one entry and extends until intact bytes follow. Records are addressed by sequence, not by segment
 //! offset: replicas write identical files, but only the identity that a record itself carries is verified.
 
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{MoveId, Partition, Seq, TopicIncarnation};
 
 use crate::segment::{FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, Kind, TOPICS_DIR};
 use crate::verify::Finding;
@@ -58,7 +58,7 @@ impl DamagedRange {
                 (format!("{TOPICS_DIR}/{}/{partition}", topic.to_hex()), seq.get())
             }
             Self::Ledger { topic, partition, number, offset } => {
-                (FileIdentity { topic, partition, kind: Kind::Ledger, number }.relative_path(), offset)
+                (FileIdentity::new((topic, partition), MoveId::ZERO, Kind::Ledger, number).relative_path(), offset)
             }
         }
     }
@@ -67,7 +67,7 @@ impl DamagedRange {
     #[must_use]
     pub fn of_name(file: &str, at: u64) -> Option<Self> {
         let found = match FileIdentity::of_relative_path(file) {
-            Some(FileIdentity { topic, partition, kind: Kind::Ledger, number }) => {
+            Some(FileIdentity { topic, partition, kind: Kind::Ledger, number, .. }) => {
                 Self::Ledger { topic, partition, number, offset: at }
             }
             Some(_) => return None,

@@ -47,7 +47,7 @@ pub use journal::{
     Clock, Covered, HardState, Journal, JournalBatch, JournalEntry, JournalError, JournalOptions, RecoverStop,
     Recovered, Released, TornTail,
 };
-pub use ledger::LedgerRecord;
+pub use ledger::{LedgerPage, LedgerRecord};
 pub use repairing::{Quarantined, Repairing, RepairingError};
 pub use reserve::{Reserve, ReserveOptions};
 pub use scrub::{PassDone, Scrub, ScrubStep};

@@ -329,8 +329,28 @@ mutants! {
     AdoptKeepsClock = "adopt-keeps-clock";
     /// A shard continues with its own delivery ids after an adoption (P10).
     AdoptKeepsCounters = "adopt-keeps-counters";
-    /// An aborted move leaves the placement version unchanged.
-    AbortKeepsVersion = "abort-keeps-version";
+    /// An image has the state from the start of the copy.
+    ImageBeforeExport = "image-before-export";
+    /// A leader serves a call for a topic that has left, as if it were deleted.
+    MovedMeansGone = "moved-means-gone";
+    /// A source that hears of no decision takes its family back.
+    SourceTimesOut = "source-times-out";
+    /// A target that hears of no decision drops its copy.
+    TargetTimesOut = "target-times-out";
+    /// A shard imports data for a move that is no longer open.
+    OldImport = "old-import";
+    /// Shard 0 serves requests for a family that the table has given it, but that it has yet to adopt.
+    RouteBeforeAdopt = "route-before-adopt";
+    /// A leader serves the requests that follow a misrouted one in its stream.
+    CutStreamServed = "cut-stream-served";
+    /// A pipeline follows a new route while requests on the old one are unanswered.
+    RerouteEarly = "reroute-early";
+    /// A repeated result of an earlier move changes the placement table again.
+    LateResultReroutes = "late-result-reroutes";
+    /// A checkpoint leaves out the files that a move has brought.
+    ImportNotListed = "import-not-listed";
+    /// A topic that returns to a shard gets its former directory.
+    DirectoryReused = "directory-reused";
     /// A shard applies an instruction again when the controller repeats it.
     InstructionTwice = "instruction-twice";
     /// A founder that has lost its data starts its shard's log a second time (P1).

@@ -29,6 +29,8 @@ impl Retry {
             }
             // After `UNKNOWN_MEMBER`, the pipeline reports whether the queue was deleted or the session lost.
             ErrorCode::ReadOnlyDegraded | ErrorCode::InSyncReplicasNotEnough | ErrorCode::UnknownMember => has_time,
+            // A shard of several may have no leader, or lack the previous publish because that went to another.
+            ErrorCode::QuorumLost | ErrorCode::SeqGap => has_time,
             _ => failure.outcome == Outcome::Unknown && has_time,
         }
     }

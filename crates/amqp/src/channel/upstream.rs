@@ -18,6 +18,11 @@ pub trait Upstream {
     /// Whether a route or a commit may be added. The other requests are bounded by the channel's leases and members.
     fn has_room(&self) -> bool;
 
+    /// Whether routes may go to different shards.
+    fn is_sharded(&self) -> bool {
+        false
+    }
+
     /// Publishes a message. `Pending` has added nothing, and the channel repeats the call once there is room.
     fn route(&mut self, route: &NewRoute<'_>) -> Poll<()>;
 
@@ -50,6 +55,10 @@ impl Upstream for Pipeline {
 
     fn has_room(&self) -> bool {
         self.has_room()
+    }
+
+    fn is_sharded(&self) -> bool {
+        self.is_sharded()
     }
 
     fn route(&mut self, route: &NewRoute<'_>) -> Poll<()> {

@@ -63,6 +63,8 @@ pub enum ToFollower {
         /// The number of its requests that were admitted. The others had no effect.
         admitted: u64,
     },
+    /// The leader has closed a stream that needs another shard. Its unanswered requests had no effect.
+    Cut(ConnectionId),
     /// The id of a call, and its reply. It is encoded as a bare pair.
     #[serde(skip)]
     Reply(u64, CallReply),
@@ -104,7 +106,9 @@ impl Item for ToFollower {
         let written = match self {
             Self::Reply(id, reply) => rmp_serde::encode::write_named(&mut output.writer(), &(id, reply)),
             Self::Stream(connection, item) if packed::encode(*connection, item, output) => Ok(()),
-            Self::Stream(..) | Self::Closed { .. } => rmp_serde::encode::write(&mut output.writer(), self),
+            Self::Stream(..) | Self::Closed { .. } | Self::Cut(_) => {
+                rmp_serde::encode::write(&mut output.writer(), self)
+            }
         };
         written.expect("every item serializes");
     }

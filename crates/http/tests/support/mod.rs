@@ -91,7 +91,10 @@ impl FakeNode {
             AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
             AdminOperation::AddShards(_) => QueryResponse::Shards(Default::default()),
             AdminOperation::MoveReplica { .. } => QueryResponse::Done,
-            AdminOperation::Placement(_) => unreachable!("only a host places topics"),
+            AdminOperation::Placement(_)
+            | AdminOperation::MoveTopic(_)
+            | AdminOperation::CancelMove(_)
+            | AdminOperation::Move(..) => unreachable!("only a host places topics"),
             AdminOperation::Job(_) => unreachable!("only tests with a real node change a job"),
             AdminOperation::DeadLetters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
@@ -217,6 +220,8 @@ impl FakeNode {
             | Query::Metadata { .. }
             | Query::Shards
             | Query::Overview { .. }
+            | Query::FamilySize(_)
+            | Query::LooseTies
             | Query::Defaults => {}
         }
         Ok(match question {
@@ -249,7 +254,9 @@ impl FakeNode {
             | Query::Job(_)
             | Query::Jobs { .. }
             | Query::Metadata { .. }
-            | Query::Overview { .. } => {
+            | Query::Overview { .. }
+            | Query::FamilySize(_)
+            | Query::LooseTies => {
                 unreachable!("only tests with a real node make this query")
             }
             Query::Summary(_) => QueryResponse::Summary(mortarmq_admin_api::SummaryView::default()),

@@ -444,7 +444,7 @@ mod tests {
         let (mut session, node) = session();
         session.pipeline.heartbeat(1);
         session.pipeline.flush();
-        let end = StreamEnd { admitted: 0, refusal: None, is_isolated: false };
+        let end = StreamEnd::default();
         node.sender
             .send(ShardId::ZERO, ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: Vec::new() })
             .unwrap();

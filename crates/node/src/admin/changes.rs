@@ -64,6 +64,9 @@ pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminO
         | AdminOperation::AddShards(_)
         | AdminOperation::MoveReplica { .. }
         | AdminOperation::TransferShard { .. }
+        | AdminOperation::MoveTopic(_)
+        | AdminOperation::CancelMove(_)
+        | AdminOperation::Move(..)
         | AdminOperation::BeginBackup
         | AdminOperation::Backup(..)
         | AdminOperation::Readmit { .. } => return false,

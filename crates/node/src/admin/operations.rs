@@ -48,6 +48,7 @@ impl Admin {
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::File(_)
+            | ReadResult::Piece(_)
             | ReadResult::Range(_) => {
                 engine.base.reply(query_id, Err(unreadable("unexpected kind of read result")));
             }
@@ -102,6 +103,9 @@ fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>
         | AdminOperation::AddShards(_)
         | AdminOperation::MoveReplica { .. }
         | AdminOperation::TransferShard { .. }
+        | AdminOperation::MoveTopic(_)
+        | AdminOperation::CancelMove(_)
+        | AdminOperation::Move(..)
         | AdminOperation::Placement(_)
         | AdminOperation::BeginBackup
         | AdminOperation::Backup(..) => {

@@ -70,9 +70,11 @@ impl Admin {
             }
             ReadResult::Trace { record, ledger } => trace_response(engine, consumers, &reading, record, ledger),
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
-            ReadResult::Index(_) | ReadResult::Since(_) | ReadResult::File(_) | ReadResult::Range(_) => {
-                Err(Failure::new(ErrorCode::Internal, "unexpected kind of read result"))
-            }
+            ReadResult::Index(_)
+            | ReadResult::Since(_)
+            | ReadResult::File(_)
+            | ReadResult::Piece(_)
+            | ReadResult::Range(_) => Err(Failure::new(ErrorCode::Internal, "unexpected kind of read result")),
         };
         let Requester { query_id, position, freshness } = reading.requester;
         engine.base.reply_with(query_id, position, freshness, response);

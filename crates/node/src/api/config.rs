@@ -23,6 +23,8 @@ pub struct NodeConfig {
     pub listed_nodes: Option<usize>,
     /// The rate at which a learner fetches a snapshot; 0 for no limit.
     pub catch_up_bytes_per_s: u64,
+    /// The approximate size of each piece in which a family is copied to another shard.
+    pub move_piece_bytes: u64,
     /// The cluster's id, if the data directory has an identity.
     pub cluster_id: Option<[u8; 16]>,
     /// The shard it hosts.
@@ -69,6 +71,7 @@ impl NodeConfig {
             was_added: false,
             listed_nodes: None,
             catch_up_bytes_per_s: 0,
+            move_piece_bytes: 1 << 20,
             cluster_id: None,
             shard: ShardId::ZERO,
             node_incarnation,

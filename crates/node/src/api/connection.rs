@@ -2,6 +2,7 @@
 
 use mortarmq_calls::{Delivery, Failure, MetadataView, Reply, StreamInput};
 use mortarmq_shard::Notice;
+use mortarmq_shard::family::Key;
 use mortarmq_types::{ConnectionId, Position, ShardId};
 
 use super::needs::Needs;
@@ -43,6 +44,8 @@ pub enum Question {
         needs: Needs,
         /// Whether the last answer was wrong, so that the host should wait for news.
         is_retry: bool,
+        /// Whether it is for a subscription, which would end with an error, and so waits as long as a move can take to abort.
+        is_resume: bool,
     },
     /// What are the topics with these names, or all topics if there are none?
     Metadata(Vec<String>),
@@ -51,8 +54,8 @@ pub enum Question {
 /// The answer to a [`Question`].
 #[derive(Debug)]
 pub enum Answer {
-    /// The shard; `None` if the topic does not exist.
-    Shard(Option<ShardId>),
+    /// The shard, and the keys of the request that exist in none.
+    Shard(ShardId, Vec<Key>),
     /// The topics.
     Metadata(MetadataView),
 }

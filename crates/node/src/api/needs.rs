@@ -2,14 +2,14 @@
 
 use mortarmq_calls::{AdminOperation, Call, CatalogChange, MemberAction, Query, QueueOperation, Request, Settings};
 use mortarmq_shard::exchange::Destination;
-use mortarmq_shard::placement::key_of;
-use mortarmq_shard::{ExchangeCommand, Profile, PublishRun, Setting, State};
+use mortarmq_shard::family::Key;
+use mortarmq_shard::{ExchangeCommand, Profile, PublishRun, Route, Setting};
 use mortarmq_types::{ShardId, TopicIncarnation};
 
 /// The shards that a call concerns.
 #[derive(Debug)]
 pub(crate) enum Scope {
-    /// The cluster's own state, which shard 0 holds: its nodes, users, defaults and exchanges.
+    /// The cluster's own state, which shard 0 holds: its nodes, users and defaults.
     Cluster,
     /// Every shard.
     Everywhere,
@@ -22,17 +22,12 @@ pub(crate) enum Scope {
 pub struct Needs {
     /// The topic that it creates, unless that exists.
     pub(crate) new_topic: Option<String>,
-    /// The topics that it uses. If the first does not exist, shard 0 says so.
-    pub(crate) topics: Vec<TopicKey>,
-    /// The shard, if something else fixes it. Routes and exchanges need shard 0.
+    /// The topics and exchanges that it uses. If none exists, shard 0 says so.
+    pub(crate) keys: Vec<Key>,
+    /// Those that its settings name. They need not exist.
+    pub(crate) related: Vec<Key>,
+    /// The shard, if no key decides it.
     pub(crate) shard: Option<ShardId>,
-}
-
-/// The way in which a request names a topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TopicKey {
-    Id(TopicIncarnation),
-    Name(String),
 }
 
 impl Scope {
@@ -51,9 +46,12 @@ impl Scope {
     fn of_query(query: &Query) -> Self {
         match query {
             _ if let Some(name) = query.topic() => Self::One(Needs::name(name)),
-            Query::Exchanges { .. } | Query::Defaults | Query::Leader | Query::Nodes | Query::Overview { .. } => {
-                Self::Cluster
-            }
+            Query::FamilySize(_)
+            | Query::LooseTies
+            | Query::Defaults
+            | Query::Leader
+            | Query::Nodes
+            | Query::Overview { .. } => Self::Cluster,
             _ => Self::Everywhere,
         }
     }
@@ -81,15 +79,16 @@ impl Needs {
             }
             Request::Member(request) => Self::name(&request.topic),
             Request::Subscribe(subscribe) => Self::id(subscribe.topic),
+            Request::Resume(resume) => Self::id(resume.topic),
             Request::Publish(run) | Request::Transaction { run, .. } => Self::default().with_run(run),
             Request::Commit { settles, run } => {
-                let topics = settles.iter().map(|settle| TopicKey::Id(settle.group.topic)).collect();
-                Self { topics, ..Self::default() }.routed_if(run.is_some())
+                let keys = settles.iter().map(|settle| Key::Id(settle.group.topic)).collect();
+                run.iter().fold(Self { keys, ..Self::default() }, Self::with_run)
             }
             Request::Ping
             | Request::Refused(_)
             | Request::Metadata { .. }
-            | Request::Resume(_)
+            | Request::Absent(_)
             | Request::Credit { .. }
             | Request::Pull { .. }
             | Request::Settle { .. }
@@ -99,19 +98,25 @@ impl Needs {
         }
     }
 
-    /// Whether a shard with this state must send the request elsewhere, because it cannot tell that the topic is absent.
-    pub(crate) fn is_misplaced(&self, state: &State) -> bool {
-        match &self.new_topic {
-            Some(name) => !holds_name(state, name),
-            None => self.topics.first().is_some_and(|key| key.is_misplaced(state)),
-        }
+    /// What a query about several shards names. Each shard is asked for its own part.
+    pub(crate) fn of_lookup(query: &Query) -> Self {
+        let keys = match query {
+            Query::Metadata { names } => names.iter().cloned().map(Key::Name).collect(),
+            Query::Exchanges { names } => names.iter().cloned().map(Key::Exchange).collect(),
+            _ => Vec::new(),
+        };
+        Self { keys, ..Self::default() }
+    }
+
+    pub(crate) fn id(topic: TopicIncarnation) -> Self {
+        Self::default().with(Some(Key::Id(topic)))
     }
 
     fn of_change(change: &CatalogChange) -> Option<Self> {
         Some(match change {
             CatalogChange::CreateTopic { name, settings, link, profile, is_routed, .. } => {
-                let parent = link.iter().map(|link| TopicKey::Id(link.parent)).collect();
-                let needs = Self { topics: parent, ..Self::creation(name) };
+                let parent = link.iter().map(|link| Key::Id(link.parent)).collect();
+                let needs = Self { keys: parent, ..Self::creation(name) };
                 needs.with_settings(settings).with_profile(profile.as_deref()).routed_if(*is_routed)
             }
             CatalogChange::ChangeTopic { topic, settings, profile, .. } => {
@@ -127,72 +132,73 @@ impl Needs {
             | CatalogChange::Schedule { topic, .. }
             | CatalogChange::Detach { parent: topic, .. } => Self::id(*topic),
             CatalogChange::EndMove(end) => Self::id(end.topic),
-            CatalogChange::StartMove(start) => Self::id(start.topic).with_name(start.destination.as_deref()),
-            CatalogChange::Attach { child, link } => {
-                Self { topics: vec![TopicKey::Id(link.parent), TopicKey::Id(*child)], ..Self::default() }
-            }
-            CatalogChange::Exchange(command) => match &**command {
-                ExchangeCommand::Bind { binding, .. } if let Destination::Topic(name) = &binding.destination => {
-                    Self::name(name).routed_if(true)
-                }
-                _ => return None,
-            },
+            CatalogChange::StartMove(start) => Self::id(start.topic).with(start.destination.clone().map(Key::Name)),
+            CatalogChange::Attach { child, link } => Self::id(link.parent).with(Some(Key::Id(*child))),
+            CatalogChange::Exchange(command) => Self::of_exchange(command),
             CatalogChange::User(_) => return None,
         })
     }
 
-    fn id(topic: TopicIncarnation) -> Self {
-        Self { topics: vec![TopicKey::Id(topic)], ..Self::default() }
+    fn of_exchange(command: &ExchangeCommand) -> Self {
+        let exchange = |name: &String| Self::default().with(Some(Key::Exchange(name.clone())));
+
+        match command {
+            ExchangeCommand::Create(definition) => exchange(&definition.name),
+            ExchangeCommand::Delete { name, .. } | ExchangeCommand::Unbind { source: name, .. } => exchange(name),
+            ExchangeCommand::Bind { source, binding, .. } => exchange(source).with(Some(match &binding.destination {
+                Destination::Topic(name) => Key::Name(name.clone()),
+                Destination::Exchange(name) => Key::Exchange(name.clone()),
+            })),
+        }
     }
 
     fn name(topic: &str) -> Self {
-        Self::default().with_name(Some(topic))
+        Self::default().with(Some(Key::Name(topic.to_owned())))
     }
 
     fn creation(topic: &str) -> Self {
         Self { new_topic: Some(topic.to_owned()), ..Self::default() }
     }
 
-    fn with_name(mut self, topic: Option<&str>) -> Self {
-        self.topics.extend(topic.map(|name| TopicKey::Name(name.to_owned())));
+    pub(crate) fn with(mut self, key: Option<Key>) -> Self {
+        self.keys.extend(key);
         self
     }
 
     fn with_run(mut self, run: &PublishRun) -> Self {
-        self.topics.extend((!run.is_routes()).then_some(TopicKey::Id(run.topic)));
-        self.routed_if(run.is_routes())
+        if !run.is_routes() {
+            return self.with(Some(Key::Id(run.topic)));
+        }
+
+        for route in run.routes() {
+            self.keys.extend(entries_of(&route));
+        }
+        self.keys.dedup();
+        self
     }
 
-    fn with_profile(self, profile: Option<&Profile>) -> Self {
-        self.with_name(profile.and_then(|profile| profile.dead_letter_topic.as_deref()))
+    fn with_profile(mut self, profile: Option<&Profile>) -> Self {
+        self.related.extend(profile.and_then(|profile| profile.dead_letter_topic.clone()).map(Key::Name));
+        self
     }
 
-    fn with_settings(self, settings: &Settings) -> Self {
+    fn with_settings(mut self, settings: &Settings) -> Self {
         let text = |setting: Setting| settings.get(setting.key())?.as_str();
-        let exchange = text(Setting::DeadLetterExchange);
 
-        // The default exchange takes the key for the name of a topic.
-        let target = text(Setting::DeadLetterRoutingKey).filter(|_| exchange == Some(""));
-        self.with_name(target).routed_if(exchange.is_some())
+        self.related.extend(Key::of_forward(text(Setting::DeadLetterExchange), text(Setting::DeadLetterRoutingKey)));
+        self
     }
 
+    /// A queue that is likely to be bound starts in shard 0, as exchanges do.
     fn routed_if(self, is_routed: bool) -> Self {
-        Self { shard: self.shard.or(is_routed.then_some(ShardId::ZERO)), ..self }
+        Self { shard: is_routed.then_some(ShardId::ZERO), ..self }
     }
 }
 
-impl TopicKey {
-    /// Whether the topic may be in another shard. Only shard 0 has the table, and so knows which topics do not exist.
-    pub(crate) fn is_misplaced(&self, state: &State) -> bool {
-        let (is_held, placed) = match self {
-            Self::Id(id) => (state.topics.contains_key(id), state.placement.shard_of(*id)),
-            Self::Name(name) => (holds_name(state, name), state.placement.topic(name).map(|row| row.shard)),
-        };
-        !is_held && (!state.placement.is_in_use() || placed.is_some_and(|shard| shard != ShardId::ZERO))
+/// The exchange at which a route enters, or else the topics that it names.
+pub(crate) fn entries_of(route: &Route) -> Vec<Key> {
+    match route.exchange() {
+        "" => route.keys().map(|key| Key::Name(String::from_utf8_lossy(key).into_owned())).collect(),
+        name => vec![Key::Exchange(name.to_owned())],
     }
-}
-
-/// Whether no other shard can have a topic with this name.
-fn holds_name(state: &State, name: &str) -> bool {
-    state.names.contains_key(&key_of(name)) || state.mandate.permit(name).is_some()
 }

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamOutput};
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
+use mortarmq_shard::command::Chunk;
 use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
 use mortarmq_types::{
-    ConnectionId, Epoch, MonotonicTime, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime,
+    ConnectionId, Epoch, MonotonicTime, MoveId, NodeId, Partition, Position, Seq, TopicIncarnation, WallTime,
 };
 
 use crate::api::call_frame::CallFrame;
@@ -238,7 +239,7 @@ impl UnfinishedCall {
 }
 
 /// How a stream ended.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StreamEnd {
     /// The number of its requests that may have reached a leader. All later ones had no effect.
     pub admitted: u64,
@@ -246,6 +247,8 @@ pub struct StreamEnd {
     pub refusal: Option<Failure>,
     /// Whether this node has been without a leader for so long that consumers should resume elsewhere.
     pub is_isolated: bool,
+    /// Whether the leader has cut it, because it needs another shard. Its unanswered requests then had no effect.
+    pub is_cut: bool,
 }
 
 /// A work item for the segment writer.
@@ -281,6 +284,10 @@ pub enum SegmentWork {
         /// The bytes of newer history that must remain.
         keep_bytes: u64,
     },
+    /// Start the directory of a topic that this move brings.
+    BeginArrival(TopicIncarnation, MoveId),
+    /// Continue a partition of such a topic at this sequence.
+    ContinueAt(TopicIncarnation, Partition, Seq),
     /// Remove the files of a topic.
     DropTopic(TopicIncarnation),
     /// Release the files of a partition that contain only sequences below `below`.
@@ -330,6 +337,13 @@ pub enum ReadJob {
         /// The message.
         seq: Seq,
     },
+    /// The next entries of a moving family.
+    Piece {
+        /// An empty chunk for each partition, which says where to continue.
+        chunks: Vec<Chunk>,
+        /// Stop after about that many bytes.
+        max_bytes: u64,
+    },
     /// Raw bytes of a file, for another node or a backup.
     File {
         /// Its path in the data directory.
@@ -375,6 +389,8 @@ pub enum ReadResult {
     File(bytes::Bytes),
     /// The result of [`ReadJob::Range`]: the intact part; `None` if this node does not have it.
     Range(Option<bytes::Bytes>),
+    /// The result of [`ReadJob::Piece`]: the chunks and the size of what follows them, or a range that cannot be read and why.
+    Piece(Result<(Vec<Chunk>, u64), (DamagedRange, String)>),
     /// The bytes are corrupt or could not be read. They are never served (P11).
     Failed(String),
 }

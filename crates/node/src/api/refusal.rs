@@ -38,14 +38,19 @@ pub fn failure(refusal: &Refusal) -> Failure {
             return back_pressure(&format!("{refusal}: retry later"));
         }
         Refusal::Exchange(error) => exchange_code(error),
-        Refusal::Placement(PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap) => {
+        Refusal::Placement(
+            PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap | PlacementError::Apart,
+        ) => {
             return unplaced();
         }
-        // Clients would repeat the request after `QUOTA_EXCEEDED`.
-        Refusal::Placement(PlacementError::Apart) => ErrorCode::LinkConflict,
-        Refusal::Placement(PlacementError::UnknownShard(_) | PlacementError::Unfit(_) | PlacementError::Sharded) => {
-            ErrorCode::MalformedPayload
-        }
+        Refusal::Placement(
+            PlacementError::UnknownShard(_)
+            | PlacementError::Unfit(_)
+            | PlacementError::NotOpen(_)
+            | PlacementError::UnknownMove(_)
+            | PlacementError::Done(_)
+            | PlacementError::Sharded,
+        ) => ErrorCode::MalformedPayload,
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
         | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })
@@ -160,7 +165,12 @@ pub(crate) fn overloaded() -> Failure {
 }
 
 pub(crate) fn unplaced() -> Failure {
-    back_pressure("the topic's shard is not ready for this request; nothing was stored: retry")
+    back_pressure("the topic is moving, or its shard is not ready for it; nothing was stored: retry")
+}
+
+/// The error for a move that cannot succeed. Clients would repeat their request after `QUOTA_EXCEEDED`.
+pub(crate) fn cannot_move(reason: impl Into<String>) -> Failure {
+    Failure::new(ErrorCode::LinkConflict, reason)
 }
 
 pub(crate) fn isolated() -> Failure {

@@ -44,6 +44,7 @@ pub(crate) fn common_response(outcome: Outcome, state: &State) -> Result<Respons
         | Outcome::Moved { .. }
         | Outcome::Letters(_)
         | Outcome::Job { .. }
+        | Outcome::MoveBegun(_)
         | Outcome::Changed => Ok(Response::Heartbeat),
     }
 }

@@ -4,14 +4,18 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod fence;
 pub(crate) mod outputs;
+mod placement;
 pub(crate) mod segment_queue;
 mod versions;
+
+use std::collections::BTreeMap;
 
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_delivery::Now;
 use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, Replica, Snapshot};
+use mortarmq_shard::family::Family;
 use mortarmq_shard::{Shard, State};
-use mortarmq_types::{ClusterTime, Epoch, NodeId, Position, TopicIncarnation, WallTime};
+use mortarmq_types::{ClusterTime, Epoch, MoveId, NodeId, Position, TopicIncarnation, WallTime};
 
 use crate::api::config::{NodeConfig, node_of};
 use crate::api::output::Output;
@@ -38,6 +42,8 @@ pub(crate) struct Base {
     pub(crate) wall: WallTime,
     pub(crate) findings: PeerFindings,
     pub(crate) conflict: Option<Conflict>,
+    /// The families whose export this leader has begun and not applied. It admits no request for them.
+    pub(crate) departing: BTreeMap<MoveId, Family>,
 }
 
 /// The leader and the epoch, as far as this node knows.
@@ -82,6 +88,7 @@ impl Base {
             wall: WallTime::default(),
             findings: PeerFindings::default(),
             conflict: None,
+            departing: BTreeMap::new(),
         }
     }
 
@@ -99,6 +106,11 @@ impl Base {
 
     pub(crate) fn position(&self) -> Position {
         self.state().position()
+    }
+
+    /// The epoch that clients see. It is not below that of any topic that has moved here (P10).
+    pub(crate) fn reported_epoch(&self) -> Epoch {
+        self.replica.epoch().max(self.state().epoch)
     }
 
     pub(crate) fn leader(&self) -> Option<NodeId> {

@@ -248,15 +248,27 @@ impl Followers {
         let is_answered = |number: &u64| connections.is_answered(Address::Stream(*number));
         let answered: Vec<u64> = self.closing.iter().copied().filter(is_answered).collect();
         for number in &answered {
-            let Stream { process, connection, admitted, .. } = self.streams[number];
-            self.close_stream(*number);
-
-            let link = self.link(process);
-            link.queue.push_back(ToFollower::Closed { connection, admitted });
-            link.has_unread_close = true;
-            self.fill_channel(process);
+            let Stream { connection, admitted, .. } = self.streams[number];
+            self.close_with(*number, ToFollower::Closed { connection, admitted });
         }
         !answered.is_empty()
+    }
+
+    /// Closes a stream that needs another shard.
+    pub(crate) fn cut(&mut self, number: u64) {
+        if let Some(stream) = self.streams.get(&number) {
+            self.close_with(number, ToFollower::Cut(stream.connection));
+        }
+    }
+
+    fn close_with(&mut self, number: u64, notice: ToFollower) {
+        let process = self.streams[&number].process;
+        self.close_stream(number);
+
+        let link = self.link(process);
+        link.queue.push_back(notice);
+        link.has_unread_close = true;
+        self.fill_channel(process);
     }
 
     /// Whether every stream is closed, and its follower knows that.

@@ -76,10 +76,17 @@ impl PendingCall {
         match &self.call {
             Call::Publish(run) => run.check().unwrap_or(false),
             Call::Admin(operation) => {
-                use AdminOperation::{Backup, BeginBackup, Job, Placement, Transfer, TransferShard};
+                use AdminOperation::{Backup, BeginBackup, CancelMove, Job, Move, Placement, Transfer, TransferShard};
                 matches!(
                     operation,
-                    Transfer { .. } | TransferShard { .. } | BeginBackup | Backup(..) | Job(_) | Placement(_)
+                    Transfer { .. }
+                        | TransferShard { .. }
+                        | BeginBackup
+                        | Backup(..)
+                        | Job(_)
+                        | Placement(_)
+                        | Move(..)
+                        | CancelMove(_)
                 )
             }
             Call::Receive(_)
@@ -410,7 +417,11 @@ fn needs_version_3(call: &Call) -> bool {
             true
         }
         Call::Admin(
-            AdminOperation::AddShards(_) | AdminOperation::MoveReplica { .. } | AdminOperation::TransferShard { .. },
+            AdminOperation::AddShards(_)
+            | AdminOperation::MoveReplica { .. }
+            | AdminOperation::TransferShard { .. }
+            | AdminOperation::MoveTopic(_)
+            | AdminOperation::CancelMove(_),
         )
         | Call::Query(Query::Shards) => true,
         Call::Admin(AdminOperation::Nodes(change)) => matches!(change.edit, NodeEdit::Invite(_)),

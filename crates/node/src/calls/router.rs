@@ -110,6 +110,7 @@ impl Router {
                 Ok(ToFollower::Reply(id, reply)) => self.attempt_ended(view, id, reply),
                 Ok(ToFollower::Stream(connection, output)) => self.handle_output(view, connection, output),
                 Ok(ToFollower::Closed { connection, admitted }) => self.handle_closed(view, connection, admitted),
+                Ok(ToFollower::Cut(connection)) => self.handle_cut(connection),
                 Err(_) => self.close_link(view),
             }
         }

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use mortarmq_calls::{
-    AdminOperation, Call, CallReply, CallResponse, Failure, GroupName, Query, Receipt, Receive, Received, Request,
-    Settlement, Source,
+    AdminOperation, Call, CallReply, CallResponse, Failure, GroupName, Query, QueryResponse, Receipt, Receive,
+    Received, Request, Settlement, Source,
 };
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::{LeaseStyle, Outcome, Refusal, SettleCode, SettleItem, SettleKind, State};
-use mortarmq_types::{DeliveryId, MonotonicTime, PathId, Position};
+use mortarmq_types::{DeliveryId, MonotonicTime, Mutant, PathId, Position};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{ReplySlot, StreamOutput};
@@ -21,10 +21,11 @@ use crate::api::call_frame::ChannelId;
 use crate::api::config::Now;
 use crate::api::config::is_host;
 use crate::api::fold::{SingleSettle, fold};
-use crate::api::needs::{Scope, TopicKey};
+use crate::api::needs::{Needs, Scope};
 use crate::api::output::Output;
 use crate::api::refusal::{failure, not_leader};
 use crate::api::reply::{QueryReply, Reply, Response, common_response};
+use crate::base::Base;
 use crate::connections::Connections;
 use crate::consume::Consumers;
 use crate::engine::Engine;
@@ -56,6 +57,12 @@ struct ServedCall {
     caller: Caller,
     arrived_at: MonotonicTime,
     kind: Kind,
+    /// What it names, in a cluster with several shards.
+    needs: Option<Box<Needs>>,
+    /// Whether it changes nothing.
+    is_query: bool,
+    /// Whether any of that was exported since it arrived.
+    is_interrupted: bool,
 }
 
 #[derive(Debug)]
@@ -129,20 +136,49 @@ impl ServedCalls {
             _ if !engine.base.is_ready() || is_transferring => Some(not_leader(None)),
             _ => engine.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
         };
-        self.slots.insert(slot, ServedCall { caller, arrived_at: now.monotonic, kind });
+        let needs = needs_of(engine.base.state(), &call);
+        // With several shards, only a host knows where to send calls about topics.
+        let needs_host = needs.is_some() && !caller.channel.is_some_and(|(from, _)| is_host(from));
+        let is_query = matches!(call, Call::Query(_));
+        self.slots.insert(
+            slot,
+            ServedCall { caller, arrived_at: now.monotonic, kind, needs, is_query, is_interrupted: false },
+        );
+
         if let Some(failure) = refusal {
             engine.fail_call(slot, failure);
             return None;
         }
-        if is_misrouted(engine.base.state(), &call, caller) {
-            let reply = CallReply { position: Position::default(), is_stale: false, result: Ok(CallResponse::Moved) };
-            engine.connections.finish_call(slot, reply);
+        if needs_host || (self.is_misplaced(&engine.base, slot) && !Mutant::MovedMeansGone.is_on()) {
+            engine.connections.finish_call(slot, moved());
             return None;
         }
         if call.needs_batch() {
             engine.connections.note_call_arrived();
         }
         translate(engine, slot, call)
+    }
+
+    /// Whether a call needs another shard by now.
+    pub(crate) fn is_misplaced(&self, base: &Base, slot: u64) -> bool {
+        self.slots.get(&slot).and_then(|call| call.needs.as_ref()).is_some_and(|needs| base.is_misplaced(needs, &[]))
+    }
+
+    /// The same for the call behind an admin operation.
+    pub(crate) fn is_query_misplaced(&self, base: &Base, query: u64) -> bool {
+        slot_of(query).is_some_and(|slot| self.is_misplaced(base, slot))
+    }
+
+    /// Marks the calls for a family that was exported. They would take it for deleted.
+    pub(crate) fn note_export(&mut self, image: &State) {
+        for call in self.slots.values_mut() {
+            call.is_interrupted |= match (&call.needs, &call.kind) {
+                (Some(needs), _) => needs.keys.iter().any(|key| image.entity_of(key).is_some()),
+                // It has waited since before the second shard.
+                (None, Kind::Receive { received }) => image.topics.contains_key(&received.group.topic),
+                (None, _) => false,
+            };
+        }
     }
 
     /// The caller of a receive, query or admin operation has gone. Returns the id of a query that must be stopped.
@@ -198,11 +234,16 @@ impl ServedCalls {
             let (slot, reply) = applied.or_else(|| connections.poll_finished_call())?;
 
             // An abandoned query may still be answered.
-            let Some(ServedCall { caller, kind, .. }) = self.slots.remove(&slot) else { continue };
+            let Some(ServedCall { caller, kind, is_query, is_interrupted, .. }) = self.slots.remove(&slot) else {
+                continue;
+            };
             if matches!(kind, Kind::Query | Kind::Receive { .. }) {
                 self.abandonable.remove(&caller.key());
             }
-            return Some((caller, reply));
+
+            let is_refused =
+                reply.result.as_ref().is_err_and(|failure| failure.outcome == mortarmq_wire::Outcome::Refused);
+            return Some((caller, if is_interrupted && (is_query || is_refused) { moved() } else { reply }));
         }
     }
 
@@ -262,22 +303,23 @@ impl ServedCalls {
     }
 }
 
-/// Whether a call needs another shard. With several shards, only a host knows where to send calls about topics.
-fn is_misrouted(state: &State, call: &Call, caller: Caller) -> bool {
+/// The reply to a call that needs another shard, and had no effect here.
+pub(crate) fn moved() -> CallReply {
+    CallReply { position: Position::default(), is_stale: false, result: Ok(CallResponse::Moved) }
+}
+
+/// What a call needs of this shard, if its reply depends on the placement of topics.
+fn needs_of(state: &State, call: &Call) -> Option<Box<Needs>> {
     if !state.is_sharded() {
-        return false;
+        return None;
     }
 
-    let is_from_host = caller.channel.is_some_and(|(from, _)| is_host(from));
-    match (Scope::of(call), call) {
-        (Scope::Cluster, _) => false,
-        _ if !is_from_host => true,
-        (Scope::One(needs), _) => needs.is_misplaced(state),
-        (Scope::Everywhere, Call::Query(Query::Metadata { names })) => {
-            names.iter().any(|name| TopicKey::Name(name.clone()).is_misplaced(state))
-        }
-        (Scope::Everywhere, _) => false,
-    }
+    Some(Box::new(match (Scope::of(call), call) {
+        (Scope::Cluster, _) => return None,
+        (Scope::One(needs), _) => needs,
+        (Scope::Everywhere, Call::Query(query)) => Needs::of_lookup(query),
+        (Scope::Everywhere, _) => Needs::default(),
+    }))
 }
 
 fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
@@ -337,7 +379,10 @@ pub(crate) fn divert(connections: &mut Connections, output: Output) -> Option<Ou
     match output {
         Output::Query { query, reply } if let Some(slot) = slot_of(query) => {
             let QueryReply { position, is_stale, result } = *reply;
-            let result = result.map(|response| CallResponse::Query(Box::new(response)));
+            let result = result.map(|response| match response {
+                QueryResponse::Misrouted => CallResponse::Moved,
+                response => CallResponse::Query(Box::new(response)),
+            });
             connections.finish_call(slot, CallReply { position, is_stale, result });
             None
         }

@@ -269,26 +269,39 @@ impl Router {
 
         if self.streams.remote.contains(&connection) {
             self.streams.stream(connection).sent = admitted;
-            self.break_stream(connection, None, false);
+            self.break_stream(connection, StreamEnd::default());
         }
+    }
+
+    /// The leader has closed a stream that needs another shard.
+    pub(super) fn handle_cut(&mut self, connection: ConnectionId) {
+        if self.has_stream(connection) {
+            self.break_stream(connection, StreamEnd { is_cut: true, ..StreamEnd::default() });
+        }
+    }
+
+    /// The same, if this node is the leader.
+    pub(crate) fn cut_local(&mut self, connection: ConnectionId) {
+        self.effects.push_back(Effect::Stream(Address::Client(connection), StreamInput::Close));
+        self.handle_cut(connection);
     }
 
     pub(super) fn break_local_streams(&mut self) {
         for connection in self.streams.on_route(Route::Local) {
             self.effects.push_back(Effect::Stream(Address::Client(connection), StreamInput::Close));
-            self.break_stream(connection, None, false);
+            self.break_stream(connection, StreamEnd::default());
         }
     }
 
     pub(super) fn break_remote_streams(&mut self) {
         for connection in self.streams.on_route(Route::Remote) {
-            self.break_stream(connection, None, false);
+            self.break_stream(connection, StreamEnd::default());
         }
     }
 
-    fn break_stream(&mut self, connection: ConnectionId, refusal: Option<Failure>, is_isolated: bool) {
+    fn break_stream(&mut self, connection: ConnectionId, end: StreamEnd) {
         let stream = self.streams.stream(connection);
-        let end = StreamEnd { admitted: stream.answered + stream.sent, refusal, is_isolated };
+        let end = StreamEnd { admitted: stream.answered + stream.sent, ..end };
         *stream = Stream { route: Route::Broken, is_congested: stream.is_congested, ..Stream::default() };
 
         self.streams.remote.remove(&connection);
@@ -303,7 +316,10 @@ impl Router {
 
         for (connection, since) in self.streams.waiting.clone() {
             if self.streams.stream(connection).route == Route::Unbound && view.now.since_ms(since) >= waited_ms {
-                self.break_stream(connection, Some(failure.clone()), is_isolated);
+                self.break_stream(
+                    connection,
+                    StreamEnd { refusal: Some(failure.clone()), is_isolated, ..StreamEnd::default() },
+                );
             }
         }
     }

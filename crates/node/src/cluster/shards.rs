@@ -81,7 +81,7 @@ pub(crate) fn view(engine: &Engine) -> ShardsView {
         bytes: Some(topics().flat_map(|topic| &topic.partitions).map(|partition| partition.kept_bytes()).sum()),
         quorum_state: quorum_state(engine),
     };
-    ShardsView { shards: vec![shard] }
+    ShardsView { shards: vec![shard], ..ShardsView::default() }
 }
 
 /// Describes the shards that were added last.
@@ -91,7 +91,7 @@ pub(crate) fn newest(base: &Base, count: usize) -> ShardsView {
         .iter()
         .skip(all.len().saturating_sub(count))
         .map(|(id, row)| without_leader(&base.state().placement, *id, row));
-    ShardsView { shards: shards.collect() }
+    ShardsView { shards: shards.collect(), ..ShardsView::default() }
 }
 
 fn add_shard(nodes: BTreeSet<NodeId>) -> Command {

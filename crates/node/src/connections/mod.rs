@@ -6,11 +6,13 @@
 //!    exact position even after a slower response, or it would appear later than a delivery that it caused. A relay
 //!    connection, which carries many clients of another node, gets every position unchanged.
 
+mod cuts;
 mod returning_producers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mortarmq_calls::{CallReply, Failure, Unsent};
+use mortarmq_shard::family::Key;
 use mortarmq_shard::{Outcome, Refusal, SettleCode, State};
 use mortarmq_types::{MemberId, PathId, Position};
 use mortarmq_wire::ErrorCode;
@@ -30,6 +32,9 @@ pub(crate) struct Connections {
     call_replies: VecDeque<(u64, Reply)>,
     finished_calls: VecDeque<(u64, CallReply)>,
     returning: ReturningProducers,
+    /// The first slot of each stream that is to stay unanswered.
+    cuts: BTreeMap<Address, u64>,
+    absent: BTreeMap<Address, Vec<Key>>,
 }
 
 /// One connection.
@@ -76,6 +81,8 @@ impl Connections {
     /// Closes a connection and returns the members that were subscribed on it; `None` if it was not open.
     pub(crate) fn close(&mut self, address: Address) -> Option<Vec<(PathId, MemberId)>> {
         self.with_replies.remove(&address);
+        self.cuts.remove(&address);
+        self.absent.remove(&address);
         let closed = self.open.remove(&address)?;
         self.returning.note_closed(closed.acked_round);
         Some(closed.subscriptions.into_values().collect())

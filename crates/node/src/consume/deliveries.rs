@@ -179,6 +179,7 @@ impl Consumers {
             | ReadResult::Trace { .. }
             | ReadResult::Since(_)
             | ReadResult::File(_)
+            | ReadResult::Piece(_)
             | ReadResult::Range(_) => {
                 unreachable!("a record read returns records or an error")
             }

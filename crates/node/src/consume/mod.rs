@@ -21,16 +21,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mortarmq_calls::{Failure, Unsent};
 use mortarmq_shard::state::timers::Timers;
 use mortarmq_types::{PathId, TopicIncarnation, mutant};
+use mortarmq_wire::ErrorCode;
 
 use crate::api::address::Address;
 use crate::api::config::Now;
+use crate::api::refusal::unknown;
 use crate::base::Base;
 use crate::consume::members::expiry::Expiries;
 use crate::consume::pulls::Pulls;
 use crate::consume::scheduler::Rotation;
 use crate::consume::scheduler::in_flight::InFlight;
 use crate::consume::sends::Sends;
-use crate::consume::sessions::Sessions;
+use crate::consume::sessions::{SessionKey, Sessions};
 use crate::consume::takes::Takes;
 use crate::consume::workers::Workers;
 use crate::engine::Engine;
@@ -106,7 +108,31 @@ impl Consumers {
 
     /// Closes a connection. Its members keep their sessions and leases.
     pub(crate) fn disconnect(&mut self, engine: &mut Engine, address: Address) {
-        let Some(members) = engine.connections.close(address) else { return };
+        if let Some(members) = engine.connections.close(address) {
+            self.stop_sending(address, members);
+        }
+    }
+
+    /// Interrupts the consumers of a group that is exported, as a change of leader would. They continue wherever it is adopted.
+    pub(crate) fn interrupt_path(&mut self, engine: &mut Engine, path: PathId) {
+        let Some(Dispatch { sessions, takes, .. }) = &mut self.dispatch else { return };
+        let streams = sessions.of_path(path).into_iter().filter_map(|key| Some(sessions.get(key)?.connection?.0));
+        let streams: BTreeSet<Address> = streams.collect();
+
+        // The retry of such a receive collects its leases.
+        for slot in takes.stop_sending(path) {
+            self.sends.drop_connection(Address::Call(slot));
+            engine.fail_call(slot, unknown(ErrorCode::QuorumLost, "the topic is moving to another shard: retry"));
+        }
+
+        for address in streams {
+            engine.connections.cut_now(address);
+            let members = engine.connections.subscriptions(address).into_iter().map(|(_, member)| member).collect();
+            self.stop_sending(address, members);
+        }
+    }
+
+    fn stop_sending(&mut self, address: Address, members: Vec<SessionKey>) {
         self.sends.drop_connection(address);
         let Some(Dispatch { sessions, pulls, .. }) = &mut self.dispatch else { return };
         for key in members {

@@ -94,7 +94,7 @@ impl Consumers {
 
     pub(crate) fn admit_pull(&mut self, engine: &mut Engine, now: Now, address: Address, limits: &PullLimits) {
         let destination = (address, limits.subscription);
-        if !engine.connections.is_open(address) {
+        if !engine.connections.is_open(address) || engine.connections.is_cut(address) {
             return;
         }
         let (path, member) = match engine.connections.find_member(address, limits.subscription) {

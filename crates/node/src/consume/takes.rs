@@ -110,6 +110,11 @@ impl Takes {
         queued.map(|(_, slot)| &self.waits[slot].receive)
     }
 
+    /// Forgets the receives of a group whose messages are being read, and returns their slots.
+    pub(super) fn stop_sending(&mut self, path: PathId) -> Vec<u64> {
+        self.sending.extract_if(.., |_, wait| wait.queue.0 == path).map(|(slot, _)| slot).collect()
+    }
+
     pub(super) fn keep_granted(&mut self, deliver: DeliverEffect) {
         self.granted.entry(deliver.commit_index).or_default().push(deliver);
     }

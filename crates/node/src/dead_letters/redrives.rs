@@ -74,7 +74,7 @@ impl Redrives {
                 format!("topic {:?} has {count} partitions: specify the partition of the sequences", operation.topic);
             return Err(Failure::new(ErrorCode::UnknownPartition, text));
         }
-        if self.runs.values().any(|run| run.topic == topic) {
+        if self.is_running(topic) {
             let text = "a redrive or purge of this topic's dead letters is in progress; nothing was changed: retry \
                  when it finishes";
             return Err(Failure { retry_after_ms: BUSY_RETRY_AFTER_MS, ..back_pressure(text) });
@@ -197,6 +197,7 @@ impl Redrives {
             | ReadResult::Trace { .. }
             | ReadResult::Since(_)
             | ReadResult::File(_)
+            | ReadResult::Piece(_)
             | ReadResult::Range(_) => {
                 return self.end_run(base, query, Failure::new(ErrorCode::Internal, "unexpected kind of read result"));
             }
@@ -258,6 +259,11 @@ impl Redrives {
         if let Some(run) = self.runs.remove(&query) {
             base.reply(query, Err(run.stopped(failure)));
         }
+    }
+
+    /// Whether a redrive or purge of a topic's dead letters is in progress.
+    pub(crate) fn is_running(&self, topic: TopicIncarnation) -> bool {
+        self.runs.values().any(|run| run.topic == topic)
     }
 
     /// Stops the runs of a leadership that has ended.

@@ -163,6 +163,10 @@ pub(super) fn check_log(
     if is_installing {
         recovery.begin_at_checkpoint(Now::default()).map_err(RecoverError::Node)?;
     }
+    if let Some((command, _)) = applied.as_ref().filter(|(command, _)| *command > recovery.last_command()) {
+        // A move raises the commit index by more than the number of its commands.
+        recovery.commit_through(*command).map_err(RecoverError::Node)?;
+    }
     let last_command = recovery.last_command();
     match (recovery.check_end(), applied) {
         (Err(NodeError::Recovery(RecoveryError::EndsBeforeCheckpoint { .. })), _) => {

@@ -12,6 +12,7 @@ mod formation;
 mod identity;
 mod journal_writer;
 mod nodes_file;
+mod piece;
 mod read;
 mod recover;
 mod rejoin;

@@ -27,6 +27,9 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             };
             ends.iter().enumerate().map(since).collect::<Result<_, _>>().map(ReadResult::Since)
         }
+        ReadJob::Piece { ref chunks, max_bytes } => {
+            Ok(ReadResult::Piece(super::piece::read(reader, chunks.clone(), max_bytes)))
+        }
         ReadJob::File { ref file, offset, bytes } => reader.read_file(file, offset, bytes).map(ReadResult::File),
         ReadJob::Range { ref range } => reader.read_range_for_repair(range).map(ReadResult::Range),
         ReadJob::Trace { topic, partition, seq } => {

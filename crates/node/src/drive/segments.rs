@@ -269,6 +269,8 @@ impl Segments {
             SegmentWork::TrimLedger { topic, partition, keep_bytes } => {
                 self.writer.trim_ledger(topic, partition, keep_bytes)
             }
+            SegmentWork::BeginArrival(topic, arrival) => self.writer.begin_arrival(topic, arrival),
+            SegmentWork::ContinueAt(topic, partition, seq) => self.writer.continue_at(topic, partition, seq),
             SegmentWork::DropTopic(topic) => self.writer.drop_topic(topic),
             SegmentWork::Trim { topic, partition, below } => self.writer.trim(topic, partition, below),
         }
@@ -371,6 +373,8 @@ fn bytes(item: &SegmentWork) -> u64 {
         | SegmentWork::FileBytesMax(_)
         | SegmentWork::Roll { .. }
         | SegmentWork::TrimLedger { .. }
+        | SegmentWork::BeginArrival(..)
+        | SegmentWork::ContinueAt(..)
         | SegmentWork::DropTopic(_)
         | SegmentWork::Trim { .. } => 0,
     }

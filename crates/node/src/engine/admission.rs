@@ -52,7 +52,8 @@ impl Engine {
         if matches!(request, Request::Resume(_)) && self.base.is_leader() {
             return None;
         }
-        let is_local = matches!(request, Request::Ping | Request::Refused(_) | Request::Credit { .. });
+        let is_local =
+            matches!(request, Request::Ping | Request::Refused(_) | Request::Absent(_) | Request::Credit { .. });
         if !is_local && let Some(failure) = self.refusal_to_serve() {
             return Some(failure);
         }

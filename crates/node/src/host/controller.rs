@@ -1,4 +1,5 @@
-//! Carries out the placement table: sends each shard its instructions, opens new shards, retires replicas, and removes the rows of deleted topics.
+//! Carries out the placement table: sends each shard its instructions, opens new shards, retires replicas, aborts moves that are
+//! stuck, and removes the rows of deleted topics.
 //!
 //! Only the node that leads shard 0 does this, but nothing depends on that. Every command can be repeated or delayed without harm,
 //! and follows from the mirrors alone, so a new controller needs nothing from the previous one.
@@ -7,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Query, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{Mandate, ShardRow};
-use mortarmq_types::{MonotonicTime, NodeId, ShardId, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, MoveId, NodeId, ShardId, TopicIncarnation};
 
 use super::Purpose;
+use super::copier::STALL_MS;
 use super::mirrors::{Mirrors, Presence};
 use super::routers::Routers;
 
@@ -27,6 +30,8 @@ pub(super) struct Controller {
     voters: BTreeMap<ShardId, BTreeSet<u16>>,
     /// When each unused permit was first seen.
     permits: BTreeMap<TopicIncarnation, MonotonicTime>,
+    /// Since when each move has been paused (`true`), or has lacked a leader (`false`).
+    stuck: BTreeMap<(MoveId, bool), MonotonicTime>,
 }
 
 /// A kind of call, of which at most one is in flight.
@@ -40,6 +45,8 @@ pub(super) enum Chore {
     Retire(ShardId),
     Revoke(ShardId),
     Forget,
+    ForgetExchanges,
+    Abort(MoveId),
 }
 
 impl Chore {
@@ -47,7 +54,13 @@ impl Chore {
     const fn recipient(self) -> ShardId {
         match self {
             Self::Follow(shard) | Self::CountVoters(shard) | Self::Revoke(shard) => shard,
-            Self::Register(_) | Self::Confirm(_) | Self::Open(_) | Self::Retire(_) | Self::Forget => ShardId::ZERO,
+            Self::Register(_)
+            | Self::Confirm(_)
+            | Self::Open(_)
+            | Self::Retire(_)
+            | Self::Forget
+            | Self::ForgetExchanges
+            | Self::Abort(_) => ShardId::ZERO,
         }
     }
 }
@@ -61,6 +74,7 @@ impl Controller {
             recent: BTreeMap::new(),
             voters: BTreeMap::new(),
             permits: BTreeMap::new(),
+            stuck: BTreeMap::new(),
         }
     }
 
@@ -90,6 +104,9 @@ impl Controller {
                 self.add_shard_chores(*shard, row, mirrors.mandate(*shard), &mut chores);
             }
             self.add_cleanup(mirrors, routers.now, &mut chores);
+            self.add_aborts(mirrors, routers, &mut chores);
+        } else {
+            self.stuck.clear();
         }
 
         for (chore, command) in chores {
@@ -141,6 +158,27 @@ impl Controller {
         }
     }
 
+    fn add_aborts(&mut self, mirrors: &Mirrors, routers: &Routers<Purpose>, chores: &mut Chores) {
+        let seen = std::mem::take(&mut self.stuck);
+
+        for (id, row) in mirrors.placement().undecided() {
+            let is_paused = mirrors.mandate(row.from).exported.contains_key(&id);
+            let reason = match [row.from, row.to].into_iter().find(|shard| routers.leader(*shard).is_none()) {
+                Some(shard) => format!("shard {shard} has no leader"),
+                None if is_paused => {
+                    format!("shard {} did not take the paused family within {} s", row.to, PAUSE_MS / 1000)
+                }
+                None => continue,
+            };
+
+            let since = seen.get(&(id, is_paused)).copied().unwrap_or(routers.now);
+            self.stuck.insert((id, is_paused), since);
+            if routers.now.since_ms(since) >= if is_paused { PAUSE_MS } else { STALL_MS } {
+                chores.push((Chore::Abort(id), Some(PlacementCommand::AbortMove(id, reason))));
+            }
+        }
+    }
+
     /// Frees the names of deleted topics, and of those whose creation has failed.
     fn add_cleanup(&mut self, mirrors: &Mirrors, now: MonotonicTime, chores: &mut Chores) {
         let seen = std::mem::take(&mut self.permits);
@@ -150,14 +188,14 @@ impl Controller {
         for row in mirrors.unlisted() {
             let (name, id) = (&row.permit.name, row.permit.id);
             match mirrors.presence(row) {
-                Presence::Gone => gone.push((name.clone(), id)),
+                Presence::Gone => gone.push(row.clone()),
                 Presence::Permitted => {
                     let since = *self.permits.entry(id).or_insert(seen.get(&id).copied().unwrap_or(now));
                     if now.since_ms(since) >= PERMIT_MS {
                         expired.entry(row.shard).or_default().push((name.clone(), id));
                     }
                 }
-                Presence::Unknown | Presence::Instructed | Presence::Live => {}
+                Presence::Unknown | Presence::Instructed | Presence::Live | Presence::Moving => {}
             }
         }
 
@@ -169,11 +207,21 @@ impl Controller {
             gone.truncate(NAMES_MAX);
             chores.push((Chore::Forget, Some(PlacementCommand::Forget(gone))));
         }
+
+        let is_gone = |name: &String| mirrors.presence_of(&Key::Exchange(name.clone())) == Some(Presence::Gone);
+        let exchanges = mirrors.placement().exchanges().filter(|(name, _)| is_gone(name)).take(NAMES_MAX);
+        let exchanges: Vec<_> = exchanges.map(|(name, row)| (name.clone(), *row)).collect();
+        if !exchanges.is_empty() {
+            chores.push((Chore::ForgetExchanges, Some(PlacementCommand::ForgetExchanges(exchanges))));
+        }
     }
 }
 
 /// Chores with their commands. The one without a command is a query.
 type Chores = Vec<(Chore, Option<PlacementCommand>)>;
+
+/// A move aborts once its family has been paused for this long.
+pub(super) const PAUSE_MS: u64 = 5000;
 
 /// A creation takes a few commits. One that takes longer than this is placed again.
 const PERMIT_MS: u64 = 2000;

@@ -8,15 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::family::Key;
+use mortarmq_shard::{ExchangeError, Refusal};
 use mortarmq_types::{ConnectionId, MonotonicTime, Position, ShardId, TopicIncarnation};
 use mortarmq_wire::Outcome;
 
-use super::locate::{Location, locate, locate_topic};
-use super::{Host, HostOutput, Purpose, merge};
+use super::controller::PAUSE_MS;
+use super::locate::{Location, locate, locate_key};
+use super::mirrors::Presence;
+use super::surveys::{Survey, SurveyStep};
+use super::{Host, HostOutput, Purpose};
 use crate::api::connection::{Answer, Question, ToConnection};
-use crate::api::needs::{Needs, Scope, TopicKey};
+use crate::api::needs::{Needs, Scope};
 use crate::api::output::UnfinishedCall;
-use crate::api::refusal::{not_leader, unplaced};
+use crate::api::refusal::{failure, not_leader, unplaced};
 use crate::calls::origin::after_uncertain_attempt;
 use crate::calls::streams::LEADERLESS_MS;
 
@@ -42,6 +47,8 @@ pub(super) enum Asker {
 struct Job {
     work: Work,
     deadline: MonotonicTime,
+    /// Whether it waits for a leader no longer than a request of a stream does, because it holds up a whole connection.
+    is_urgent: bool,
     /// The sync that it has started, if any.
     sync: Option<u64>,
     /// The ids of its calls in the routers, by shard.
@@ -55,7 +62,7 @@ enum Work {
     /// Waits for the reply to that call.
     Forwarded(Needs),
     /// Asks several shards, and merges their responses.
-    Survey { query: Query, is_partial: bool, parts: BTreeMap<ShardId, CallReply> },
+    Survey(Survey),
     /// Brings the catalog up to date: for one topic, or for all.
     Sync(Option<TopicIncarnation>),
 }
@@ -66,7 +73,9 @@ enum Progress {
     Sent,
     /// It waits for news of this shard.
     Parked(ShardId),
-    Located(Option<ShardId>),
+    /// It waits for a move, and gets this error if that takes too long.
+    Tied(Failure),
+    Located(ShardId, Vec<Key>),
     Done(CallReply),
 }
 
@@ -88,7 +97,7 @@ impl Jobs {
 
 impl Job {
     const fn new(work: Work, deadline: MonotonicTime) -> Self {
-        Self { work, deadline, sync: None, calls: BTreeMap::new() }
+        Self { work, deadline, is_urgent: false, sync: None, calls: BTreeMap::new() }
     }
 
     /// Its error, which is `unknown` if an earlier attempt may have taken effect (P2).
@@ -103,7 +112,7 @@ impl Host {
     pub(super) fn begin_call(&mut self, asker: Asker, call: UnfinishedCall, is_partial: bool) {
         let deadline = call.deadline(self.jobs.timeout_ms);
         let work = match (Scope::of(&call.call), &call.call) {
-            (Scope::Everywhere, Call::Query(query)) => survey(query.clone(), is_partial),
+            (Scope::Everywhere, Call::Query(query)) => Work::Survey(Survey::new(query.clone(), is_partial)),
             (Scope::Everywhere, Call::SyncTopic(topic)) => Work::Sync(Some(*topic)),
             (Scope::Everywhere, _) => Work::Sync(None),
             (Scope::Cluster, _) => Work::Locate(Needs::default(), Some(call)),
@@ -115,14 +124,20 @@ impl Host {
     pub(super) fn begin_question(&mut self, connection: ConnectionId, question: Question) {
         let asker = Asker::Pipeline(connection);
         let deadline = self.routers.now.after_ms(self.jobs.timeout_ms);
+        let urgent = |work| Job { is_urgent: true, ..Job::new(work, deadline) };
 
         match question {
-            Question::Locate { needs, is_retry: true } => {
-                self.park(asker, Job::new(Work::Locate(needs, None), deadline))
+            Question::Locate { needs, is_retry, is_resume } => {
+                let work = Work::Locate(needs, None);
+                let job = if is_resume {
+                    Job::new(work, self.routers.now.after_ms(PAUSE_MS + 2 * LEADERLESS_MS))
+                } else {
+                    urgent(work)
+                };
+                if is_retry { self.park(asker, job) } else { self.advance(asker, job) }
             }
-            Question::Locate { needs, .. } => self.advance(asker, Job::new(Work::Locate(needs, None), deadline)),
             Question::Metadata(names) => {
-                self.advance(asker, Job::new(survey(Query::Metadata { names }, false), deadline))
+                self.advance(asker, urgent(Work::Survey(Survey::new(Query::Metadata { names }, false))))
             }
         }
     }
@@ -149,7 +164,7 @@ impl Host {
 
         match &mut job.work {
             Work::Forwarded(needs) => job.work = Work::Locate(std::mem::take(needs), Some(call)),
-            Work::Survey { parts, .. } => parts.clear(),
+            Work::Survey(survey) => survey.parts.clear(),
             Work::Locate(..) | Work::Sync(_) => {}
         }
 
@@ -171,14 +186,14 @@ impl Host {
                 job.sync = Some(self.mirrors.begin_sync());
                 self.advance(asker, job);
             }
-            (Work::Survey { is_partial: false, .. } | Work::Locate(..), Err(failure)) => {
+            (Work::Survey(Survey { is_partial: false, .. }) | Work::Locate(..), Err(failure)) => {
                 self.abandon_calls(&mut job);
                 self.finish(asker, job.failed(Failure { outcome: Outcome::Refused, ..failure.clone() }));
             }
-            (Work::Survey { query, parts, .. }, _) => {
-                parts.insert(shard, reply);
+            (Work::Survey(survey), _) => {
+                survey.parts.insert(shard, reply);
                 if job.calls.is_empty() {
-                    self.finish(asker, merge::merge(query, std::mem::take(parts), self.mirrors.placement()));
+                    self.advance(asker, job);
                 } else {
                     self.jobs.open.insert(asker, job);
                 }
@@ -189,30 +204,31 @@ impl Host {
     fn advance(&mut self, asker: Asker, mut job: Job) {
         let progress = match job.work {
             Work::Locate(..) => self.advance_locate(asker, &mut job),
-            Work::Survey { .. } => self.advance_survey(asker, &mut job),
+            Work::Survey(_) => self.advance_survey(asker, &mut job),
             Work::Sync(topic) => self.advance_sync(&mut job, topic),
             Work::Forwarded(_) => Progress::Sent,
         };
 
         match progress {
             Progress::Sent => _ = self.jobs.open.insert(asker, job),
-            Progress::Parked(shard) if self.may_wait(asker, &job, shard) => self.park(asker, job),
+            Progress::Parked(shard) if self.may_wait(&job, shard) => self.park(asker, job),
             Progress::Parked(shard) => {
                 let failure = match self.routers.leader(shard) {
                     _ if let Some(fence) = &self.routers.fence => fence.clone(),
-                    Some(_) if matches!(job.work, Work::Locate(..)) => unplaced(),
+                    Some(_) if matches!(job.work, Work::Locate(..)) || !self.mirrors.is_steady() => unplaced(),
                     Some(_) | None => self.routers.leaderless(shard, not_leader(None)),
                 };
                 self.finish(asker, job.failed(failure));
             }
-            Progress::Located(shard) => self.answer(asker, Ok(Answer::Shard(shard))),
+            Progress::Tied(_) if self.routers.now < job.deadline => self.park(asker, job),
+            Progress::Tied(failure) => self.finish(asker, job.failed(failure)),
+            Progress::Located(shard, absent) => self.answer(asker, Ok(Answer::Shard(shard, absent))),
             Progress::Done(reply) => self.finish(asker, reply),
         }
     }
 
-    /// A question holds up its whole connection, so it waits no longer for a leader than a request of a stream does.
-    fn may_wait(&self, asker: Asker, job: &Job, shard: ShardId) -> bool {
-        let is_urgent = matches!(asker, Asker::Pipeline(_)) && self.routers.leader(shard).is_none();
+    fn may_wait(&self, job: &Job, shard: ShardId) -> bool {
+        let is_urgent = job.is_urgent && self.routers.leader(shard).is_none();
         let forgone_ms = if is_urgent { self.jobs.timeout_ms.saturating_sub(LEADERLESS_MS) } else { 0 };
         self.routers.now.after_ms(forgone_ms) < job.deadline
     }
@@ -222,9 +238,12 @@ impl Host {
         let is_synced = job.sync.is_some_and(|sync| self.mirrors.require(ShardId::ZERO, sync));
 
         match locate(&self.mirrors, needs, is_synced) {
-            Location::Found(shard) => {
-                let Some(call) = call.take() else { return Progress::Located(shard) };
-                let shard = shard.unwrap_or_default();
+            // Only shard 0 could confirm that something is absent.
+            Location::Found(shard, absent) if call.is_some() && shard != ShardId::ZERO && !absent.is_empty() => {
+                Progress::Done(job.failed(not_found(&absent[0])))
+            }
+            Location::Found(shard, absent) => {
+                let Some(call) = call.take() else { return Progress::Located(shard, absent) };
 
                 job.work = Work::Forwarded(std::mem::take(needs));
                 job.calls.insert(shard, self.routers.resume(shard, Purpose::Job(asker), call));
@@ -248,53 +267,29 @@ impl Host {
                 self.is_synced(job, ShardId::ZERO);
                 Progress::Parked(ShardId::ZERO)
             }
+            Location::Apart(keys) => match self.ties.request(self.routers.now, keys) {
+                Ok(waiting) => Progress::Tied(waiting),
+                Err(failure) => Progress::Done(job.failed(failure)),
+            },
             Location::Pending(shard) => Progress::Parked(shard),
             Location::Refused(failure) => Progress::Done(job.failed(failure)),
         }
     }
 
     fn advance_survey(&mut self, asker: Asker, job: &mut Job) -> Progress {
-        let Work::Survey { query, is_partial, .. } = &job.work else { unreachable!("the caller has matched the work") };
-        let (query, is_partial) = (query.clone(), *is_partial);
+        let Work::Survey(survey) = &mut job.work else { unreachable!("the caller has matched the work") };
 
-        let asked = match &query {
-            Query::Metadata { names } if !names.is_empty() => self.split_names(names),
-            // A shard that the table does not show yet could have topics.
-            _ if self.is_synced(job, ShardId::ZERO) || (is_partial && self.routers.leader(ShardId::ZERO).is_none()) => {
-                let is_asked = |shard: &ShardId| merge::concerns(&query, *shard, self.mirrors.placement());
-                Ok(self.mirrors.shards().filter(is_asked).map(|shard| (shard, merge::part_of(&query))).collect())
+        match survey.advance(&mut self.mirrors, &self.routers) {
+            Ok(SurveyStep::Ask(_)) if self.routers.now >= job.deadline => Progress::Done(job.failed(unplaced())),
+            Ok(SurveyStep::Ask(parts)) => {
+                for (shard, part) in parts {
+                    job.calls.insert(shard, self.routers.call(shard, Purpose::Job(asker), Call::Query(part)));
+                }
+                Progress::Sent
             }
-            _ => Err(ShardId::ZERO),
-        };
-        let mut asked: BTreeMap<ShardId, Query> = match asked {
-            Ok(asked) => asked,
-            Err(awaited) => return Progress::Parked(awaited),
-        };
-
-        let is_leaderless = |shard: &ShardId| self.routers.leader(*shard).is_none();
-        if is_partial {
-            asked.retain(|shard, _| !is_leaderless(shard));
-        } else if let Some(awaited) = asked.keys().copied().find(is_leaderless) {
-            return Progress::Parked(awaited);
+            Ok(SurveyStep::Done(reply)) => Progress::Done(reply),
+            Err(awaited) => Progress::Parked(awaited),
         }
-
-        for (shard, part) in asked {
-            job.calls.insert(shard, self.routers.call(shard, Purpose::Job(asker), Call::Query(part)));
-        }
-        if job.calls.is_empty() { Progress::Parked(ShardId::ZERO) } else { Progress::Sent }
-    }
-
-    /// Divides a lookup among the shards of its names. The error is a shard whose news is needed first.
-    fn split_names(&self, names: &[String]) -> Result<BTreeMap<ShardId, Query>, ShardId> {
-        let mut shares: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
-        for name in names {
-            match locate_topic(&self.mirrors, &TopicKey::Name(name.clone())) {
-                Location::Pending(awaited) => return Err(awaited),
-                Location::Found(Some(shard)) => shares.entry(shard).or_default().push(name.clone()),
-                _ => shares.entry(ShardId::ZERO).or_default().push(name.clone()),
-            }
-        }
-        Ok(shares.into_iter().map(|(shard, names)| (shard, Query::Metadata { names })).collect())
     }
 
     /// The sync of a topic waits for its shard alone. Any other waits for shard 0 and the shards whose leaders are in reach.
@@ -306,6 +301,13 @@ impl Host {
             None => self.leaders().filter_map(is_awaited).collect(),
         };
         awaited.retain(|shard| !self.is_synced(job, *shard));
+
+        // The catalog has only the last known listing of a topic that is moving.
+        if let Some(key) = topic.map(Key::Id)
+            && self.mirrors.presence_of(&key) != Some(Presence::Gone)
+        {
+            awaited.extend(locate_key(&self.mirrors, &key).err());
+        }
 
         let synced = CallReply { position: self.mirrors.position(), is_stale: false, result: Ok(CallResponse::Synced) };
         awaited.first().map_or(Progress::Done(synced), |shard| Progress::Parked(*shard))
@@ -351,7 +353,9 @@ impl Host {
     }
 }
 
-fn survey(query: Query, is_partial: bool) -> Work {
-    // The list of shards is how an operator finds those without a leader.
-    Work::Survey { is_partial: is_partial || query == Query::Shards, query, parts: BTreeMap::new() }
+fn not_found(key: &Key) -> Failure {
+    failure(&match key {
+        Key::Id(_) | Key::Name(_) => Refusal::UnknownTopic,
+        Key::Exchange(name) => ExchangeError::Unknown { name: name.clone() }.into(),
+    })
 }

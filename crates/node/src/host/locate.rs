@@ -1,20 +1,23 @@
 //! Finds the shard of a request in the mirrored placement table.
 
 use mortarmq_calls::Failure;
+use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::PlacementError;
 use mortarmq_types::ShardId;
 
 use super::mirrors::{Mirrors, Presence};
-use crate::api::needs::{Needs, TopicKey};
+use crate::api::needs::Needs;
 use crate::api::refusal::failure;
 
 /// Where a request belongs.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Location {
-    /// In this shard; `None` if its topic does not exist.
-    Found(Option<ShardId>),
+    /// In this shard. These of its keys exist in none.
+    Found(ShardId, Vec<Key>),
     /// Its new topic needs a row first: in this shard, or else in any.
     Unplaced(Option<ShardId>),
+    /// These two must be brought into one shard first.
+    Apart([Key; 2]),
     /// The table may be too old to tell.
     Unsure,
     /// This shard or the table is about to change.
@@ -27,61 +30,67 @@ pub(super) fn locate(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Locat
     let table = mirrors.placement();
     let is_unknown = |shard: &ShardId| *shard != ShardId::ZERO && !table.shards().contains_key(shard);
     match needs.shard.filter(is_unknown) {
-        _ if !mirrors.has_tables() => return Location::Pending(ShardId::ZERO),
-        Some(shard) if is_synced => return Location::Refused(failure(&PlacementError::UnknownShard(shard).into())),
-        Some(_) => return Location::Unsure,
-        None if !table.is_in_use() => return Location::Found(Some(ShardId::ZERO)),
-        None => {}
+        _ if !mirrors.has_tables() => Location::Pending(ShardId::ZERO),
+        Some(shard) if is_synced => Location::Refused(failure(&PlacementError::UnknownShard(shard).into())),
+        Some(_) => Location::Unsure,
+        None if !table.is_in_use() => Location::Found(ShardId::ZERO, Vec::new()),
+        None => locate_keys(mirrors, needs, is_synced).unwrap_or_else(Location::Pending),
+    }
+}
+
+/// The shard of a topic or exchange; `None` if it does not exist. The error is a shard whose news is needed first.
+pub(super) fn locate_key(mirrors: &Mirrors, key: &Key) -> Result<Option<ShardId>, ShardId> {
+    let shard = mirrors.placement().shard_for(key);
+
+    match mirrors.presence_of(key) {
+        Some(Presence::Instructed | Presence::Moving) => Err(shard),
+        Some(Presence::Gone) => Err(ShardId::ZERO),
+        Some(Presence::Unknown | Presence::Permitted | Presence::Live) => Ok(Some(shard)),
+        None => Ok(None),
+    }
+}
+
+fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Result<Location, ShardId> {
+    let new_topic = needs.new_topic.clone().map(Key::Name);
+    let placed = new_topic.as_ref().map(|key| locate_key(mirrors, key)).transpose()?;
+    if let (Some(key), Some(Some(shard))) = (&new_topic, placed)
+        && mirrors.presence_of(key) == Some(Presence::Live)
+    {
+        return Ok(Location::Found(shard, Vec::new()));
     }
 
-    let mut shard = needs.shard;
-    for (index, key) in needs.topics.iter().enumerate() {
-        let is_main = index == 0 && needs.new_topic.is_none();
-        match (locate_topic(mirrors, key), key) {
-            // Shard 0 sends such a request back if the name has a row by now.
-            (Location::Found(None), TopicKey::Name(_)) if is_main && needs.shard.is_none() => {
-                return Location::Found(None);
-            }
-            (Location::Found(None), _) if !is_synced => return Location::Unsure,
-            (Location::Found(None), _) if is_main => return Location::Found(None),
-            (Location::Found(None), _) => {}
-            (Location::Found(found), _) if shard.is_none() || shard == found => shard = found,
-            (Location::Found(_), _) if !is_synced => return Location::Unsure,
-            (Location::Found(_), _) => return Location::Refused(failure(&PlacementError::Apart.into())),
-            (other, _) => return other,
+    let alternates: Vec<Key> = needs.keys.iter().filter_map(|key| alternate_of(mirrors, key)).collect();
+    let mut first: Option<(&Key, ShardId)> = None;
+    let mut absent = Vec::new();
+    for key in needs.keys.iter().chain(&needs.related).chain(&alternates) {
+        match (locate_key(mirrors, key)?, first) {
+            (None, _) if alternates.contains(key) && !needs.keys.contains(key) => {}
+            (None, _) => absent.push(key.clone()),
+            (Some(shard), None) => first = Some((key, shard)),
+            (Some(shard), Some((_, known))) if shard == known => {}
+            (Some(_), Some(_)) if !is_synced => return Ok(Location::Unsure),
+            (Some(_), Some((other, _))) => return Ok(Location::Apart([other.clone(), key.clone()])),
         }
     }
 
-    match &needs.new_topic {
-        Some(name) => locate_new_topic(mirrors, name, shard),
-        None => Location::Found(shard),
+    // If nothing exists, shard 0 gets the request, and sends it back if its table knows better.
+    let beside = first.map(|(_, shard)| shard);
+    if !absent.is_empty() && !is_synced && (beside.is_some() || new_topic.is_some()) {
+        return Ok(Location::Unsure);
     }
-}
+    absent.retain(|key| needs.keys.contains(key));
 
-pub(super) fn locate_topic(mirrors: &Mirrors, key: &TopicKey) -> Location {
-    let row = match key {
-        TopicKey::Id(id) => return Location::Found(mirrors.placement().shard_of(*id)),
-        TopicKey::Name(name) => mirrors.placement().topic(name),
-    };
-
-    match row.map(|row| (row.shard, mirrors.presence(row))) {
-        Some((shard, Presence::Instructed)) => Location::Pending(shard),
-        Some((_, Presence::Gone)) => Location::Pending(ShardId::ZERO),
-        Some((shard, Presence::Unknown | Presence::Permitted | Presence::Live)) => Location::Found(Some(shard)),
-        None => Location::Found(None),
-    }
-}
-
-/// Locates the creation of a topic, which must start in the shard `beside`, if there is one.
-fn locate_new_topic(mirrors: &Mirrors, name: &str, beside: Option<ShardId>) -> Location {
-    let is_live = || mirrors.placement().topic(name).is_some_and(|row| mirrors.presence(row) == Presence::Live);
-
-    match locate_topic(mirrors, &TopicKey::Name(name.to_owned())) {
-        Location::Found(None) => Location::Unplaced(beside),
+    match placed {
+        None => Ok(Location::Found(beside.or(needs.shard).unwrap_or_default(), absent)),
+        Some(None) => Ok(Location::Unplaced(beside.or(needs.shard))),
         // Another request has placed the name. It will either use the permit or let it expire.
-        Location::Found(Some(shard)) if beside.is_some_and(|beside| beside != shard) && !is_live() => {
-            Location::Pending(shard)
-        }
-        other => other,
+        Some(Some(shard)) if beside.is_some_and(|beside| beside != shard) => Err(shard),
+        Some(Some(shard)) => Ok(Location::Found(shard, absent)),
     }
+}
+
+/// A new exchange starts in shard 0, even if its alternate is elsewhere. No message may enter before the two are together.
+fn alternate_of(mirrors: &Mirrors, key: &Key) -> Option<Key> {
+    let Key::Exchange(name) = key else { return None };
+    mirrors.catalog().exchanges.get(name)?.definition.settings.alternate.clone().map(Key::Exchange)
 }

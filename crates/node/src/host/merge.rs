@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{BalanceView, ShardsView, StatsView};
+use mortarmq_admin_api::{BalanceView, ShardsView, StatsView, TopicMoveView};
 use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, TopicSelection};
 use mortarmq_shard::Placement;
 use mortarmq_types::{NodeId, ShardId};
 
 use crate::admin::summary;
 use crate::api::refusal::not_leader;
-use crate::api::views::shards::without_leader;
+use crate::api::views::shards::{topic_move, without_leader};
 
 /// Whether a shard has anything to add to a query. One that is not open yet has no topics.
 pub(super) fn concerns(query: &Query, shard: ShardId, table: &Placement) -> bool {
@@ -34,7 +34,7 @@ pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &
     let is_stale = match query {
         // The list itself names the shards that have no leader.
         Query::Shards => !is_complete(&ShardId::ZERO),
-        Query::Metadata { .. } => !parts.keys().all(is_complete),
+        Query::Metadata { .. } | Query::Exchanges { .. } => !parts.keys().all(is_complete),
         _ => {
             !parts.keys().chain(table.shards().keys().filter(|shard| concerns(query, **shard, table))).all(is_complete)
         }
@@ -79,7 +79,11 @@ fn add(all: &mut QueryResponse, more: QueryResponse) {
         }
         (QueryResponse::Topics(all), QueryResponse::Topics(more)) => all.topics.extend(more.topics),
         (QueryResponse::Metadata(all), QueryResponse::Metadata(more)) => all.topics.extend(more.topics),
-        (QueryResponse::Shards(all), QueryResponse::Shards(more)) => all.shards.extend(more.shards),
+        (QueryResponse::Shards(all), QueryResponse::Shards(more)) => {
+            all.shards.extend(more.shards);
+            all.moves.extend(more.moves);
+        }
+        (QueryResponse::Exchanges(all), QueryResponse::Exchanges(more)) => all.extend(more),
         _ => {}
     }
 }
@@ -103,7 +107,11 @@ fn arrange(query: &Query, response: &mut QueryResponse, table: &Placement, is_st
         (Query::Schedules(selection), QueryResponse::Schedules(list)) => cut_schedules(list, selection.limit),
         (_, QueryResponse::Topics(view)) => view.topics.sort_by(|one, other| one.id.cmp(&other.id)),
         (_, QueryResponse::Metadata(view)) => view.topics.sort_by_key(|topic| topic.topic),
-        (_, QueryResponse::Shards(view)) => complete_shards(view, table),
+        (_, QueryResponse::Exchanges(views)) => views.sort_by(|one, other| one.name.cmp(&other.name)),
+        (_, QueryResponse::Shards(view)) => {
+            complete_shards(view, table);
+            complete_moves(view, table);
+        }
         _ => {}
     }
 }
@@ -131,4 +139,17 @@ fn complete_shards(view: &mut ShardsView, table: &Placement) {
         }
     }
     view.shards.sort_by_key(|shard| shard.id);
+}
+
+/// Lists the moves of the table, with the progress that their sources have reported.
+fn complete_moves(view: &mut ShardsView, table: &Placement) {
+    let mut reported: BTreeMap<u64, _> = view.moves.drain(..).map(|found| (found.id, found)).collect();
+
+    for (id, row) in table.moves() {
+        let listed = topic_move(table, *id, row);
+        view.moves.push(match reported.remove(&listed.id) {
+            Some(found) if row.decision.is_none() => TopicMoveView { from: listed.from, to: listed.to, ..found },
+            Some(_) | None => listed,
+        });
+    }
 }

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mortarmq_calls::{Call, CallReply, CallResponse, Query, QueryResponse};
+use mortarmq_shard::family::{Entity, Key};
 use mortarmq_shard::names::dead_letter_name;
-use mortarmq_shard::placement::{Mandate, TopicRow, key_of};
+use mortarmq_shard::placement::{Mandate, MoveRow, TopicRow, key_of};
 use mortarmq_shard::{Catalog, Listing, Overview, Placement};
 use mortarmq_types::{Position, ShardId, TopicIncarnation};
 
@@ -30,8 +31,10 @@ pub(super) struct Mirrors {
     merged: Overview,
     /// The keys of the topics that may have changed since then.
     changed: BTreeSet<String>,
-    /// The keys of the rows whose topics are not created yet, or are deleted.
+    /// The keys of the rows whose topics are not created yet, are moving, or are deleted.
     unlisted: BTreeSet<String>,
+    /// Whether any overview has changed since then.
+    is_outdated: bool,
 }
 
 #[derive(Debug, Default)]
@@ -59,16 +62,18 @@ struct Refreshed {
     position: Position,
 }
 
-/// The state of a row's topic, as far as the mirror of its shard shows.
+/// The state of a topic or exchange, as far as the mirror of its shard shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
     /// The shard was never reached.
     Unknown,
-    /// The shard has yet to receive the permit.
+    /// The shard has yet to receive the permit, or to adopt it.
     Instructed,
     /// The shard has the permit, but not the topic.
     Permitted,
     Live,
+    /// The shard has exported it, or may have given it away since this version of the table.
+    Moving,
     /// The topic was deleted or its permit revoked. This is final.
     Gone,
 }
@@ -83,6 +88,7 @@ impl Mirrors {
             merged: Overview::default(),
             changed: BTreeSet::new(),
             unlisted: BTreeSet::new(),
+            is_outdated: true,
         }
     }
 
@@ -136,17 +142,68 @@ impl Mirrors {
     }
 
     pub(super) fn presence(&self, row: &TopicRow) -> Presence {
-        let overview = self.shards.get(&row.shard).map(|mirror| &mirror.overview);
+        let is_listed = self.listing(row, &row.permit.name, row.permit.id).is_some();
+        let mandate = self.shards.get(&row.shard).map(|mirror| &mirror.overview.mandate);
+
+        match mandate.and_then(|mandate| mandate.permit(&row.permit.name)) {
+            Some(permit) if permit.id == row.permit.id => Presence::Permitted,
+            Some(_) | None => self.presence_in(row.shard, row.since, &Entity::Topic(row.permit.id), is_listed),
+        }
+    }
+
+    /// The state of a topic or exchange; `None` if it does not exist.
+    pub(super) fn presence_of(&self, key: &Key) -> Option<Presence> {
+        let Key::Exchange(name) = key else { return Some(self.presence(self.placement().topic_by_key(key)?)) };
+        let row = self.placement().exchange(name);
+        let (shard, since) = row.map_or((ShardId::ZERO, 0), |row| (row.shard, row.since));
+
+        let is_listed = self.shards.get(&shard).is_some_and(|it| it.overview.catalog.exchanges.get(name).is_some());
+        match self.presence_in(shard, since, &Entity::Exchange(name.as_str().into()), is_listed) {
+            // An exchange that returns to shard 0 has no row.
+            Presence::Gone if row.is_none() => self.is_adopting(shard).then_some(Presence::Instructed),
+            presence => Some(presence),
+        }
+    }
+
+    fn presence_in(&self, shard: ShardId, since: u64, entity: &Entity, is_listed: bool) -> Presence {
+        let overview = self.shards.get(&shard).map(|mirror| &mirror.overview);
         let Some(Overview { mandate, .. }) = overview.filter(|overview| overview.version > 0) else {
             return Presence::Unknown;
         };
 
-        match mandate.permit(&row.permit.name) {
-            _ if self.listing(row, &row.permit.name, row.permit.id).is_some() => Presence::Live,
-            _ if mandate.applied < row.since => Presence::Instructed,
-            Some(permit) if permit.id == row.permit.id => Presence::Permitted,
-            Some(_) | None => Presence::Gone,
+        if is_listed {
+            Presence::Live
+        } else if mandate.applied < since {
+            Presence::Instructed
+        } else if self.is_ahead_of_table(shard) || mandate.exported.values().any(|family| family.0.contains(entity)) {
+            Presence::Moving
+        } else {
+            Presence::Gone
         }
+    }
+
+    /// Whether a shard is known to have applied the latest instruction of a move.
+    pub(super) fn has_followed(&self, shard: ShardId, row: &MoveRow) -> bool {
+        self.shards
+            .get(&shard)
+            .is_none_or(|mirror| row.instructions.get(&shard) <= Some(&mirror.overview.mandate.applied))
+    }
+
+    /// Whether every family is live, as far as the mirrors show.
+    pub(super) fn is_steady(&self) -> bool {
+        let is_steady = |shard| {
+            self.mandate(shard).exported.is_empty() && !self.is_ahead_of_table(shard) && !self.is_adopting(shard)
+        };
+        self.shards().all(is_steady)
+    }
+
+    fn is_adopting(&self, shard: ShardId) -> bool {
+        let mut moves = self.placement().moves().values();
+        moves.any(|row| row.decision.is_some() && row.holder() == shard && !self.has_followed(shard, row))
+    }
+
+    fn is_ahead_of_table(&self, shard: ShardId) -> bool {
+        self.placement().shards().get(&shard).is_some_and(|row| row.issued() < self.mandate(shard).last_move_end)
     }
 
     /// Starts a sync, and returns its number.
@@ -211,7 +268,7 @@ impl Mirrors {
         self.changed.extend(changes.names().map(key_of));
 
         let refreshed = sync.map(|sync| Refreshed { sync, version: changes.version, position: reply.position });
-        mirror.overview.apply(*changes);
+        self.is_outdated |= mirror.overview.apply(*changes);
         mirror.is_paused = reply.is_stale;
         mirror.note_refreshes(refreshed.filter(|_| !reply.is_stale));
         true
@@ -230,17 +287,21 @@ impl Mirrors {
         if !before.placement.is_in_use() {
             self.catalog = Arc::new(tables.catalog.with_topics_of(&Catalog::default()));
             keys.extend(tables.placement.topics().map(|row| key_of(&row.permit.name)));
-        } else if !Arc::ptr_eq(&before.catalog, &tables.catalog) {
-            self.catalog = Arc::new(tables.catalog.with_topics_of(&self.catalog));
         }
         for shard in tables.placement.shards().keys() {
             self.shards.entry(*shard).or_default();
         }
 
+        if std::mem::take(&mut self.is_outdated) {
+            self.combine_exchanges();
+        }
+
         keys.append(&mut self.unlisted);
         for key in keys {
             let row = tables.placement.topic(&key);
-            if let Some(old) = before.placement.topic(&key).filter(|old| Some(*old) != row) {
+            if let Some(old) =
+                before.placement.topic(&key).filter(|old| Some(&old.permit) != row.map(|row| &row.permit))
+            {
                 self.set_listing(&old.permit.name, None);
                 self.set_listing(&dead_letter_name(&old.permit.name), None);
             }
@@ -250,6 +311,23 @@ impl Mirrors {
         }
     }
 
+    /// Takes the users and exchanges of shard 0, and adds the exchanges of the others. One that is moving stays as it was.
+    fn combine_exchanges(&mut self) {
+        let mut catalog = self.tables().catalog.with_topics_of(&self.catalog);
+
+        if !self.is_steady() {
+            for name in self.catalog.exchanges.iter().map(|exchange| &exchange.definition.name) {
+                if let Some(Presence::Instructed | Presence::Moving) = self.presence_of(&Key::Exchange(name.clone())) {
+                    catalog.exchanges.share(&self.catalog.exchanges, name);
+                }
+            }
+        }
+        for (name, row) in self.placement().exchanges() {
+            catalog.exchanges.share(&self.shards[&row.shard].overview.catalog.exchanges, name);
+        }
+        self.catalog = Arc::new(catalog);
+    }
+
     /// Copies the listings of a row into the catalog.
     fn list(&mut self, key: String, row: &TopicRow, has_leader: bool) {
         let name = &row.permit.name;
@@ -257,14 +335,15 @@ impl Mirrors {
 
         // A shard that cannot be asked may have the topic. Requests must then fail for that reason, not find the topic missing.
         let may_exist = match presence {
-            Presence::Unknown => true,
+            Presence::Unknown | Presence::Moving => true,
+            Presence::Instructed if self.is_adopting(row.shard) => true,
             Presence::Instructed | Presence::Permitted => !has_leader,
             Presence::Live | Presence::Gone => false,
         };
         for (name, id) in [(name, row.permit.id), (&dead_letter_name(name), row.permit.dead_letters)] {
-            let placeholder =
-                || may_exist.then(|| Arc::new(Listing { id, is_placeholder: true, ..Listing::default() }));
-            self.set_listing(name, self.listing(row, name, id).or_else(placeholder));
+            let placeholder = || Arc::new(Listing { id, is_placeholder: true, ..Listing::default() });
+            let last_known = || may_exist.then(|| self.catalog.topic(name).cloned().unwrap_or_else(placeholder));
+            self.set_listing(name, self.listing(row, name, id).or_else(last_known));
         }
 
         if presence != Presence::Live {

@@ -2,32 +2,37 @@
 //! (docs/internals/shards.md).
 //!
 //! A [`Host`] talks to all leaders through frames, even to those on its own node. Its `routers` carry calls and streams to them, and
-//! its `mirrors` copy their catalogs. `jobs` finds the shard of each call with `locate`, and combines the responses of all shards
+//! its `mirrors` copy their catalogs. `jobs` finds the shard of each call with `locate`, and `surveys` combines the responses of all shards
 //! with `merge`. On the node that leads shard 0, the `controller` carries out the placement table, and `leaders` spreads the
-//! leaderships.
+//! leaderships. `ties` starts the moves that requests need, and the `copier` on the node that leads a move's source drives it.
 //!
 //! A node with a replica of shard 0 needs no host until a shard is added.
 
 mod controller;
+mod copier;
 mod jobs;
 mod leaders;
 mod locate;
 mod merge;
 mod mirrors;
 mod routers;
+mod surveys;
+mod ties;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use mortarmq_calls::{AdminOperation, Call, CallReply, Failure, Query, StreamInput};
 use mortarmq_shard::{Catalog, Overview};
-use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, ShardId};
+use mortarmq_types::{ConnectionId, MonotonicTime, MoveId, NodeId, ShardId};
 
 use self::controller::{Chore, Controller};
+use self::copier::Copier;
 use self::jobs::{Asker, Jobs};
 use self::leaders::LeaderBalancer;
 use self::mirrors::Mirrors;
 use self::routers::{Routed, Routers};
+use self::ties::Ties;
 use crate::api::config::NodeConfig;
 use crate::api::connection::{FromConnection, ToConnection};
 use crate::api::needs::Scope;
@@ -45,6 +50,8 @@ pub struct Host {
     mirrors: Mirrors,
     jobs: Jobs,
     controller: Controller,
+    copier: Copier,
+    ties: Ties,
     balancer: LeaderBalancer,
     /// Whether a mirror or a leader has changed, or a tick has passed, since waiting work was last tried.
     has_news: bool,
@@ -71,6 +78,10 @@ enum Purpose {
     Refresh(u64),
     Job(Asker),
     Chore(Chore),
+    Copy(MoveId),
+    Tie(u64),
+    /// It looks for loose ties.
+    Search,
     /// It makes this node a leader.
     Transfer(NodeId),
 }
@@ -82,6 +93,8 @@ impl Host {
         Self {
             jobs: Jobs::new(config.publish_timeout_ms),
             controller: Controller::new(config.node_id),
+            copier: Copier::new(&config),
+            ties: Ties::default(),
             balancer: LeaderBalancer::default(),
             routers: Routers::new(config),
             mirrors: Mirrors::new(),
@@ -202,7 +215,7 @@ impl Host {
         }
     }
 
-    /// The users and exchanges of shard 0, and the topics of all shards. The pointer changes whenever the catalog does.
+    /// The users of shard 0, and the topics and exchanges of all shards. The pointer changes whenever the catalog does.
     #[must_use]
     pub const fn catalog(&self) -> &Arc<Catalog> {
         self.mirrors.catalog()
@@ -243,6 +256,15 @@ impl Host {
             Purpose::Refresh(sync) => self.has_news |= self.mirrors.handle_changes(shard, Some(sync), reply),
             Purpose::Job(asker) => self.handle_job_reply(asker, shard, reply),
             Purpose::Chore(chore) => self.controller.handle_reply(chore, &reply),
+            Purpose::Copy(id) => {
+                self.copier.handle_reply(self.routers.now, id, reply);
+                self.has_news = true;
+            }
+            Purpose::Tie(number) => {
+                self.ties.handle_reply(self.routers.now, number, reply);
+                self.has_news = true;
+            }
+            Purpose::Search => self.ties.handle_found(self.routers.now, &self.mirrors, reply),
             Purpose::Transfer(to) if reply.result.is_err() => self.balancer.note_failure(self.routers.now, to),
             Purpose::Transfer(_) => {}
         }
@@ -264,5 +286,11 @@ impl Host {
         self.mirrors.update_catalog(|shard| self.routers.leader(shard).is_some());
         self.retry_jobs();
         self.controller.start_chores(&self.mirrors, &mut self.routers);
+        self.copier.advance(&self.mirrors, &mut self.routers);
+
+        if self.controller.is_in_charge(&self.routers) {
+            self.ties.search(&self.mirrors, &mut self.routers);
+        }
+        self.ties.advance(&self.mirrors, &mut self.routers);
     }
 }

@@ -8,10 +8,8 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
-use crate::api::needs::Needs;
 use crate::api::options;
 use crate::api::reply::Response;
-use crate::base::Base;
 use crate::calls::serve::{LEASE_TOO_LONG, extends_too_long};
 use crate::consume::notices::confirm_notice;
 use crate::consume::requests::PullLimits;
@@ -47,7 +45,8 @@ impl Node {
             return;
         }
 
-        if (self.is_leader() && self.engine.writes.proposer().is_full()) || self.cluster.transfers.is_transferring() {
+        let must_wait = self.is_leader() && (self.engine.writes.proposer().is_full() || self.lacks_placement());
+        if must_wait || self.cluster.transfers.is_transferring() {
             self.engine.writes.proposer_mut().park(now.monotonic, to, request);
         } else {
             self.add_request(now, to, request);
@@ -60,12 +59,17 @@ impl Node {
         let is_transferring = self.cluster.transfers.is_transferring();
         let is_due = |address| !is_transferring || !matches!(address, Address::Forwarder(_));
 
-        while !self.engine.writes.batch().is_full() {
+        while !self.engine.writes.batch().is_full() && !self.lacks_placement() {
             let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|parked| is_due(parked.to.address)) else {
                 return;
             };
             self.add_request(now, parked.to, parked.request);
         }
+    }
+
+    /// Whether this leader's state may not show yet which topics are in its shard.
+    fn lacks_placement(&self) -> bool {
+        !self.is_ready() && self.engine.base.state().is_sharded()
     }
 
     fn add_request(&mut self, now: Now, to: ReplySlot, request: Request) {
@@ -76,14 +80,23 @@ impl Node {
     }
 
     fn dispatch_request(&mut self, now: Now, to: ReplySlot, request: Request) -> Result<(), Failure> {
+        if self.engine.base.state().is_sharded() {
+            if self.send_back(to, &request) {
+                return Ok(());
+            }
+            self.departures.charge(&self.engine.base, &request)?;
+        }
         check_settles(&request)?;
 
         let Self { engine, consumers, .. } = self;
         let member = |subscription| engine.connections.find_member(to.address, subscription);
 
         match request {
-            _ if is_misrouted(&engine.base, &request) => engine.respond(to, Ok(Response::Moved)),
             Request::Ping => engine.respond(to, Ok(Response::Pong)),
+            Request::Absent(keys) => {
+                engine.connections.replace_absent(to.address, keys);
+                engine.respond(to, Ok(Response::Pong));
+            }
             Request::Refused(failure) => return Err(failure),
             Request::Publish(run) if run.is_routes() => engine.add_routes(now.monotonic, to, run)?,
             Request::Publish(run) => engine.add_publish(to, &run)?,
@@ -127,16 +140,6 @@ impl Node {
         }
         Ok(())
     }
-}
-
-/// Whether a request that names a topic must go back to its origin. The host answers lookups, and the state of a leader that is not
-/// ready cannot tell where a name belongs.
-fn is_misrouted(base: &Base, request: &Request) -> bool {
-    let is_lookup = matches!(request, Request::Metadata { .. });
-
-    request.names_topic()
-        && base.state().is_sharded()
-        && (is_lookup || !base.is_ready() || Needs::of_request(request).is_misplaced(base.state()))
 }
 
 /// Rejects settles whose command could not be decoded from the log (P11).

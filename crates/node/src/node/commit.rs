@@ -1,5 +1,7 @@
 //! Handling of a committed batch: applies it, executes its effects, and responds to its waiters.
 
+use std::collections::VecDeque;
+
 use mortarmq_calls::Failure;
 use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, Effect, Gone, Outcome, State};
@@ -27,6 +29,7 @@ impl Node {
             return;
         }
         let epoch = Epoch::new(entry.term);
+        let reported_epoch = epoch.max(self.engine.base.state().epoch);
         let missed_before_ms = self.engine.base.state().missed_ms;
         let applied = match self.engine.base.shard.apply(entry.data, epoch) {
             Ok(applied) => applied,
@@ -38,7 +41,9 @@ impl Node {
         }
         let waiters = self.take_waiters(entry.log_index, epoch);
         let Applied { first_index, outcomes, effects, gone, stamp: timestamp } = applied;
-        self.execute_effects(now, effects, epoch, timestamp.wall);
+        let mut positions = Positions { first_index, epoch: reported_epoch, jumps: VecDeque::new() };
+        self.execute_effects(now, effects, epoch, timestamp.wall, &mut positions);
+        self.departures.batch_applied(&mut self.engine.base, entry.log_index);
         self.forget_deleted(gone);
         if self.is_leader() && !self.is_ready() && epoch == self.engine.base.replica.epoch() {
             self.become_ready(now);
@@ -47,7 +52,7 @@ impl Node {
             self.engine.connections.begin_round();
         }
         self.consumers.delivers_applied(&self.engine.base, entry.log_index);
-        self.respond_to_waiters(now, waiters, outcomes, Positions { first_index, epoch });
+        self.respond_to_waiters(now, waiters, outcomes, positions);
         self.consumers.batch_applied();
     }
 
@@ -107,11 +112,19 @@ impl Node {
         }
     }
 
-    fn execute_effects(&mut self, now: Now, effects: Vec<Effect>, epoch: Epoch, wall: WallTime) {
+    fn execute_effects(
+        &mut self,
+        now: Now,
+        effects: Vec<Effect>,
+        epoch: Epoch,
+        wall: WallTime,
+        positions: &mut Positions,
+    ) {
         if effects.is_empty() {
             return;
         }
-        let mut work = BatchWork::new((epoch, wall), self.engine.base.segments.last_ticket() + 1, effects.len());
+        let mut work =
+            BatchWork::new((positions.epoch, wall), self.engine.base.segments.last_ticket() + 1, effects.len());
         let mut last_topic = None;
         for effect in effects {
             match effect {
@@ -130,7 +143,14 @@ impl Node {
                     self.forwarder.wake(&self.engine.base, (copy.to.topic, copy.to.partition));
                 }
                 Effect::Feed(ref feed) => self.wake_topic(feed.child),
-                Effect::Link(_) | Effect::Ledger(_) | Effect::SegmentBytes(_) => {}
+                Effect::Link(_)
+                | Effect::Ledger(_)
+                | Effect::SegmentBytes(_)
+                | Effect::Arriving(..)
+                | Effect::Import(_) => {}
+                Effect::Exported(ref image) => self.family_exported(image),
+                Effect::Adopted(ref image) => self.family_adopted(now, image),
+                Effect::Jumped(at, to) => positions.jumps.push_back((at, to)),
                 Effect::TopicDeleted(topic) => {
                     self.tasks.evictions.wake_topic(&self.engine.base, topic);
                     self.engine.reads.forget_topic(topic);
@@ -160,7 +180,7 @@ impl Node {
         }
     }
 
-    fn wake_topic(&mut self, topic: TopicIncarnation) {
+    pub(super) fn wake_topic(&mut self, topic: TopicIncarnation) {
         self.consumers.wake_topic(&self.engine.base, topic);
         self.tasks.evictions.wake_topic(&self.engine.base, topic);
     }
@@ -180,7 +200,7 @@ impl Node {
         }
     }
 
-    fn path_deleted(&mut self, path: PathId) {
+    pub(super) fn path_deleted(&mut self, path: PathId) {
         self.engine.reads.forget_path(path);
         self.consumers.forget_path(&mut self.engine, path);
         self.feeds.forget(path);
@@ -191,12 +211,19 @@ impl Node {
 struct Positions {
     first_index: CommitIndex,
     epoch: Epoch,
+    /// See [`Effect::Jumped`].
+    jumps: VecDeque<(CommitIndex, Position)>,
 }
 
 impl Positions {
     fn next(&mut self) -> Position {
         let position = Position { epoch: self.epoch, commit_index: self.first_index };
         mutant!(PositionShared, return position);
+
+        while let Some((_, to)) = self.jumps.pop_front_if(|(at, _)| *at == self.first_index) {
+            self.first_index = to.commit_index;
+            self.epoch = to.epoch;
+        }
         self.first_index = self.first_index.next();
         position
     }

@@ -30,6 +30,13 @@ impl Node {
     /// Takes the result of a read, and passes it to the subsystem that started it.
     pub fn handle_read(&mut self, now: Now, ticket: u64, result: ReadResult) {
         self.turn(now);
+        if let ReadResult::Piece(piece) = result {
+            if let Some(range) = self.departures.handle_read(&mut self.engine.base, ticket, piece) {
+                self.cluster.repairs.request_repair(&self.engine.base, range, None);
+            }
+            return;
+        }
+
         let Some(result) =
             self.cluster.serving.handle_read(&mut self.engine.base, &mut self.tasks.checkpoints, ticket, result)
         else {

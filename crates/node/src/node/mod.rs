@@ -10,6 +10,7 @@ mod commit;
 mod disk;
 pub(crate) mod inspect;
 mod members;
+mod moves;
 mod operations;
 mod peers;
 mod queries;
@@ -40,6 +41,7 @@ use crate::dead_letters::moves::Movers;
 use crate::dead_letters::redrives::Redrives;
 use crate::engine::Engine;
 use crate::links::feeds::Feeds;
+use crate::moves::source::Departures;
 use crate::schedules::publisher::Publisher;
 use crate::tasks::Tasks;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
@@ -62,6 +64,7 @@ pub struct Node {
     redrives: Redrives,
     forwarder: Forwarder,
     movers: Movers,
+    departures: Departures,
     publisher: Publisher,
     backups: Backups,
     overviews: Overviews,
@@ -81,6 +84,7 @@ impl Node {
             redrives: Redrives::default(),
             forwarder: Forwarder::default(),
             movers: Movers::default(),
+            departures: Departures::default(),
             publisher: Publisher::default(),
             backups: Backups::default(),
             overviews: Overviews::default(),
@@ -150,6 +154,9 @@ impl Node {
                     Some(output) => return Some(output),
                     None => continue,
                 }
+            }
+            if self.close_cut_stream(now) {
+                continue;
             }
             if let Some(output) = self.poll_links(now) {
                 return Some(output);

@@ -15,6 +15,7 @@ use crate::api::views::defaults;
 use crate::api::views::queue::queue_status;
 use crate::base::Freshness;
 use crate::cluster::shards;
+use crate::moves::{table, target};
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
 use crate::write::waiter::Change;
@@ -54,6 +55,12 @@ impl Node {
     /// Resolves an operation against the current state and proposes it.
     pub(super) fn propose_operation(&mut self, query_id: u64, operation: &AdminOperation) {
         match operation {
+            _ if self.calls.served.is_query_misplaced(&self.engine.base, query_id) => {
+                self.engine.base.reply(query_id, Ok(QueryResponse::Misrouted))
+            }
+            AdminOperation::Move(id, call) => self.take_move_step(query_id, *id, call.clone()),
+            AdminOperation::MoveTopic(request) => table::begin(&mut self.engine, query_id, request.clone()),
+            AdminOperation::CancelMove(id) => table::cancel(&mut self.engine, query_id, *id),
             AdminOperation::SeekTime { topic, group, time } => {
                 if let Err(failure) = self.admin.begin_seek(&mut self.engine, query_id, topic, group, *time) {
                     self.engine.base.reply(query_id, Err(failure));
@@ -85,6 +92,8 @@ impl Node {
     /// Responds to a change whose command has been applied.
     pub(super) fn change_applied(&mut self, query: u64, change: Change, outcome: Outcome, position: Position) {
         let response = match (outcome, change) {
+            (outcome, Change::MoveStep(id)) => target::step_applied(self.engine.base.state(), id, &outcome),
+            (outcome, Change::TopicMove(canceled)) => table::applied(self.engine.base.state(), canceled, outcome),
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
             (outcome, Change::Job(change)) => {
                 let requester = Requester { query_id: query, position, freshness: Freshness::Confirmed };

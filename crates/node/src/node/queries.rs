@@ -1,6 +1,7 @@
 //! Dispatch of queries. They are linearizable: all that are waiting share one Raft read index.
 
-use mortarmq_calls::{Failure, Query, QueryResponse};
+use mortarmq_admin_api::ShardsView;
+use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
 use crate::admin::jobs::job_summaries;
@@ -14,6 +15,7 @@ use crate::api::views::{balance, defaults, exchanges, links, metadata, queue, to
 use crate::base::Freshness;
 use crate::cluster::peers::leader_view;
 use crate::cluster::shards;
+use crate::moves::source::family_size;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
 use crate::waiting::Diagnosis;
@@ -63,7 +65,7 @@ impl Node {
             match asked {
                 PendingQuery::Metadata { to, names } => {
                     let base = &self.engine.base;
-                    let view = metadata::view(base.state(), base.config.node_id, base.replica.epoch(), &names);
+                    let view = metadata::view(base.state(), base.config.node_id, base.reported_epoch(), &names);
                     self.engine.respond(to, Ok(Response::Metadata(view)));
                 }
                 PendingQuery::Query { query_id, query } => {
@@ -113,7 +115,7 @@ impl Node {
 
     /// Builds the response from the state, or starts a read and returns `None` to respond later.
     fn look_up(&mut self, requester: Requester, query: &Query) -> Result<Option<QueryResponse>, Failure> {
-        let Self { engine, consumers, admin, publisher, redrives, cluster, overviews, .. } = self;
+        let Self { engine, consumers, admin, publisher, redrives, cluster, overviews, departures, .. } = self;
         let base = &engine.base;
         let state = base.state();
         let leader = base.leader().map(NodeId::get);
@@ -146,9 +148,13 @@ impl Node {
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
             Query::Leader => QueryResponse::Leader(leader_view(engine)),
             Query::Nodes => QueryResponse::Nodes(cluster.cluster_view(base)),
-            Query::Shards => QueryResponse::Shards(shards::view(engine)),
+            Query::Shards => {
+                QueryResponse::Shards(ShardsView { moves: departures.views(state), ..shards::view(engine) })
+            }
+            Query::FamilySize(key) => QueryResponse::Move(MoveResponse::Size(family_size(state, key))),
+            Query::LooseTies => QueryResponse::Move(MoveResponse::LooseTies(state.loose_ties())),
             Query::Metadata { names } => {
-                QueryResponse::Metadata(metadata::view(state, base.config.node_id, base.replica.epoch(), names))
+                QueryResponse::Metadata(metadata::view(state, base.config.node_id, base.reported_epoch(), names))
             }
             Query::Overview { since, waits } => {
                 let waits = *waits && requester.freshness == Freshness::Confirmed;

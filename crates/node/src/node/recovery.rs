@@ -210,14 +210,16 @@ impl NodeRecovery {
     /// Applies the entries up to a command that an earlier process applied. The journal records a commit only with its next
     /// batch, so it may not show this one.
     pub(crate) fn commit_through(&mut self, command: CommitIndex) -> Result<Vec<SegmentWork>, NodeError> {
-        let (mut reached, mut log_index) = (self.shard.state().commit_index.get(), 0);
-        for (next, _, commands) in &self.timestamps {
-            if reached < command.get() {
-                (reached, log_index) = (reached + u64::from(*commands), *next);
+        let mut work = Vec::new();
+        for log_index in self.timestamps.iter().map(|(log_index, ..)| *log_index).collect::<Vec<_>>() {
+            if self.shard.state().commit_index >= command {
+                break;
             }
+
+            let committed = self.recovery.commit_to(log_index).map_err(NodeError::Recovery)?;
+            work.append(&mut self.apply_all(committed)?);
         }
-        let committed = self.recovery.commit_to(log_index).map_err(NodeError::Recovery)?;
-        self.apply_all(committed)
+        Ok(work)
     }
 
     /// Makes the checks of [`Self::finish`] without starting a node.
@@ -243,7 +245,8 @@ impl NodeRecovery {
         if entry.kind != EntryKind::Normal || entry.data.is_empty() {
             return Ok(());
         }
-        let (epoch, log_index) = (Epoch::new(entry.term), entry.log_index);
+        let epoch = Epoch::new(entry.term).max(self.shard.state().epoch);
+        let log_index = entry.log_index;
         let applied = self.shard.apply(entry.data, epoch).map_err(|source| NodeError::Command { log_index, source })?;
         check_supported(&self.config, &self.shard)?;
         let mut batch = BatchWork::new((epoch, applied.stamp.wall), RECOVERY_TICKET, applied.effects.len());

@@ -60,6 +60,9 @@ impl Node {
         self.tasks.evictions.begin(&self.engine.base);
         self.calls.router.retry();
         self.announce(now);
+        if self.engine.base.state().is_sharded() {
+            self.admit_overflow(now);
+        }
     }
 
     /// Responds to everything that is in flight, and drops the leader's state.
@@ -74,6 +77,7 @@ impl Node {
         self.abandon_writes(&failure);
         self.consumers.end_subscriptions(&mut self.engine, &failure);
         self.backups.end_leadership(&mut self.engine.base, &failure);
+        self.departures.end_leadership(&mut self.engine.base, &failure);
         self.overviews.end_leadership(&mut self.engine.base, &failure);
 
         // Queries may now be answered from the local state, which must no longer show this node as the leader.

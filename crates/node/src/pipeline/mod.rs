@@ -1,11 +1,12 @@
 //! One client's requests and subscriptions, which outlive the streams that carry them (docs/internals/pipelines.md).
 //!
 //! A `lane` follows the leader of one shard. In a cluster with several shards, `routing` sends each request down the right lane,
-//! and `reorder` puts their replies back in order.
+//! by the `routes` that it has learned, and `reorder` puts their replies back in order.
 
 mod budget;
 mod lane;
 mod reorder;
+mod routes;
 mod routing;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use self::lane::Lane;
 pub use self::lane::PipelineEvent;
 use self::routing::Routing;
 use crate::api::connection::{FromConnection, ToConnection};
+use crate::api::output::StreamEnd;
 
 /// The path from one connection or channel to whichever nodes lead.
 ///
@@ -64,8 +66,10 @@ impl Pipeline {
 
     /// Releases deliveries that the adapter did not write (failure rule 7).
     pub fn release(&mut self, subscription: u16, unsent: Vec<Unsent>) {
-        let shard = self.routing.as_ref().and_then(|routing| routing.shard_of(subscription));
-        self.lanes.get(shard.unwrap_or_default()).release(subscription, unsent);
+        match &mut self.routing {
+            Some(routing) => routing.release(&mut self.lanes, subscription, unsent),
+            None => self.lanes.first.release(subscription, unsent),
+        }
     }
 
     /// Reports that the client sends no more requests. Its pulls stop waiting.
@@ -121,12 +125,8 @@ impl Pipeline {
             ToConnection::PullEnded { subscription, position, result } => {
                 lane.handle_pull_end(subscription, position, result);
             }
-            ToConnection::Broken(end) => lane.handle_break(*end),
+            ToConnection::Broken(end) => self.handle_break(shard, *end),
             ToConnection::Answer(answer) => self.routing.as_mut().expect("only routing asks").handle_answer(*answer),
-        }
-
-        if self.lanes.first.has_misrouted() {
-            self.use_shards();
         }
         self.route();
     }
@@ -143,6 +143,20 @@ impl Pipeline {
         match &mut self.routing {
             Some(routing) => routing.poll_event(),
             None => self.lanes.first.poll_event(),
+        }
+    }
+
+    fn handle_break(&mut self, shard: ShardId, end: StreamEnd) {
+        let is_cut = end.is_cut;
+        if is_cut {
+            self.use_shards();
+        }
+
+        let lane = self.lanes.get(shard);
+        lane.handle_break(end);
+        match &mut self.routing {
+            Some(routing) => routing.take_back(shard, lane, is_cut),
+            None => lane.resume(),
         }
     }
 

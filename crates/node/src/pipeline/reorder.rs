@@ -41,6 +41,11 @@ impl Reorder {
         slot
     }
 
+    /// The first slot that the client still waits for.
+    pub(super) const fn head(&self) -> u64 {
+        self.head
+    }
+
     pub(super) fn fill(&mut self, slot: u64, reply: Reply) {
         let mut index = (slot - self.head) as usize;
         mutant!(RepliesByArrival, index = self.slots.iter().take_while(|slot| slot.is_some()).count());

@@ -1,41 +1,49 @@
 //! Sends each request of a pipeline to the shard of its topic.
 //!
-//! Publishes and settles follow remembered routes. For any other topic, the pipeline asks the host, and later requests wait.
+//! Publishes and settles follow remembered routes. For any other topic, the pipeline asks the host, and later requests wait. When a
+//! stream breaks, its unanswered requests and its subscriptions are located again.
 //!
 //! # Invariants
-//! 1. Requests leave in the client's order.
-//! 2. A request that names a topic by name, or opens a subscription, runs alone. It can therefore be repeated in another shard,
-//!    and its reply reaches the client before any delivery that follows from it.
+//! 1. Requests leave in the client's order, and after the resumes of all subscriptions.
+//! 2. A request that names a topic by name, or opens a subscription, runs alone, and so does one that changes a route. Its
+//!    reply therefore reaches the client before any delivery that follows from it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use mortarmq_calls::{Failure, Reply, Request, Response, Source};
-use mortarmq_shard::placement::PlacementError;
-use mortarmq_types::{Position, ShardId, TopicIncarnation};
+use mortarmq_calls::{Failure, Reply, Request, Response, Unsent};
+use mortarmq_shard::family::Key;
+use mortarmq_types::{Position, ShardId, mutant};
 
+use super::lane::Displaced;
 use super::reorder::Reorder;
+use super::routes::Routes;
 use super::{Lane, Lanes, PipelineEvent};
 use crate::api::connection::{Answer, Question};
-use crate::api::needs::{Needs, TopicKey};
-use crate::api::refusal::{failure, isolated, unplaced};
+use crate::api::needs::Needs;
+use crate::api::refusal::{isolated, unplaced};
 
 /// The requests of a pipeline that are not in a lane, and the routes that it knows.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     waiting: VecDeque<Waiting>,
     replies: Reorder,
-    /// The end of the slots of the requests that went to shard 0 before routing began. Later requests wait for all of them.
-    inherited: u64,
-    /// The end of the slots of the last request that runs alone.
+    /// The end of the slots of the last request that runs alone, or that went to shard 0 before routing began.
     barrier: u64,
-    /// The number of times that a shard has sent that request back.
-    bounces: u32,
+    /// The number of streams that were cut since the last reply.
+    cuts: u32,
+    /// Whether one was cut since the last question.
+    is_retry: bool,
     inquiry: Inquiry,
-    /// The shard of each topic; `None` if it was deleted.
-    topics: BTreeMap<TopicIncarnation, Option<ShardId>>,
+    /// The question that has just failed. The same requests behind it fail at once, or each would wait as long.
+    refused: Option<(Needs, Failure)>,
+    routes: Routes,
+    /// The lane of each subscription. One from before routing began has no entry.
     subscriptions: BTreeMap<u16, ShardId>,
-    /// Whether the lanes have yet to learn that no more requests follow.
+    displaced: BTreeMap<u16, Displaced>,
+    /// Whether no more requests follow.
+    has_ended: bool,
+    /// Whether the lanes have yet to learn that.
     is_ending: bool,
     /// Whether a lane is isolated, and the client has yet to learn that.
     is_isolated: bool,
@@ -48,21 +56,28 @@ struct Waiting {
     slots: Range<u64>,
 }
 
-/// The state of the question about the first waiting request.
+/// The state of the question about the first displaced subscription, or else the first waiting request.
 #[derive(Debug, Default)]
 enum Inquiry {
     #[default]
     None,
     Due(Question),
     Open,
+    /// Something else has become the first since it was asked.
+    Outdated,
     Answered(Result<Answer, Failure>),
 }
 
 /// What to do with a request.
 enum Route {
-    Send(ShardId),
+    Send {
+        shard: ShardId,
+        absent: Vec<Key>,
+        is_alone: bool,
+    },
     Reply(Result<Response, Failure>),
-    Ask(Question),
+    /// It needs an answer, or the replies to all earlier requests.
+    Wait,
 }
 
 impl Routing {
@@ -71,36 +86,67 @@ impl Routing {
         let mut routing = Self::default();
         let slots = routing.replies.reserve(lane.owed_replies());
 
-        routing.inherited = slots.end;
+        routing.barrier = slots.end;
         routing.replies.expect(ShardId::ZERO, slots);
         routing
     }
 
     pub(super) fn add(&mut self, requests: Vec<Request>) {
         for request in requests {
-            let count = if matches!(request, Request::Pull { .. }) { 0 } else { request.reply_slots() };
-            self.waiting.push_back(Waiting { request, slots: self.replies.reserve(count) });
+            self.waiting.push_back(Waiting { slots: self.replies.reserve(ordered_slots(&request)), request });
         }
     }
 
     pub(super) const fn end_requests(&mut self) {
+        self.has_ended = true;
         self.is_ending = true;
     }
 
     pub(super) fn handle_answer(&mut self, answer: Result<Answer, Failure>) {
-        self.inquiry = Inquiry::Answered(answer);
+        self.inquiry =
+            if matches!(self.inquiry, Inquiry::Outdated) { Inquiry::None } else { Inquiry::Answered(answer) };
     }
 
-    pub(super) fn shard_of(&self, subscription: u16) -> Option<ShardId> {
-        self.subscriptions.get(&subscription).copied()
+    pub(super) fn release(&mut self, lanes: &mut Lanes, subscription: u16, unsent: Vec<Unsent>) {
+        match self.displaced.get_mut(&subscription) {
+            Some(displaced) => displaced.release(subscription, &unsent),
+            None => lanes.get(self.shard_of(subscription)).release(subscription, unsent),
+        }
+    }
+
+    /// Takes everything out of a lane whose stream has broken.
+    pub(super) fn take_back(&mut self, shard: ShardId, lane: &mut Lane, is_cut: bool) {
+        self.collect(shard, lane);
+        self.routes.forget(shard);
+        self.cuts += u32::from(is_cut);
+        self.is_retry |= is_cut;
+        self.is_ending |= self.has_ended;
+
+        let later = std::mem::take(&mut self.waiting);
+        let mut end = self.replies.head();
+        for request in lane.evacuate(&mut self.displaced) {
+            let count = ordered_slots(&request);
+            for _ in 0..count {
+                end = self.replies.next_slot(shard) + 1;
+            }
+            if count > 0 {
+                self.barrier = self.barrier.min(end - count);
+            }
+            self.waiting.push_back(Waiting { request, slots: end - count..end });
+        }
+        self.waiting.extend(later);
+        self.waiting.make_contiguous().sort_by_key(|waiting| (waiting.slots.start, waiting.slots.end));
+
+        let is_open = matches!(self.inquiry, Inquiry::Open | Inquiry::Outdated);
+        self.inquiry = if is_open { Inquiry::Outdated } else { Inquiry::None };
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.replies.is_empty()
+        self.waiting.is_empty() && self.replies.is_empty() && !self.displaced.values().any(Displaced::has_pull)
     }
 
     pub(super) fn is_blocked(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.waiting.is_empty() || !self.displaced.is_empty()
     }
 
     pub(super) fn shrink(&mut self) {
@@ -127,15 +173,10 @@ impl Routing {
             self.collect(shard, lane);
         }
 
-        let mut batches: BTreeMap<ShardId, Vec<Request>> = BTreeMap::new();
-        while let Some((shard, request)) = self.next_request() {
-            batches.entry(shard).or_default().push(request);
-        }
-        for (shard, requests) in batches {
-            lanes.get(shard).submit(requests);
-        }
+        self.resume_displaced(lanes);
+        self.send_waiting(lanes);
 
-        if self.is_ending && self.waiting.is_empty() {
+        if self.is_ending && !self.is_blocked() {
             self.is_ending = false;
             for (_, lane) in lanes.iter_mut() {
                 lane.end_requests();
@@ -152,67 +193,108 @@ impl Routing {
             match event {
                 PipelineEvent::Replies(replies) => {
                     for reply in replies {
-                        self.accept(shard, lane, reply);
+                        let slot = self.replies.next_slot(shard);
+                        self.replies.fill(slot, reply);
                     }
                     self.release_replies();
                 }
-                PipelineEvent::Isolated => {
-                    self.is_isolated = true;
-                    self.is_ending = true;
-                }
+                PipelineEvent::Isolated => self.isolate(),
                 other => self.events.push_back(other),
             }
         }
     }
 
-    /// Keeps a reply for the client, or queues its request again if that went to the wrong shard.
-    fn accept(&mut self, shard: ShardId, lane: &mut Lane, reply: Reply) {
-        let slot = self.replies.next_slot(shard);
-        if !matches!(reply.result, Ok(Response::Moved)) {
-            return self.replies.fill(slot, reply);
-        }
-
-        let index = self.waiting.partition_point(|waiting| waiting.slots.end <= slot);
-        self.waiting.insert(index, Waiting { request: lane.take_misrouted(), slots: slot..slot + 1 });
-        self.barrier = self.barrier.min(slot);
-        self.bounces += 1;
+    const fn isolate(&mut self) {
+        self.is_isolated = true;
+        self.is_ending = true;
     }
 
     fn release_replies(&mut self) {
         let replies = self.replies.take_ready();
         if !replies.is_empty() {
-            self.bounces = 0;
+            self.cuts = 0;
             self.events.push_back(PipelineEvent::Replies(replies));
         }
     }
 
-    /// The next request that can go to a shard. Those before it that need none are answered.
-    fn next_request(&mut self) -> Option<(ShardId, Request)> {
-        loop {
-            let Waiting { request, slots } = self.waiting.front()?;
-            let is_alone = runs_alone(request);
-            let awaited = if is_alone { slots.start } else { self.barrier.max(self.inherited) };
-            if !self.replies.has_reached(awaited) || matches!(self.inquiry, Inquiry::Due(_) | Inquiry::Open) {
-                return None;
-            }
-
-            let Waiting { request, slots } = self.waiting.pop_front()?;
-            match self.route(&request) {
-                Route::Ask(question) => {
-                    self.inquiry = Inquiry::Due(question);
-                    self.waiting.push_front(Waiting { request, slots });
+    fn resume_displaced(&mut self, lanes: &mut Lanes) {
+        while !self.inquiry.is_pending()
+            && let Some((id, displaced)) = self.displaced.pop_first()
+        {
+            match self.inquiry.take_answer() {
+                Some(Ok(Answer::Shard(shard, _))) => {
+                    self.subscriptions.insert(id, shard);
+                    lanes.get(shard).adopt(id, displaced);
                 }
-                Route::Reply(result) => self.reply(&request, slots, &result),
-                Route::Send(shard) => {
-                    if is_alone {
-                        self.barrier = slots.end;
+                None if !self.is_isolated => {
+                    self.ask(Needs::id(displaced.topic()), true);
+                    self.displaced.insert(id, displaced);
+                }
+                Some(_) | None => {
+                    if displaced.has_pull() {
+                        let position = Position::default();
+                        self.events.push_back(PipelineEvent::PullEnded {
+                            subscription: id,
+                            position,
+                            result: Err(isolated()),
+                        });
                     }
-                    self.subscriptions.extend(opened_subscription(&request).map(|opened| (opened, shard)));
-                    self.replies.expect(shard, slots);
-                    return Some((shard, request));
+                    self.isolate();
                 }
             }
         }
+    }
+
+    /// Sends the requests that can go to a shard, and answers those that need none.
+    fn send_waiting(&mut self, lanes: &mut Lanes) {
+        let mut batches: BTreeMap<ShardId, Vec<Request>> = BTreeMap::new();
+        while let Some(Waiting { request, slots }) = self.next_waiting() {
+            match self.route(lanes, &request, slots.start) {
+                Route::Wait => {
+                    self.waiting.push_front(Waiting { request, slots });
+                    break;
+                }
+                Route::Reply(result) => self.reply(&request, slots, &result),
+                Route::Send { shard, absent, is_alone } => {
+                    let batch = batches.entry(shard).or_default();
+                    if !absent.is_empty() && shard != ShardId::ZERO {
+                        lanes.get(shard).submit(std::mem::take(batch));
+                        lanes.get(shard).declare_absent(absent);
+                    }
+                    if is_alone || runs_alone(&request) {
+                        self.barrier = slots.end;
+                    }
+
+                    self.subscriptions.extend(opened_subscription(&request).map(|opened| (opened, shard)));
+                    self.replies.expect(shard, slots);
+                    batch.push(request);
+                }
+            }
+        }
+
+        for (shard, requests) in batches {
+            lanes.get(shard).submit(requests);
+        }
+        self.refused = None;
+    }
+
+    /// Takes the first request if it may leave. Of a run of routes, it takes those that share a shard.
+    fn next_waiting(&mut self) -> Option<Waiting> {
+        let Waiting { request, slots } = self.waiting.front()?;
+        let awaited = if runs_alone(request) { slots.start } else { self.barrier };
+        if !self.replies.has_reached(awaited) || self.inquiry.is_pending() {
+            return None;
+        }
+
+        let mut first = self.waiting.pop_front()?;
+        if let Request::Publish(run) = &mut first.request
+            && run.is_routes()
+            && let Some(rest) = run.split_off(self.routes.common_prefix(run))
+        {
+            let end = std::mem::replace(&mut first.slots.end, first.slots.start + u64::from(run.count));
+            self.waiting.push_front(Waiting { request: Request::Publish(rest), slots: first.slots.end..end });
+        }
+        Some(first)
     }
 
     fn reply(&mut self, request: &Request, slots: Range<u64>, result: &Result<Response, Failure>) {
@@ -227,54 +309,78 @@ impl Routing {
         self.release_replies();
     }
 
-    fn route(&mut self, request: &Request) -> Route {
-        let answer = match std::mem::take(&mut self.inquiry) {
-            Inquiry::Answered(answer) => Some(answer),
-            Inquiry::None | Inquiry::Due(_) | Inquiry::Open => None,
-        };
-
-        let needs = Needs::of_request(request);
-        let located = match (request, answer) {
-            (Request::Ping, _) => return Route::Reply(Ok(Response::Pong)),
-            (Request::Refused(failure), _) => return Route::Reply(Err(failure.clone())),
-            _ if self.is_isolated => return Route::Reply(Err(isolated())),
-            _ if self.bounces > BOUNCES_MAX => return Route::Reply(Err(unplaced())),
-            (_, Some(Err(failure))) => return Route::Reply(Err(failure)),
-            (_, Some(Ok(Answer::Metadata(view)))) => return Route::Reply(Ok(Response::Metadata(view))),
-            (_, Some(Ok(Answer::Shard(shard)))) => self.remember(&needs, shard),
-            (Request::Metadata { names }, None) => return Route::Ask(Question::Metadata(names.clone())),
-            (_, None) => match self.recall(&needs) {
-                Some(shard) => shard,
-                None => return Route::Ask(Question::Locate { needs, is_retry: self.bounces > 0 }),
-            },
-        };
-
-        // A subscription from before the first added shard has no entry.
-        let subscribed = used_subscription(request).map(|used| self.shard_of(used).unwrap_or_default());
-        match (subscribed, located) {
-            (Some(one), Some(other)) if one != other => Route::Reply(Err(failure(&PlacementError::Apart.into()))),
-            _ => Route::Send(subscribed.or(located).unwrap_or_default()),
+    fn route(&mut self, lanes: &mut Lanes, request: &Request, slot: u64) -> Route {
+        // A subscription stays in its lane until the leader cuts that.
+        let subscribed = request.subscription().map(|used| (used, self.shard_of(used)));
+        let lane = subscribed.map(|(_, shard)| shard);
+        let mut needs = Needs::of_request(request);
+        if let Some((used, shard)) = subscribed
+            && !needs.keys.is_empty()
+        {
+            needs.keys.extend(lanes.get(shard).topic_of(used).map(Key::Id));
         }
-    }
 
-    /// The answer of the host, if it can be told without asking.
-    fn recall(&self, needs: &Needs) -> Option<Option<ShardId>> {
-        match (&needs.new_topic, &needs.topics[..], needs.shard) {
-            (None, [], shard) => Some(shard),
-            (None, [TopicKey::Id(id)], None) => self.topics.get(id).copied(),
-            _ => None,
-        }
-    }
-
-    fn remember(&mut self, needs: &Needs, shard: Option<ShardId>) -> Option<ShardId> {
-        if let ([TopicKey::Id(id)], None) = (&needs.topics[..], needs.shard) {
-            if self.topics.len() >= ROUTES_MAX {
-                self.topics.pop_first();
+        let send = |shard| Route::Send { shard, absent: Vec::new(), is_alone: false };
+        match (request, self.inquiry.take_answer()) {
+            (Request::Ping, _) => Route::Reply(Ok(Response::Pong)),
+            (Request::Refused(failure), _) => Route::Reply(Err(failure.clone())),
+            _ if self.is_isolated => Route::Reply(Err(isolated())),
+            _ if self.cuts > CUTS_MAX => Route::Reply(Err(unplaced())),
+            (_, Some(Err(failure))) => Route::Reply(Err(self.refused.insert((needs, failure)).1.clone())),
+            (_, Some(Ok(Answer::Metadata(view)))) => Route::Reply(Ok(Response::Metadata(view))),
+            (_, Some(Ok(Answer::Shard(shard, absent)))) => self.follow(needs.keys, lane.unwrap_or(shard), absent, slot),
+            (Request::Metadata { names }, None) => {
+                self.inquiry = Inquiry::Due(Question::Metadata(names.clone()));
+                Route::Wait
             }
-            self.topics.insert(*id, shard);
+            (_, None) if needs == Needs::default() => send(lane.unwrap_or_default()),
+            (_, None) => match (self.routes.recall(&needs.keys), &self.refused) {
+                (Some(shard), _) if !request.names_topic() && lane.is_none_or(|lane| lane == shard) => send(shard),
+                (_, Some((refused, failure))) if *refused == needs => Route::Reply(Err(failure.clone())),
+                _ => {
+                    self.ask(needs, false);
+                    Route::Wait
+                }
+            },
         }
-        shard
     }
+
+    /// Takes the route that the host has named.
+    fn follow(&mut self, keys: Vec<Key>, shard: ShardId, absent: Vec<Key>, slot: u64) -> Route {
+        let mut is_alone = self.routes.would_replace(&keys, shard) || (!absent.is_empty() && shard != ShardId::ZERO);
+        mutant!(RerouteEarly, is_alone = false);
+
+        if is_alone && !self.replies.has_reached(slot) {
+            self.inquiry = Inquiry::Answered(Ok(Answer::Shard(shard, absent)));
+            return Route::Wait;
+        }
+        self.routes.remember(keys, shard, &absent);
+        Route::Send { shard, absent, is_alone }
+    }
+
+    fn ask(&mut self, needs: Needs, is_resume: bool) {
+        let is_retry = std::mem::take(&mut self.is_retry);
+        self.inquiry = Inquiry::Due(Question::Locate { needs, is_retry, is_resume });
+    }
+
+    fn shard_of(&self, subscription: u16) -> ShardId {
+        self.subscriptions.get(&subscription).copied().unwrap_or_default()
+    }
+}
+
+impl Inquiry {
+    const fn is_pending(&self) -> bool {
+        matches!(self, Self::Due(_) | Self::Open | Self::Outdated)
+    }
+
+    fn take_answer(&mut self) -> Option<Result<Answer, Failure>> {
+        if let Self::Answered(answer) = std::mem::take(self) { Some(answer) } else { None }
+    }
+}
+
+/// The slots that a request takes in the reply order.
+fn ordered_slots(request: &Request) -> u64 {
+    if matches!(request, Request::Pull { .. }) { 0 } else { request.reply_slots() }
 }
 
 /// Whether invariant 2 applies to a request.
@@ -290,20 +396,5 @@ fn opened_subscription(request: &Request) -> Option<u16> {
     }
 }
 
-const fn used_subscription(request: &Request) -> Option<u16> {
-    match *request {
-        Request::Credit { subscription, .. }
-        | Request::Pull { subscription, .. }
-        | Request::Settle { subscription, .. }
-        | Request::Transaction { source: Source::Subscription(subscription), .. }
-        | Request::ConfirmNotice { subscription, .. }
-        | Request::Heartbeat { subscription, .. } => Some(subscription),
-        _ => None,
-    }
-}
-
 /// The host delays each repeat by up to a tick, so a request gives up after about five seconds.
-const BOUNCES_MAX: u32 = 100;
-
-/// Bounds the memory of a client that keeps using new topics.
-const ROUTES_MAX: usize = 4096;
+const CUTS_MAX: u32 = 100;

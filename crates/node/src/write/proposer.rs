@@ -6,7 +6,7 @@ use mortarmq_calls::Request;
 use mortarmq_shard::State;
 use mortarmq_types::{ClusterTime, Epoch, MonotonicTime};
 
-use crate::api::address::ReplySlot;
+use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
 use crate::base::Base;
 use crate::write::deletions::HeldDeletion;
@@ -103,6 +103,12 @@ impl Proposer {
         let parked = self.overflow.pop_front_if(condition)?;
         self.overflow_bytes -= parked.bytes;
         Some(parked)
+    }
+
+    /// Drops the parked requests of a stream that was cut.
+    pub(crate) fn forget_parked(&mut self, address: Address) {
+        self.overflow.retain(|parked| parked.to.address != address);
+        self.overflow_bytes = self.overflow.iter().map(|parked| parked.bytes).sum();
     }
 
     /// Whether a new request must be parked.

@@ -2,6 +2,7 @@
 //! write the same files.
 
 use bytes::Bytes;
+use mortarmq_shard::command::{Chunk, ImportedEvent, ImportedRecord};
 use mortarmq_shard::{AppendEffect, Effect, FeedEffect, MessageLocation, PlacedCopy, State};
 use mortarmq_storage::{LedgerRecord, SegmentRecord};
 use mortarmq_types::{Epoch, Partition, Seq, TopicIncarnation, WallTime};
@@ -75,7 +76,12 @@ impl BatchWork {
                 self.items.extend(has_version_2(state).then_some(SegmentWork::Roll { topic, partition, below }));
                 self.items.push(SegmentWork::Trim { topic, partition, below });
             }
+            Effect::Arriving(topic, arrival) => self.items.push(SegmentWork::BeginArrival(topic, arrival)),
+            Effect::Import(chunk) => self.add_chunk(*chunk, recent),
+            Effect::Jumped(_, position) => self.timestamp.0 = position.epoch,
             Effect::Deliver(_)
+            | Effect::Exported(_)
+            | Effect::Adopted(_)
             | Effect::PathDeleted(_)
             | Effect::MemberEnded { .. }
             | Effect::PathMoved(_)
@@ -125,6 +131,36 @@ impl BatchWork {
             }
         }
         bytes
+    }
+
+    /// Adds the entries that a move brings. They keep their positions, but this shard decides where its files end.
+    fn add_chunk(&mut self, chunk: Chunk, recent: &mut Recent) {
+        let Chunk { topic, partition, first_seq, retention_bytes, .. } = chunk;
+        self.bytes += chunk.bytes();
+        self.topic = None;
+        self.set_limit((retention_bytes > 0).then_some(retention_bytes));
+        recent.note_copy(topic, partition, self.ticket);
+
+        self.items.push(SegmentWork::ContinueAt(topic, partition, first_seq));
+        for (offset, imported) in (0..).zip(chunk.records) {
+            let ImportedRecord { commit_index, epoch, published_at, key_hash, expires_at_ms, payload_bytes, record } =
+                imported;
+            self.items.push(SegmentWork::Append(SegmentRecord {
+                topic,
+                partition,
+                seq: first_seq.plus(offset),
+                commit_index,
+                epoch,
+                published_at,
+                key_hash,
+                payload_bytes,
+                expires_at_ms,
+                record,
+            }));
+        }
+        for ImportedEvent { first_seq, count, payload } in chunk.events {
+            self.items.push(SegmentWork::Ledger(LedgerRecord { topic, partition, first_seq, count, payload }));
+        }
     }
 
     fn add_event(

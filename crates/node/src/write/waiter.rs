@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortarmq_shard::forwarding::ForwardKey;
 use mortarmq_shard::{JobAction, SettingsPatch};
-use mortarmq_types::{DeliveryId, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{DeliveryId, MoveId, Partition, PathId, Seq, TopicIncarnation};
 
 use crate::api::address::ReplySlot;
 
@@ -83,6 +83,10 @@ pub(crate) enum Change {
     Nodes,
     /// Adds the last of this many shards.
     Shards { count: usize },
+    /// Takes a step of this move.
+    MoveStep(MoveId),
+    /// Begins a move, or aborts this one.
+    TopicMove(Option<MoveId>),
     /// Sets a schedule.
     Schedule { topic: String, name: String },
     /// Creates a topic.

@@ -59,7 +59,7 @@ fn break_after(pipeline: &mut Pipeline, admitted: u64) {
     events(pipeline);
     pipeline.handle(
         ShardId::ZERO,
-        ToConnection::Broken(Box::new(StreamEnd { admitted: admitted + 2, refusal: None, is_isolated: false })),
+        ToConnection::Broken(Box::new(StreamEnd { admitted: admitted + 2, ..StreamEnd::default() })),
     );
 }
 
@@ -128,7 +128,7 @@ fn deletion_is_reported_once_after_join() {
         } else if moment == "during a failover" {
             pipeline.handle(
                 ShardId::ZERO,
-                ToConnection::Broken(Box::new(StreamEnd { admitted: 1, refusal: None, is_isolated: false })),
+                ToConnection::Broken(Box::new(StreamEnd { admitted: 1, ..StreamEnd::default() })),
             );
             reply(&mut pipeline, Err(deleted()));
         }
@@ -232,7 +232,7 @@ fn isolation_answers_everything_first() {
 
         pipeline.handle(
             ShardId::ZERO,
-            ToConnection::Broken(Box::new(StreamEnd { admitted: 4, refusal: None, is_isolated })),
+            ToConnection::Broken(Box::new(StreamEnd { admitted: 4, is_isolated, ..StreamEnd::default() })),
         );
         let events = events(&mut pipeline);
         assert!(matches!(
@@ -257,10 +257,7 @@ fn rule_9_kept_payloads_share_budget() {
     let (first, true) = publish() else { panic!("the budget has room") };
     let (mut second, false) = publish() else { panic!("the budget is exceeded") };
 
-    second.handle(
-        ShardId::ZERO,
-        ToConnection::Broken(Box::new(StreamEnd { admitted: 0, refusal: None, is_isolated: false })),
-    );
+    second.handle(ShardId::ZERO, ToConnection::Broken(Box::new(StreamEnd { admitted: 0, ..StreamEnd::default() })));
     let Some(PipelineEvent::Replies(replies)) = second.poll_event() else { panic!("no refusal") };
     assert!(replies.into_iter().map(|reply| reply.result.unwrap_err().code).eq([ErrorCode::Backpressure; 2]));
 

@@ -1,7 +1,7 @@
 //! Goal: a pipeline uses several shards as one (docs/internals/shards.md). Method: play the parts of the host and the leaders by hand.
 
 use mortarmq_node::{
-    Answer, ErrorCode, Failure, FromConnection, Pipeline, PipelineEvent, Question, Reply, Request, Response,
+    Answer, ErrorCode, Failure, FromConnection, Pipeline, PipelineEvent, Question, Reply, Request, Response, StreamEnd,
     StreamInput, ToConnection,
 };
 use mortarmq_shard::PublishRun;
@@ -44,13 +44,18 @@ fn sent(pipeline: &mut Pipeline) -> Vec<String> {
 }
 
 fn answer(pipeline: &mut Pipeline, shard: u32) {
-    pipeline.handle(ShardId::ZERO, ToConnection::Answer(Box::new(Ok(Answer::Shard(Some(ShardId::new(shard)))))));
+    pipeline.handle(ShardId::ZERO, ToConnection::Answer(Box::new(Ok(Answer::Shard(ShardId::new(shard), Vec::new())))));
 }
 
 /// Replies at a commit index, by which the test recognizes the reply.
 fn reply(pipeline: &mut Pipeline, shard: u32, commit: u64, response: Response) {
     let position = Position { commit_index: CommitIndex::new(commit), ..Position::default() };
     pipeline.handle(ShardId::new(shard), ToConnection::Replies(vec![Reply { position, result: Ok(response) }]));
+}
+
+fn cut(pipeline: &mut Pipeline, shard: u32) {
+    let end = StreamEnd { admitted: u64::MAX, is_cut: true, ..StreamEnd::default() };
+    pipeline.handle(ShardId::new(shard), ToConnection::Broken(Box::new(end)));
 }
 
 fn replied(pipeline: &mut Pipeline) -> Vec<Result<u64, ErrorCode>> {
@@ -83,9 +88,9 @@ fn later_requests_wait_for_those_sent_before_routing_began() {
     let mut pipeline = Pipeline::default();
     pipeline.submit(vec![delete("a"), delete("b")]);
     sent(&mut pipeline);
-    reply(&mut pipeline, 0, 0, Response::Moved);
+    pipeline.use_shards();
     pipeline.submit(vec![publish(7)]);
-    reply(&mut pipeline, 0, 0, Response::Moved);
+    cut(&mut pipeline, 0);
 
     for (name, commit) in [("a", 1), ("b", 2)] {
         assert!(sent(&mut pipeline)[0].starts_with("ask"));
@@ -106,7 +111,7 @@ fn a_request_that_no_shard_takes_is_refused_at_last() {
     while !sent(&mut pipeline).is_empty() {
         answer(&mut pipeline, 1);
         assert_eq!(sent(&mut pipeline), ["delete a in 1"]);
-        reply(&mut pipeline, 1, 0, Response::Moved);
+        cut(&mut pipeline, 1);
         attempts += 1;
         assert!(attempts < 1000);
     }

@@ -70,12 +70,17 @@ impl Audit {
             AdminOperation::MoveReplica { shard, from, to } => {
                 ("move replica", json!({"shard": shard, "from": from, "to": to}))
             }
+            AdminOperation::MoveTopic(request) => ("move topic", json!(request)),
+            AdminOperation::CancelMove(id) => ("cancel move", json!({"move": id})),
             AdminOperation::AddShards(shards) => ("add shards", json!(shards)),
             AdminOperation::Readmit { node } => ("readmit node", json!({"node": node})),
             AdminOperation::Nodes(change) if change.dry_run => return None,
             AdminOperation::Nodes(change) => ("change nodes", json!(change.edit)),
             AdminOperation::BeginBackup => ("start backup", json!({})),
-            AdminOperation::Backup(..) | AdminOperation::Catalog(_) | AdminOperation::Placement(_) => return None,
+            AdminOperation::Backup(..)
+            | AdminOperation::Catalog(_)
+            | AdminOperation::Placement(_)
+            | AdminOperation::Move(..) => return None,
         };
 
         Some(Self::new(rights, name, operation.topic().unwrap_or("(cluster)")).with(&details))

@@ -126,7 +126,15 @@ impl Queue {
     pub async fn defined_exchange(&self, caller: &Caller, name: &str) -> Result<Option<DefinedExchange>, Failure> {
         caller.require_visible_exchange(name)?;
 
-        let catalog = self.current_catalog().await?;
+        let mut catalog = self.current_catalog().await?;
+        // A sync skips the shards that are out of reach, and the exchanges that are moving.
+        if catalog.exchanges.get(name).is_none()
+            && self.backend.is_sharded()
+            && self.find_exchange(name).await?.1.is_some()
+        {
+            catalog = self.current_catalog().await?;
+        }
+
         Ok(catalog.exchanges.get(name).map(|exchange| DefinedExchange {
             settings: exchange_view(&exchange.definition).definition(),
             attributes: exchange.definition.attributes.clone(),

@@ -112,6 +112,12 @@ impl Pipeline {
             && !self.is_validating()
     }
 
+    /// Whether the cluster has several shards.
+    #[must_use]
+    pub fn is_sharded(&self) -> bool {
+        self.queue.backend.is_sharded()
+    }
+
     /// Adds a request that does nothing.
     pub fn ping(&mut self) {
         self.push(Request::Ping, 0);
@@ -129,7 +135,7 @@ impl Pipeline {
         self.close_run();
 
         if !self.requests.is_empty() {
-            if self.queue.backend.is_sharded() {
+            if self.is_sharded() {
                 self.core.use_shards();
             }
             self.core.submit(std::mem::take(&mut self.requests));

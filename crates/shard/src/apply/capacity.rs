@@ -116,6 +116,6 @@ fn forget_runs(state: &mut State, steps: u32) -> Option<u32> {
 }
 
 /// The minimum time for which a producer is remembered after its last publish (P3).
-pub(super) const IDLE_LEAST_MS: u64 = 600_000;
+pub(crate) const IDLE_LEAST_MS: u64 = 600_000;
 /// The maximum number of producers evicted at a time.
 const FORGET_MAX: usize = 64;

@@ -17,7 +17,7 @@ use crate::state::queues::lifetime::Lifetime;
 use crate::state::quota::Quota;
 use crate::state::{PartitionState, State, Topic};
 use imbl::OrdMap;
-use mortarmq_types::{MoveId, Seq, TopicIncarnation, mutant};
+use mortarmq_types::{Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -98,7 +98,6 @@ pub(super) fn insert(
         settings,
         created_epoch: state.epoch,
         created_at: state.wall,
-        placement_version: MoveId::ZERO,
         clock,
         lifetime: Lifetime::default(),
         partitions: vec![empty; partitions],

@@ -3,6 +3,7 @@
 use crate::command::ExchangeCommand;
 use crate::exchange::{Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId};
 use crate::outcome::{Outcome, Refusal};
+use crate::placement::PlacementError;
 use crate::state::State;
 
 pub(super) fn apply(state: &mut State, command: ExchangeCommand) -> Result<Outcome, Refusal> {
@@ -50,6 +51,9 @@ fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, 
     }
 
     state.check_not_moving(|image| image.catalog.exchanges.get(&definition.name).is_some())?;
+    if state.is_sharded() && (!state.placement.is_in_use() || state.placement.exchange(&definition.name).is_some()) {
+        return Err(PlacementError::NoPermit.into());
+    }
 
     let exchange = Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into());
     state.add_exchange(exchange)?;

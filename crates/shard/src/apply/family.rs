@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use mortarmq_types::{MoveId, Mutant, PathId, ShardId, TopicIncarnation, mutant};
+use bytes::BytesMut;
+use mortarmq_types::{MoveId, Mutant, Partition, PathId, ShardId, TopicIncarnation, mutant};
 
-use super::{Shard, finish_batch};
+use super::{Shard, finish_batch, import, trim};
 use crate::command::{FamilyCommand, MoveStep};
 use crate::effect::Effect;
-use crate::family::{Entity, Family, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError};
+use crate::family::{Entity, Family, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress};
 use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
 use crate::state::path::ids::before_first;
-use crate::state::{State, topic_of};
 
 pub(super) fn apply(state: &mut State, command: FamilyCommand, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
     match command {
@@ -26,7 +26,14 @@ pub(super) fn apply(state: &mut State, command: FamilyCommand, effects: &mut Vec
             check_topics(state, &[topic])?;
             state.ties.untie(topic);
         }
-        FamilyCommand::Move(id, step) => take_step(state, id, step, effects)?,
+        FamilyCommand::Move(id, step) => {
+            let before = state.position();
+            take_step(state, id, step, effects)?;
+
+            if state.position() != before {
+                effects.push(Effect::Jumped(before.commit_index, state.position()));
+            }
+        }
     }
     Ok(Outcome::Done)
 }
@@ -53,10 +60,10 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             check_at_rest(state, &entity)?;
             Move::Sending(entity)
         }
-        (None, MoveStep::Receive) => Move::Receiving,
+        (None, MoveStep::Receive) => Move::Receiving(Progress::default(), Vec::new()),
         (Some(Move::Sending(first)), MoveStep::Export(family)) => {
             // The entity that opened the move may have been deleted since.
-            if !family.0.contains(first) && state.entities().any(|entity| entity == *first) {
+            if !family.0.contains(first) && state.entity_of(&first.clone().into()).is_some() {
                 return Err(MoveError::FamilyChanged.into());
             }
             Move::Exported(export(state, &family, effects)?)
@@ -64,27 +71,54 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
         (None, MoveStep::Export(family)) if Mutant::LateExport.is_on() => {
             Move::Exported(export(state, &family, effects)?)
         }
-        (Some(Move::Receiving), MoveStep::Prepare(bytes)) => Move::Prepared(prepare(state, &bytes)?),
-        (Some(Move::Exported(_) | Move::Prepared(_)), MoveStep::Adopt) => {
-            adopt(state, id);
+        (None, MoveStep::Import(piece)) if Mutant::OldImport.is_on() => {
+            effects.extend(piece.chunks.iter().map(|chunk| Effect::Arriving(chunk.topic, id)));
             return Ok(());
         }
-        (Some(_), MoveStep::Close) => {
-            state.moves.remove(&id);
+        (_, MoveStep::Import(piece)) => return Ok(import::store(state, id, piece, effects)?),
+        (Some(Move::Receiving(progress, parts)), MoveStep::Prepare) => {
+            let image = import::verify(state, progress, parts)?;
+            let have_left = progress.topics().into_iter().filter(|topic| !image.state.topics.contains_key(topic));
+            effects.extend(have_left.map(Effect::TopicDeleted));
+
+            // No topic that is created from here on can get an id of the image.
+            state.last_topic = state.last_topic.max(image.state.last_topic);
+            Move::Prepared(image)
+        }
+        (Some(Move::Exported(image) | Move::Prepared(image)), MoveStep::Adopt) => {
+            let image = Arc::clone(&image.state);
+            set_phase(state, id, None);
+            adopt(state, image, effects);
+            return Ok(());
+        }
+        (Some(Move::Sending(_)), MoveStep::Adopt | MoveStep::Close) => {
+            set_phase(state, id, None);
+            return Ok(());
+        }
+        (Some(found), MoveStep::Close) => {
+            effects.extend(found.stored_topics().into_iter().map(Effect::TopicDeleted));
+            set_phase(state, id, None);
             return Ok(());
         }
         _ => return Err(MoveError::WrongPhase.into()),
     };
 
-    state.moves.insert(id, next);
+    set_phase(state, id, Some(next));
     Ok(())
+}
+
+fn set_phase(state: &mut State, id: MoveId, phase: Option<Move>) {
+    match phase {
+        Some(phase) => state.moves.insert(id, phase),
+        None => state.moves.remove(&id),
+    };
+    state.list_exports();
 }
 
 /// Checks that an entity exists, and that no open move sends its family.
 fn check_at_rest(state: &State, entity: &Entity) -> Result<(), Refusal> {
-    let Family(family) = state.family_of(entity).ok_or(Refusal::UnknownTopic)?;
-    let is_moving = state.moves.values().any(|found| matches!(found, Move::Sending(other) if family.contains(other)));
-    if is_moving { Err(MoveError::Moving.into()) } else { Ok(()) }
+    let family = state.family_of(entity).ok_or(Refusal::UnknownTopic)?;
+    if state.is_sending(&family) { Err(MoveError::Moving.into()) } else { Ok(()) }
 }
 
 /// Takes a family out of the live state. Its quotas and names stay reserved, in case the move aborts.
@@ -106,34 +140,21 @@ fn export(state: &mut State, copied: &Family, effects: &mut Vec<Effect>) -> Resu
     // The source decodes what the target will, so that both hold the same state.
     let image = Image::decode(bytes.freeze())?;
     state.remove_family(copied);
+    effects.push(Effect::Exported(Arc::clone(&image.state)));
     Ok(image)
 }
 
-fn prepare(state: &mut State, bytes: &Bytes) -> Result<Image, Refusal> {
-    let image = Image::decode(bytes.clone())?;
-    state.check_adoptable(&image.state)?;
-
-    // No topic that is created from here on can get an id of the image.
-    state.last_topic = state.last_topic.max(image.state.last_topic);
-    Ok(image)
-}
-
-/// Makes an image live, with the move's number as the placement version of its topics. Their clocks continue from the export.
-fn adopt(state: &mut State, id: MoveId) {
-    let found = state.moves.remove(&id).expect("looked up by the caller");
-    let image = Arc::clone(&found.image().expect("the caller has checked the phase").state);
+/// Makes an image live. Its clocks continue from the export.
+fn adopt(state: &mut State, image: Arc<State>, effects: &mut Vec<Effect>) {
     let last_delivery = state.last_delivery;
-
     state.absorb(&image);
     mutant!(AdoptKeepsCounters, state.last_delivery = last_delivery);
-    mutant!(
-        AbortKeepsVersion,
-        if matches!(found, Move::Exported(_)) {
-            return;
-        }
-    );
 
-    for topic in image.topics.keys() {
-        topic_of(&mut state.topics, *topic).expect("absorbed above").placement_version = id;
+    // Retention went on during the copy.
+    for (id, topic) in &image.topics {
+        for number in 0..topic.partitions.len() {
+            trim::let_go(state, *id, Partition::from_index(number), effects);
+        }
     }
+    effects.push(Effect::Adopted(image));
 }

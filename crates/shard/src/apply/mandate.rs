@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mortarmq_types::{DeliveryId, Mutant, ShardId, TopicIncarnation};
+use mortarmq_types::{DeliveryId, MoveId, Mutant, ShardId, TopicIncarnation};
 
-use super::change_defaults;
+use super::{change_defaults, family};
+use crate::command::{FamilyCommand, MoveStep};
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
 use crate::lineage::{Generation, Lineage};
@@ -46,9 +47,26 @@ pub(super) fn follow(
                 mandate.leaving.insert(node);
             }
             Instruction::Permit(permit) => add_permit(state, permit),
+            Instruction::Tie(one, other) => attempt(state, FamilyCommand::Tie(one, other), effects),
+            Instruction::Untie(topic) => attempt(state, FamilyCommand::Untie(topic), effects),
+            Instruction::Send(id, entity) => attempt(state, FamilyCommand::Move(id, MoveStep::Send(entity)), effects),
+            Instruction::Receive(id) => attempt(state, FamilyCommand::Move(id, MoveStep::Receive), effects),
+            Instruction::Adopt(id) => end_move(state, id, MoveStep::Adopt, effects),
+            Instruction::Close(id) => end_move(state, id, MoveStep::Close, effects),
         }
     }
     Ok(())
+}
+
+/// An instruction has no result. A move that a shard cannot open aborts at its next step.
+fn attempt(state: &mut State, command: FamilyCommand, effects: &mut Vec<Effect>) {
+    _ = family::apply(state, command, effects);
+}
+
+fn end_move(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Effect>) {
+    let mandate = Arc::make_mut(&mut state.mandate);
+    mandate.last_move_end = mandate.applied;
+    attempt(state, FamilyCommand::Move(id, step), effects);
 }
 
 pub(super) fn revoke(state: &mut State, name: &str, id: TopicIncarnation) {
@@ -81,7 +99,8 @@ fn add_permit(state: &mut State, permit: Permit) {
         let expected = TopicRow { permit: permit.clone(), shard: ShardId::ZERO, since: state.mandate.applied };
         state.placement.topic(&permit.name) == Some(&expected)
     } else {
-        permit.id > state.last_topic
+        // A family that arrives can have later incarnations than a permit that was issued before.
+        permit.id > state.last_topic || [permit.id, permit.dead_letters].iter().all(|id| state.is_unused(*id))
     };
     if !is_new {
         return;

@@ -30,6 +30,7 @@ mod family;
 mod feed;
 mod forward;
 mod handover;
+mod import;
 mod isolation;
 mod join_group;
 mod mandate;
@@ -38,6 +39,7 @@ mod move_task;
 mod moves;
 mod owner;
 mod placement;
+mod placement_moves;
 mod publish;
 mod pull_again;
 mod purge_path;
@@ -62,13 +64,13 @@ mod trim;
 
 use crate::command::{Batch, BatchTime, Command, CommandError, Grant, STEPS_MAX};
 use crate::effect::Effect;
-use crate::family::MoveError;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::state::paths::Gone;
 use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, TopicIncarnation};
 
+pub(crate) use capacity::IDLE_LEAST_MS;
 pub use feed::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 
 /// The state machine. A driver calls [`Shard::apply`] with each committed batch, in order, and nothing else.
@@ -80,7 +82,7 @@ pub struct Shard {
 /// The result of applying one batch.
 #[derive(Debug, Default)]
 pub struct Applied {
-    /// The commit index of the first outcome's command. The others follow consecutively.
+    /// The commit index of the first outcome's command. The others follow consecutively, except after [`Effect::Jumped`].
     pub first_index: CommitIndex,
     /// One outcome per command, in order.
     pub outcomes: Vec<Outcome>,
@@ -121,7 +123,6 @@ impl Shard {
         due::end_due(&mut self.state, &mut applied.effects);
         self.free_for_topics(newest, &mut applied.gone);
         let mut copy_bytes_left = BATCH_COPY_BYTES;
-        let is_single = batch.left == 1;
         while let Some(command) = batch.next_command()? {
             // Update both together: an empty batch takes no commit index, so it must not change the epoch of the last one.
             self.state.commit_index = self.state.commit_index.next();
@@ -131,11 +132,7 @@ impl Shard {
                 self.state.free(&mut command.pieces_max(), &mut applied.gone);
             }
             let newest = self.state.last_topic;
-            let outcome = if command.is_adoption() && !is_single {
-                Outcome::Refused(MoveError::NotAlone.into())
-            } else {
-                run(&mut self.state, command, &mut copy_bytes_left, &mut applied.effects)
-            };
+            let outcome = run(&mut self.state, command, &mut copy_bytes_left, &mut applied.effects);
             self.free_for_topics(newest, &mut applied.gone);
             applied.outcomes.push(outcome);
         }

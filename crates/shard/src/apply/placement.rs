@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mortarmq_types::{Mutant, NodeId, ShardId, TopicIncarnation};
+use mortarmq_types::{Mutant, NodeId, ShardId};
 
-use super::mandate;
+use super::{mandate, placement_moves};
 use crate::command::PlacementCommand;
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
 use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
-use crate::placement::{Instruction, Permit, PlacementError, SHARDS_MAX, ShardRow, TopicRow};
+use crate::placement::{ExchangeRow, Instruction, Permit, PlacementError, SHARDS_MAX, ShardRow, TopicRow};
 use crate::state::State;
 
 pub(super) fn apply(
@@ -23,12 +23,16 @@ pub(super) fn apply(
         PlacementCommand::AddShard(nodes) => add_shard(state, nodes)?,
         PlacementCommand::Register(shard, node, incarnation) => register(state, shard, node, incarnation)?,
         PlacementCommand::MoveReplica(shard, from, to) => move_replica(state, shard, from, to)?,
+        PlacementCommand::BeginMove(request) => return placement_moves::begin(state, &request).map(Outcome::MoveBegun),
+        PlacementCommand::CommitMove(id, family) => placement_moves::commit(state, id, &family)?,
+        PlacementCommand::AbortMove(id, reason) => placement_moves::abort(state, id, reason)?,
         PlacementCommand::Retire(shard, node, number) => retire(row_of(state, shard)?, node, number),
         PlacementCommand::Left(node) => _ = Arc::make_mut(&mut state.mandate).leaving.remove(&node),
         PlacementCommand::Open(shard) => row_of(state, shard)?.is_open = true,
         PlacementCommand::Place(name, among) => place(state, name, &among)?,
         PlacementCommand::Confirm(shard, applied) => confirm(row_of(state, shard)?, applied),
         PlacementCommand::Forget(topics) => forget(state, &topics),
+        PlacementCommand::ForgetExchanges(rows) => forget_exchanges(state, &rows),
         PlacementCommand::Follow(after, instructions) => mandate::follow(state, after, instructions, effects)?,
         PlacementCommand::Revoke(permits) => permits.iter().for_each(|(name, id)| mandate::revoke(state, name, *id)),
     }
@@ -49,12 +53,12 @@ fn row_of(state: &mut State, shard: ShardId) -> Result<&mut ShardRow, PlacementE
 }
 
 fn add_shard(state: &mut State, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> {
-    state.check_not_moving(|_| true)?;
     if state.placement.shards.len() >= SHARDS_MAX {
         return Err(Refusal::CatalogQuota { what: "shards", limit: SHARDS_MAX });
     }
 
     if !state.placement.is_in_use() {
+        state.check_not_moving(|_| true)?;
         begin_table(state);
     }
 
@@ -168,10 +172,19 @@ fn confirm(row: &mut ShardRow, applied: u64) {
     row.confirmed += count;
 }
 
-fn forget(state: &mut State, topics: &[(String, TopicIncarnation)]) {
-    for (name, id) in topics {
-        if state.placement.topic(name).is_some_and(|row| row.permit.id == *id) {
-            Arc::make_mut(&mut state.placement).remove(name);
+/// A row that has changed since belongs to a topic that has moved, or to a new one.
+fn forget(state: &mut State, rows: &[TopicRow]) {
+    for row in rows {
+        if state.placement.topic(&row.permit.name) == Some(row) {
+            Arc::make_mut(&mut state.placement).remove(&row.permit.name);
+        }
+    }
+}
+
+fn forget_exchanges(state: &mut State, rows: &[(String, ExchangeRow)]) {
+    for (name, row) in rows {
+        if state.placement.exchange(name) == Some(*row) {
+            Arc::make_mut(&mut state.placement).exchanges.remove(name);
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The commands that tie and move [families](crate::family), and their encoding.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use mortarmq_types::{MoveId, ShardId, TopicIncarnation};
 
+use super::Import;
 use super::codec::{CommandError, Fields, put_text};
 use crate::family::{Entity, Family};
 use crate::state::path::ids::SHARD_ID_MAX;
@@ -29,11 +30,13 @@ pub enum MoveStep {
     Receive,
     /// Turns the family into an image, if it consists of exactly these entities.
     Export(Family),
-    /// Verifies the source's image, and reserves everything that its adoption needs.
-    Prepare(Bytes),
-    /// Makes the image live, and closes the move. It must be alone in its batch, because it raises the commit index.
+    /// Stores the next piece of the family's files and image.
+    Import(Import),
+    /// Verifies that the copy is complete, and reserves everything that its adoption needs.
+    Prepare,
+    /// Makes the image live, and closes the move.
     Adopt,
-    /// Closes the move, and drops its image.
+    /// Closes the move, and drops its image and its copy of the files.
     Close,
 }
 
@@ -89,12 +92,13 @@ impl MoveStep {
                     entity.encode(out);
                 }
             }
-            Self::Prepare(image) => {
-                out.put_u8(3);
-                out.put_slice(image);
-            }
+            Self::Prepare => out.put_u8(3),
             Self::Adopt => out.put_u8(4),
             Self::Close => out.put_u8(5),
+            Self::Import(import) => {
+                out.put_u8(6);
+                import.encode(out);
+            }
         }
     }
 
@@ -109,9 +113,10 @@ impl MoveStep {
                 }
                 Ok(Self::Export(family))
             }
-            3 => Ok(Self::Prepare(fields.take_rest())),
+            3 => Ok(Self::Prepare),
             4 => Ok(Self::Adopt),
             5 => Ok(Self::Close),
+            6 => Import::decode(fields.take_rest()).map(Self::Import),
             found => Err(CommandError::Field { field: "step", found: found.into() }),
         }
     }
@@ -143,13 +148,34 @@ impl Entity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, codec};
+    use crate::command::{Chunk, Command, ImportedEvent, ImportedRecord, codec};
+    use crate::family::LedgerOffset;
 
     #[test]
     fn golden_bytes() {
         let topic = TopicIncarnation::new(7);
         let family = Family([Entity::Topic(topic), Entity::Exchange("x".into())].into());
         let step = |step| FamilyCommand::Move(MoveId::new(9), step);
+
+        let record = ImportedRecord {
+            commit_index: 10.into(),
+            epoch: 11.into(),
+            published_at: 12.into(),
+            key_hash: mortarmq_types::KeyHash::new(13),
+            expires_at_ms: 14,
+            payload_bytes: 15,
+            record: "R".into(),
+        };
+        let chunk = Chunk {
+            topic,
+            partition: 3.into(),
+            retention_bytes: 4,
+            first_seq: 5.into(),
+            ledger_end: LedgerOffset { file: 6, offset: 8 },
+            records: vec![record],
+            events: vec![ImportedEvent { first_seq: 16.into(), count: 17, payload: "E".into() }],
+        };
+        let import = Import { after: 1, as_of: 2.into(), image: "I".into(), chunks: vec![chunk] };
 
         for (command, golden) in [
             (FamilyCommand::SetShardId(ShardId::new(2)), "00 00000002"),
@@ -158,7 +184,14 @@ mod tests {
             (step(MoveStep::Send(Entity::Topic(topic))), "03 0000000000000009 00 00 0000000000000007"),
             (step(MoveStep::Receive), "03 0000000000000009 01"),
             (step(MoveStep::Export(family)), "03 0000000000000009 02 00 0000000000000007 01 0001 78"),
-            (step(MoveStep::Prepare("MM".into())), "03 0000000000000009 03 4d4d"),
+            (step(MoveStep::Prepare), "03 0000000000000009 03"),
+            (
+                step(MoveStep::Import(import)),
+                "03 0000000000000009 06 0000000000000001 0000000000000002 00000001 49 \
+                 0000000000000007 0003 0000000000000004 0000000000000005 0000000000000006 0000000000000008 \
+                 00000001 000000000000000a 000000000000000b 000000000000000c 000000000000000d 000000000000000e \
+                 0000000f 00000001 52 00000001 0000000000000010 00000011 00000001 45",
+            ),
             (step(MoveStep::Adopt), "03 0000000000000009 04"),
             (step(MoveStep::Close), "03 0000000000000009 05"),
         ] {

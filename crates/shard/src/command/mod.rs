@@ -13,6 +13,7 @@ mod evict;
 mod exchange;
 mod family;
 mod forward;
+mod import;
 mod job;
 mod links;
 pub mod members;
@@ -45,6 +46,7 @@ pub use evict::Evict;
 pub use exchange::ExchangeCommand;
 pub use family::{FamilyCommand, MoveStep};
 pub use forward::{Forward, Hop};
+pub use import::{Chunk, Import, ImportedEvent, ImportedRecord};
 pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
@@ -199,8 +201,12 @@ pub enum Command {
 }
 
 impl Command {
-    pub(crate) fn is_adoption(&self) -> bool {
-        matches!(self, Self::Family(command) if matches!(**command, FamilyCommand::Move(_, MoveStep::Adopt)))
+    fn is_adoption(&self) -> bool {
+        match self {
+            Self::Family(command) => matches!(**command, FamilyCommand::Move(_, MoveStep::Adopt)),
+            Self::Placement(command) => command.has_adoption(),
+            _ => false,
+        }
     }
 
     /// An upper bound on the objects that the command can allocate for an existing topic, in the units in which

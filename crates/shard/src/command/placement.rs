@@ -5,20 +5,27 @@
 use std::collections::BTreeSet;
 
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::{NodeId, ShardId, TopicIncarnation};
+use mortarmq_types::{MoveId, NodeId, ShardId, TopicIncarnation};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::CommandError;
-use crate::placement::Instruction;
+use crate::family::Family;
+use crate::placement::{ExchangeRow, Instruction, NewMove, REASON_BYTES_MAX, TopicRow};
 
-/// A command about shards. Apart from the first two, each can be repeated or delayed without harm.
+/// A command about shards. Apart from the first three, each can be repeated or delayed without harm.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum PlacementCommand {
     /// Adds a shard with a replica on each of these nodes.
     AddShard(BTreeSet<NodeId>),
     /// Replaces a shard's replica on the first node with one on the second.
     MoveReplica(ShardId, NodeId, NodeId),
+    /// Starts a move, under the next number.
+    BeginMove(NewMove),
+    /// Gives a family to its target, which has prepared it, unless the move is decided.
+    CommitMove(MoveId, Family),
+    /// Leaves a family with its source for this reason, unless the move is decided.
+    AbortMove(MoveId, String),
     /// Records that a replica has left as the instruction with this number said.
     Retire(ShardId, NodeId, u64),
     /// Records the incarnation of a replica, unless a later one has registered.
@@ -30,7 +37,9 @@ pub enum PlacementCommand {
     /// Records the number of instructions that a shard has applied.
     Confirm(ShardId, u64),
     /// Removes the rows of topics that were deleted, or whose permits were revoked.
-    Forget(Vec<(String, TopicIncarnation)>),
+    Forget(Vec<TopicRow>),
+    /// Removes the rows of deleted exchanges.
+    ForgetExchanges(Vec<(String, ExchangeRow)>),
     /// In any shard: applies the instructions that follow the one with this number, apart from those that it has applied.
     Follow(u64, Vec<Instruction>),
     /// In any shard: ends the removal of a replica. Its commit proves that a majority will not need that replica's vote.
@@ -46,7 +55,11 @@ impl PlacementCommand {
         match self {
             Self::Register(_, _, incarnation) => *incarnation > 0,
             Self::Follow(_, instructions) => instructions.iter().all(Instruction::is_valid),
+            Self::AbortMove(_, reason) => reason.len() <= REASON_BYTES_MAX,
             Self::AddShard(_)
+            | Self::BeginMove(_)
+            | Self::CommitMove(..)
+            | Self::ForgetExchanges(_)
             | Self::MoveReplica(..)
             | Self::Retire(..)
             | Self::Left(_)
@@ -56,6 +69,10 @@ impl PlacementCommand {
             | Self::Forget(_)
             | Self::Revoke(..) => true,
         }
+    }
+
+    pub(super) fn has_adoption(&self) -> bool {
+        matches!(self, Self::Follow(_, instructions) if instructions.iter().any(|it| matches!(it, Instruction::Adopt(_))))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CommandError> {

@@ -7,7 +7,7 @@
 //! | keys | each 1 + n + 4 | the key, and the schema version of the topic that it names |
 //! | priority | 1 | |
 //! | producer_id | 8 | 0 if anonymous |
-//! | unresolved | 1, or 1 + 2 | whether the stream is a session's, and if so [`NewRoute::unresolved`] |
+//! | session | 1, or 1 + 2 + 2 | whether the stream is a session's, and if so [`NewRoute::unresolved`] and [`NewRoute::unrelated`] |
 //! | record | n | as in a publish |
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -35,6 +35,8 @@ pub struct NewRoute<'a> {
     /// Set for a session's stream, which covers all exchanges and outlives them: how many of the sequence numbers just before
     /// this one may still be repeated.
     pub unresolved: Option<u16>,
+    /// How many of those, counted back from this one, have other destinations. With several shards, it need not follow them.
+    pub unrelated: u16,
     /// The delay, and the TTL, which starts when the delay ends.
     pub times: Times,
     /// The key that deduplicates the message at its exchange, if any.
@@ -54,6 +56,8 @@ pub struct Route {
     pub priority: u8,
     /// See [`NewRoute::unresolved`].
     pub unresolved: Option<u16>,
+    /// See [`NewRoute::unrelated`].
+    pub unrelated: u16,
     /// The message.
     pub record: PublishRecord,
     /// All fields as they were decoded. The exchange and the keys are read in place, so that decoding allocates nothing.
@@ -70,6 +74,7 @@ impl<'a> NewRoute<'a> {
             schema_versions: &[],
             priority: 0,
             unresolved: None,
+            unrelated: 0,
             times: Times::default(),
             idempotency_key: None,
             sizes,
@@ -100,6 +105,7 @@ impl<'a> NewRoute<'a> {
         out.put_u8(self.unresolved.is_some().into());
         if let Some(unresolved) = self.unresolved {
             out.put_u16(unresolved);
+            out.put_u16(self.unrelated);
         }
 
         let extras = PublishExtras { times: self.times, idempotency_key: self.idempotency_key, ..Default::default() };
@@ -165,13 +171,12 @@ impl Route {
         let rest = skip_address(&encoded).ok_or(CommandError::Field { field: "address", found: 0 })?;
 
         let mut fields = Fields::new(encoded.slice_ref(rest));
-        let route = Self {
-            priority: fields.u8()?,
-            producer_id: ProducerId::new(fields.u64()?),
-            unresolved: if fields.flag("is_session")? { Some(fields.u16()?) } else { None },
-            record: decode_record(&mut fields)?,
-            encoded,
-        };
+        let priority = fields.u8()?;
+        let producer_id = ProducerId::new(fields.u64()?);
+        let unresolved = if fields.flag("is_session")? { Some(fields.u16()?) } else { None };
+        let unrelated = if unresolved.is_some() { fields.u16()? } else { 0 };
+
+        let route = Self { priority, producer_id, unresolved, unrelated, record: decode_record(&mut fields)?, encoded };
         if fields.is_empty() { Ok(route) } else { Err(CommandError::TrailingBytes) }
     }
 }

@@ -119,6 +119,14 @@ impl Exchanges {
         self.first_source(&Entity::Topic(topic)).is_some()
     }
 
+    /// Adds an exchange of another shard, if that has it, to a catalog that combines several. Only its definition and bindings can
+    /// be looked up here.
+    pub fn share(&mut self, other: &Self, name: &str) {
+        if let Some((name, exchange)) = other.by_name.get_key_value(name) {
+            self.by_name.insert(Arc::clone(name), Arc::clone(exchange));
+        }
+    }
+
     /// Each destination with each exchange that has a binding to it.
     pub(crate) fn connections(&self) -> impl Iterator<Item = &(Entity, Arc<str>)> {
         self.sources.iter()

@@ -5,12 +5,15 @@
 //! 2. An image shares no name or id with the live state or another image, and all of them together are within the quotas. Any of
 //!    them can therefore be adopted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mortarmq_types::TopicIncarnation;
 use strum::VariantArray;
 
-use super::Entity;
+use super::{Entity, Family, Key, Progress};
+use crate::command::{Chunk, Import};
 use crate::outcome::Refusal;
 use crate::state::State;
 use crate::state::quota::Quota;
@@ -22,8 +25,8 @@ pub enum Move {
     Sending(Entity),
     /// The source has taken the family out of its live state.
     Exported(Image),
-    /// The target waits for the image.
-    Receiving,
+    /// The target imports the files. These are the parts of the image that it has.
+    Receiving(Progress, Vec<Bytes>),
     /// The target has verified the image.
     Prepared(Image),
 }
@@ -33,7 +36,8 @@ pub enum Move {
 pub struct Image {
     /// Its encoding.
     pub bytes: Bytes,
-    pub(crate) state: Arc<State>,
+    /// Its contents.
+    pub state: Arc<State>,
 }
 
 /// The reason that a step of a move is rejected.
@@ -45,6 +49,9 @@ pub enum MoveError {
     /// The family is part of another move.
     #[error("the topic or exchange is moving to another shard")]
     Moving,
+    /// A shard has no room for another move.
+    #[error("a shard takes part in at most {MOVES_MAX} moves at a time")]
+    TooMany,
     /// Something has joined or left the family.
     #[error("the family has changed since its copy began")]
     FamilyChanged,
@@ -57,26 +64,84 @@ pub enum MoveError {
     /// The shard already has something with this name or id.
     #[error("the shard already has the {0}")]
     Conflict(String),
-    /// The batch of an adoption has other commands.
-    #[error("an adoption must be alone in its batch")]
-    NotAlone,
+    /// A piece does not follow the previous one.
+    #[error("the piece does not continue the copy")]
+    OutOfOrder,
     /// The shard has already assigned ids.
     #[error("only a new shard can be given an id")]
     NotNew,
 }
 
 impl Move {
+    /// The topics that are not live here, but whose files it keeps.
+    pub(crate) fn stored_topics(&self) -> BTreeSet<TopicIncarnation> {
+        match self {
+            Self::Sending(_) => BTreeSet::new(),
+            Self::Receiving(progress, _) => progress.topics(),
+            Self::Exported(image) | Self::Prepared(image) => image.state.topics.keys().copied().collect(),
+        }
+    }
+
     /// The image, in the phases that have one.
     #[must_use]
     pub const fn image(&self) -> Option<&Image> {
         match self {
             Self::Exported(image) | Self::Prepared(image) => Some(image),
-            Self::Sending(_) | Self::Receiving => None,
+            Self::Sending(_) | Self::Receiving(..) => None,
         }
     }
 }
 
+impl Image {
+    /// An import of the whole image that skips all messages, for tests without files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_messages(&self) -> Import {
+        let mut import = Import { image: self.bytes.clone(), ..Import::default() };
+        for (&topic, found) in &self.state.topics {
+            for (number, stored) in (0..).zip(&found.partitions) {
+                let first_seq = stored.last_seq.next();
+                import.chunks.push(Chunk { topic, partition: number.into(), first_seq, ..Chunk::default() });
+            }
+        }
+        import
+    }
+
+    /// Its topics and exchanges.
+    #[must_use]
+    pub fn family(&self) -> Family {
+        Family(self.state.entities().collect())
+    }
+}
+
 impl State {
+    /// Whether a key belongs to an image, so that no shard serves it now.
+    #[must_use]
+    pub fn is_paused(&self, key: &Key) -> bool {
+        self.images().any(|image| image.entity_of(key).is_some())
+    }
+
+    /// Whether an open move sends this family.
+    #[must_use]
+    pub fn is_sending(&self, family: &Family) -> bool {
+        self.moves.values().any(|found| matches!(found, Move::Sending(entity) if family.0.contains(entity)))
+    }
+
+    /// Whether the shard may have files of a topic.
+    pub(crate) fn stores(&self, topic: TopicIncarnation) -> bool {
+        let is_copied = |found: &Move| matches!(found, Move::Receiving(progress, _) if progress.has_topic(topic));
+        self.topics.contains_key(&topic) || self.is_paused(&Key::Id(topic)) || self.moves.values().any(is_copied)
+    }
+
+    /// Lists the exported families in the mandate, which other nodes mirror.
+    pub(crate) fn list_exports(&mut self) {
+        let exported = self.moves.iter().filter_map(|(id, found)| match found {
+            Move::Exported(image) => Some((*id, image.family())),
+            Move::Sending(_) | Move::Receiving(..) | Move::Prepared(_) => None,
+        });
+        Arc::make_mut(&mut self.mandate).exported = exported.collect();
+    }
+
     /// The contents of the images that this shard may have to adopt.
     pub(crate) fn images(&self) -> impl Iterator<Item = &Self> {
         self.moves.values().filter_map(|found| Some(&*found.image()?.state))
@@ -121,7 +186,9 @@ impl State {
         if let Some(name) = image.names.keys().find(|name| self.names.contains_key(*name)) {
             return Some(format!("topic {name:?}"));
         }
-        if let Some(id) = image.topics.keys().find(|id| self.topics.contains_key(id)) {
+        let reserved: BTreeSet<_> = self.reserved_incarnations().collect();
+        let mut ids = image.topics.keys().copied().chain(image.reserved_incarnations());
+        if let Some(id) = ids.find(|id| self.topics.contains_key(id) || reserved.contains(id)) {
             return Some(format!("topic id {}", id.to_hex()));
         }
         if let Some(id) = image.path_ids().find(|id| self.topic_read_by(*id).is_some()) {

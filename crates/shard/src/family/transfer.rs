@@ -26,6 +26,9 @@ impl State {
             ..Self::default()
         };
         image.copy_family(self, family);
+        if self.is_sharded() {
+            image.copy_sessions(self);
+        }
 
         mutant!(
             ImageOmitsKeys,
@@ -39,6 +42,7 @@ impl State {
     /// Adds everything in an image that has passed [`Self::check_adoptable`].
     pub(crate) fn absorb(&mut self, image: &Self) {
         self.copy_family(image, &Family(image.entities().collect()));
+        self.copy_sessions(image);
     }
 
     /// Removes a family. Unlike a deletion, this frees its memory at once, because the same ids may return.
@@ -104,6 +108,7 @@ impl State {
             self.paths.insert(*path_id, path);
         }
 
+        self.dead_letter_ids.extend(from.dead_letter_ids.get(&id).map(|reserved| (id, *reserved)));
         self.forwarding.extend(from.forwarding_of(id));
         for task in from.move_tasks.of(id).iter().rev() {
             self.move_tasks.add(id, task.clone());
@@ -157,6 +162,16 @@ impl State {
             }
             self.exchanges_mut().insert(exchange);
         }
+    }
+
+    /// Adds the results in the streams of sessions. Any of them may be for the family, and a repeat goes where that is (P3).
+    fn copy_sessions(&mut self, from: &Self) {
+        let Some(traffic) = from.routing.traffic.get(&ExchangeId::DEFAULT) else { return };
+        let then = from.read_clock(traffic.clock).cluster;
+
+        self.change_route_producers(ExchangeId::DEFAULT, |producers, now| {
+            producers.merge(&traffic.producers, then, now)
+        });
     }
 
     /// A commit index that no command has. Exchanges and schedules are identified by one, so those of two shards can be equal.

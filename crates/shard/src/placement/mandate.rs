@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_types::{DeliveryId, NodeId, TopicIncarnation};
+use mortarmq_types::{DeliveryId, MoveId, NodeId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 use super::{NUMBER_MAX, key_of};
 use crate::defaults::DefaultsPatch;
+use crate::family::{Entity, Family};
 use crate::state::State;
 
 /// A change that the table makes to one shard.
@@ -25,6 +26,18 @@ pub enum Instruction {
     Leave(NodeId),
     /// Allows the creation of one topic.
     Permit(Permit),
+    /// Records a tie between two topics, if the shard has both.
+    Tie(TopicIncarnation, TopicIncarnation),
+    /// Forgets a topic's recorded ties.
+    Untie(TopicIncarnation),
+    /// Opens a move in its source.
+    Send(MoveId, Entity),
+    /// Opens a move in its target.
+    Receive(MoveId),
+    /// Ends a move in the shard that is to serve the family.
+    Adopt(MoveId),
+    /// Ends a move in the other shard.
+    Close(MoveId),
 }
 
 /// The right to create one topic. Shard 0 assigns all incarnations, so that they are unique in the cluster.
@@ -47,6 +60,10 @@ pub struct Mandate {
     pub replicas: BTreeMap<NodeId, u32>,
     /// The nodes whose replicas are to leave, until a majority knows that they have.
     pub leaving: BTreeSet<NodeId>,
+    /// The families that the shard has exported, until their moves end. This follows from [`State::moves`].
+    pub exported: BTreeMap<MoveId, Family>,
+    /// The number of the last instruction that ended a move. A table that lacks it may have outdated rows for this shard.
+    pub last_move_end: u64,
     /// The permits that are neither used nor revoked, by [`key_of`] their names.
     pub(crate) permits: BTreeMap<String, Permit>,
 }
@@ -56,7 +73,16 @@ impl Instruction {
     pub(crate) fn is_valid(&self) -> bool {
         match self {
             Self::Lineage(generations) => generations.iter().all(|(_, first)| first.get() < NUMBER_MAX),
-            Self::Limits(_) | Self::Defaults(_) | Self::Replica(..) | Self::Leave(_) => true,
+            Self::Limits(_)
+            | Self::Defaults(_)
+            | Self::Replica(..)
+            | Self::Leave(_)
+            | Self::Tie(..)
+            | Self::Untie(_)
+            | Self::Send(..)
+            | Self::Receive(_)
+            | Self::Adopt(_)
+            | Self::Close(_) => true,
             Self::Permit(permit) => permit.id < permit.dead_letters && permit.dead_letters.get() < NUMBER_MAX,
         }
     }
@@ -83,10 +109,21 @@ impl State {
         self.placement.is_in_use() || self.mandate.applied > 0
     }
 
+    /// The incarnations of the topics that the shard may still create.
+    pub(crate) fn reserved_incarnations(&self) -> impl Iterator<Item = TopicIncarnation> {
+        let permitted = self.mandate.permits.values().flat_map(|permit| [permit.id, permit.dead_letters]);
+        permitted.chain(self.dead_letter_ids.values().copied())
+    }
+
+    /// Whether the shard neither has an incarnation nor has reserved it.
+    pub(crate) fn is_unused(&self, id: TopicIncarnation) -> bool {
+        let mut reserved = self.images().chain([self]).flat_map(Self::reserved_incarnations);
+        id != TopicIncarnation::ZERO && !self.stores(id) && !reserved.any(|other| other == id)
+    }
+
     /// Describes a way in which the table or the incarnations that this shard has been given are inconsistent, if any.
     pub(crate) fn placement_fault(&self) -> Option<&'static str> {
-        let permitted = self.mandate.permits.values().flat_map(|permit| [permit.id, permit.dead_letters]);
-        let mut unused: Vec<_> = permitted.chain(self.dead_letter_ids.values().copied()).collect();
+        let mut unused: Vec<_> = self.reserved_incarnations().collect();
         unused.sort_unstable();
 
         let is_free = |id: &TopicIncarnation| id.get() > 0 && *id <= self.last_topic && !self.topics.contains_key(id);

@@ -1,15 +1,17 @@
 //! The parts of a snapshot that exist only once [families](crate::family) are tied or moved, and the decoding of images.
 //!
-//! # Placement
+//! # Clocks
 //! It ends the section of a topic that has moved.
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | placement version | 8 | the number of its last move | a request that follows an old route |
 //! | clock offsets | 3 × 8 | signed: of cluster, lease and delay time, ms | a lease that a move shortens (P5) |
 //!
 //! # Ties (kind 24)
 //! A count (8), and then for each topic that is not its own label, ascending: its incarnation (8) and its label (8).
+//!
+//! # Reserved incarnations (kind 27)
+//! A count (8), and then for each topic that has no dead letters yet, ascending: its incarnation (8) and theirs (8).
 //!
 //! # Moves (kind 25)
 //! A count (8), and then for each open move, ascending:
@@ -19,19 +21,21 @@
 //! | id | 8 | the move's number | a command of another move |
 //! | phase | 1 | 0 sending, 1 exported, 2 receiving, 3 prepared | a family that is live twice |
 //! | entity | 1 + n | only if sending: as in its command | two moves of one family |
+//! | copy | 8 + n | only if receiving: its progress and the parts of the image, as MessagePack | a piece that is stored twice |
 //! | image | 8 + n | only if exported or prepared: a snapshot | a family that is lost (P1) |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use imbl::OrdMap;
 use mortarmq_types::{MoveId, TopicIncarnation};
 
 use super::section::{self, Body, Reader, Section};
 use super::{SnapshotError, take_state};
-use crate::exchange::ExchangeId;
+use crate::command::placement::{pack, unpack};
 use crate::family::ties::Ties;
-use crate::family::{Entity, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError};
+use crate::family::{Entity, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress};
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, Topic};
 
@@ -59,10 +63,8 @@ impl Image {
 
 /// The reason why a state cannot be adopted whole, if there is one.
 fn image_fault(state: &State) -> Option<&'static str> {
-    let has_more = state.catalog.users().len() > 0
-        || state.catalog.lineage.cluster_id().is_some()
-        || state.nodes.is_in_use()
-        || state.routing.traffic.contains_key(&ExchangeId::DEFAULT);
+    let has_more =
+        state.catalog.users().len() > 0 || state.catalog.lineage.cluster_id().is_some() || state.nodes.is_in_use();
     let clocks = state.topics.values().map(|topic| topic.clock);
     let mut clocks = clocks.chain(state.routing.traffic.values().map(|traffic| traffic.clock));
 
@@ -75,22 +77,20 @@ fn image_fault(state: &State) -> Option<&'static str> {
     }
 }
 
-pub(super) fn put_placement(out: &mut BytesMut, topic: &Topic) {
-    if (topic.placement_version, topic.clock) != Default::default() {
-        out.put_u64(topic.placement_version.get());
+pub(super) fn put_topic_clock(out: &mut BytesMut, topic: &Topic) {
+    if topic.clock != ClockOffsets::default() {
         put_clock(out, topic.clock);
     }
 }
 
-pub(super) fn take_placement(body: &mut Body, topic: &mut Topic) -> Result<(), SnapshotError> {
+pub(super) fn take_topic_clock(body: &mut Body, topic: &mut Topic) -> Result<(), SnapshotError> {
     if body.is_empty() {
         return Ok(());
     }
 
-    topic.placement_version = MoveId::new(body.u64()?);
     topic.clock = take_clock(body)?;
-    if (topic.placement_version, topic.clock) == Default::default() {
-        return Err(body.wrong("placement version", 0));
+    if topic.clock == ClockOffsets::default() {
+        return Err(body.wrong("clock offsets", 0));
     }
     Ok(())
 }
@@ -107,16 +107,19 @@ pub(super) fn take_clock(body: &mut Body) -> Result<ClockOffsets, SnapshotError>
 }
 
 pub(super) fn put_ties(out: &mut BytesMut, ties: &Ties) {
-    let pairs: Vec<_> = ties.pairs().collect();
+    put_pairs(out, Section::Ties, &ties.pairs().collect::<Vec<_>>());
+}
+
+fn put_pairs(out: &mut BytesMut, section: Section, pairs: &[(TopicIncarnation, TopicIncarnation)]) {
     if pairs.is_empty() {
         return;
     }
 
-    section::put(out, Section::Ties, |out| {
+    section::put(out, section, |out| {
         out.put_u64(pairs.len() as u64);
-        for (topic, label) in pairs {
+        for (topic, other) in pairs {
             out.put_u64(topic.get());
-            out.put_u64(label.get());
+            out.put_u64(other.get());
         }
     });
 }
@@ -138,6 +141,25 @@ pub(super) fn take_ties(reader: &mut Reader, state: &mut State) -> Result<(), Sn
     body.finish()
 }
 
+pub(super) fn put_reserved(out: &mut BytesMut, ids: &OrdMap<TopicIncarnation, TopicIncarnation>) {
+    put_pairs(out, Section::Reserved, &ids.clone().into_iter().collect::<Vec<_>>());
+}
+
+pub(super) fn take_reserved(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
+    let Some(mut body) = reader.optional_section(Section::Reserved)? else { return Ok(()) };
+
+    let mut topic = TopicIncarnation::ZERO;
+    for _ in 0..body.u64_in("reserved incarnations", 1, u64::MAX)? {
+        topic = TopicIncarnation::new(body.u64_in("topic", topic.get() + 1, state.last_topic.get())?);
+        state.dead_letter_ids.insert(topic, body.u64()?.into());
+    }
+
+    match state.placement_fault() {
+        Some(what) => Err(body.wrong(what, 0)),
+        None => body.finish(),
+    }
+}
+
 pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>) {
     if moves.is_empty() {
         return;
@@ -153,7 +175,14 @@ pub(super) fn put_moves(out: &mut BytesMut, moves: &BTreeMap<MoveId, Move>) {
                     entity.encode(out);
                 }
                 Move::Exported(_) => out.put_u8(1),
-                Move::Receiving => out.put_u8(2),
+                Move::Receiving(progress, parts) => {
+                    let mut packed = BytesMut::new();
+                    pack(&mut packed, &(progress, parts));
+
+                    out.put_u8(2);
+                    out.put_u64(packed.len() as u64);
+                    out.put_slice(&packed);
+                }
                 Move::Prepared(_) => out.put_u8(3),
             }
 
@@ -177,13 +206,24 @@ pub(super) fn take_moves(reader: &mut Reader, state: &mut State) -> Result<(), S
         let found = match body.u8()? {
             0 => Move::Sending(take_entity(&mut body)?),
             1 => Move::Exported(take_image(&mut body, state, id)?),
-            2 => Move::Receiving,
+            2 => take_copy(&mut body, id)?,
             3 => Move::Prepared(take_image(&mut body, state, id)?),
             found => return Err(body.wrong("phase", found.into())),
         };
         state.moves.insert(id, found);
     }
+
+    state.list_exports();
     body.finish()
+}
+
+fn take_copy(body: &mut Body, id: MoveId) -> Result<Move, SnapshotError> {
+    match unpack::<(Progress, Vec<Bytes>)>(&body.long_bytes("copy")?) {
+        Some((progress, parts)) if progress.image_bytes == parts.iter().map(|part| part.len() as u64).sum::<u64>() => {
+            Ok(Move::Receiving(progress, parts))
+        }
+        _ => Err(body.wrong("copy", id.get())),
+    }
 }
 
 fn take_entity(body: &mut Body) -> Result<Entity, SnapshotError> {

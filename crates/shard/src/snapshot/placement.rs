@@ -4,36 +4,37 @@
 //!
 //! | field | meaning | guards against |
 //! |---|---|---|
-//! | shards, topics | the [placement table](crate::placement); empty except in shard 0 | a name in two shards |
-//! | applied, replicas, leaving, permits | the [`Mandate`] | an instruction that is applied twice |
-//! | dead-letter ids | the incarnations that are reserved for dead-letter topics, by source | an incarnation in two shards |
+//! | shards, topics, exchanges, moves | the [placement table](crate::placement); empty except in shard 0 | a name in two shards |
+//! | applied, last move end, replicas, leaving, permits | the [`Mandate`] | an instruction that is applied twice |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::{NodeId, ShardId, TopicIncarnation};
+use mortarmq_types::{MoveId, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::section::{self, Reader, Section};
 use super::{SnapshotError, StateSnapshot};
 use crate::command::placement::{pack, unpack};
-use crate::placement::{Mandate, Permit, Placement, ShardRow, TopicRow, key_of};
+use crate::placement::{ExchangeRow, Mandate, MoveRow, Permit, Placement, ShardRow, TopicRow, key_of};
 use crate::state::State;
 
 #[derive(Deserialize, Serialize)]
 struct Fields {
     shards: BTreeMap<ShardId, ShardRow>,
     topics: Vec<TopicRow>,
+    exchanges: BTreeMap<String, ExchangeRow>,
+    moves: BTreeMap<MoveId, MoveRow>,
     applied: u64,
+    last_move_end: u64,
     replicas: BTreeMap<NodeId, u32>,
     leaving: BTreeSet<NodeId>,
     permits: Vec<Permit>,
-    dead_letter_ids: BTreeMap<TopicIncarnation, TopicIncarnation>,
 }
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
-    let StateSnapshot { placement, mandate, dead_letter_ids, .. } = snapshot;
+    let StateSnapshot { placement, mandate, .. } = snapshot;
     if !placement.is_in_use() && mandate.applied == 0 {
         return;
     }
@@ -41,11 +42,13 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
     let fields = Fields {
         shards: placement.shards.clone(),
         topics: placement.topics().cloned().collect(),
+        exchanges: placement.exchanges.clone().into_iter().collect(),
+        moves: placement.moves.clone(),
         applied: mandate.applied,
+        last_move_end: mandate.last_move_end,
         replicas: mandate.replicas.clone(),
         leaving: mandate.leaving.clone(),
         permits: mandate.permits.values().cloned().collect(),
-        dead_letter_ids: dead_letter_ids.clone().into_iter().collect(),
     };
     let mut packed = BytesMut::new();
     pack(&mut packed, &fields);
@@ -63,15 +66,22 @@ pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), Snapsho
 
     let mut placement = Placement::default();
     placement.shards = fields.shards;
+    placement.exchanges = fields.exchanges.into_iter().collect();
+    placement.moves = fields.moves;
     for row in fields.topics {
         placement.insert(row);
     }
     let permits = fields.permits.into_iter().map(|permit| (key_of(&permit.name), permit)).collect();
 
     state.placement = Arc::new(placement);
-    state.mandate =
-        Arc::new(Mandate { applied: fields.applied, replicas: fields.replicas, leaving: fields.leaving, permits });
-    state.dead_letter_ids = fields.dead_letter_ids.into_iter().collect();
+    state.mandate = Arc::new(Mandate {
+        applied: fields.applied,
+        replicas: fields.replicas,
+        leaving: fields.leaving,
+        exported: BTreeMap::new(),
+        last_move_end: fields.last_move_end,
+        permits,
+    });
 
     match state.placement_fault() {
         Some(what) => Err(body.wrong(what, 0)),

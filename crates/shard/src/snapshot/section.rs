@@ -47,6 +47,8 @@ pub enum Section {
     Moves,
     /// The placement table, and the result of its instructions.
     Placement,
+    /// The incarnations that are reserved for dead-letter topics.
+    Reserved,
 }
 
 impl std::fmt::Display for Section {
@@ -70,6 +72,7 @@ impl std::fmt::Display for Section {
             Self::Lineage => write!(formatter, "the lineage"),
             Self::Ties => write!(formatter, "the ties between topics"),
             Self::Moves => write!(formatter, "the open moves"),
+            Self::Reserved => write!(formatter, "the reserved incarnations"),
             Self::Placement => write!(formatter, "the placement of topics"),
         }
     }
@@ -194,6 +197,7 @@ impl Section {
             Self::Ties => (24, 0, 0),
             Self::Moves => (25, 0, 0),
             Self::Placement => (26, 0, 0),
+            Self::Reserved => (27, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

@@ -65,7 +65,7 @@ use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
 use mortarmq_delivery::{Delayed, DuePosition, MessageMeta, Now};
 use mortarmq_types::{
-    CommitIndex, Epoch, KeyHash, MoveId, Partition, ProducerId, ProducerSeq, Seq, TopicTime, WallTime, mutant,
+    CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, TopicTime, WallTime, mutant,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -75,7 +75,7 @@ pub(super) fn put(out: &mut BytesMut, topic: &Topic) {
     out.put_u64(topic.created_epoch.get());
     out.put_u64(topic.created_at.get());
     out.put_u64(topic.round_robin);
-    families::put_placement(out, topic);
+    families::put_topic_clock(out, topic);
 }
 
 /// Decodes a topic without its partitions and producers, which have their own sections.
@@ -91,7 +91,6 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         settings,
         created_epoch: Epoch::new(body.u64_in("created_epoch", 0, head.epoch.get())?),
         created_at: WallTime::new(body.u64()?),
-        placement_version: MoveId::ZERO,
         clock: ClockOffsets::default(),
         lifetime: Lifetime::default(),
         partitions: Vec::with_capacity(usize::from(partitions)),
@@ -112,7 +111,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
     };
 
     if head.layout_version() >= 3 {
-        families::take_placement(body, &mut topic)?;
+        families::take_topic_clock(body, &mut topic)?;
     }
     Ok(topic)
 }

@@ -180,8 +180,6 @@ pub struct Topic {
     pub created_epoch: Epoch,
     /// The wall clock at creation, for display.
     pub created_at: WallTime,
-    /// The move that last made it live; 0 if there was none.
-    pub placement_version: MoveId,
     /// The offsets of its clocks.
     pub clock: ClockOffsets,
     /// Its lock, and the times that lead to its automatic deletion.

@@ -3,8 +3,9 @@
 
 use bytes::BytesMut;
 use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::family::{Entity, Family, Key};
 use mortarmq_shard::overview::Changes;
-use mortarmq_shard::placement::{Instruction, Permit};
+use mortarmq_shard::placement::{Instruction, MoveTarget, NewMove, Permit};
 use mortarmq_shard::{BatchBuilder, BatchTime, Command, Overview, Shard, State};
 use mortarmq_types::{ClusterTime, DeliveryId, Epoch, NodeId, ShardId, TopicIncarnation, WallTime};
 use mortarmq_util::Rng;
@@ -62,19 +63,29 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
     let name = (*random.pick(&["a", "b", "A", "orders", "$dlq.a", ""])).to_owned();
     let id = TopicIncarnation::new(random.below(12));
 
-    match random.below(14) {
+    match random.below(17) {
         0 => PlacementCommand::AddShard([node].into()),
         1 => PlacementCommand::Register(shard, node, 1 + random.below(3) as u32),
         2 => PlacementCommand::Open(shard),
         3 | 4 => PlacementCommand::Place(name, vec![shard]),
         5 => PlacementCommand::Confirm(shard, random.below(4)),
-        6 => PlacementCommand::Forget(vec![(name, id)]),
+        6 => PlacementCommand::Forget(state.placement.topic(&name).cloned().into_iter().collect()),
         7 => PlacementCommand::Revoke(vec![(name, id)]),
         8 | 9 if let Some(row) = state.placement.shards().get(&shard) => {
             PlacementCommand::Follow(row.confirmed, row.instructions.clone())
         }
         10 => PlacementCommand::MoveReplica(shard, node, NodeId::new(random.below(3) as u16)),
         11 => PlacementCommand::Retire(shard, node, random.below(8)),
+        12 => PlacementCommand::BeginMove(NewMove {
+            key: Key::Name(name),
+            to: MoveTarget::Shard(shard),
+            unties: random.coin(),
+        }),
+        13 => PlacementCommand::CommitMove(
+            random.below(3).into(),
+            Family([Entity::Topic(id), Entity::Exchange(name.into())].into()),
+        ),
+        14 => PlacementCommand::AbortMove(random.below(3).into(), name),
         _ => {
             let permit = Permit { name, id, dead_letters: id.next() };
             let lineage = (0..random.below(3)).map(|_| ([random.below(2) as u8; 16], DeliveryId::new(random.below(9))));

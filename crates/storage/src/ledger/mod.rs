@@ -20,7 +20,7 @@ mod writer;
 use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
-pub(crate) use reader::read;
+pub(crate) use reader::{read, read_page};
 pub(crate) use repair::{repair, sound_entries};
 pub(crate) use verify::{check_entry, intact_entry_bytes, last_payload};
 pub(crate) use writer::LedgerTail;
@@ -38,6 +38,17 @@ pub struct LedgerRecord {
     pub count: u32,
     /// The events, as the caller encodes them.
     pub payload: Bytes,
+}
+
+/// Consecutive entries of a partition's ledger.
+#[derive(Debug)]
+pub struct LedgerPage {
+    /// The entries.
+    pub records: Vec<LedgerRecord>,
+    /// The position after them: a file's number and an offset.
+    pub end: (u64, u64),
+    /// The size of all later entries.
+    pub remaining_bytes: u64,
 }
 
 /// The written extent of a ledger file.

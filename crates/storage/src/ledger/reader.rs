@@ -1,12 +1,14 @@
-//! Looks up the history of one sequence in the ledger.
+//! Reads the ledger: the history of one sequence, or all entries page by page.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
-use super::LedgerExtent;
 use super::layout::{ENTRY_BYTES, EntryHeader};
+use super::{LedgerExtent, LedgerPage, LedgerRecord};
 use crate::disk::Window;
-use crate::segment::{FILE_HEADER_BYTES, FileIdentity, Kind, ReadError, Shared, read_error};
+use crate::segment::{FILE_HEADER_BYTES, FileIdentity, Key, Kind, ReadError, Shared, read_error};
 
 /// Reads every payload that covers `seq`, in append order.
 pub(crate) fn read(
@@ -18,27 +20,57 @@ pub(crate) fn read(
     let files = shared.view((topic, partition), |view| view.ledgers.iter().filter(holds).copied().collect::<Vec<_>>());
     let mut found = Vec::new();
     for extent in files.unwrap_or_default() {
-        let identity = FileIdentity { topic, partition, kind: Kind::Ledger, number: extent.number };
-        scan(shared, identity, extent.bytes, seq, &mut found)?;
+        let identity = shared.identity((topic, partition), Kind::Ledger, extent.number);
+        let all = FILE_HEADER_BYTES as u64..extent.bytes;
+        scan(shared, identity, extent.bytes, all, |header| header.holds(seq), &mut found)?;
     }
-    Ok(found)
+    Ok(found.into_iter().map(|record| record.payload).collect())
 }
 
+/// Reads the entries that start within `max_bytes` of a position, which is a file's number and an offset.
+pub(crate) fn read_page(
+    shared: &Shared,
+    key: Key,
+    from: (u64, u64),
+    mut max_bytes: u64,
+) -> Result<LedgerPage, ReadError> {
+    let files = shared.view(key, |view| view.ledgers.clone()).unwrap_or_default();
+    let mut page = LedgerPage { records: Vec::new(), end: from, remaining_bytes: 0 };
+
+    for extent in files.into_iter().filter(|extent| (extent.number, extent.bytes) > from) {
+        let mut offset = if extent.number == from.0 { from.1 } else { FILE_HEADER_BYTES as u64 };
+        if max_bytes > 0 {
+            let identity = shared.identity(key, Kind::Ledger, extent.number);
+            let starts = offset..extent.bytes.min(offset + max_bytes);
+            let end = scan(shared, identity, extent.bytes, starts, |_| true, &mut page.records)?;
+
+            max_bytes = max_bytes.saturating_sub(end - offset);
+            offset = end;
+            page.end = (extent.number, end);
+        }
+        page.remaining_bytes += extent.bytes - offset;
+    }
+    Ok(page)
+}
+
+/// Collects the wanted entries among those that start in a range, and returns the end of the last of those.
 fn scan(
     shared: &Shared,
     identity: FileIdentity,
     file_bytes: u64,
-    seq: Seq,
-    found: &mut Vec<Bytes>,
-) -> Result<(), ReadError> {
+    starts: Range<u64>,
+    is_wanted: impl Fn(&EntryHeader) -> bool,
+    found: &mut Vec<LedgerRecord>,
+) -> Result<u64, ReadError> {
+    let FileIdentity { topic, partition, .. } = identity;
     let path = shared.path(&identity);
     let corrupt = |offset, what| Err(ReadError::Corrupt { path: path.clone(), offset, what });
     let mut window = Window::over(shared.open(identity)?, file_bytes);
-    let mut offset = FILE_HEADER_BYTES as u64;
-    while offset < file_bytes {
+    let mut offset = starts.start;
+    while offset < starts.end {
         // Past the written bytes the window reads zeros, which fail the checksum.
         let header = window.read(offset, ENTRY_BYTES).map_err(|source| read_error(&path, offset, source))?;
-        let Some(header) = EntryHeader::parse(header, identity.topic, identity.partition) else {
+        let Some(header) = EntryHeader::parse(header, topic, partition) else {
             return corrupt(offset, "the entry's header fails its checksum");
         };
         let payload_at = offset + ENTRY_BYTES as u64;
@@ -46,15 +78,16 @@ fn scan(
         if end > file_bytes {
             return corrupt(offset, "the entry is longer than the file");
         }
-        if header.holds(seq) {
+        if is_wanted(&header) {
             let bytes = header.payload_bytes as usize;
             let payload = window.read(payload_at, bytes).map_err(|source| read_error(&path, payload_at, source))?;
             if crc32c::crc32c(payload) != header.payload_crc {
                 return corrupt(offset, "the payload fails its checksum");
             }
-            found.push(Bytes::copy_from_slice(payload));
+            let EntryHeader { first_seq, count, .. } = header;
+            found.push(LedgerRecord { topic, partition, first_seq, count, payload: Bytes::copy_from_slice(payload) });
         }
         offset = end;
     }
-    Ok(())
+    Ok(offset)
 }

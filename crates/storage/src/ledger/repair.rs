@@ -21,7 +21,7 @@ pub(crate) fn sound_entries(
     most: usize,
 ) -> Result<Option<Bytes>, ReadError> {
     let Some(file_bytes) = written_bytes(shared, key, number).filter(|bytes| offset < *bytes) else { return Ok(None) };
-    let identity = identity(key, number);
+    let identity = shared.identity(key, Kind::Ledger, number);
     let path = shared.path(&identity);
     let mut window = Window::over(shared.open(identity)?, file_bytes);
     let (mut out, mut at) = (BytesMut::new(), offset);
@@ -56,7 +56,7 @@ pub(crate) fn repair(
     let Some(file_bytes) = written_bytes(shared, key, number).filter(|bytes| offset < *bytes) else {
         return refused("this node has not written the entry");
     };
-    let identity = identity(key, number);
+    let identity = shared.identity(key, Kind::Ledger, number);
     let repaired = match mend_header(shared, identity)? {
         Ok(bytes) => bytes,
         Err(what) => return refused(what),
@@ -110,8 +110,4 @@ fn written_bytes(shared: &Shared, key: Key, number: u64) -> Option<u64> {
     let find =
         |view: &crate::segment::View| view.ledgers.iter().find(|ledger| ledger.number == number).map(|l| l.bytes);
     shared.view(key, find).flatten()
-}
-
-fn identity((topic, partition): Key, number: u64) -> FileIdentity {
-    FileIdentity { topic, partition, kind: Kind::Ledger, number }
 }

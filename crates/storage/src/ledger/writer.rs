@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{MoveId, Partition, Seq, TopicIncarnation};
 
 use super::layout::{ENTRY_BYTES, EntryHeader};
 use super::{LedgerExtent, LedgerRecord};
@@ -17,16 +17,16 @@ pub(crate) struct LedgerTail {
 
 impl LedgerTail {
     /// Resumes a file that a checkpoint lists. Appends continue after the listed bytes.
-    pub(crate) fn restored(topic: TopicIncarnation, partition: Partition, extent: &LedgerExtent) -> Self {
-        let identity = FileIdentity { topic, partition, kind: Kind::Ledger, number: extent.number };
+    pub(crate) fn restored(key: Key, arrival: MoveId, extent: &LedgerExtent) -> Self {
+        let identity = FileIdentity::new(key, arrival, Kind::Ledger, extent.number);
         let LedgerExtent { bytes, lowest_seq, end_seq, .. } = *extent;
         Self { tail: Tail::restored(identity, bytes), lowest_seq, end_seq }
     }
 
     /// Starts a partition's next ledger file.
-    pub(crate) fn start_file(ledgers: &mut VecDeque<Self>, (topic, partition): Key) {
+    pub(crate) fn start_file(ledgers: &mut VecDeque<Self>, key: Key, arrival: MoveId) {
         let number = ledgers.back().map_or(1, |ledger| ledger.tail.identity.number + 1);
-        let tail = Tail::new(FileIdentity { topic, partition, kind: Kind::Ledger, number });
+        let tail = Tail::new(FileIdentity::new(key, arrival, Kind::Ledger, number));
         ledgers.push_back(Self { tail, lowest_seq: Seq::MAX, end_seq: Seq::ZERO });
     }
 
@@ -39,6 +39,7 @@ impl LedgerTail {
     pub(crate) fn append(
         ledgers: &mut VecDeque<Self>,
         record: &LedgerRecord,
+        arrival: MoveId,
         file_bytes: u64,
     ) -> Result<(), AppendError> {
         let bytes = record.payload.len() as u64;
@@ -46,7 +47,7 @@ impl LedgerTail {
         let payload_bytes = u32::try_from(bytes).map_err(too_large)?;
         let is_full = |last: &Self| !last.is_empty() && last.tail.bytes() + ENTRY_BYTES as u64 + bytes > file_bytes;
         if ledgers.back().is_none_or(is_full) {
-            Self::start_file(ledgers, (record.topic, record.partition));
+            Self::start_file(ledgers, (record.topic, record.partition), arrival);
         }
         let ledger = ledgers.back_mut().expect("pushed above if the list was empty");
         let LedgerRecord { first_seq, count, .. } = *record;

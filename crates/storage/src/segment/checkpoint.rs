@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mortarmq_types::{Seq, TopicIncarnation};
+use mortarmq_types::{MoveId, Seq, mutant};
 
 use super::files::Shared;
 use super::layout::{FileIdentity, Kind};
@@ -45,7 +45,7 @@ pub(super) struct Outstanding {
     /// Files whose directory entry is not synced.
     pub(super) unnamed: Vec<FileIdentity>,
     trimmed: Vec<FileIdentity>,
-    dropped: BTreeSet<TopicIncarnation>,
+    dropped: BTreeSet<String>,
 }
 
 impl SegmentWriter {
@@ -65,7 +65,8 @@ impl SegmentWriter {
         let mut outstanding = self.shared.outstanding();
         self.written.hand_over(&mut outstanding);
         outstanding.trimmed.append(&mut self.trimmed);
-        outstanding.dropped.append(&mut self.dropped);
+        outstanding.dropped.append(&mut self.dropped_directories);
+        self.dropped.clear();
         let (shared, files) = (Arc::clone(&self.shared), self.list_files());
         Ok(PendingCheckpoint { shared, meta: meta.clone(), files, held: self.held.clone() })
     }
@@ -84,9 +85,16 @@ impl SegmentWriter {
     /// Lists the files that readers see. After a flush, these are all files except those of deleted topics.
     fn list_files(&self) -> Vec<ListedFile> {
         let mut list = Vec::new();
-        for ((topic, partition), view) in self.shared.views() {
+        for (key, view) in self.shared.views() {
+            mutant!(
+                ImportNotListed,
+                if view.arrival != MoveId::ZERO {
+                    continue;
+                }
+            );
+
             let mut add = |kind, number, bytes: u64, first_seq: Seq, end_seq: Seq| {
-                let identity = FileIdentity { topic, partition, kind, number };
+                let identity = FileIdentity::new(key, view.arrival, kind, number);
                 let written = self.written.get(&identity).unwrap_or_default();
                 assert_eq!(written.bytes, bytes, "readers see the written length of {identity:?}");
                 list.push(ListedFile { identity, written, first_seq, end_seq });
@@ -185,8 +193,8 @@ impl Outstanding {
             remove(&*shared.disk, &shared.path(&identity))?;
             removed += 1;
         }
-        for topic in std::mem::take(&mut self.dropped) {
-            removed += remove_topic(&*shared.disk, &shared.topics.join(topic.to_hex()), &|_| false)?;
+        for directory in std::mem::take(&mut self.dropped) {
+            removed += remove_topic(&*shared.disk, &shared.topics.join(directory), &|_| false)?;
         }
         Ok(removed)
     }

@@ -6,11 +6,11 @@ use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{MoveId, Partition, Seq, TopicIncarnation};
 
 use super::ReadError;
 use super::checkpoint::Outstanding;
-use super::layout::{FILE_HEADER_BYTES, FileIdentity, HeaderCheck, INDEX_ENTRY_BYTES, VERSION};
+use super::layout::{FILE_HEADER_BYTES, FileIdentity, HeaderCheck, INDEX_ENTRY_BYTES, Kind, VERSION};
 use crate::disk::{Disk, DiskFile};
 use crate::ledger::LedgerExtent;
 
@@ -32,6 +32,8 @@ pub(crate) struct Shared {
 /// The part of a partition that is written, and therefore visible to readers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
+    /// See [`FileIdentity::arrival`].
+    pub(super) arrival: MoveId,
     /// In order, without gaps. Only the last can be empty.
     pub(super) segments: Vec<SegmentExtent>,
     /// In order of their numbers.
@@ -122,6 +124,11 @@ impl Shared {
     pub(crate) fn view<T>(&self, key: Key, look: impl FnOnce(&View) -> T) -> Option<T> {
         // A panic elsewhere cannot leave a view half-changed: each change is a single push or assignment.
         self.views.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(look)
+    }
+
+    /// Identifies a file that readers see.
+    pub(crate) fn identity(&self, key: Key, kind: Kind, number: u64) -> FileIdentity {
+        FileIdentity::new(key, self.view(key, |view| view.arrival).unwrap_or_default(), kind, number)
     }
 
     /// Makes written bytes visible.
@@ -228,7 +235,7 @@ mod tests {
     fn rule_9_a_full_cache_closes_only_the_least_recently_used_files() {
         let file = MemoryDisk::new().create_new(Path::new("file")).expect("created");
         let (topic, partition) = (TopicIncarnation::new(1), Partition::ZERO);
-        let identity = |number: usize| FileIdentity { topic, partition, kind: Kind::Segment, number: number as u64 };
+        let identity = |number: usize| FileIdentity::new((topic, partition), 0.into(), Kind::Segment, number as u64);
         let mut open = OpenFiles::default();
         for number in 0..=MAX_OPEN_FILES {
             open.keep(identity(number), file.clone());

@@ -33,9 +33,9 @@
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
-use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{CommitIndex, Epoch, KeyHash, MoveId, Partition, Seq, TopicIncarnation, WallTime};
 
-use super::{IndexEntry, SegmentRecord};
+use super::{IndexEntry, Key, SegmentRecord};
 
 /// The topics' directory in the data directory.
 pub(crate) const TOPICS_DIR: &str = "topics";
@@ -73,6 +73,8 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FileIdentity {
     pub(crate) topic: TopicIncarnation,
+    /// The move that brought the topic to this shard; 0 if it was created here.
+    pub(crate) arrival: MoveId,
     pub(crate) partition: Partition,
     pub(crate) kind: Kind,
     /// The first sequence of a segment or index, the number of a ledger file.
@@ -88,6 +90,10 @@ pub(super) enum HeaderCheck {
 }
 
 impl FileIdentity {
+    pub(crate) const fn new((topic, partition): Key, arrival: MoveId, kind: Kind, number: u64) -> Self {
+        Self { topic, arrival, partition, kind, number }
+    }
+
     /// The file of another kind under the same number.
     pub(crate) fn of_kind(self, kind: Kind) -> Self {
         Self { kind, ..self }
@@ -95,7 +101,7 @@ impl FileIdentity {
 
     /// The directory of the file's partition, under the topics directory.
     pub(super) fn folder(&self, topics: &Path) -> PathBuf {
-        topics.join(self.topic.to_hex()).join(self.partition.to_string())
+        topics.join(directory_name(self.topic, self.arrival)).join(self.partition.to_string())
     }
 
     /// The file's path.
@@ -114,7 +120,7 @@ impl FileIdentity {
 
     /// The file's path in the data directory, as a checkpoint lists it.
     pub(crate) fn relative_path(&self) -> String {
-        format!("{TOPICS_DIR}/{}/{}/{}", self.topic.to_hex(), self.partition, self.name())
+        format!("{TOPICS_DIR}/{}/{}/{}", directory_name(self.topic, self.arrival), self.partition, self.name())
     }
 
     /// The inverse of [`Self::relative_path`]. Returns `None` for any other path.
@@ -128,9 +134,9 @@ impl FileIdentity {
             "ledger" => Kind::Ledger,
             _ => return None,
         };
-        let topic = TopicIncarnation::new(u64::from_str_radix(topic, 16).ok()?);
+        let (topic, arrival) = parse_directory_name(topic)?;
         let partition = Partition::new(partition.parse().ok()?);
-        let identity = Self { topic, partition, kind, number: number.parse().ok()? };
+        let identity = Self { topic, arrival, partition, kind, number: number.parse().ok()? };
         (identity.relative_path() == path).then_some(identity)
     }
 
@@ -170,6 +176,20 @@ impl FileIdentity {
         }
         HeaderCheck::Damaged("the header names a different file")
     }
+}
+
+/// The name of a topic's directory. Each arrival has its own, because a checkpoint may still list the files of an earlier stay.
+pub(super) fn directory_name(topic: TopicIncarnation, arrival: MoveId) -> String {
+    if arrival == MoveId::ZERO { topic.to_hex() } else { format!("{}.{arrival}", topic.to_hex()) }
+}
+
+/// The inverse of [`directory_name`]. Returns `None` for any other name.
+pub(super) fn parse_directory_name(name: &str) -> Option<(TopicIncarnation, MoveId)> {
+    let (topic, arrival) = name.split_once('.').unwrap_or((name, "0"));
+    let topic = TopicIncarnation::new(u64::from_str_radix(topic, 16).ok()?);
+    let arrival = MoveId::new(arrival.parse().ok()?);
+
+    (directory_name(topic, arrival) == name).then_some((topic, arrival))
 }
 
 /// A CRC32C that also covers the topic and partition that the bytes belong to.

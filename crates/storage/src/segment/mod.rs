@@ -2,7 +2,8 @@
 //!
 //! One [`SegmentWriter`] owns the files, including the ledger's; any number of [`SegmentReader`]s read what it has written. The
 //! files live in `data_dir/topics/INCARNATION/PARTITION` (incarnation in 16 hex digits): `FIRST_SEQ.segment` and
-//! `FIRST_SEQ.index` (20 digits), and `NNNN.ledger`. Each is created on its first write.
+//! `FIRST_SEQ.index` (20 digits), and `NNNN.ledger`. Each is created on its first write. The directory of a topic that a move has
+//! brought is `INCARNATION.MOVE`.
 //!
 //! # Invariants
 //! 1. A partition's sequences are contiguous (P10).

@@ -11,7 +11,7 @@ use super::layout::{
     FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexRow, Kind, POSITION_BYTES, PositionHeader, record_fault,
 };
 use super::{IndexEntry, ReadError, StoredRecord};
-use crate::ledger;
+use crate::ledger::{self, LedgerPage};
 use crate::staging::is_shared;
 
 /// Reads what a [`super::SegmentWriter`] has written. Clones share the writer's list of files.
@@ -160,6 +160,30 @@ impl SegmentReader {
         }
     }
 
+    /// Reads about `max_bytes` of the ledger, from the [end](LedgerPage::end) of the previous page or from `(0, 0)`.
+    ///
+    /// # Errors
+    /// [`ReadError::Corrupt`] if an entry fails its checksum.
+    pub fn read_ledger_page(
+        &self,
+        topic: TopicIncarnation,
+        partition: Partition,
+        from: (u64, u64),
+        max_bytes: u64,
+    ) -> Result<LedgerPage, ReadError> {
+        ledger::read_page(&self.shared, (topic, partition), from, max_bytes)
+    }
+
+    /// Estimates the size of the written records from a sequence on. It is 0 only if there are none.
+    #[must_use]
+    pub fn bytes_from(&self, topic: TopicIncarnation, partition: Partition, from: Seq) -> u64 {
+        let share = |segment: &SegmentExtent| {
+            let records = segment.end_seq.above(segment.first_seq);
+            segment.bytes * segment.end_seq.get().saturating_sub(from.get()).min(records) / records.max(1)
+        };
+        self.shared.view((topic, partition), |view| view.segments.iter().map(share).sum()).unwrap_or(0)
+    }
+
     /// How many bytes of the partition are written: segments, indexes and ledger.
     #[must_use]
     pub fn partition_bytes(&self, topic: TopicIncarnation, partition: Partition) -> u64 {
@@ -191,7 +215,7 @@ impl SegmentReader {
         to: Seq,
         limit: Limit,
     ) -> Result<Vec<StoredRecord>, ReadError> {
-        let identity = FileIdentity { topic, partition, kind: Kind::Segment, number: segment.first_seq.get() };
+        let identity = self.shared.identity((topic, partition), Kind::Segment, segment.first_seq.get());
         // Build the path only for errors: it costs more than reading a few records.
         let path = || self.shared.path(&identity);
         // Read one extra index entry: its offset is the end of the last requested record.
@@ -255,7 +279,7 @@ impl SegmentReader {
         limit: Limit,
         damage: ReadError,
     ) -> Result<Vec<StoredRecord>, ReadError> {
-        let identity = FileIdentity { topic, partition, kind: Kind::Segment, number: segment.first_seq.get() };
+        let identity = self.shared.identity((topic, partition), Kind::Segment, segment.first_seq.get());
         let (mut at, mut offset) = self.sound_line_before((topic, partition), segment, seq);
         while at < seq {
             let Ok(end) = self.end_by_position(identity, offset) else { return Err(damage) };
@@ -314,7 +338,7 @@ impl SegmentReader {
         from: Seq,
         to: Seq,
     ) -> Result<Vec<IndexRow>, ReadError> {
-        let identity = FileIdentity { topic, partition, kind: Kind::Index, number: segment.first_seq.get() };
+        let identity = self.shared.identity((topic, partition), Kind::Index, segment.first_seq.get());
         let path = || self.shared.path(&identity);
         let line_bytes = INDEX_ENTRY_BYTES as u64;
         let start = FILE_HEADER_BYTES as u64 + from.above(segment.first_seq) * line_bytes;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mortarmq_types::{Partition, TopicIncarnation};
 
 use super::checkpoint::Outstanding;
-use super::layout::FileIdentity;
+use super::layout::{FileIdentity, directory_name, parse_directory_name};
 use super::written::WrittenFiles;
 use super::{DirectoryError, SegmentWriter};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointError, checkpoint_numbers, list_if_there};
@@ -29,6 +29,7 @@ impl SegmentWriter {
         self.written.forget_topic(topic);
         self.shared.forget_views(keys);
         self.dropped.insert(topic);
+        self.dropped_directories.insert(directory_name(topic, self.arrivals.remove(&topic).unwrap_or_default()));
         // Close last, so that a reader that still knew the topic has not reopened a file in the meantime.
         self.shared.close_files(|of| of == topic);
     }
@@ -67,6 +68,8 @@ impl SegmentWriter {
         self.waiting.clear();
         self.written = WrittenFiles::default();
         self.dropped.clear();
+        self.dropped_directories.clear();
+        self.arrivals.clear();
         self.trimmed.clear();
         *self.shared.outstanding() = Outstanding::default();
         self.file_bytes_max = u64::MAX;
@@ -117,7 +120,7 @@ fn remove_if_empty(disk: &dyn Disk, dir: &Path) -> Result<(), RemoveError> {
 }
 
 fn is_topic_name(name: &str) -> bool {
-    u64::from_str_radix(name, 16).is_ok_and(|topic| TopicIncarnation::new(topic).to_hex() == name)
+    parse_directory_name(name).is_some()
 }
 
 /// A disk error while removing files.

@@ -182,7 +182,7 @@ impl SegmentWriter {
             return refused("this node has not written the record");
         };
         let (topic, partition) = key;
-        let identity = FileIdentity { topic, partition, kind: Kind::Segment, number: segment.first_seq.get() };
+        let identity = self.shared.identity((topic, partition), Kind::Segment, segment.first_seq.get());
         let mut repaired = 0;
         for file in [identity, identity.of_kind(Kind::Index)] {
             match mend_header(&self.shared, file)? {

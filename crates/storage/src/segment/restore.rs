@@ -57,6 +57,7 @@ impl SegmentWriter {
             self.written.restored(identity, file.bytes, file.crc);
         }
         for (key, view) in files.views() {
+            self.arrivals.insert(key.0, view.arrival);
             self.partitions.insert(*key, PartitionTail::restored(*key, view));
             self.shared.publish(*key, |empty| *empty = view.clone());
         }
@@ -131,7 +132,7 @@ const CHECKED: &str = "the list was validated when it was built";
 /// the reason.
 pub(crate) fn views_of(list: &[CheckpointFile]) -> Result<BTreeMap<Key, View>, (usize, &'static str)> {
     let mut views: BTreeMap<Key, View> = BTreeMap::new();
-    let mut last = None;
+    let mut last: Option<FileIdentity> = None;
     let mut indexes = 0;
     for (position, file) in list.iter().enumerate() {
         let wrong = |what| (position, what);
@@ -140,11 +141,15 @@ pub(crate) fn views_of(list: &[CheckpointFile]) -> Result<BTreeMap<Key, View>, (
         if last.is_some_and(|last| last >= identity) {
             return Err(wrong("the listed files are not in order"));
         }
+        if last.is_some_and(|last| last.topic == identity.topic && last.arrival != identity.arrival) {
+            return Err(wrong("a topic is listed in two directories"));
+        }
         last = Some(identity);
         if file.bytes < FILE_HEADER_BYTES as u64 {
             return Err(wrong("a listed file is shorter than its header"));
         }
         let view = views.entry((identity.topic, identity.partition)).or_default();
+        view.arrival = identity.arrival;
         let (first_seq, end_seq, bytes) = (file.first_seq, file.end_seq, file.bytes);
         match identity.kind {
             Kind::Segment => {

@@ -126,7 +126,7 @@ impl<'a> Salvage<'a> {
 
     /// The length of the entry at an offset of a copy of this file, if an intact one starts there.
     fn intact_bytes(&self, copy: &[u8], offset: usize) -> Option<usize> {
-        let FileIdentity { topic, partition, kind, number } = self.identity;
+        let FileIdentity { topic, partition, kind, number, .. } = self.identity;
         let rest = &copy[offset..];
         // Records and ledger entries start with their length. That rules out most offsets without a checksum.
         let has_length = (1..rest.len()).contains(&(u32::from_le_bytes(*rest.first_chunk()?) as usize));

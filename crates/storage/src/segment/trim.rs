@@ -19,7 +19,7 @@ impl SegmentWriter {
     pub fn trim(&mut self, topic: TopicIncarnation, partition: Partition, below: Seq) {
         let key = (topic, partition);
         if let Some(tail) = self.partitions.get_mut(&key).filter(|_| self.waiting.contains(&key)) {
-            tail.trim_below = Some(below);
+            tail.trim_below = tail.trim_below.max(Some(below));
         }
         self.trim_written(key, below);
     }
@@ -72,11 +72,14 @@ impl SegmentWriter {
         let mut gone = Vec::new();
         self.shared.publish(key, |view| {
             for segment in view.segments.drain(..segments) {
-                gone.extend([Kind::Segment, Kind::Index].map(|kind| identity(key, kind, segment.first_seq.get())));
+                gone.extend(
+                    [Kind::Segment, Kind::Index]
+                        .map(|kind| FileIdentity::new(key, view.arrival, kind, segment.first_seq.get())),
+                );
             }
             view.ledgers.retain(|ledger| !ledgers.contains(&ledger.number));
         });
-        gone.extend(ledgers.iter().map(|number| identity(key, Kind::Ledger, *number)));
+        gone.extend(ledgers.iter().map(|number| self.shared.identity(key, Kind::Ledger, *number)));
         for identity in gone {
             self.written.forget_file(identity);
             // Close last, so that a reader that still knew the file has not reopened it in the meantime.
@@ -91,10 +94,6 @@ impl SegmentWriter {
 
 /// Replacing a smaller file would free too little. It also holds the history that explains why its messages are gone.
 const ROLL_BYTES_MIN: u64 = 64 << 10;
-
-fn identity((topic, partition): Key, kind: Kind, number: u64) -> FileIdentity {
-    FileIdentity { topic, partition, kind, number }
-}
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
-use mortarmq_types::{Seq, TopicIncarnation};
+use mortarmq_types::{MoveId, Partition, Seq, TopicIncarnation, mutant};
 
 use super::files::{Key, SegmentExtent, Shared, View};
 use super::layout::{FileIdentity, IndexRow, Kind, POSITION_BYTES, PositionHeader, TOPICS_DIR, closing_crc};
@@ -30,6 +30,9 @@ pub struct SegmentWriter {
     pub(super) written: WrittenFiles,
     /// Dropped topics. Readers no longer see them, and the next checkpoint removes their files.
     pub(super) dropped: BTreeSet<TopicIncarnation>,
+    pub(super) dropped_directories: BTreeSet<String>,
+    /// See [`FileIdentity::arrival`].
+    pub(super) arrivals: BTreeMap<TopicIncarnation, MoveId>,
     /// Trimmed files, which the next checkpoint removes.
     pub(super) trimmed: Vec<FileIdentity>,
     /// A checkpoint that another node is fetching. It and the files that it lists are not removed.
@@ -40,6 +43,7 @@ pub struct SegmentWriter {
 /// The files of a partition that are being written; all but the last of each kind are complete.
 #[derive(Default)]
 pub(super) struct PartitionTail {
+    arrival: MoveId,
     /// The last sequence appended; 0 before the first.
     last_seq: Seq,
     segments: VecDeque<SegmentTail>,
@@ -73,6 +77,8 @@ impl SegmentWriter {
             waiting: BTreeSet::new(),
             written: WrittenFiles::default(),
             dropped: BTreeSet::new(),
+            dropped_directories: BTreeSet::new(),
+            arrivals: BTreeMap::new(),
             trimmed: Vec::new(),
             held: Vec::new(),
             poisoned: false,
@@ -107,8 +113,31 @@ impl SegmentWriter {
         SegmentReader::new(self.shared.clone())
     }
 
+    /// Gives a new directory to a topic that a move brings. The topic must be unknown or dropped.
+    pub fn begin_arrival(&mut self, topic: TopicIncarnation, mut arrival: MoveId) {
+        mutant!(DirectoryReused, arrival = MoveId::ZERO);
+        self.dropped.remove(&topic);
+        self.arrivals.insert(topic, arrival);
+    }
+
+    /// Makes `seq` the next sequence of an arriving partition. If that skips any, the earlier records are trimmed.
+    ///
+    /// The partition has a segment afterward, even an empty one, so that checkpoints record the topic's directory.
+    pub fn continue_at(&mut self, topic: TopicIncarnation, partition: Partition, seq: Seq) {
+        let key = (topic, partition);
+        let tail = self.partitions.entry(key).or_insert_with(|| PartitionTail::new(&self.arrivals, key));
+        if !tail.segments.is_empty() && seq <= tail.last_seq.next() {
+            return;
+        }
+
+        tail.segments.push_back(SegmentTail::new(key, tail.arrival, seq));
+        tail.last_seq = Seq::new(seq.get() - 1);
+        self.waiting.insert(key);
+        self.trim(topic, partition, seq);
+    }
+
     /// Buffers records in memory. On error, the records before the failing one remain buffered. Records of a dropped topic are
-    /// discarded: its incarnation is never reused, so they cannot be requested.
+    /// discarded, because they cannot be requested.
     ///
     /// # Durability
     /// The records are neither durable nor visible before [`SegmentWriter::flush`]. They can be rebuilt from the journal.
@@ -122,7 +151,7 @@ impl SegmentWriter {
             let key = (record.topic, record.partition);
             self.partitions
                 .entry(key)
-                .or_default()
+                .or_insert_with(|| PartitionTail::new(&self.arrivals, key))
                 .append(record, self.options.segment_bytes.min(self.file_bytes_max))?;
             self.waiting.insert(key);
         }
@@ -141,8 +170,13 @@ impl SegmentWriter {
         }
         for record in records.iter().filter(|record| !self.dropped.contains(&record.topic)) {
             let key = (record.topic, record.partition);
-            let partition = self.partitions.entry(key).or_default();
-            LedgerTail::append(&mut partition.ledgers, record, self.options.segment_bytes.min(self.file_bytes_max))?;
+            let partition = self.partitions.entry(key).or_insert_with(|| PartitionTail::new(&self.arrivals, key));
+            LedgerTail::append(
+                &mut partition.ledgers,
+                record,
+                partition.arrival,
+                self.options.segment_bytes.min(self.file_bytes_max),
+            )?;
             self.waiting.insert(key);
         }
         Ok(())
@@ -190,20 +224,24 @@ impl SegmentWriter {
 }
 
 impl PartitionTail {
+    fn new(arrivals: &BTreeMap<TopicIncarnation, MoveId>, (topic, _): Key) -> Self {
+        Self { arrival: arrivals.get(&topic).copied().unwrap_or_default(), ..Self::default() }
+    }
+
     /// Resumes a partition from its state in a checkpoint.
-    pub(super) fn restored((topic, partition): Key, view: &View) -> Self {
+    pub(super) fn restored(key: Key, view: &View) -> Self {
         let segment = view.segments.last().map(|extent| {
             let number = extent.first_seq.get();
-            let tail = |kind, bytes| Tail::restored(FileIdentity { topic, partition, kind, number }, bytes);
+            let tail = |kind, bytes| Tail::restored(FileIdentity::new(key, view.arrival, kind, number), bytes);
             let (first_seq, end_seq) = (extent.first_seq, extent.end_seq);
             let index = tail(Kind::Index, extent.index_bytes());
             SegmentTail { first_seq, end_seq, records: tail(Kind::Segment, extent.bytes), index }
         });
-        let ledger = view.ledgers.last().map(|extent| LedgerTail::restored(topic, partition, extent));
+        let ledger = view.ledgers.last().map(|extent| LedgerTail::restored(key, view.arrival, extent));
         // Sequences start at 1, so `end_seq` is not 0.
         let last_seq = segment.as_ref().map_or(Seq::ZERO, |segment| Seq::new(segment.end_seq.get() - 1));
         let (segments, ledgers) = (segment.into_iter().collect(), ledger.into_iter().collect());
-        Self { last_seq, segments, ledgers, trim_below: None }
+        Self { arrival: view.arrival, last_seq, segments, ledgers, trim_below: None }
     }
 
     /// Starts an empty file after each newest one that has at least `least_bytes` and only sequences below `below`. Returns
@@ -212,12 +250,12 @@ impl PartitionTail {
         let is_obsolete = |last: &SegmentTail| !last.is_empty() && last.end_seq <= below;
         let segment = self.segments.back().is_some_and(|last| is_obsolete(last) && last.records.bytes() >= least_bytes);
         if segment {
-            self.segments.push_back(SegmentTail::new(key, self.last_seq.next()));
+            self.segments.push_back(SegmentTail::new(key, self.arrival, self.last_seq.next()));
         }
         let is_obsolete = |last: &LedgerTail| !last.is_empty() && last.end_seq <= below;
         let ledger = self.ledgers.back().is_some_and(|last| is_obsolete(last) && last.tail.bytes() >= least_bytes);
         if ledger {
-            LedgerTail::start_file(&mut self.ledgers, key);
+            LedgerTail::start_file(&mut self.ledgers, key, self.arrival);
         }
         segment || ledger
     }
@@ -232,7 +270,7 @@ impl PartitionTail {
         let record_bytes = u32::try_from(bytes).map_err(too_large)?;
         let is_full = |segment: &SegmentTail| segment.records.bytes() + POSITION_BYTES as u64 + bytes > segment_bytes;
         if self.segments.back().is_none_or(|last| is_full(last) && !last.is_empty()) {
-            self.segments.push_back(SegmentTail::new((topic, partition), record.seq));
+            self.segments.push_back(SegmentTail::new((topic, partition), self.arrival, record.seq));
         }
         let segment = self.segments.back_mut().expect("pushed above if the list was empty");
         // A record starts below segment_bytes, which is at most MAX_SEGMENT_BYTES, or right after the header.
@@ -255,6 +293,10 @@ impl PartitionTail {
     }
 
     fn flush(&mut self, key: Key, sink: &mut Sink<'_>) -> Result<(), FlushError> {
+        if self.arrival != MoveId::ZERO {
+            sink.shared.publish(key, |view| view.arrival = self.arrival);
+        }
+
         loop {
             let complete = self.segments.len() > 1;
             let Some(segment) = self.segments.front_mut() else { break };
@@ -272,8 +314,8 @@ impl PartitionTail {
 }
 
 impl SegmentTail {
-    fn new((topic, partition): Key, first_seq: Seq) -> Self {
-        let tail = |kind| Tail::new(FileIdentity { topic, partition, kind, number: first_seq.get() });
+    fn new(key: Key, arrival: MoveId, first_seq: Seq) -> Self {
+        let tail = |kind| Tail::new(FileIdentity::new(key, arrival, kind, first_seq.get()));
         Self { first_seq, end_seq: first_seq, records: tail(Kind::Segment), index: tail(Kind::Index) }
     }
 

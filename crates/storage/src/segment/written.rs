@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 
-use mortarmq_types::{Partition, TopicIncarnation};
+use mortarmq_types::{MoveId, Partition, TopicIncarnation};
 
 use super::SegmentOptions;
 use super::checkpoint::Outstanding;
@@ -123,8 +123,15 @@ impl WrittenFiles {
 
     /// Forgets the files of a topic.
     pub(super) fn forget_topic(&mut self, topic: TopicIncarnation) {
-        let first = FileIdentity { topic, partition: Partition::ZERO, kind: Kind::Segment, number: 0 };
-        let last = FileIdentity { topic, partition: Partition::MAX, kind: Kind::Ledger, number: u64::MAX };
+        let first =
+            FileIdentity { topic, arrival: MoveId::ZERO, partition: Partition::ZERO, kind: Kind::Segment, number: 0 };
+        let last = FileIdentity {
+            topic,
+            arrival: MoveId::MAX,
+            partition: Partition::MAX,
+            kind: Kind::Ledger,
+            number: u64::MAX,
+        };
 
         self.files.extract_if(first..=last, |_, _| true).for_each(drop);
         self.unsynced.extract_if(first..=last, |_, _| true).for_each(drop);

@@ -30,6 +30,8 @@ pub(in crate::channel) struct Message {
     ttl_ms: u64,
     /// Whether the record has every header that a binding could match.
     pub(super) headers_fit: bool,
+    /// Whether another shard may have stored it after an earlier message had failed.
+    pub(super) may_be_stored: bool,
 }
 
 /// The destination that consecutive messages usually share.
@@ -90,7 +92,18 @@ impl Encoder {
             // The rest of the buffer would keep the large allocation alive.
             self.buffer = BytesMut::new();
         }
-        Ok(Message { address, more_keys, record, payload_bytes, body_bytes, returned, priority, ttl_ms, headers_fit })
+        Ok(Message {
+            address,
+            more_keys,
+            record,
+            payload_bytes,
+            body_bytes,
+            returned,
+            priority,
+            ttl_ms,
+            headers_fit,
+            may_be_stored: false,
+        })
     }
 
     fn address(&mut self, vhost: &Vhost, publish: &frame::Publish<'_>) -> Arc<Address> {
@@ -138,6 +151,15 @@ impl Message {
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         std::iter::once(&self.address.key).chain(&self.more_keys).map(String::as_bytes)
+    }
+
+    /// Whether both enter at one exchange, or may name the same queue.
+    pub(super) fn is_related(&self, other: &Self) -> bool {
+        let has_more_keys = !self.more_keys.is_empty() || !other.more_keys.is_empty();
+
+        Arc::ptr_eq(&self.address, &other.address)
+            || (self.address.entry == other.address.entry
+                && (!self.address.entry.is_empty() || has_more_keys || self.address.key == other.address.key))
     }
 
     /// Its route, if `unresolved` earlier messages of the producer have no result yet.

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. The queued messages have consecutive numbers of one stream. The shard accepts no number after a gap, so a message cannot
-//!    overtake one that has failed.
+//!    overtake one that has failed. With several shards, that holds only among [related](Message::is_related) messages.
 //! 2. A message that may be stored keeps its number, and is never reported as refused (P2, P3).
 
 use std::collections::VecDeque;
@@ -30,6 +30,8 @@ pub(in crate::channel) struct Publisher {
     in_flight: usize,
     /// How many of the oldest requests an earlier attempt may have committed.
     unknown: usize,
+    /// The number of requests that were in flight when the oldest failed.
+    failed_window: usize,
     flow: Flow,
     retry: Retry,
     is_blocked: bool,
@@ -126,6 +128,11 @@ impl Publisher {
     ) -> Result<(), Exception> {
         self.in_flight -= 1;
         if self.flow == Flow::Failed {
+            if result.err().is_none_or(|failure| failure.outcome == Outcome::Unknown)
+                && let Some(index) = self.failed_window.checked_sub(self.in_flight + 1)
+            {
+                self.queue[index].may_be_stored = true;
+            }
             return Ok(());
         }
 
@@ -185,7 +192,10 @@ impl Publisher {
         upstream: &mut impl Upstream,
     ) -> Result<Producer, Failure> {
         if let Some(producer) = self.producer
-            && (self.in_flight > 0 || self.unknown > 0 || producer.is_fresh(now))
+            && (self.in_flight > 0
+                || self.unknown > 0
+                || producer.is_fresh(now)
+                || self.queue.iter().any(|message| message.may_be_stored))
         {
             return Ok(producer);
         }
@@ -199,12 +209,19 @@ impl Publisher {
 
     fn send_routes(&mut self, producer: &Producer, upstream: &mut impl Upstream) {
         let window = if self.flow == Flow::Probing { 1 } else { WINDOW };
+        let is_sharded = upstream.is_sharded();
         let mut keys = Vec::new();
 
         for message in self.queue.range(self.in_flight..self.queue.len().min(window)) {
             keys.clear();
             keys.extend(message.keys());
-            if !upstream.has_room() || upstream.route(&message.route(&keys, producer, self.in_flight)).is_pending() {
+
+            let mut route = message.route(&keys, producer, self.in_flight);
+            if is_sharded {
+                let earlier = self.queue.range(..self.in_flight).rev();
+                route.unrelated = earlier.take_while(|other| !other.is_related(message)).count() as u16;
+            }
+            if !upstream.has_room() || upstream.route(&route).is_pending() {
                 break;
             }
             self.in_flight += 1;
@@ -255,10 +272,12 @@ impl Publisher {
         config: &ChannelConfig,
     ) -> Result<(), Exception> {
         self.flow = Flow::Failed;
+        self.failed_window = self.in_flight + 1;
         self.is_blocked |= failure.code == ErrorCode::StorageHighWatermark;
 
         // A refusal describes only this attempt. If the message is stored, those after it may be too.
-        if failure.outcome == Outcome::Unknown || self.unknown > 0 {
+        let may_be_stored = self.queue.front().is_some_and(|oldest| oldest.may_be_stored);
+        if failure.outcome == Outcome::Unknown || self.unknown > 0 || may_be_stored {
             failure.outcome = Outcome::Unknown;
             self.unknown = self.unknown.max(self.in_flight + 1);
         }

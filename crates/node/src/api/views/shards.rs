@@ -1,9 +1,9 @@
 //! The parts of responses that name shards. A cluster with one shard leaves them out.
 
-use mortarmq_admin_api::{ShardPosition, ShardView};
-use mortarmq_shard::placement::ShardRow;
+use mortarmq_admin_api::{MovePhase, ShardPosition, ShardView, TopicMoveView};
+use mortarmq_shard::placement::{Decision, MoveRow, ShardRow};
 use mortarmq_shard::{Placement, State};
-use mortarmq_types::ShardId;
+use mortarmq_types::{MoveId, ShardId};
 
 pub(crate) fn id(state: &State) -> Option<u32> {
     state.is_sharded().then(|| state.shard_id().get())
@@ -26,6 +26,26 @@ pub(crate) fn without_leader(table: &Placement, id: ShardId, row: &ShardRow) -> 
         topics: table.topic_count(id) as u64,
         bytes: None,
         quorum_state: READ_ONLY,
+    }
+}
+
+/// Describes a move by what the placement table says of it.
+pub(crate) fn topic_move(table: &Placement, id: MoveId, row: &MoveRow) -> TopicMoveView {
+    let (phase, reason) = match &row.decision {
+        None => (MovePhase::Copying, None),
+        Some(Decision::Done) if table.is_finished(row) => (MovePhase::Done, None),
+        Some(Decision::Done) => (MovePhase::Finishing, None),
+        Some(Decision::Aborted(reason)) => (MovePhase::Aborted, Some(reason.clone())),
+    };
+
+    TopicMoveView {
+        id: id.get(),
+        topics: vec![row.name.clone()],
+        from: row.from.get(),
+        to: row.to.get(),
+        phase,
+        reason,
+        ..TopicMoveView::default()
     }
 }
 

@@ -13,9 +13,10 @@ use crate::api::output::StreamEnd;
 use crate::api::refusal::{isolated, unknown};
 
 impl Lane {
-    /// Handles [`Output::StreamBroken`](crate::Output::StreamBroken), and opens the next stream.
+    /// Handles [`Output::StreamBroken`](crate::Output::StreamBroken), and opens the next stream. The caller then
+    /// continues with [`Self::resume`] or [`Self::evacuate`].
     pub(in crate::pipeline) fn handle_break(&mut self, end: StreamEnd) {
-        self.requeue(end.admitted);
+        self.requeue(&end);
         self.sent = 0;
         self.resumes = 0;
         self.deleted_while_joining.clear();
@@ -27,18 +28,26 @@ impl Lane {
         if self.subscriptions.values().any(|found| {
             end.is_isolated || (loses_request && !found.has_role()) || self.is_evicted || !found.is_resumable()
         }) {
-            return self.isolate(end.refusal);
+            self.isolate(end.refusal);
         }
+    }
 
+    /// Resumes all subscriptions, and then sends the requests that wait.
+    pub(in crate::pipeline) fn resume(&mut self) {
+        self.send_resumes(self.subscriptions.keys().copied().collect());
+        self.send_queued();
+    }
+
+    pub(super) fn send_resumes(&mut self, subscriptions: Vec<u16>) {
         let mut resumes = VecDeque::new();
-        for (id, subscription) in &mut self.subscriptions {
-            let mut resume = subscription.resume();
-            resume.has_pull = self.pulls.contains_key(id);
+        for id in subscriptions {
+            let mut resume = self.subscriptions.get_mut(&id).expect("the caller names its own").resume();
+            resume.has_pull = self.pulls.contains_key(&id);
             resumes.push_back(Pending::internal(Request::Resume(resume)));
         }
-        self.resumes = resumes.len();
+
+        self.resumes += resumes.len();
         self.send(resumes);
-        self.send_queued();
     }
 
     /// Handles the reply to a resume.
@@ -60,11 +69,11 @@ impl Lane {
         }
     }
 
-    /// Puts the unanswered requests of a broken stream back at the front of the queue, in their order. A write among the first
-    /// `admitted` requests is replaced by its error.
-    fn requeue(&mut self, admitted: u64) {
+    /// Puts the unanswered requests of a broken stream back at the front of the queue, in their order. A write that may have
+    /// taken effect is replaced by its error.
+    fn requeue(&mut self, end: &StreamEnd) {
         let mut unanswered = Vec::from(take(&mut self.in_flight));
-        unanswered.extend(self.interrupt_pulls(admitted));
+        unanswered.extend(self.interrupt_pulls(end.admitted));
         unanswered.sort_by_key(|pending| pending.number);
 
         let later = take(&mut self.queued);
@@ -72,7 +81,7 @@ impl Lane {
             if matches!(pending.request, Request::Resume(_)) {
                 continue;
             }
-            if pending.number >= admitted || pending.is_internal || !is_write(&pending.request) {
+            if end.is_cut || pending.number >= end.admitted || pending.is_internal || !is_write(&pending.request) {
                 self.queued.extend(pending.into_sendable());
                 continue;
             }
@@ -165,6 +174,7 @@ fn is_write(request: &Request) -> bool {
         | Request::Refused(_)
         | Request::Metadata { .. }
         | Request::Resume(_)
+        | Request::Absent(_)
         | Request::Credit { .. }
         | Request::Pull { .. } => false,
     }

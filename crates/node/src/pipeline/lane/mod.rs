@@ -6,6 +6,7 @@
 //! 3. While a resume is in flight, nothing else is sent: the leader does not know the subscription yet.
 
 mod breaks;
+mod displaced;
 mod members;
 mod subscription;
 
@@ -14,12 +15,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use mortarmq_calls::{Delivery, Failure, Reply, Request, Response, StreamInput, Unsent};
 use mortarmq_shard::command::ITEMS_MAX;
+use mortarmq_shard::family::Key;
 use mortarmq_shard::{Notice, SettleItem, SettleKind};
-use mortarmq_types::{MemberId, Position};
+use mortarmq_types::{MemberId, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use super::budget::{ResendBudget, Reservation};
 use crate::api::refusal::overloaded;
+pub(super) use displaced::Displaced;
 use subscription::Subscription;
 
 /// The path from one connection or channel to whichever node leads a shard.
@@ -38,8 +41,6 @@ pub(super) struct Lane {
     queued: VecDeque<Pending>,
     subscriptions: BTreeMap<u16, Subscription>,
     deleted_while_joining: BTreeSet<u16>,
-    /// The requests whose replies in `events` say that they belong to another shard.
-    misrouted: VecDeque<Request>,
     /// The highest position of any reply.
     reported: Position,
     /// The highest position that was reported before the requests in flight were sent.
@@ -131,13 +132,15 @@ impl Lane {
         unanswered.chain(self.events.iter().map(count)).sum()
     }
 
-    pub(super) fn has_misrouted(&self) -> bool {
-        !self.misrouted.is_empty()
+    /// The topic of a subscription.
+    pub(super) fn topic_of(&self, subscription: u16) -> Option<TopicIncarnation> {
+        self.subscriptions.get(&subscription).map(Subscription::topic)
     }
 
-    /// The request of the next [`Response::Moved`].
-    pub(super) fn take_misrouted(&mut self) -> Request {
-        self.misrouted.pop_front().expect("the request is kept with its reply")
+    /// Tells the leader that these keys of the next request exist in no shard.
+    pub(super) fn declare_absent(&mut self, keys: Vec<Key>) {
+        self.queued.push_back(Pending::internal(Request::Absent(keys)));
+        self.send_queued();
     }
 
     /// Sends requests of the client, in order.
@@ -163,10 +166,7 @@ impl Lane {
             return self.inputs.push_back(StreamInput::Unsent { subscription, unsent });
         }
 
-        for chunk in unsent.chunks(ITEMS_MAX) {
-            let items = chunk.iter().map(release_item).collect();
-            self.queued.push_back(Pending::internal(Request::Settle { subscription, items }));
-        }
+        self.queued.extend(releases(subscription, &unsent));
         self.send_queued();
     }
 
@@ -335,7 +335,6 @@ impl Lane {
 
     fn finish_request(&mut self, answered: Pending, reply: &Reply) {
         match (answered.request, &reply.result) {
-            (request, Ok(Response::Moved)) => self.misrouted.push_back(request),
             (Request::Subscribe(mut subscribe), Ok(Response::Subscribed { member, secret, resumable, .. }))
                 if *member != MemberId::ZERO =>
             {
@@ -398,11 +397,18 @@ impl Pending {
     }
 
     /// Returns an unsent request, or its refusals if it has lost its payload.
-    fn into_sendable(self) -> Vec<Self> {
-        if self.reservation.is_some() || self.request.run().is_none() {
-            return vec![self];
+    fn into_sendable(mut self) -> Vec<Self> {
+        if self.reservation.is_none() && self.request.run().is_some() {
+            return self.errors(&overloaded());
         }
-        self.errors(&overloaded())
+
+        // A cut can fall within a run of routes.
+        if let Request::Publish(run) = &mut self.request
+            && let Some(unanswered) = run.split_off(run.count - self.slots as u32)
+        {
+            *run = unanswered;
+        }
+        vec![self]
     }
 
     fn errors(&self, failure: &Failure) -> Vec<Self> {
@@ -412,6 +418,12 @@ impl Pending {
     fn internal(request: Request) -> Self {
         Self { is_internal: true, ..Self::new(request) }
     }
+}
+
+fn releases(subscription: u16, unsent: &[Unsent]) -> impl Iterator<Item = Pending> {
+    let settle =
+        move |chunk: &[Unsent]| Request::Settle { subscription, items: chunk.iter().map(release_item).collect() };
+    unsent.chunks(ITEMS_MAX).map(settle).map(Pending::internal)
 }
 
 fn has_code<T>(result: &Result<T, Failure>, code: ErrorCode) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_calls::{CreditGranted, Delivery, Resume, Subscribe};
 use mortarmq_shard::{Notice, NoticeKind};
-use mortarmq_types::{CommitIndex, DeliveryId, MonotonicTime, Partition, Position};
+use mortarmq_types::{CommitIndex, DeliveryId, MonotonicTime, Partition, Position, TopicIncarnation};
 
 /// A subscription whose SUB was confirmed.
 #[derive(Debug)]
@@ -60,6 +60,10 @@ impl Subscription {
             send_before: MonotonicTime::ZERO,
             ownerships: BTreeMap::new(),
         }
+    }
+
+    pub(super) const fn topic(&self) -> TopicIncarnation {
+        self.resume.topic
     }
 
     pub(super) const fn is_resumable(&self) -> bool {

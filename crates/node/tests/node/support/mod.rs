@@ -260,7 +260,11 @@ impl Rig {
         match job {
             ReadJob::Records { .. } => self.record_reads += 1,
             ReadJob::Index { .. } => self.index_reads += 1,
-            ReadJob::Trace { .. } | ReadJob::Since { .. } | ReadJob::File { .. } | ReadJob::Range { .. } => {}
+            ReadJob::Trace { .. }
+            | ReadJob::Since { .. }
+            | ReadJob::File { .. }
+            | ReadJob::Piece { .. }
+            | ReadJob::Range { .. } => {}
         }
     }
 
@@ -452,6 +456,7 @@ impl Rig {
                 let seqs: Result<Vec<Seq>, _> = ends.iter().enumerate().map(since).collect();
                 seqs.map_or_else(failed, ReadResult::Since)
             }
+            ReadJob::Piece { .. } => unreachable!("a single shard moves nothing"),
             ReadJob::Range { range } => {
                 self.reader.read_range_for_repair(&range).map_or_else(failed, ReadResult::Range)
             }
@@ -677,6 +682,7 @@ fn apply_work(segments: &mut SegmentWriter, work: Vec<SegmentWork>) -> Result<()
             SegmentWork::TrimLedger { topic, partition, keep_bytes } => {
                 segments.trim_ledger(topic, partition, keep_bytes)
             }
+            SegmentWork::BeginArrival(..) | SegmentWork::ContinueAt(..) => unreachable!("a single shard moves nothing"),
             SegmentWork::DropTopic(topic) => segments.drop_topic(topic),
             SegmentWork::Trim { topic, partition, below } => segments.trim(topic, partition, below),
         }

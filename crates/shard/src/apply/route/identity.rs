@@ -11,6 +11,7 @@ use crate::command::Route;
 use crate::exchange::{ExchangeId, RouteResult};
 use crate::idempotency::{FirstUse, IdempotencyKey, KEEP_LEAST_MS};
 use crate::outcome::Refusal;
+use crate::placement::NUMBER_MAX;
 use crate::producer::{Remembered, Standing, StreamKey};
 use crate::state::State;
 
@@ -22,6 +23,10 @@ pub(super) struct Identity {
     /// The number of results that the stream must remember.
     pub(super) window: usize,
     key: Option<(ExchangeId, IdempotencyKey)>,
+    /// Whether the stream is a session's, and spans several shards.
+    is_spread: bool,
+    /// The unresolved number that it must then follow, if any.
+    after: Option<ProducerSeq>,
 }
 
 impl Identity {
@@ -46,7 +51,15 @@ impl Identity {
             Some(key) => Some((entry()?, scoped(key, route))),
             None => None,
         };
-        Ok(Self { stream, number, content_hash: route.record.content_hash, window, key })
+
+        let is_spread = route.unresolved.is_some() && state.is_sharded();
+        if is_spread && number.get() >= NUMBER_MAX {
+            return Err(Refusal::SeqInvalid);
+        }
+        let previous = ProducerSeq::new(number.get().saturating_sub(u64::from(route.unrelated) + 1));
+        let after = (Some(route.unrelated) < route.unresolved).then_some(previous);
+
+        Ok(Self { stream, number, content_hash: route.record.content_hash, window, key, is_spread, after })
     }
 
     /// Whether both are anonymous, or `next` has the next number of the same stream.
@@ -60,7 +73,11 @@ impl Identity {
         let is_first = self.number.get() == 1;
 
         let standing = match state.routing.traffic.get(&holder) {
+            Some(traffic) if self.is_spread => {
+                traffic.producers.session_standing(stream, self.number, self.after, self.content_hash)
+            }
             Some(traffic) => traffic.producers.standing(stream, self.number, self.content_hash),
+            None if self.is_spread => self.after.map_or(Standing::Next, |expected| Standing::Gap { expected }),
             None if is_first => Standing::Next,
             None => Standing::Expired,
         };
@@ -94,7 +111,11 @@ impl Identity {
         // Nobody continues a session's stream after a long pause.
         let idle_ms = if holder == ExchangeId::DEFAULT { 0 } else { state.defaults().producer_idle_ms };
         state.change_route_producers(holder, |producers, now| {
-            producers.remember(stream, self.number, remembered, self.window, now);
+            if self.is_spread {
+                producers.remember_in_session(stream, self.number, remembered, self.window, now);
+            } else {
+                producers.remember(stream, self.number, remembered, self.window, now);
+            }
             producers.forget_idle(now, idle_ms.max(IDLE_LEAST_MS), 2);
         });
     }

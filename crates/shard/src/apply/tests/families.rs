@@ -8,12 +8,12 @@ use mortarmq_types::{
 use super::routes::{bind, exchange, keyed, topic};
 use super::{Bench, MEMBER, PATH, Shard, TOPIC, join, run_to};
 use crate::command::{
-    BatchBuilder, ChangeQueue, ChangeTopic, Command, Commit, Deliver, Editor, FamilyCommand, Feed, Grant, MoveStep,
-    NewLink, NewRoute, PublishRunBuilder, RecurringAction, RecurringCommand, Route, Settle, SettleItem, SettleKind,
-    StartMove, Take, Times,
+    BatchBuilder, ChangeQueue, ChangeTopic, Command, Commit, Deliver, Editor, FamilyCommand, Feed, Grant, Import,
+    MoveStep, NewLink, NewRoute, PublishRunBuilder, RecurringAction, RecurringCommand, Route, Settle, SettleItem,
+    SettleKind, StartMove, Take, Times,
 };
 use crate::exchange::{ExchangeType, Routed};
-use crate::family::{Entity, Family, MOVES_MAX, MoveError};
+use crate::family::{Entity, Family, Image, MOVES_MAX, MoveError};
 use crate::profile::{PROFILE_BYTES_MAX, Profile};
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
@@ -58,7 +58,13 @@ impl Bench {
 
     fn prepare(&mut self, image: Bytes) -> Outcome {
         self.step(MoveStep::Receive);
-        self.step(MoveStep::Prepare(image))
+        let unreadable = Import { image: image.clone(), ..Import::default() };
+        let import = Image::decode(image).map_or(unreadable, |image| image.without_messages());
+
+        match self.step(MoveStep::Import(import)) {
+            Outcome::Done => self.step(MoveStep::Prepare),
+            refused => refused,
+        }
     }
 
     fn move_to(&mut self, target: &mut Self, topic: TopicIncarnation) {
@@ -195,9 +201,9 @@ fn commands_of_a_closed_move_are_refused() {
 
     let mut target = Bench::empty(1, 0);
     let image = Bench::source().export(TOPIC);
-    assert_eq!(target.prepare(image.clone()), Outcome::Done);
+    assert_eq!(target.prepare(image), Outcome::Done);
     target.step(MoveStep::Close);
-    for step in [MoveStep::Adopt, MoveStep::Prepare(image), MoveStep::Close] {
+    for step in [MoveStep::Adopt, MoveStep::Import(Import::default()), MoveStep::Prepare, MoveStep::Close] {
         assert_eq!(target.step(step), refused(MoveError::WrongPhase));
     }
 
@@ -275,13 +281,37 @@ fn p6_exported_family_does_not_count_as_deleted() {
 }
 
 #[test]
-fn adoption_is_alone_in_its_batch() {
-    let mut bench = Bench::source();
-    bench.export(TOPIC);
+fn p10_import_reports_where_the_batch_continues() {
+    let mut bench = Bench::empty(1, 0);
+    bench.step(MoveStep::Receive);
 
-    let applied = bench.run(&[family(FamilyCommand::Move(MOVE, MoveStep::Adopt)), topic("c", &[])]);
-    assert_eq!(applied.outcomes[0], refused(MoveError::NotAlone));
-    assert_eq!(bench.step(MoveStep::Adopt), Outcome::Done);
+    let import = MoveStep::Import(Import { as_of: 900.into(), ..Import::default() });
+    let applied = bench.run(&[family(FamilyCommand::Move(MOVE, import)), topic("c", &[])]);
+    assert!(
+        matches!(applied.effects[0], Effect::Jumped(at, to) if at == applied.first_index && to.commit_index.get() == 900)
+    );
+    assert_eq!(bench.shard.state().commit_index.get(), 901);
+}
+
+#[test]
+fn p1_target_takes_each_piece_once_and_needs_all() {
+    let mut source = Bench::source();
+    source.publish_timed(TOPIC, Times::default());
+    let whole = Image::decode(source.export(TOPIC)).unwrap().without_messages();
+    let mut first = whole.clone();
+    first.chunks[0].first_seq = Seq::FIRST;
+
+    let mut target = Bench::empty(1, 0);
+    target.step(MoveStep::Receive);
+    assert_eq!(target.step(MoveStep::Import(first.clone())), Outcome::Done);
+    assert_eq!(target.step(MoveStep::Import(first)), refused(MoveError::OutOfOrder));
+    assert_eq!(
+        target.step(MoveStep::Prepare),
+        refused(MoveError::Invalid(r#"the copy of topic "a" is incomplete"#.into()))
+    );
+
+    target.step(MoveStep::Import(Import { after: 1, image: Bytes::new(), ..whole }));
+    assert_eq!(target.step(MoveStep::Prepare), Outcome::Done);
 }
 
 #[test]

@@ -94,15 +94,16 @@ fn late_cleanup_spares_the_next_topic_of_that_name() {
     let (mut first, mut second) = two_shards();
     first.placement(place("c"));
     second.placement(first.instructions(ONE));
-    let old = vec![("c".to_owned(), first.shard.state().placement.topic("c").unwrap().permit.id)];
+    let row = first.shard.state().placement.topic("c").unwrap().clone();
+    let old = vec![("c".to_owned(), row.permit.id)];
 
     second.placement(Revoke(old.clone()));
     assert_eq!(second.outcome(topic("c", &[])), refused(PlacementError::NoPermit));
-    first.placement(Forget(old.clone()));
+    first.placement(Forget(vec![row.clone()]));
     first.placement(place("c"));
     second.placement(first.instructions(ONE));
 
-    first.placement(Forget(old.clone()));
+    first.placement(Forget(vec![row.clone()]));
     second.placement(Revoke(old.clone()));
     second.outcome(topic("c", &[]));
     assert!(second.id_of("c") > Some(old[0].1));

@@ -12,7 +12,7 @@ impl State {
     }
 
     /// The ids of all groups and links.
-    pub(crate) fn path_ids(&self) -> impl Iterator<Item = PathId> {
+    pub fn path_ids(&self) -> impl Iterator<Item = PathId> {
         self.paths.keys().chain(self.links.live.keys()).copied()
     }
 

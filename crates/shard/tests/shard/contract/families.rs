@@ -103,16 +103,15 @@ impl Mover {
         self.step(source, id, MoveStep::Send(first))?;
         self.step(target, id, MoveStep::Receive)?;
         self.step(source, id, MoveStep::Export(family.clone()))?;
-        let image = source.state().moves[&id].image().ok_or("the export has left no image")?.bytes.clone();
-        self.step(target, id, MoveStep::Prepare(image))?;
+        let image = source.state().moves[&id].image().ok_or("the export has left no image")?;
+        self.step(target, id, MoveStep::Import(image.without_messages()))?;
+        self.step(target, id, MoveStep::Prepare)?;
 
         let (winner, loser) = if is_done { (target, source) } else { (source, target) };
         self.step(winner, id, MoveStep::Adopt)?;
         self.step(loser, id, MoveStep::Close)?;
 
         for topic in family.topics() {
-            let version = winner.state().topics.get(&topic).map(|found| found.placement_version);
-            allowed!(version == Some(id), "{topic} has the placement version {version:?} after move {id}");
             allowed!(!loser.state().topics.contains_key(&topic), "{topic} is live in both shards");
         }
         let adopted = family.0.first().and_then(|first| winner.state().family_of(first));

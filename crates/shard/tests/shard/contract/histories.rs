@@ -548,7 +548,6 @@ fn model_detects_broken_moves() {
         (Mutant::AdoptKeepsClock, "clocks differ"),
         (Mutant::AdoptKeepsCounters, "P10"),
         (Mutant::ImageOmitsKeys, "idempotency_key: Some"),
-        (Mutant::AbortKeepsVersion, "placement version"),
     ] {
         if mutants::choose(Some(mutant)) {
             assert!((1..60).any(|seed| live_with_moves(seed).is_err_and(|text| text.contains(report))), "{mutant:?}");

@@ -491,7 +491,7 @@ fn family(random: &mut Rng, state: &State) -> Vec<FamilyCommand> {
     let steps = match open {
         Move::Sending(entity) if let Some(family) = state.family_of(entity) => vec![MoveStep::Export(family)],
         Move::Exported(image) if random.coin() => {
-            vec![MoveStep::Close, MoveStep::Receive, MoveStep::Prepare(image.bytes.clone())]
+            vec![MoveStep::Close, MoveStep::Receive, MoveStep::Import(image.without_messages()), MoveStep::Prepare]
         }
         Move::Exported(_) | Move::Prepared(_) if !random.one_in(10) => vec![MoveStep::Adopt],
         _ => vec![MoveStep::Close],

@@ -52,6 +52,11 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         | Effect::MemberEnded { .. }
         | Effect::Notice(..)
         | Effect::PathMoved(_)
+        | Effect::Arriving(..)
+        | Effect::Import(_)
+        | Effect::Exported(_)
+        | Effect::Adopted(_)
+        | Effect::Jumped(..)
         | Effect::TopicMoved(_) => None,
     };
     effects.iter().filter(|effect| index_of(effect).is_some_and(|found| found.get() == index)).collect()

@@ -1,0 +1,232 @@
+//! Drives the moves whose source this node leads, from the first piece to the decision.
+//!
+//! Each step follows from what the two shards report, so the host of the next leader simply continues.
+
+use std::collections::BTreeMap;
+
+use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, MoveCall, MoveResponse, QueryResponse};
+use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::family::{Family, Progress};
+use mortarmq_shard::placement::{MoveRow, REASON_BYTES_MAX};
+use mortarmq_types::{MonotonicTime, MoveId, NodeId, ShardId};
+use mortarmq_wire::ErrorCode;
+
+use super::Purpose;
+use super::mirrors::Mirrors;
+use super::routers::Routers;
+use crate::api::config::NodeConfig;
+
+/// The moves that this node drives.
+#[derive(Debug)]
+pub(super) struct Copier {
+    node: NodeId,
+    bytes_per_s: u64,
+    piece_bytes: u64,
+    copies: BTreeMap<MoveId, FamilyCopy>,
+    /// The time in microseconds up to which the pieces of all copies have used the rate.
+    paced_until_us: u64,
+    /// When a family was last seen paused, in any shard.
+    paused_at: MonotonicTime,
+}
+
+#[derive(Debug)]
+struct FamilyCopy {
+    /// The next call; `None` while one is in flight.
+    next: Option<AdminOperation>,
+    not_before: MonotonicTime,
+    /// What to do once the last piece is imported, in place of another read.
+    after_piece: Option<MoveCall>,
+    /// The number of pieces that the target had at its last reply.
+    pieces: u64,
+    /// Whether the rate limit applies, because much is left and the family is live.
+    is_paced: bool,
+    /// Since when it could have exported.
+    ready_since: Option<MonotonicTime>,
+    /// Since when its steps have failed.
+    failing_since: Option<MonotonicTime>,
+    race: Race,
+}
+
+/// Compares the copy with the growth of its family.
+#[derive(Debug, Default)]
+struct Race {
+    /// The start of the current interval, and the bytes that remained then.
+    start: Option<(MonotonicTime, u64)>,
+    copied_bytes: u64,
+    /// The intervals in which the copy has gained too little. Each halves the family's publishes.
+    lost: u32,
+}
+
+impl Copier {
+    pub(super) const fn new(config: &NodeConfig) -> Self {
+        Self {
+            node: config.node_id,
+            bytes_per_s: config.catch_up_bytes_per_s,
+            piece_bytes: config.move_piece_bytes,
+            copies: BTreeMap::new(),
+            paced_until_us: 0,
+            paused_at: MonotonicTime::ZERO,
+        }
+    }
+
+    /// Makes the calls that are due.
+    pub(super) fn advance(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
+        let is_own = |(_, row): &(MoveId, &MoveRow)| {
+            routers.leader(row.from) == Some(self.node)
+                && [row.from, row.to].iter().all(|shard| mirrors.has_followed(*shard, row))
+        };
+        let own: BTreeMap<_, _> = mirrors.placement().undecided().filter(is_own).collect();
+        self.copies.retain(|id, copy| own.contains_key(id) || copy.next.is_none());
+        if !mirrors.is_steady() {
+            self.paused_at = routers.now;
+        }
+
+        for (id, row) in own {
+            if let Some((shard, operation)) = self.next_call(id, row, routers) {
+                routers.call(shard, Purpose::Copy(id), Call::Admin(operation));
+            }
+        }
+    }
+
+    fn next_call(
+        &mut self,
+        id: MoveId,
+        row: &MoveRow,
+        routers: &Routers<Purpose>,
+    ) -> Option<(ShardId, AdminOperation)> {
+        let now = routers.now;
+        let copy = self.copies.entry(id).or_insert_with(|| FamilyCopy::new(id));
+        if now < copy.not_before {
+            return None;
+        }
+
+        let shard = match copy.next.as_ref()? {
+            AdminOperation::Move(_, MoveCall::Read { .. })
+                if copy.is_paced && now.get() < self.paced_until_us / 1000 =>
+            {
+                return None;
+            }
+            AdminOperation::Move(_, MoveCall::Read { .. }) => row.from,
+            AdminOperation::Move(_, MoveCall::Export(_)) => {
+                // A client may wait for a tie. Other moves leave gaps between their pauses, in which all topics can be listed.
+                let waited_ms = now.since_ms(*copy.ready_since.get_or_insert(now));
+                let has_turn = row.beside.is_some() || now.since_ms(self.paused_at) >= GAP_MS || waited_ms >= TURN_MS;
+                if !has_turn || routers.leader(ShardId::ZERO).is_none() {
+                    copy.start_over(now, id);
+                    return None;
+                }
+                row.from
+            }
+            AdminOperation::Move(..) => row.to,
+            _ => ShardId::ZERO,
+        };
+        Some((shard, copy.next.take()?))
+    }
+
+    pub(super) fn handle_reply(&mut self, now: MonotonicTime, id: MoveId, reply: CallReply) {
+        let copy = self.copies.get_mut(&id).expect("a copy is kept while its call is in flight");
+        let response = match reply.result {
+            Ok(CallResponse::Query(response)) => *response,
+            Ok(_) => return copy.start_over(now, id),
+            Err(failure) => return copy.handle_failure(now, id, &failure),
+        };
+
+        copy.next = Some(match response {
+            QueryResponse::Move(MoveResponse::Receiving(progress)) => {
+                AdminOperation::Move(id, copy.continue_from(progress, self.piece_bytes))
+            }
+            QueryResponse::Move(MoveResponse::Prepared(family)) => {
+                AdminOperation::Placement(PlacementCommand::CommitMove(id, family))
+            }
+            QueryResponse::Move(MoveResponse::Piece { import, remaining_bytes, live }) => {
+                let spent_us = (import.len() as u64 * 1_000_000).checked_div(self.bytes_per_s).unwrap_or(0);
+                self.paced_until_us = self.paced_until_us.max(now.get().saturating_sub(BURST_MS) * 1000) + spent_us;
+
+                copy.plan(live, remaining_bytes, self.piece_bytes);
+                if copy.is_paced {
+                    copy.race.record(now, import.len() as u64, remaining_bytes);
+                }
+                AdminOperation::Move(id, MoveCall::Import(import))
+            }
+            _ => AdminOperation::Move(id, MoveCall::Status),
+        });
+    }
+}
+
+impl FamilyCopy {
+    fn new(id: MoveId) -> Self {
+        Self {
+            next: Some(AdminOperation::Move(id, MoveCall::Status)),
+            not_before: MonotonicTime::ZERO,
+            after_piece: None,
+            pieces: 0,
+            is_paced: false,
+            ready_since: None,
+            failing_since: None,
+            race: Race::default(),
+        }
+    }
+
+    /// Decides what follows the piece that was just read.
+    fn plan(&mut self, live: Option<Family>, remaining_bytes: u64, piece_bytes: u64) {
+        self.is_paced = live.is_some() && remaining_bytes > piece_bytes;
+        self.after_piece = match live {
+            Some(family) => (!self.is_paced).then_some(MoveCall::Export(family)),
+            None => (remaining_bytes == 0).then_some(MoveCall::Prepare),
+        };
+    }
+
+    fn continue_from(&mut self, progress: Progress, piece_bytes: u64) -> MoveCall {
+        let has_advanced = std::mem::replace(&mut self.pieces, progress.pieces) < progress.pieces;
+        if has_advanced && self.is_paced {
+            self.failing_since = None;
+        }
+
+        let allowance_bytes = (self.race.lost > 0).then(|| piece_bytes.unbounded_shr(self.race.lost));
+        self.after_piece.take().unwrap_or(MoveCall::Read { progress, allowance_bytes })
+    }
+
+    fn handle_failure(&mut self, now: MonotonicTime, id: MoveId, failure: &Failure) {
+        self.start_over(now, id);
+
+        let failing_ms = now.since_ms(*self.failing_since.get_or_insert(now));
+        let reason = match failure.code {
+            ErrorCode::LinkConflict => failure.message.clone(),
+            _ if failing_ms >= STALL_MS => {
+                format!("it made no progress for {} s: {}", STALL_MS / 1000, failure.message)
+            }
+            _ => return,
+        };
+        let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
+        self.next = Some(AdminOperation::Placement(PlacementCommand::AbortMove(id, reason)));
+    }
+
+    /// Asks the target again at the next tick.
+    fn start_over(&mut self, now: MonotonicTime, id: MoveId) {
+        self.next = Some(AdminOperation::Move(id, MoveCall::Status));
+        self.after_piece = None;
+        self.not_before = now.after_ms(crate::TICK_MS / 2);
+    }
+}
+
+impl Race {
+    fn record(&mut self, now: MonotonicTime, piece_bytes: u64, remaining_bytes: u64) {
+        self.copied_bytes += piece_bytes;
+        let (since, before) = *self.start.get_or_insert((now, remaining_bytes + piece_bytes));
+
+        if now.since_ms(since) >= RACE_INTERVAL_MS {
+            let has_lost = before.saturating_sub(remaining_bytes) < self.copied_bytes / 4;
+            *self =
+                Self { start: Some((now, remaining_bytes)), copied_bytes: 0, lost: self.lost + u32::from(has_lost) };
+        }
+    }
+}
+
+/// A move that cannot continue for this long aborts. That leaves time for a restart, or for the repair of a record.
+pub(super) const STALL_MS: u64 = 30_000;
+/// Two ticks, so that the copy reaches its rate although it sleeps a tick at a time.
+const BURST_MS: u64 = 100;
+const RACE_INTERVAL_MS: u64 = 2000;
+/// The time without any pause that a move waits for, and how long it waits at most.
+const GAP_MS: u64 = 100;
+const TURN_MS: u64 = 2000;

@@ -1,0 +1,132 @@
+//! The jobs that ask several shards, and merge their responses.
+//!
+//! The shards answer at different moments, so a topic that moves in between would be missing or repeated. A list therefore counts
+//! only if no family was paused from before its first response until after its last.
+
+use std::collections::BTreeMap;
+
+use mortarmq_calls::{CallReply, Query};
+use mortarmq_shard::family::Key;
+use mortarmq_types::ShardId;
+
+use super::locate::locate_key;
+use super::mirrors::Mirrors;
+use super::routers::Routers;
+use super::{Purpose, merge};
+use crate::api::needs::Needs;
+
+/// A query about several shards.
+#[derive(Debug)]
+pub(super) struct Survey {
+    query: Query,
+    /// Whether it leaves out the shards that have no leader.
+    pub(super) is_partial: bool,
+    pub(super) parts: BTreeMap<ShardId, CallReply>,
+    /// The sync that it waits for, before it asks or after all have answered.
+    sync: Option<u64>,
+    /// The number of decided moves when it asked; `None` if moves do not matter to it.
+    decided: Option<u64>,
+}
+
+/// The next step of a survey.
+pub(super) enum SurveyStep {
+    Ask(BTreeMap<ShardId, Query>),
+    Done(CallReply),
+}
+
+impl Survey {
+    pub(super) fn new(query: Query, is_partial: bool) -> Self {
+        // The list of shards is how an operator finds those without a leader.
+        let is_partial = is_partial || query == Query::Shards;
+        Self { query, is_partial, parts: BTreeMap::new(), sync: None, decided: None }
+    }
+
+    /// Continues while no call is in flight. The error is a shard whose news is needed first.
+    pub(super) fn advance(&mut self, mirrors: &mut Mirrors, routers: &Routers<Purpose>) -> Result<SurveyStep, ShardId> {
+        if !self.parts.is_empty() {
+            if self.is_consistent(mirrors)? {
+                return Ok(SurveyStep::Done(merge::merge(
+                    &self.query,
+                    std::mem::take(&mut self.parts),
+                    mirrors.placement(),
+                )));
+            }
+            self.parts.clear();
+        }
+
+        let keys = Needs::of_lookup(&self.query).keys;
+        let mut asked = if keys.is_empty() { self.ask_all(mirrors, routers)? } else { self.split(mirrors, keys)? };
+
+        let is_leaderless = |shard: &ShardId| routers.leader(*shard).is_none();
+        if self.is_partial {
+            asked.retain(|shard, _| !is_leaderless(shard));
+        } else if let Some(awaited) = asked.keys().copied().find(is_leaderless) {
+            return Err(awaited);
+        }
+        if asked.is_empty() {
+            return Err(ShardId::ZERO);
+        }
+
+        self.sync = None;
+        Ok(SurveyStep::Ask(asked))
+    }
+
+    fn ask_all(
+        &mut self,
+        mirrors: &mut Mirrors,
+        routers: &Routers<Purpose>,
+    ) -> Result<BTreeMap<ShardId, Query>, ShardId> {
+        // A shard that the table does not show yet could have topics.
+        let sync = *self.sync.get_or_insert_with(|| mirrors.begin_sync());
+        if !mirrors.require(ShardId::ZERO, sync) && (!self.is_partial || routers.leader(ShardId::ZERO).is_some()) {
+            return Err(ShardId::ZERO);
+        }
+
+        let shards = mirrors.shards().filter(|shard| merge::concerns(&self.query, *shard, mirrors.placement()));
+        let asked: BTreeMap<_, _> = shards.map(|shard| (shard, merge::part_of(&self.query))).collect();
+
+        let is_whole = asked.keys().all(|shard| routers.leader(*shard).is_some());
+        self.decided = (is_whole && asked.len() > 1 && self.query != Query::Shards).then(|| decided(mirrors));
+        if self.decided.is_some() && !mirrors.is_steady() { Err(ShardId::ZERO) } else { Ok(asked) }
+    }
+
+    /// Divides a lookup among the shards of its names.
+    fn split(&self, mirrors: &Mirrors, keys: Vec<Key>) -> Result<BTreeMap<ShardId, Query>, ShardId> {
+        let mut shares: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
+        for key in keys {
+            let shard = locate_key(mirrors, &key)?.unwrap_or_default();
+            if let Key::Name(name) | Key::Exchange(name) = key {
+                shares.entry(shard).or_default().push(name);
+            }
+        }
+
+        let part = |names| {
+            if matches!(self.query, Query::Exchanges { .. }) {
+                Query::Exchanges { names }
+            } else {
+                Query::Metadata { names }
+            }
+        };
+        Ok(shares.into_iter().map(|(shard, names)| (shard, part(names))).collect())
+    }
+
+    /// Whether no move has come between the responses. A stale result promises nothing.
+    fn is_consistent(&mut self, mirrors: &mut Mirrors) -> Result<bool, ShardId> {
+        if self.decided.is_none() || self.parts.values().any(|part| part.is_stale || part.result.is_err()) {
+            return Ok(true);
+        }
+
+        let sync = *self.sync.get_or_insert_with(|| mirrors.begin_sync());
+        let awaited: Vec<_> = self.parts.keys().filter(|shard| !mirrors.require(**shard, sync)).collect();
+        match awaited.first() {
+            Some(shard) => Err(**shard),
+            None => Ok(mirrors.is_steady() && self.decided == Some(decided(mirrors))),
+        }
+    }
+}
+
+fn decided(mirrors: &Mirrors) -> u64 {
+    let table = mirrors.placement();
+    let begun = table.moves().last_key_value().map_or(0, |(id, _)| id.get());
+    begun.wrapping_sub(table.undecided().count() as u64)
+}

@@ -1,0 +1,275 @@
+//! The source of a move: reads the pieces of the copy, slows the family's publishes if they outrun it, and exports the family.
+//!
+//! # Invariants
+//! 1. No request for a family is in the batch of its `Export` or in a later one, where it would find its topics missing.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use mortarmq_admin_api::{MovePhase, TopicMoveView};
+use mortarmq_calls::{Failure, MoveResponse, QueryResponse, Request};
+use mortarmq_shard::State;
+use mortarmq_shard::command::{Chunk, Import, MoveStep};
+use mortarmq_shard::family::{Family, Key, Move, Progress};
+use mortarmq_storage::DamagedRange;
+use mortarmq_types::{MonotonicTime, MoveId, Partition};
+
+use super::propose;
+use crate::api::needs::Needs;
+use crate::api::output::ReadJob;
+use crate::api::refusal::{back_pressure, cannot_move};
+use crate::base::Base;
+use crate::engine::Engine;
+
+/// The moves of which this leader is the source.
+#[derive(Debug, Default)]
+pub(crate) struct Departures {
+    /// By read ticket.
+    reads: BTreeMap<u64, Read>,
+    exports: BTreeMap<MoveId, Export>,
+    slowed: BTreeMap<MoveId, Allowance>,
+    /// The copied and the remaining bytes at the last read.
+    sizes: BTreeMap<MoveId, (u64, u64)>,
+    #[cfg(feature = "mutants")]
+    pub(crate) planted: super::planted::Planted,
+}
+
+#[derive(Debug)]
+struct Read {
+    query: u64,
+    id: MoveId,
+    progress: Progress,
+    live: Option<Family>,
+    /// The part of the image that the target lacks.
+    image: Bytes,
+}
+
+/// The way of an `Export` into the log.
+#[derive(Clone, Copy, Debug)]
+enum Export {
+    /// The open batch may have requests for the family. This query waits.
+    Waiting(u64),
+    InOpenBatch,
+    /// It has this log index.
+    Proposed(u64),
+}
+
+/// The publishes that a family may still take.
+#[derive(Debug)]
+struct Allowance {
+    family: Family,
+    /// Negative after a publish that was larger.
+    bytes: i64,
+    /// When it lapses, in case the copy has stopped.
+    until: MonotonicTime,
+}
+
+impl Departures {
+    /// Starts reading the piece that follows what the target has.
+    pub(crate) fn read(
+        &mut self,
+        engine: &mut Engine,
+        query: u64,
+        id: MoveId,
+        progress: Progress,
+        allowance_bytes: Option<u64>,
+    ) -> Result<(), Failure> {
+        let state = engine.base.state();
+        let (holder, family) = outgoing(state, id).ok_or_else(|| cannot_move(NOT_SENT))?;
+        let chunks = empty_chunks(holder, &family, &progress);
+
+        #[cfg_attr(not(feature = "mutants"), expect(unused_mut))]
+        let mut image = state.moves[&id].image().map(|image| image.bytes.clone()).unwrap_or_default();
+        #[cfg(feature = "mutants")]
+        mortarmq_types::mutant!(ImageBeforeExport, self.planted.outdate(&engine.base, id, &mut image));
+
+        if let Some(bytes) = allowance_bytes {
+            let debt = self.slowed.get(&id).map_or(0, |allowance| allowance.bytes.min(0));
+            let until = engine.base.clock.last_turn().after_ms(ALLOWANCE_MS);
+            self.slowed
+                .insert(id, Allowance { family: family.clone(), bytes: debt.saturating_add_unsigned(bytes), until });
+        }
+
+        let live = image.is_empty().then_some(family);
+        let image = image.slice(image.len().min(progress.image_bytes as usize)..);
+        let job = ReadJob::Piece { chunks, max_bytes: engine.base.config.move_piece_bytes };
+        let ticket = engine.read(engine.base.segments.last_ticket(), job);
+        self.reads.insert(ticket, Read { query, id, progress, live, image });
+        Ok(())
+    }
+
+    /// Responds with a piece that was read. Returns the range that needs a repair, if any.
+    pub(crate) fn handle_read(
+        &mut self,
+        base: &mut Base,
+        ticket: u64,
+        result: Result<(Vec<Chunk>, u64), (DamagedRange, String)>,
+    ) -> Option<DamagedRange> {
+        let Read { query, id, progress, live, mut image } = self.reads.remove(&ticket)?;
+        let (mut chunks, remaining_bytes) = match result {
+            Ok(piece) => piece,
+            Err((range, reason)) => {
+                base.reply(query, Err(back_pressure(&reason)));
+                return Some(range);
+            }
+        };
+
+        let begins_topic = |chunk: &Chunk| chunk.partition == Partition::ZERO && !progress.has_topic(chunk.topic);
+        chunks.retain(|chunk| begins_topic(chunk) || chunk.end() != progress.cursor(chunk.key()));
+        self.sizes.insert(id, (progress.copied_bytes, remaining_bytes + chunks.iter().map(Chunk::bytes).sum::<u64>()));
+
+        let rest = image.split_off(image.len().min(base.config.move_piece_bytes as usize));
+        let mut import = BytesMut::new();
+        Import { after: progress.pieces, as_of: base.state().commit_index, image, chunks }.encode(&mut import);
+
+        let remaining_bytes = remaining_bytes + rest.len() as u64;
+        base.reply(
+            query,
+            Ok(QueryResponse::Move(MoveResponse::Piece { import: import.freeze(), remaining_bytes, live })),
+        );
+        None
+    }
+
+    /// Charges a publish to its family's allowance, if that has one.
+    pub(crate) fn charge(&mut self, base: &Base, request: &Request) -> Result<(), Failure> {
+        let Some(run) = request.run() else { return Ok(()) };
+        self.slowed.retain(|_, allowance| base.clock.last_turn() < allowance.until);
+
+        for Allowance { family, bytes, .. } in self.slowed.values_mut() {
+            let is_member = |key: &Key| base.state().entity_of(key).is_some_and(|entity| family.0.contains(&entity));
+            if !Needs::of_request(request).keys.iter().any(is_member) {
+                continue;
+            }
+            if *bytes <= 0 {
+                return Err(back_pressure(
+                    "the topic grows faster than its move can copy it; nothing was stored: retry",
+                ));
+            }
+            *bytes -= run.commands.len() as i64;
+        }
+        Ok(())
+    }
+
+    /// Stops admitting requests for a family. Its `Export` follows the open batch.
+    pub(crate) fn export(
+        &mut self,
+        engine: &mut Engine,
+        query: u64,
+        id: MoveId,
+        family: Family,
+    ) -> Result<(), Failure> {
+        if self.exports.contains_key(&id) || !matches!(engine.base.state().moves.get(&id), Some(Move::Sending(_))) {
+            return Err(back_pressure("the family is already exported"));
+        }
+
+        self.exports.insert(id, Export::Waiting(query));
+        engine.base.departing.insert(id, family);
+        engine.writes.proposer_mut().force_batch();
+        Ok(())
+    }
+
+    /// A batch was proposed, and the open one is empty.
+    pub(crate) fn batch_proposed(&mut self, engine: &mut Engine) {
+        for (id, export) in &mut self.exports {
+            match *export {
+                Export::Waiting(query) => {
+                    propose(engine, query, *id, MoveStep::Export(engine.base.departing[id].clone()));
+                    *export = Export::InOpenBatch;
+                }
+                Export::InOpenBatch => *export = Export::Proposed(engine.base.replica.last_log_index()),
+                Export::Proposed(_) => {}
+            }
+        }
+    }
+
+    /// A batch was applied. From here on, the state shows whether its exports have succeeded.
+    pub(crate) fn batch_applied(&mut self, base: &mut Base, log_index: u64) {
+        for (id, _) in
+            self.exports.extract_if(.., |_, export| matches!(export, Export::Proposed(at) if *at <= log_index))
+        {
+            base.departing.remove(&id);
+        }
+
+        self.sizes.retain(|id, _| base.state().moves.contains_key(id));
+        self.slowed.retain(|id, _| base.state().moves.contains_key(id));
+    }
+
+    /// Fails the steps that are in progress.
+    pub(crate) fn end_leadership(&mut self, base: &mut Base, failure: &Failure) {
+        let Self { reads, exports, .. } = std::mem::take(self);
+        base.departing.clear();
+
+        for read in reads.into_values() {
+            base.reply(read.query, Err(failure.clone()));
+        }
+        for export in exports.into_values() {
+            if let Export::Waiting(query) = export {
+                base.reply(query, Err(failure.clone()));
+            }
+        }
+    }
+
+    /// Describes what only the source knows of its moves. The host adds the rest from the placement table.
+    pub(crate) fn views(&self, state: &State) -> Vec<TopicMoveView> {
+        let view = |(id, found): (&MoveId, &Move)| {
+            let (holder, family) = outgoing(state, *id)?;
+            let topics = family.topics().map(|id| &holder.topics[&id]).filter(|topic| !topic.holds_dead_letters());
+            let (copied_bytes, remaining_bytes) =
+                self.sizes.get(id).copied().unwrap_or_else(|| (0, holder.family_bytes(&family)));
+
+            Some(TopicMoveView {
+                id: id.get(),
+                topics: topics.take(LISTED_TOPICS_MAX).map(|topic| topic.name.clone()).collect(),
+                phase: if found.image().is_some() { MovePhase::Paused } else { MovePhase::Copying },
+                copied_bytes,
+                total_bytes: copied_bytes + remaining_bytes,
+                ..TopicMoveView::default()
+            })
+        };
+        state.moves.iter().filter_map(view).collect()
+    }
+}
+
+/// The cost of moving a family, in bytes; `None` if it is moving or not here. An empty topic or an exchange counts too.
+pub(crate) fn family_size(state: &State, key: &Key) -> Option<u64> {
+    let family = state.family_of(&state.entity_of(key)?)?;
+    (!state.is_sending(&family)).then(|| state.family_bytes(&family) + family.0.len() as u64 * ENTITY_BYTES)
+}
+
+/// The family that a move takes from this shard, and the state that holds it now.
+fn outgoing(state: &State, id: MoveId) -> Option<(&State, Family)> {
+    match state.moves.get(&id)? {
+        Move::Sending(entity) => Some((state, state.family_of(entity)?)),
+        Move::Exported(image) => Some((&image.state, image.family())),
+        Move::Receiving(..) | Move::Prepared(_) => None,
+    }
+}
+
+/// A chunk for each partition that starts at its next entries, apart from the messages that retention has dropped.
+fn empty_chunks(state: &State, family: &Family, progress: &Progress) -> Vec<Chunk> {
+    let mut chunks = Vec::new();
+    for topic in family.topics() {
+        let found = &state.topics[&topic];
+        let retention_bytes = state.retention(found).bytes;
+
+        for partition in (0..found.partitions.len()).map(Partition::from_index) {
+            let cursor = progress.cursor((topic, partition));
+            let first_seq = cursor.seq.max(state.needed_from(topic, partition).unwrap_or_default());
+            chunks.push(Chunk {
+                topic,
+                partition,
+                retention_bytes,
+                first_seq,
+                ledger_end: cursor.ledger,
+                ..Chunk::default()
+            });
+        }
+    }
+    chunks
+}
+
+const NOT_SENT: &str = "the topic was deleted, or another move has taken its family";
+/// Longer than the time between two pieces at any useful rate.
+const ALLOWANCE_MS: u64 = 2000;
+const ENTITY_BYTES: u64 = 4096;
+const LISTED_TOPICS_MAX: usize = 100;

@@ -1,0 +1,56 @@
+//! The shards to which a pipeline has sent its requests.
+//!
+//! # Invariants
+//! 1. A route is neither changed nor forgotten while a request that has followed it may still take effect or come back (P8).
+
+use std::collections::BTreeMap;
+
+use mortarmq_shard::PublishRun;
+use mortarmq_shard::family::Key;
+use mortarmq_types::ShardId;
+
+use crate::api::needs::entries_of;
+
+/// The shard that answers for each key.
+#[derive(Debug, Default)]
+pub(super) struct Routes(BTreeMap<Key, ShardId>);
+
+impl Routes {
+    /// The shard of these keys, if all have the same route.
+    pub(super) fn recall(&self, keys: &[Key]) -> Option<ShardId> {
+        let shard = self.0.get(keys.first()?)?;
+        keys[1..].iter().all(|key| self.0.get(key) == Some(shard)).then_some(*shard)
+    }
+
+    /// The number of routes at the start of a run that are known to share a shard, and at least 1.
+    pub(super) fn common_prefix(&self, run: &PublishRun) -> u32 {
+        let mut shards = run.routes().map(|route| self.recall(&entries_of(&route)));
+        let first = shards.next().flatten();
+        1 + shards.take_while(|shard| first.is_some() && *shard == first).count() as u32
+    }
+
+    /// Whether [`Self::remember`] would change or forget a route.
+    pub(super) fn would_replace(&self, keys: &[Key], shard: ShardId) -> bool {
+        self.0.len() >= ROUTES_MAX || keys.iter().any(|key| self.0.get(key).is_some_and(|known| *known != shard))
+    }
+
+    /// Records the shard of some keys. Only shard 0 answers for those that are `absent`.
+    pub(super) fn remember(&mut self, keys: Vec<Key>, shard: ShardId, absent: &[Key]) {
+        if self.0.len() >= ROUTES_MAX {
+            self.0.clear();
+        }
+
+        for key in keys {
+            let shard = if absent.contains(&key) { ShardId::ZERO } else { shard };
+            self.0.insert(key, shard);
+        }
+    }
+
+    /// Forgets the routes to a shard whose stream has broken.
+    pub(super) fn forget(&mut self, shard: ShardId) {
+        self.0.retain(|_, known| *known != shard);
+    }
+}
+
+/// Bounds the memory of a client that keeps using new topics.
+const ROUTES_MAX: usize = 4096;

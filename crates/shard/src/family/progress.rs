@@ -1,0 +1,55 @@
+//! How much of a family its target has imported. It is replicated, so that any leader can continue the copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+/// The state of a copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Progress {
+    /// The number of pieces.
+    pub pieces: u64,
+    /// The size of their chunks.
+    pub copied_bytes: u64,
+    /// The size of their parts of the image.
+    pub image_bytes: u64,
+    /// The partitions that have had a chunk.
+    pub cursors: BTreeMap<(TopicIncarnation, Partition), Cursor>,
+}
+
+/// The next entries that a partition needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Cursor {
+    /// The next message.
+    pub seq: Seq,
+    /// The next event.
+    pub ledger: LedgerOffset,
+}
+
+/// A position in the source's ledger of one partition. Replicas write identical files, so it holds on all of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct LedgerOffset {
+    /// The number of the file.
+    pub file: u64,
+    /// The offset in it.
+    pub offset: u64,
+}
+
+impl Progress {
+    /// The cursor of any partition.
+    #[must_use]
+    pub fn cursor(&self, key: (TopicIncarnation, Partition)) -> Cursor {
+        self.cursors.get(&key).copied().unwrap_or(Cursor { seq: Seq::FIRST, ledger: LedgerOffset::default() })
+    }
+
+    /// Whether the copy of a topic has begun.
+    #[must_use]
+    pub fn has_topic(&self, topic: TopicIncarnation) -> bool {
+        self.cursors.range((topic, Partition::ZERO)..=(topic, Partition::MAX)).next().is_some()
+    }
+
+    pub(crate) fn topics(&self) -> BTreeSet<TopicIncarnation> {
+        self.cursors.keys().map(|(topic, _)| *topic).collect()
+    }
+}

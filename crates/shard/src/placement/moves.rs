@@ -1,0 +1,88 @@
+//! The moves in the placement table. The table alone decides how one ends, and its first decision is final.
+
+use std::collections::BTreeMap;
+
+use mortarmq_types::{MoveId, ShardId};
+use serde::{Deserialize, Serialize};
+
+use super::Placement;
+use crate::family::{Entity, Key};
+
+/// A request to move a family.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct NewMove {
+    /// A topic or exchange of the family.
+    pub key: Key,
+    /// Its destination.
+    pub to: MoveTarget,
+    /// Whether the topic first forgets its recorded ties.
+    pub unties: bool,
+}
+
+/// The destination of a move.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum MoveTarget {
+    /// This shard.
+    Shard(ShardId),
+    /// The shard of this topic or exchange. Two topics are then tied.
+    Beside(Key),
+}
+
+/// A running or recent move.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct MoveRow {
+    /// The topic or exchange whose family it moves.
+    pub entity: Entity,
+    /// The name of that entity.
+    pub name: String,
+    /// The entity that it is to join, if any.
+    pub beside: Option<Entity>,
+    /// The source.
+    pub from: ShardId,
+    /// The target.
+    pub to: ShardId,
+    /// How it ends; `None` while the family is being copied.
+    pub decision: Option<Decision>,
+    /// The number of its latest instruction to each of the two shards.
+    pub instructions: BTreeMap<ShardId, u64>,
+}
+
+/// The end of a move.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Decision {
+    /// The target has the family.
+    Done,
+    /// The source keeps the family, for this reason.
+    Aborted(String),
+}
+
+impl MoveRow {
+    /// The shard that has the family, or is about to adopt it.
+    #[must_use]
+    pub fn holder(&self) -> ShardId {
+        if self.decision == Some(Decision::Done) { self.to } else { self.from }
+    }
+}
+
+impl Placement {
+    /// The unfinished moves, and the latest finished ones.
+    #[must_use]
+    pub const fn moves(&self) -> &BTreeMap<MoveId, MoveRow> {
+        &self.moves
+    }
+
+    /// The moves without a decision.
+    pub fn undecided(&self) -> impl Iterator<Item = (MoveId, &MoveRow)> {
+        self.moves.iter().filter(|(_, row)| row.decision.is_none()).map(|(id, row)| (*id, row))
+    }
+
+    /// Whether a move is decided, and its family is known to be live again.
+    #[must_use]
+    pub fn is_finished(&self, row: &MoveRow) -> bool {
+        let confirmed = self.shards.get(&row.holder()).map_or(u64::MAX, |shard| shard.confirmed);
+        row.decision.is_some() && row.instructions.get(&row.holder()) <= Some(&confirmed)
+    }
+}
+
+/// The longest reason of an abort.
+pub const REASON_BYTES_MAX: usize = 1024;
