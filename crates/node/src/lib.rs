@@ -77,7 +77,7 @@ pub use mortarmq_calls::{
     PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
 };
 pub use mortarmq_calls::{GroupSettles, Request, Source, StreamInput, Subscribe, Unsent};
-pub use mortarmq_calls::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};
+pub use mortarmq_calls::{MemberAction, MemberRequest, MoveCall, NewQueue, QueueOperation, QueueStatus};
 pub use mortarmq_calls::{Resume, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};

@@ -82,6 +82,8 @@ settings! {
     journal_file_bytes = 262_144;
     /// Size of a segment.
     segment_bytes = 65_536;
+    /// Size of each piece of a move between shards.
+    move_piece_bytes = 4096;
     /// Bytes written to a segment between syncs.
     push_bytes = 65_536;
     /// Journal bytes between checkpoints.

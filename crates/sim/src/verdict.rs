@@ -68,7 +68,7 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
         if failure.is_some() {
             continue;
         }
-        match judge(part) {
+        match judge(part, false) {
             Ok(report) => {
                 if place == 0 {
                     tally
@@ -94,13 +94,13 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
     }
 }
 
-pub(crate) fn judge(part: &CheckableHistory) -> Result<Report, ReadError> {
+pub(crate) fn judge(part: &CheckableHistory, is_sharded: bool) -> Result<Report, ReadError> {
     let open = || {
         let source = Source::from_reader(Path::new("history.jsonl"), Cursor::new(part.bytes.clone()))
             .expect("reading from memory cannot fail");
         Ok(Reader::new(vec![source], Limits::default()))
     };
-    check(&open, &Options { is_strict: true, ..Options::default() }, &mut |_| {})
+    check(&open, &Options { is_strict: true, is_sharded, ..Options::default() }, &mut |_| {})
 }
 
 /// Returns the failure for a history, if any. A history that was not drained fails only if it has findings.

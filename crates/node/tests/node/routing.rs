@@ -1,11 +1,11 @@
 //! Goal: a pipeline uses several shards as one (docs/internals/shards.md). Method: play the parts of the host and the leaders by hand.
 
 use mortarmq_node::{
-    Answer, ErrorCode, Failure, FromConnection, Pipeline, PipelineEvent, Question, Reply, Request, Response, StreamEnd,
-    StreamInput, ToConnection,
+    Answer, ErrorCode, Failure, FromConnection, GroupName, GroupSettles, Pipeline, PipelineEvent, Question, Reply,
+    Request, Response, StreamEnd, StreamInput, ToConnection,
 };
 use mortarmq_shard::PublishRun;
-use mortarmq_types::{CommitIndex, Position, ShardId, TopicIncarnation};
+use mortarmq_types::{CommitIndex, Mutant, Position, ShardId, TopicIncarnation, mutants};
 
 fn publish(topic: u64) -> Request {
     Request::Publish(PublishRun { topic: TopicIncarnation::new(topic), count: 1, commands: Default::default() })
@@ -26,6 +26,7 @@ fn sent(pipeline: &mut Pipeline) -> Vec<String> {
     let describe = |shard: ShardId, request: &Request| match request {
         Request::Publish(run) => format!("publish {} in {shard}", run.topic.get()),
         Request::Delete { name } => format!("delete {name} in {shard}"),
+        Request::Commit { .. } => format!("commit in {shard}"),
         other => panic!("nobody submitted {other:?}"),
     };
 
@@ -129,4 +130,37 @@ fn a_shard_out_of_reach_fails_only_its_own_requests() {
     answer(&mut pipeline, 2);
     reply(&mut pipeline, 2, 5, Response::Pong);
     assert_eq!(replied(&mut pipeline), [Err(ErrorCode::QuorumLost), Ok(5)]);
+}
+
+#[test]
+fn p8_new_route_waits_for_the_requests_on_the_old_one() {
+    let learn_of_move = || {
+        let mut pipeline = sharded();
+        let settle = |topic: u64| GroupSettles {
+            group: GroupName { topic: topic.into(), name: String::new() },
+            items: Vec::new(),
+        };
+        pipeline.submit(vec![
+            publish(7),
+            Request::Commit { settles: vec![settle(7), settle(9)], run: None },
+            publish(7),
+        ]);
+
+        for shard in [1, 2] {
+            sent(&mut pipeline);
+            answer(&mut pipeline, shard);
+        }
+        pipeline
+    };
+
+    let mut pipeline = learn_of_move();
+    assert_eq!(sent(&mut pipeline), [""; 0]);
+    cut(&mut pipeline, 1);
+    assert_eq!(sent(&mut pipeline), ["ask again"]);
+    answer(&mut pipeline, 2);
+    assert_eq!(sent(&mut pipeline), ["publish 7 in 2", "ask"]);
+
+    if mutants::choose(Some(Mutant::RerouteEarly)) {
+        assert_eq!(sent(&mut learn_of_move()), ["commit in 2", "publish 7 in 2"], "the second publish overtakes");
+    }
 }

@@ -72,7 +72,7 @@ fn take_step(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Ef
             Move::Exported(export(state, &family, effects)?)
         }
         (None, MoveStep::Import(piece)) if Mutant::OldImport.is_on() => {
-            effects.extend(piece.chunks.iter().map(|chunk| Effect::Arriving(chunk.topic, id)));
+            effects.extend(piece.chunks.into_iter().map(|chunk| Effect::Import(chunk.into())));
             return Ok(());
         }
         (_, MoveStep::Import(piece)) => return Ok(import::store(state, id, piece, effects)?),

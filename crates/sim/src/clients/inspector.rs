@@ -6,7 +6,7 @@ use mortarmq_admin_api::{StatsView, TraceView};
 use mortarmq_node::views::PeekView;
 use mortarmq_node::{Call, CallReply, CallResponse, Delivery, ErrorCode, Query, QueryResponse};
 use mortarmq_shard::MessageLocation;
-use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, MemberId, Position, Seq};
+use mortarmq_types::{Attempt, Cause, CommitIndex, DeliveryId, MemberId, Position, Seq, TopicIncarnation};
 
 use super::is_transient;
 use super::value::value_of;
@@ -14,7 +14,7 @@ use crate::world::{Caller, World};
 
 /// All deliveries of a run, by id.
 #[derive(Default)]
-pub(crate) struct Deliveries(BTreeMap<u64, Seen>);
+pub(crate) struct Deliveries(BTreeMap<(u64, TopicIncarnation), Seen>);
 
 #[derive(Debug)]
 struct Seen {
@@ -48,8 +48,8 @@ pub(crate) struct Inspection {
 
 impl Deliveries {
     /// Notes that an ack is sent, or was confirmed at a commit index.
-    pub(super) fn note_ack(&mut self, id: u64, confirmed: Option<CommitIndex>) {
-        if let Some(seen) = self.0.get_mut(&id) {
+    pub(super) fn note_ack(&mut self, topic: TopicIncarnation, id: u64, confirmed: Option<CommitIndex>) {
+        if let Some(seen) = self.0.get_mut(&(id, topic)) {
             seen.is_ack_sent = true;
             seen.acked_by = seen.acked_by.or(confirmed);
         }
@@ -63,7 +63,13 @@ impl World {
         let lease = Lease { at: MessageLocation { topic, partition, seq }, attempt, cause, previous, position };
         let new = Seen { lease, path: None, member: None, is_ack_sent: false, acked_by: None };
 
-        let first = self.deliveries.0.entry(delivery.delivery_id.get()).or_insert(new).lease;
+        let id = delivery.delivery_id.get();
+        let mut first = self.deliveries.0.entry((id, topic)).or_insert(new).lease;
+        if !self.is_in_fleet() {
+            // In one shard, no other topic has this id.
+            let same_id = self.deliveries.0.range((id, TopicIncarnation::ZERO)..=(id, TopicIncarnation::MAX));
+            first = same_id.map(|(_, seen)| seen.lease).find(|other| *other != lease).unwrap_or(first);
+        }
         if first != lease {
             self.fail(format!("P10: a delivery changed when it was sent again: {first:?}, then {lease:?}"));
         }
@@ -76,7 +82,7 @@ impl World {
         let plan = self.topics.get(known.topic);
 
         let id = delivery.delivery_id.get();
-        let seen = self.deliveries.0.get_mut(&id).expect("noted above");
+        let seen = self.deliveries.0.get_mut(&(id, delivery.topic)).expect("noted above");
         seen.path = Some(format!("{}/{}", plan.name, plan.groups[group].name));
         seen.member = member;
         if self.settings.probes == 0 || self.is_healing || !id.is_multiple_of(INSPECT_EVERY) {
@@ -159,7 +165,8 @@ impl World {
             return Err(format!("P7: a trace omits the publish: {view:?}"));
         }
 
-        let deliveries = || self.deliveries.0.iter().filter(|(_, seen)| seen.lease.at == at);
+        let deliveries =
+            || self.deliveries.0.iter().map(|((id, _), seen)| (id, seen)).filter(|(_, seen)| seen.lease.at == at);
         for (id, seen) in deliveries().filter(|(_, seen)| seen.lease.position.commit_index <= commit) {
             let find = |stage| view.events.iter().find(|event| event.stage == stage && event.delivery_id == Some(*id));
             let has_lease = find("leased").is_some_and(|event| {

@@ -196,7 +196,7 @@ impl World {
         output: ToConnection,
     ) -> Option<ToConnection> {
         if let Some(waiting) = self.amqp.outputs.get_mut(&connection) {
-            waiting.push(output);
+            waiting.push((shard, output));
             return None;
         }
 
@@ -290,7 +290,7 @@ impl World {
     }
 
     /// As in the server, a replica of shard 0 takes the streams to that shard, and the host takes everything else.
-    fn pass_input(&mut self, node: usize, connection: ConnectionId, input: FromConnection) {
+    pub(crate) fn pass_input(&mut self, node: usize, connection: ConnectionId, input: FromConnection) {
         match input {
             FromConnection::Stream(ShardId::ZERO, input) if self.shard == ShardId::ZERO => {
                 self.give(node, Input::Stream { connection, input });
@@ -299,9 +299,9 @@ impl World {
         }
     }
 
-    fn close_streams(&mut self, node: usize, connection: ConnectionId) {
+    pub(crate) fn close_streams(&mut self, node: usize, connection: ConnectionId) {
         self.pass_input(node, connection, FromConnection::Stream(ShardId::ZERO, StreamInput::Close));
-        if self.host_inputs.is_some() {
+        if self.is_in_fleet() {
             self.give_host(node, HostInput::Disconnected(connection));
         }
     }

@@ -1,13 +1,16 @@
 //! Approximate apply time of each command. A history record's `call` is the last sampled time before its command was applied.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_types::CommitIndex;
+use mortarmq_node::Delivery;
+use mortarmq_types::{CommitIndex, TopicIncarnation};
 
 /// Timestamped samples of the commit index. Consecutive samples have different indexes.
 #[derive(Default)]
 pub(crate) struct Samples {
     seen: VecDeque<(u64, CommitIndex)>,
+    /// In a fleet, the samples of whichever shard has served each topic.
+    pub(super) of_topics: BTreeMap<TopicIncarnation, Self>,
 }
 
 impl Samples {
@@ -29,10 +32,11 @@ impl Samples {
         self.seen.back().map_or(CommitIndex::ZERO, |(_, commit)| *commit)
     }
 
-    /// Returns the last sampled time at which the command at `commit` was not yet applied.
-    pub(crate) fn before(&self, commit: CommitIndex) -> u64 {
-        let behind = self.seen.partition_point(|(_, seen)| *seen < commit);
-        behind.checked_sub(1).map_or(0, |place| self.seen[place].0)
+    /// Returns the last sampled time at which the command of a delivery was not yet applied.
+    pub(crate) fn before(&self, delivery: &Delivery) -> u64 {
+        let seen = &self.of_topics.get(&delivery.topic).unwrap_or(self).seen;
+        let earlier = seen.partition_point(|(_, commit)| *commit < delivery.position.commit_index);
+        earlier.checked_sub(1).map_or(0, |index| seen[index].0)
     }
 }
 

@@ -213,7 +213,7 @@ impl World {
                 Output::SendForward { to, message } => self.send_frame(node, to, &PeerFrame::Forward(message)),
                 Output::SendCalls { to, frame } => self.send_frame(node, to, &PeerFrame::Calls(frame)),
                 Output::Announce(announcement) => self.announce(node, announcement),
-                Output::Misrouted { id, .. } => self.fail(format!("call {id} was sent back by the only shard")),
+                Output::Misrouted { id, call } => self.pass_call_on(node, id, call),
                 Output::Call { id, reply } => self.reply_to_call(node, now, id, reply),
                 Output::Role { epoch, is_leader, .. } => {
                     self.trace.note(self.now_us, "role", &[node as u64, epoch.get(), u64::from(is_leader)]);

@@ -59,10 +59,11 @@ impl World {
 
     fn check_exclusive_queue(&self, socket: &Socket, state: &State) -> Result<(), String> {
         let exists = state.topic_by_name(&socket.client.name).is_some();
+        let may_be_elsewhere = state.placement.topic(&socket.client.name).is_some();
         let may_have_expired = self.now_us >= socket.opened_us + (SESSION_MS - 10) * 1000;
 
         match socket.client.stage {
-            Stage::Open if !exists && !may_have_expired => {
+            Stage::Open if !exists && !may_be_elsewhere && !may_have_expired => {
                 Err("its exclusive queue was deleted while it was connected".to_owned())
             }
             Stage::Closed if exists => Err("its exclusive queue outlived close-ok".to_owned()),

@@ -15,7 +15,7 @@ use mortarmq_amqp::channel::{
     ChannelConfig, ExclusiveQueue, FoundQueue, TopologyReply, TopologyRequest, Upstream as _,
 };
 use mortarmq_amqp::connection::{Connection, Request};
-use mortarmq_node::{CatalogChange, NewQueue, PipelineEvent, Settings, StreamInput, ToConnection};
+use mortarmq_node::{CatalogChange, FromConnection, NewQueue, PipelineEvent, Settings, StreamInput, ToConnection};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Path, Setting, State};
 use mortarmq_types::{CommitIndex, ConnectionId, Seq, ShardId, TopicIncarnation};
@@ -25,12 +25,12 @@ use self::client::{Client, Stage};
 use self::records::Records;
 use self::upstream::{Guest, Inputs};
 use super::operator::changes::settings;
-use crate::world::{Event, Input, World};
+use crate::world::{Event, World};
 
 /// All AMQP clients and their connections.
 pub(crate) struct Amqp {
     /// The outputs that wait for each open stream.
-    pub(crate) outputs: BTreeMap<ConnectionId, Vec<ToConnection>>,
+    pub(crate) outputs: BTreeMap<ConnectionId, Vec<(ShardId, ToConnection)>>,
     /// The connections, by the number of their client.
     sockets: BTreeMap<u64, Socket>,
     /// The listener's settings in each run of each node. Its connections share a pool of producers.
@@ -150,7 +150,7 @@ impl World {
             schema: None,
             link: None,
             profile: None,
-            is_routed: false,
+            is_routed: true,
         });
     }
 
@@ -236,8 +236,8 @@ impl World {
     fn feed_channels(&mut self, socket: &mut Socket) {
         let mut events = Vec::new();
         for (number, stream) in socket.broker.upstreams() {
-            for output in self.amqp.outputs.get_mut(&stream.id).map(std::mem::take).unwrap_or_default() {
-                stream.pipeline.handle(ShardId::ZERO, output);
+            for (shard, output) in self.amqp.outputs.get_mut(&stream.id).map(std::mem::take).unwrap_or_default() {
+                stream.pipeline.handle(shard, output);
             }
             stream.flush();
             events.extend(std::iter::from_fn(|| stream.pipeline.poll_event()).map(|event| (number, event)));
@@ -257,12 +257,13 @@ impl World {
 
     fn send_inputs(&mut self, socket: &Socket) {
         for (connection, input) in socket.inputs.take() {
-            if matches!(input, StreamInput::Close) {
+            if matches!(input, FromConnection::Stream(_, StreamInput::Close)) {
                 self.amqp.outputs.remove(&connection);
+                self.close_streams(socket.node, connection);
             } else {
                 self.amqp.outputs.entry(connection).or_default();
+                self.pass_input(socket.node, connection, input);
             }
-            self.give(socket.node, Input::Stream { connection, input });
         }
     }
 }

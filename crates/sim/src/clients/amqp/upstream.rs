@@ -11,11 +11,11 @@ use mortarmq_node::{
     Failure, FromConnection, GroupSettles, MemberRequest, Pipeline, Request, SingleSettle, StreamInput, fold,
 };
 use mortarmq_shard::{NewRoute, PublishRunBuilder};
-use mortarmq_types::ConnectionId;
+use mortarmq_types::{ConnectionId, ShardId};
 use mortarmq_util::Rng;
 
 /// The inputs that a connection's streams have for their node.
-pub(super) type Inputs = Rc<RefCell<Vec<(ConnectionId, StreamInput)>>>;
+pub(super) type Inputs = Rc<RefCell<Vec<(ConnectionId, FromConnection)>>>;
 
 /// A login with all grants.
 pub(super) struct Guest {
@@ -43,7 +43,7 @@ impl Account for Guest {
     fn open_upstream(&mut self, _: u16) -> Stream {
         // The ids of other connections count up from 1.
         let id = ConnectionId::new(self.rng.between(1 << 32, 1 << 60));
-        self.inputs.borrow_mut().push((id, StreamInput::Open));
+        self.inputs.borrow_mut().push((id, FromConnection::Stream(ShardId::ZERO, StreamInput::Open)));
 
         Stream {
             id,
@@ -116,7 +116,6 @@ impl Upstream for Stream {
         self.pipeline.submit(std::mem::take(&mut self.requests));
 
         while let Some(input) = self.pipeline.poll_input() {
-            let FromConnection::Stream(_, input) = input else { unreachable!("AMQP clients run with one shard") };
             self.inputs.borrow_mut().push((self.id, input));
         }
     }
@@ -124,6 +123,6 @@ impl Upstream for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        self.inputs.borrow_mut().push((self.id, StreamInput::Close));
+        self.inputs.borrow_mut().push((self.id, FromConnection::Stream(ShardId::ZERO, StreamInput::Close)));
     }
 }

@@ -17,7 +17,7 @@ use crate::world::{Retry, Window, World};
 #[derive(Default)]
 pub(super) struct Expectations {
     /// How the consumer ended each delivery whose successor has not arrived yet.
-    ends: BTreeMap<u64, End>,
+    ends: BTreeMap<(TopicIncarnation, u64), End>,
     /// The commit index and cluster time when it last sent a settle.
     clock: (CommitIndex, TopicTime),
 }
@@ -46,14 +46,15 @@ impl World {
         what: &What,
     ) -> LeaseTime {
         if matches!(what, What::Ack | What::AckLate | What::AckTwice | What::AckMessage | What::AckHidden) {
-            self.deliveries.note_ack(delivery_id, None);
+            self.deliveries.note_ack(topic, delivery_id, None);
         }
 
         let call_ns = self.now_ns();
-        let now = self.newest_state().map(|state| (state.commit_index, state.read_clock(state.clock_of(topic))));
+        let holder = self.newest_state().filter(|state| state.topics.contains_key(&topic));
+        let now = holder.map(|state| (state.commit_index, state.read_clock(state.clock_of(topic))));
         let expected = &mut self.consumers[number].expected;
         if let What::Nack { delay_ms } = *what {
-            expected.ends.entry(delivery_id).or_insert(End::Nacked { call_ns, delay_ms });
+            expected.ends.entry((topic, delivery_id)).or_insert(End::Nacked { call_ns, delay_ms });
         }
         let Some((commit_index, now)) = now else { return LeaseTime::ZERO };
         expected.clock = (commit_index, now.cluster);
@@ -68,7 +69,7 @@ impl World {
 
         if said.held.served_until_us.is_some() {
             let due_us = said.held.received_us + delay_ms * 1000;
-            self.consumers[number].expected.ends.insert(said.delivery_id, End::Postponed { due_us });
+            self.consumers[number].expected.ends.insert((said.held.topic, said.delivery_id), End::Postponed { due_us });
         }
     }
 
@@ -89,7 +90,11 @@ impl World {
         let consumer = &mut self.consumers[number];
         // A retried ack may belong to an earlier member.
         for (id, held) in consumer.held.iter().filter(|(_, held)| !held.was_retried) {
-            consumer.expected.ends.entry(*id).or_insert(End::Left { was_live: held.served_until_us > served_us });
+            consumer
+                .expected
+                .ends
+                .entry((held.topic, *id))
+                .or_insert(End::Left { was_live: held.served_until_us > served_us });
         }
     }
 
@@ -100,7 +105,7 @@ impl World {
             self.inspect(delivery, group, consumer.member.map(|member| member.id));
         }
 
-        let previous = delivery.previous.get();
+        let previous = (delivery.topic, delivery.previous.get());
         let end = self.consumers.iter_mut().find_map(|consumer| consumer.expected.ends.remove(&previous));
         let violation = end
             .and_then(|end| self.wrong_retry(number, delivery, &end))

@@ -65,7 +65,7 @@ impl World {
         if said.what != What::Ack {
             return;
         }
-        self.deliveries.note_ack(said.delivery_id, Some(position.commit_index));
+        self.deliveries.note_ack(said.held.topic, said.delivery_id, Some(position.commit_index));
 
         // A settle is remembered for a minute, of which faults may take some.
         let is_recent = self.now_us < said.held.received_us + 5_000_000;

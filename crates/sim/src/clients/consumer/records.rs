@@ -21,7 +21,7 @@ impl World {
 
     /// Records a delivery and the identity of its message.
     pub(super) fn record_deliver(&mut self, number: usize, delivery: &Delivery, known: value::Held, lease_ms: u64) {
-        let (call, ret) = ((self.samples.before(delivery.position.commit_index) + 1) * 1000, self.now_ns());
+        let (call, ret) = ((self.samples.before(delivery) + 1) * 1000, self.now_ns());
         if known.key.is_some() && self.plan_of(number).is_some_and(|plan| plan.is_variable) {
             // The lease may end with an earlier one of its key, which a history without an order can only show in this way.
             self.record_operation(number, OperateKind::Revoke, delivery.topic, call.min(ret), None);

@@ -95,7 +95,7 @@ impl World {
         if consumer.timeouts.receive.is_none() {
             return false;
         }
-        let deadline_us = self.samples.before(delivery.position.commit_index) + lease_ms * 1000;
+        let deadline_us = self.samples.before(delivery) + lease_ms * 1000;
         consumer.timeouts.deadlines_us.entry((delivery.topic, id)).or_insert(deadline_us);
         consumer.timeouts.returned.insert(id, consumer.held[&id].clone());
         // Any settle makes the repeat a new receive, or gets it rejected.

@@ -5,12 +5,15 @@ mod checks;
 
 use std::collections::BTreeMap;
 
-use mortarmq_node::{Call, CallCounts, CallReply, CallResponse, ErrorCode, Failure, Now, Outcome, QueryReply, Receive};
+use mortarmq_node::{
+    Call, CallCounts, CallReply, CallResponse, ErrorCode, Failure, Now, Outcome, QueryReply, Receive, UnfinishedCall,
+};
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Position};
 use mortarmq_util::Rng;
 
 use super::World;
 use super::event::{Client, Event, Input};
+use super::fleet::HostInput;
 use crate::clients::inspector::Inspection;
 use crate::clients::mover::MoverCall;
 use crate::clients::operator::limits::PauseCall;
@@ -153,6 +156,10 @@ impl World {
             Call::Query(_) | Call::Admin(_) => None,
         };
         let due = wait_ms.map(|wait_ms| now.monotonic.after_ms(wait_ms + self.settings.timeout_ms));
+        if self.is_in_fleet() {
+            return self.give_host(node, HostInput::Call(id, Box::new(UnfinishedCall::new(now.monotonic, call))));
+        }
+
         self.calls.open.entry(id).and_modify(|open| open.due = due);
         let Some(process) = &mut self.nodes[node].process else { return };
         process.node.handle_call(now, id, call);
@@ -176,6 +183,9 @@ impl World {
     /// Tells the node that a caller has gone. A reply that the node has already queued may still follow in this turn.
     pub(super) fn take_abandoned(&mut self, node: usize, now: Now, id: u64) {
         self.calls.open.entry(id).and_modify(|open| open.is_node_told = true);
+        if self.is_in_fleet() {
+            self.give_host(node, HostInput::CallAbandoned(id));
+        }
         self.nodes[node].process.iter_mut().for_each(|process| process.node.handle_call_abandoned(now, id));
     }
 
@@ -186,6 +196,12 @@ impl World {
         for (id, open) in lost {
             open.caller.into_iter().for_each(|caller| self.fail_call(id, caller, Outcome::Unknown));
         }
+    }
+
+    /// Passes a call that shard 0 has sent back on to the host.
+    pub(super) fn pass_call_on(&mut self, node: usize, id: u64, call: Box<UnfinishedCall>) {
+        self.calls.open.entry(id).and_modify(|open| open.due = None);
+        self.give_host(node, HostInput::Call(id, call));
     }
 
     fn fail_call(&mut self, id: u64, caller: Caller, outcome: Outcome) {
@@ -224,6 +240,18 @@ impl World {
             served_us: self.served_us(),
         });
         self.stop_loop_if_closed(node);
+    }
+
+    /// Sends the reply of a host, or returns the release of its messages if the caller has gone. It may come from any shard, so only
+    /// the caller and the history check it.
+    pub(super) fn reply_from_host(&mut self, now: MonotonicTime, id: u64, reply: CallReply) -> Option<Call> {
+        let Some(Open { caller: Some(caller), began_us, .. }) = self.calls.open.remove(&id) else {
+            return reply.release();
+        };
+
+        let took_ms = (self.now_us - began_us) / 1000;
+        self.send_reply(Replied { id, caller, reply, may_be_retried: true, sent_at: now, took_ms, served_us: None });
+        None
     }
 
     fn send_reply(&mut self, replied: Replied) {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use mortarmq_node::Node;
-use mortarmq_shard::placement::key_of;
+use mortarmq_shard::family::Entity;
+use mortarmq_shard::placement::{TopicRow, key_of};
 use mortarmq_shard::{Catalog, Overview};
 use mortarmq_types::TopicIncarnation;
 
@@ -21,7 +22,7 @@ pub(super) struct Seen {
 #[derive(Debug, PartialEq, Eq)]
 struct Topic {
     name: String,
-    shard: usize,
+    /// Whether a shard serves it, or it is on its way to one.
     is_live: bool,
 }
 
@@ -43,7 +44,7 @@ impl Fleet {
     pub(super) fn unfinished_placement(&self) -> Option<String> {
         let is_live = |id| self.seen.topics.get(id).is_some_and(|topic| topic.is_live);
         let defaults = |shard: usize| Some(self.shards[shard].world.main_node()?.shard().state().defaults());
-        let has_calls = |node: &usize| self.host(*node).has_calls();
+        let has_calls = |node: &usize| self.shards[0].world.is_scripted && self.host(*node).has_calls();
 
         if let Some((shard, row)) =
             self.table().shards().iter().find(|(_, row)| !row.is_open || row.issued() > row.confirmed)
@@ -53,6 +54,8 @@ impl Fleet {
             Some(format!("a replica of shard {shard} does not vote"))
         } else if let Some(shard) = (1..self.shards.len()).find(|shard| defaults(*shard) != defaults(0)) {
             Some(format!("shard {shard} has other defaults than shard 0"))
+        } else if let Some((id, row)) = self.table().undecided().next() {
+            Some(format!("move {id} does not end: {row:?}"))
         } else if let Some(row) = self.table().topics().find(|row| !is_live(&row.permit.id)) {
             Some(format!("a row has no topic: {row:?}"))
         } else if let Some(node) = self.nodes().find(has_calls) {
@@ -100,17 +103,21 @@ impl Fleet {
                 assert_eq!(holder, shard, "{name} is live in two shards");
                 assert!(!table.is_in_use() || table.shard_of(id) == Some(shard_id(shard)), "{name} lacks its row");
 
-                let topic = || Topic { name: name.to_owned(), shard, is_live: true };
+                let topic = || Topic { name: name.to_owned(), is_live: true };
                 assert_eq!(*topics.entry(id).or_insert_with(topic), topic(), "incarnation {id} is used again");
             }
         }
 
         for (id, topic) in topics {
-            let Overview { catalog, mandate, .. } = &overviews[topic.shard];
-            topic.is_live = catalog.topic(&topic.name).is_some_and(|listing| listing.id == *id);
+            let holds = |Overview { catalog, mandate, .. }: &Overview| {
+                catalog.topic(&topic.name).is_some_and(|listing| listing.id == *id)
+                    || mandate.exported.values().any(|family| family.0.contains(&Entity::Topic(*id)))
+            };
+            let is_arriving = |row: &TopicRow| overviews[row.shard.get() as usize].mandate.applied < row.since;
+            topic.is_live = overviews.iter().any(holds) || table.topic_by_id(*id).is_some_and(is_arriving);
 
-            let is_permitted = mandate.permit(&topic.name).is_some_and(|permit| permit.id == *id);
-            assert!(!is_permitted, "shard {} may create incarnation {id} a second time", topic.shard);
+            let mut permits = overviews.iter().filter_map(|overview| overview.mandate.permit(&topic.name));
+            assert!(permits.all(|permit| permit.id != *id), "a shard may create incarnation {id} a second time");
         }
     }
 }

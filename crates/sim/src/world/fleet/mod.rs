@@ -1,10 +1,12 @@
 //! A cluster with several shards: one [`Script`] per shard, all on the same machines, and the [`Host`] of each machine.
 //!
 //! Each shard keeps its own clocks, clients, history and checks. Its clients reach it through the hosts, and the hosts use its
-//! links, with all their faults. `machines` starts and stops hosts and replicas, and `checks` compares the shards with each other.
+//! links, with all their faults. `machines` starts and stops hosts and replicas, `moves` moves topics, and `checks`
+//! compares the shards with each other.
 
 mod checks;
 mod machines;
+mod moves;
 
 use std::collections::BTreeMap;
 
@@ -17,10 +19,11 @@ use mortarmq_types::{ConnectionId, MonotonicTime, ShardId, TopicIncarnation};
 
 use self::checks::Seen;
 use self::machines::Machine;
+pub use self::moves::MoveStage;
 use super::faults::readmit::node_id;
 use super::script::Script;
 use super::{Event, World};
-use crate::plan::Settings;
+use crate::plan::{Plan, Settings};
 
 /// A simulated cluster that a test drives. Shards and nodes are numbered from 0.
 pub struct Fleet {
@@ -38,9 +41,20 @@ pub(super) enum HostInput {
     Frame(PeerFrame),
     Connection(ConnectionId, FromConnection),
     Disconnected(ConnectionId),
+    Call(u64, Box<UnfinishedCall>),
+    CallAbandoned(u64),
 }
 
 impl World {
+    pub(crate) const fn is_in_fleet(&self) -> bool {
+        self.host_inputs.is_some()
+    }
+
+    /// Whether its clients may use several shards at once, whose positions and delivery ids are unrelated.
+    pub(crate) const fn is_spread(&self) -> bool {
+        self.is_in_fleet() && !self.is_scripted
+    }
+
     pub(super) fn give_host(&mut self, node: usize, input: HostInput) {
         match &mut self.host_inputs {
             Some(inputs) => inputs.push((node, input)),
@@ -53,15 +67,32 @@ impl Fleet {
     /// Starts shard 0 on the `nodes` of the settings, and adds the `spare_nodes` without a replica.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        let mut first = Script::new(settings.clone());
+        Self::around(Script::new(settings))
+    }
+
+    /// As [`Self::new`], but shard 0 has the clients and the steps of a plan. Their topics may then move to any shard.
+    #[must_use]
+    pub fn with_workload(plan: &Plan) -> Self {
+        let mut world = World::new(plan, None);
+        world.queue.retain(|due| !matches!(due.event, Event::Resize | Event::EndOfWork));
+
+        let mut first = Script::of(world);
+        let has_topics = |world: &World| (0..world.topics.len()).all(|topic| world.topics.get(topic).current.is_some());
+        first.expect_within(20_000, |script| {
+            has_topics(&script.world) && script.apply_version(0) == Some(plan.settings.apply_version)
+        });
+        Self::around(first)
+    }
+
+    fn around(mut first: Script) -> Self {
         first.world.host_inputs = Some(Vec::new());
 
         let mut fleet = Self {
-            settings,
+            settings: first.world.settings.clone(),
             machines: first.nodes().map(|_| Machine::new()).collect(),
             shards: vec![first],
             replies: BTreeMap::new(),
-            last_call: 0,
+            last_call: OWN_CALLS,
             seen: Seen::default(),
         };
 
@@ -231,6 +262,7 @@ impl Fleet {
         let is_settled = self.run_until(30_000, |fleet| fleet.unfinished_placement().is_none());
         assert!(is_settled, "P12: {:?} after all faults healed", self.unfinished_placement());
 
+        self.bring_topics_home();
         for shard in &mut self.shards {
             shard.stop_producers();
             shard.world.happen(Event::EndOfWork);
@@ -263,6 +295,7 @@ impl Fleet {
         }
 
         self.check_shards();
+        self.sample_topics();
         for node in self.nodes() {
             self.tick(node);
             self.dispatch(node);
@@ -276,6 +309,8 @@ impl Fleet {
         match input {
             HostInput::Frame(frame) => host.handle_peer_frame(now, shard, &frame),
             HostInput::Connection(connection, input) => host.handle_connection(now, connection, input),
+            HostInput::Call(id, call) => host.handle_call(now, id, *call),
+            HostInput::CallAbandoned(id) => host.handle_call_abandoned(now, id),
             HostInput::Disconnected(connection) => host.handle_disconnected(now, connection),
         }
     }
@@ -287,6 +322,11 @@ impl Fleet {
                 HostOutput::Send(to, shard, frame) => {
                     self.shards[shard.get() as usize].world.send_frame(node, to, &frame)
                 }
+                HostOutput::Call(id @ ..OWN_CALLS, reply) => {
+                    if let Some(release) = self.shards[0].world.reply_from_host(now, id, reply) {
+                        self.machines[node].host.as_mut().expect("it has replied").handle_detached_call(now, release);
+                    }
+                }
                 HostOutput::Call(id, reply) => assert!(self.replies.insert(id, reply).is_none(), "a second reply"),
                 HostOutput::Connection(connection, shard, output) => self.send_to(node, connection, shard, output),
             }
@@ -295,7 +335,10 @@ impl Fleet {
 
     /// Passes an output to the world that has the connection. Deliveries that it refuses go back.
     fn send_to(&mut self, node: usize, connection: ConnectionId, shard: ShardId, output: ToConnection) {
-        let world = &mut self.shards[(connection.get() / CONNECTIONS_PER_SHARD) as usize].world;
+        // AMQP channels have random ids, and belong to shard 0.
+        let home = (connection.get() / CONNECTIONS_PER_SHARD) as usize;
+        let home = if home < self.shards.len() { home } else { 0 };
+        let world = &mut self.shards[home].world;
 
         if let Some(ToConnection::Deliveries { subscription, messages, .. }) = world.transfer(connection, shard, output)
         {
@@ -308,6 +351,9 @@ impl Fleet {
 fn shard_id(shard: usize) -> ShardId {
     ShardId::new(shard.try_into().expect("there are few shards"))
 }
+
+/// The calls of shard 0's clients have lower ids.
+const OWN_CALLS: u64 = 1 << 32;
 
 const PARTITIONS: u16 = 2;
 

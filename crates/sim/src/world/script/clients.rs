@@ -221,6 +221,7 @@ impl Script {
     /// Handles an event that concerns the script, and passes any other to the world.
     pub(super) fn handle_event(&mut self, event: Event) {
         match event {
+            _ if !self.world.is_scripted => self.world.happen(event),
             Event::Act { client: Client::Producer(number), token: PRODUCE } => self.produce(number),
             Event::Act { client: Client::Consumer(number), token } if self.is_held(number, token) => {
                 self.postpone(event)

@@ -1,7 +1,9 @@
 //! The checks at the end of a script.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use mortarmq_types::TopicIncarnation;
 
 use super::{Activity, Script};
 use crate::verdict::{judge, verdict};
@@ -37,16 +39,18 @@ impl Script {
     pub fn check_equal(&mut self) {
         let first = self.world.next_in_use(0);
         let commit_index = self.node(first).position().commit_index;
-        let expected = self.partition_files(first);
+        let expected = self.compared_files(first);
 
         for node in self.world.in_use() {
             self.world.check_all(node);
             assert_eq!(self.node(node).position().commit_index, commit_index, "node {first} or {node} is behind");
 
-            let found = self.partition_files(node);
+            let found = self.compared_files(node);
             for path in expected.keys().chain(found.keys()) {
+                // The topics of a plan trim their files, which each node also removes in its own time.
+                let is_trimmed = self.world.is_spread() && found.contains_key(path) != expected.contains_key(path);
                 assert!(
-                    found.get(path) == expected.get(path),
+                    is_trimmed || found.get(path) == expected.get(path),
                     "{} differs on nodes {first} and {node}",
                     path.display()
                 );
@@ -59,6 +63,20 @@ impl Script {
     pub fn partition_files(&self, node: usize) -> BTreeMap<PathBuf, Vec<u8>> {
         let read = |path: PathBuf| (path.clone(), self.disk(node).contents(&path).expect("the file was listed"));
         self.files(node, "topics", "").into_iter().map(read).collect()
+    }
+
+    /// Leaves out the directories of topics that have moved away since. Each node removes those at its own next checkpoint.
+    fn compared_files(&self, node: usize) -> BTreeMap<PathBuf, Vec<u8>> {
+        let state = self.node(node).shard().state();
+        let mut files = self.partition_files(node);
+
+        if state.mandate.last_move_end > 0 {
+            let stays: BTreeSet<_> = files.keys().filter_map(|path| stay_of(path)).collect();
+            let latest: BTreeMap<_, _> =
+                stays.into_iter().filter(|(topic, _)| state.topics.contains_key(topic)).collect();
+            files.retain(|path, _| stay_of(path).is_some_and(|(topic, arrival)| latest.get(&topic) == Some(&arrival)));
+        }
+        files
     }
 
     /// Ends all faults, and returns the time until the last pause is over.
@@ -93,7 +111,7 @@ impl Script {
         world.histories.close(&world.topics, world.now_us);
 
         for history in world.histories.finished() {
-            let report = judge(history).expect("the simulator wrote the history");
+            let report = judge(history, world.is_spread()).expect("the simulator wrote the history");
             if let Some(failure) = verdict(&report, &history.name, world.is_over) {
                 panic!("{failure}");
             }
@@ -109,4 +127,11 @@ impl Drop for Script {
             self.check_history();
         }
     }
+}
+
+/// The topic of a partition file, and the move that brought it.
+fn stay_of(file: &Path) -> Option<(TopicIncarnation, u64)> {
+    let directory = file.iter().nth_back(2)?.to_str()?;
+    let (topic, arrival) = directory.split_once('.').unwrap_or((directory, "0"));
+    Some((u64::from_str_radix(topic, 16).ok()?.into(), arrival.parse().ok()?))
 }

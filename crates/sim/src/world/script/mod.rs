@@ -91,6 +91,10 @@ impl Script {
         world.consumers.clear();
         world.queue.retain(|due| matches!(due.event, Event::Start { .. } | Event::Patience));
 
+        Self::of(world)
+    }
+
+    pub(super) fn of(world: World) -> Self {
         Self { world, clients: clients::Clients::default(), stalled: BTreeSet::new(), events: 0 }
     }
 

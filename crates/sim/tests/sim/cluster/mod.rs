@@ -8,6 +8,8 @@ mod copies;
 mod failover;
 mod leases;
 mod links;
+mod moves;
+mod moving_workloads;
 mod quorum;
 mod random;
 mod readmit;

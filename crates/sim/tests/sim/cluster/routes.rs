@@ -68,15 +68,15 @@ fn old_leader_gets_no_call_about_exchanges() {
     }
 }
 
-fn creation() -> Call {
+pub(super) fn creation() -> Call {
     change(ExchangeCommand::Create(ExchangeDefinition { name: "events".into(), ..ExchangeDefinition::default() }))
 }
 
-fn change(command: ExchangeCommand) -> Call {
+pub(super) fn change(command: ExchangeCommand) -> Call {
     Call::Admin(AdminOperation::Catalog(CatalogChange::Exchange(command.into())))
 }
 
-fn route(number: u64) -> PublishRun {
+pub(super) fn route(number: u64) -> PublishRun {
     let record =
         NewRecord { producer_id: 1.into(), producer_seq: number.into(), key: b"", has_headers: false, body: &[0; 6] };
 

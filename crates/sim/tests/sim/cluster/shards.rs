@@ -20,7 +20,7 @@ fn five_nodes(seed: u64) -> Fleet {
 }
 
 /// Shard 0 on nodes 0 to 2 and shard 1 on nodes 2 to 4, each with a topic.
-fn two_shards(seed: u64) -> (Fleet, [TopicIncarnation; 2]) {
+pub(super) fn two_shards(seed: u64) -> (Fleet, [TopicIncarnation; 2]) {
     let mut fleet = five_nodes(seed);
     let (_, old) = fleet.declare(3, "old");
     fleet.add_shard(&[2, 3, 4]);
@@ -30,14 +30,14 @@ fn two_shards(seed: u64) -> (Fleet, [TopicIncarnation; 2]) {
     (fleet, [old, new])
 }
 
-fn add_clients(fleet: &mut Fleet, shard: usize, topic: TopicIncarnation) {
+pub(super) fn add_clients(fleet: &mut Fleet, shard: usize, topic: TopicIncarnation) {
     for _ in 0..3 {
         fleet.shard(shard).add_producer(topic, 30_000);
     }
     fleet.shard(shard).add_consumer(topic);
 }
 
-fn publish(fleet: &mut Fleet, node: usize, topic: TopicIncarnation) -> Result<(), (ErrorCode, Outcome)> {
+pub(super) fn publish(fleet: &mut Fleet, node: usize, topic: TopicIncarnation) -> Result<(), (ErrorCode, Outcome)> {
     fleet.ask(node, Call::Publish(message(topic, 0, 0))).map(drop).map_err(|failure| (failure.code, failure.outcome))
 }
 
@@ -45,7 +45,7 @@ fn deletion(name: &str) -> Call {
     Call::Admin(AdminOperation::DeleteTopic { name: name.to_owned() })
 }
 
-fn replica_move(shard: u32, from: usize, to: usize) -> Call {
+pub(super) fn replica_move(shard: u32, from: usize, to: usize) -> Call {
     Call::Admin(AdminOperation::MoveReplica { shard: ShardId::new(shard), from: node_id(from), to: node_id(to) })
 }
 
@@ -201,7 +201,7 @@ fn change_catalog(fleet: &mut Fleet, rng: &mut Rng) {
     fleet.call(rng.below(5) as usize, call);
 }
 
-fn inject(fleet: &mut Fleet, rng: &mut Rng) {
+pub(super) fn inject(fleet: &mut Fleet, rng: &mut Rng) {
     let shard = rng.below(3) as usize;
     let any = rng.below(5) as usize;
     let node = *rng.pick(&[any, fleet.shards()[shard].leader().unwrap_or(any)]);
@@ -229,7 +229,8 @@ fn inject(fleet: &mut Fleet, rng: &mut Rng) {
 }
 
 /// Runs a schedule as it is, and then with a planted bug, which must cause a failure that contains `expected`.
-fn assert_catches(mutant: Mutant, schedule: fn(), expected: &str) {
+pub(super) fn assert_catches(mutant: Mutant, schedule: fn(), expected: &str) {
+    mutants::choose(None);
     schedule();
 
     mutants::choose(Some(mutant));

@@ -1,0 +1,123 @@
+//! The clients of generated plans, whose topics move between three shards while faults hit each stage of the moves.
+
+use std::panic::catch_unwind;
+
+use mortarmq_node::{AdminOperation, Call};
+use mortarmq_shard::placement::Decision;
+use mortarmq_sim::draw;
+use mortarmq_sim::fleet::{Fleet, MoveStage};
+use mortarmq_sim::plan::{Deed, Plan, Settings};
+use mortarmq_sim::script::Script;
+use mortarmq_util::Rng;
+use mortarmq_util::testing::Sample;
+
+use super::shards::{inject, replica_move};
+
+#[test]
+fn random_moves_keep_guarantees() {
+    let seeds: Vec<u64> = match std::env::var("MORTARMQ_MOVE_SEEDS") {
+        Ok(range) => {
+            range.split_once("..").map(|(from, to)| from.parse().unwrap()..to.parse().unwrap()).unwrap().collect()
+        }
+        Err(_) => Sample::one_in(10).of(1..61).collect(),
+    };
+
+    let mut done = 0;
+    let mut failed = Vec::new();
+    for &seed in &seeds {
+        match catch_unwind(|| run(seed)) {
+            Ok(moves) => done += moves,
+            Err(_) => failed.push(seed),
+        }
+    }
+
+    assert_eq!(failed, [0; 0], "these seeds fail");
+    assert!(done >= 2 * seeds.len(), "only {done} moves were done");
+    println!("{} seeds hold, with {done} moves", seeds.len());
+}
+
+/// Returns the number of moves that were done.
+fn run(seed: u64) -> usize {
+    use MoveStage::{Begun, Copying, Decided, Exported, Finished, Prepared};
+
+    let mut rng = Rng::new(seed);
+    let mut fleet = Fleet::with_workload(&workload(seed, &mut rng));
+    fleet.add_shard(&[2, 3, 4]);
+    fleet.add_shard(&[0, 1, 4]);
+
+    while fleet.shards()[0].now_us() < WORK_MS * 1000 {
+        let rows: Vec<_> = fleet.table().topics().map(|row| (row.permit.id, u64::from(row.shard.get()))).collect();
+        let (topic, from) = *rng.pick(&rows);
+        let node = rng.below(5) as usize;
+        let id = fleet.begin_move(node, topic, (from + 1 + rng.below(2)) as usize % 3);
+
+        if fleet.run_to_stage(100, id, Begun) {
+            fleet.run_to_stage(800, id, *rng.pick(&[Begun, Copying, Exported, Exported, Prepared, Decided, Finished]));
+        }
+        match rng.below(12) {
+            0..6 => inject(&mut fleet, &mut rng),
+            6 | 7 => _ = fleet.call(node, Call::Admin(AdminOperation::CancelMove(id))),
+            8 => _ = fleet.call(node, replica_move(1, rng.below(5) as usize, rng.below(5) as usize)),
+            _ => {}
+        }
+
+        fleet.run_for(rng.below(200));
+        if !rng.one_in(3) {
+            fleet.heal();
+            fleet.nodes().for_each(|node| fleet.start(node));
+        }
+    }
+
+    fleet.end();
+    fleet.table().moves().values().filter(|row| row.decision == Some(Decision::Done)).count()
+}
+
+/// A seed's producers and consumers. Its operators are left out, because they inspect the state of one shard.
+fn workload(seed: u64, rng: &mut Rng) -> Plan {
+    let Plan { settings: drawn, mut steps, .. } = draw(seed);
+    steps.retain(|step| {
+        use Deed::{Die, Leave, Publish, Repeat, ResetConsumer, ResetProducer, Stall};
+        step.at_us < WORK_MS * 1000
+            && matches!(
+                step.what,
+                Publish { .. }
+                    | Repeat { .. }
+                    | ResetProducer { .. }
+                    | ResetConsumer { .. }
+                    | Die { .. }
+                    | Leave { .. }
+                    | Stall { .. }
+            )
+    });
+
+    let settings = Settings {
+        spare_nodes: 2,
+        work_ms: WORK_MS,
+        operations: 0,
+        move_piece_bytes: *rng.pick(&[4096, 65_536]),
+        amqp_clients: *rng.pick(&[0, 0, 1, 2]),
+        topics: drawn.topics,
+        partitions: drawn.partitions,
+        groups: drawn.groups,
+        producers: drawn.producers,
+        consumers: drawn.consumers,
+        call_producers: drawn.call_producers,
+        call_consumers: drawn.call_consumers,
+        queues: drawn.queues,
+        exclusive_groups: drawn.exclusive_groups,
+        transactions_percent: drawn.transactions_percent,
+        abandon_permille: drawn.abandon_permille,
+        dead_permille: drawn.dead_permille,
+        retention_bytes: drawn.retention_bytes,
+        segment_bytes: drawn.segment_bytes,
+        checkpoint_after_bytes: drawn.checkpoint_after_bytes.max(1 << 19),
+        peer_lag_bytes: drawn.peer_lag_bytes,
+        journal_keep_bytes: drawn.journal_keep_bytes,
+        recent_bytes: drawn.recent_bytes,
+        read_us: drawn.read_us,
+        ..Script::settings(seed)
+    };
+    Plan { settings, steps, faults: Vec::new() }
+}
+
+const WORK_MS: u64 = 7000;
