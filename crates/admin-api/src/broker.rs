@@ -56,6 +56,9 @@ pub struct BrokerStatus {
     /// The highest apply version that this node supports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub apply_version_max: Option<u32>,
+    /// Its failure zone, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 impl BrokerStatus {
@@ -127,6 +130,9 @@ pub struct LinkStatus {
     /// Whether the peer's data is on the same device as this node's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub same_device: Option<bool>,
+    /// The failure zone that the peer last reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// The state of the peer's storage; omitted unless the peer has reported it in the last five seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<NodeHealth>,

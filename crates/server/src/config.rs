@@ -43,6 +43,8 @@ pub struct Config {
     pub node_id: NodeId,
     /// The cluster; `None` for a single node.
     pub cluster: Option<Cluster>,
+    /// The node's failure zone.
+    pub zone: Option<String>,
     /// The address for wire protocol clients. Port 0 picks a free port.
     pub listen_client: SocketAddr,
     /// The address for WebSocket clients, if enabled. Port 0 picks a free port.
@@ -335,6 +337,7 @@ impl Settings {
         Ok(Config {
             node_id,
             cluster: peers::check(node_id, peers, value("listen_peer").address(), secret, peer_tls, join)?,
+            zone: value("zone").text(),
             listen_client: address("listen_client")?,
             listen_ws: optional("listen_ws")?,
             listen_http: optional("listen_http")?,

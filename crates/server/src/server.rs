@@ -109,6 +109,7 @@ impl Server {
 
         // Check ownership first, so that another node's data is never modified. This writes only to a new directory.
         let peers = Peers::default();
+        peers.statuses.set_zone(config.node_id, config.zone.clone());
         let (identity, peer) = cluster::identity(&config, &*disk, (&runtime, &peers), &certificates, permits)?;
         let cluster_id = identity.cluster_id;
         crate::host::file_system::warn_unless_durable(&config.data_dir);

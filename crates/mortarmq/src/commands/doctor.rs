@@ -10,6 +10,7 @@ mod retention;
 mod schedules;
 mod settings;
 mod waiting;
+mod zones;
 
 use std::path::PathBuf;
 
@@ -21,7 +22,7 @@ use crate::output::{Cell, RowArgs, Rows, note};
 ///
 /// By default, queries the broker at --admin for version skew, access control, readiness, open file limit, file system,
 /// free space, fsync latency, rejected connections, certificates in use and corruption. In a cluster it also checks peer reachability,
-/// `peers` lists, clock skew, shared disks and versions; query the leader to include replication.
+/// `peers` lists, clock skew, shared disks, zones and versions; query the leader to include replication.
 ///
 /// It names each group that a limit has stopped or that keeps a harmful default of version 0.2.0, and each group or delayed
 /// message that holds data past its retention.

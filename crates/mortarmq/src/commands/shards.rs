@@ -44,7 +44,7 @@ pub(crate) struct AddArgs {
     /// Number of shards
     #[arg(long, value_name = "N", default_value_t = 1)]
     count: u8,
-    /// IDs of the nodes to hold them, separated by commas [default: those with the fewest replicas]
+    /// IDs of the nodes to hold them, separated by commas [default: across zones, those with the fewest replicas]
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     nodes: Vec<u16>,
     /// Accept that the cluster then cannot take backups, remove shards or move topics between them

@@ -50,6 +50,7 @@ fn values(kind: Kind) -> String {
         Kind::Choice(names) => names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Arguments | Kind::Peers => "list".to_owned(),
         Kind::Url => "URL or `none`".to_owned(),
+        Kind::Zone => "name or `none`".to_owned(),
         Kind::Region => "name".to_owned(),
         Kind::Secret(_) | Kind::Password => "string or `none`".to_owned(),
     }

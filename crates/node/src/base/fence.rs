@@ -6,6 +6,7 @@
 //! Failure rule 4; docs/internals/membership.md.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use mortarmq_calls::Failure;
 use mortarmq_replica::Conflict;
@@ -21,6 +22,8 @@ pub struct PeerFindings {
     pub removal: Option<String>,
     /// The peers that had another cluster's data when they last responded.
     pub foreign: BTreeMap<NodeId, ForeignPeer>,
+    /// The failure zone, if any, of this node and of each peer that has reported since this process started.
+    pub zones: Arc<BTreeMap<NodeId, Option<String>>>,
 }
 
 /// A peer with another cluster's data.

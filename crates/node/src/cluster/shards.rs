@@ -1,5 +1,7 @@
 //! An operator's requests about shards: adding them, moving their replicas, and describing this one.
 
+mod layout;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_admin_api::{Objection, ShardView, ShardsView};
@@ -8,7 +10,9 @@ use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::SHARDS_MAX;
 use mortarmq_shard::{Command, NodeStatus, State};
 use mortarmq_types::{NodeId, ShardId};
+use mortarmq_wire::ErrorCode;
 
+use self::layout::Layout;
 use super::Cluster;
 use super::membership::steps::pending_nodes;
 use super::peers::quorum_state;
@@ -21,6 +25,9 @@ use crate::write::waiter::{Change, WaiterKind};
 /// Handles a request whose read index is confirmed. The response lists the objections, or else the new shards once they are recorded.
 pub(crate) fn add_shards(engine: &mut Engine, query: u64, request: &NewShards) -> Result<(), Failure> {
     engine.base.check_apply_version(&add_shard(BTreeSet::new()))?;
+    if request.nodes.is_empty() {
+        check_zones_known(&engine.base)?;
+    }
 
     match plan(&engine.base, request) {
         Ok(mut plan) => {
@@ -49,19 +56,23 @@ pub(crate) fn move_replica(engine: &mut Engine, query: u64, shard: ShardId, from
 }
 
 impl Cluster {
-    /// The move of a replica from a leaving node to the running node with the fewest replicas, if one is needed and possible.
+    /// The move of a replica from a leaving node to the best running node, if one is needed and possible.
     pub(super) fn next_replica_move(&self, base: &Base) -> Option<PlacementCommand> {
         let State { nodes, placement, .. } = base.state();
         let is_leaving = |node: &NodeId| nodes.status(*node) == Some(NodeStatus::Leaving);
 
         placement.shards().iter().find_map(|(shard, row)| {
             let from = row.staying().find(is_leaving)?;
-            let takes_it =
-                |node: &NodeId| self.hears_host(base, *node) && check_move(base, *shard, from, *node).is_ok();
-            let (to, _) =
-                replica_counts(base).into_iter().filter(|(node, _)| takes_it(node)).min_by_key(|(_, count)| *count)?;
+            let others = row.staying().filter(|node| !is_leaving(node)).collect();
+            let to = self.running_layout(base).best_beside(&others)?;
             Some(PlacementCommand::MoveReplica(*shard, from, to))
         })
+    }
+
+    fn running_layout<'a>(&self, base: &'a Base) -> Layout<'a> {
+        let mut layout = layout(base);
+        layout.counts.retain(|node, _| self.hears_host(base, *node));
+        layout
     }
 }
 
@@ -102,10 +113,10 @@ fn voters(base: &Base) -> BTreeSet<NodeId> {
     base.replica.members().voters().iter().copied().map(node_of).collect()
 }
 
-/// Chooses the nodes of each new shard: as many as shard 0 has voters, and those with the fewest replicas unless the request names them.
+/// Chooses the nodes of each new shard: as many as shard 0 has voters.
 fn plan(base: &Base, NewShards { count, nodes }: &NewShards) -> Result<Vec<BTreeSet<NodeId>>, Objection> {
     let size = voters(base).len();
-    let mut loads = replica_counts(base);
+    let mut layout = layout(base);
 
     if let Some((node, _)) = pending_nodes(base).next() {
         return object("members_changing", format!("node {node} is joining or leaving: wait until that is done"));
@@ -113,29 +124,35 @@ fn plan(base: &Base, NewShards { count, nodes }: &NewShards) -> Result<Vec<BTree
     if *count == 0 || base.state().placement.shards().len().max(1) + usize::from(*count) > SHARDS_MAX {
         return object("shard_count", format!("add at least one shard; a cluster can have at most {SHARDS_MAX}"));
     }
-    if let Some(node) = nodes.iter().find(|node| !loads.contains_key(node)) {
+    if let Some(node) = nodes.iter().find(|node| !layout.counts.contains_key(node)) {
         return object("unknown_node", format!("node {node} is not in this cluster"));
     }
     if !nodes.is_empty() && nodes.len() != size {
         return object("replica_count", format!("name {size} different nodes, as many as shard 0 has voters"));
     }
-    loads.retain(|node, _| nodes.is_empty() || nodes.contains(node));
+    layout.counts.retain(|node, _| nodes.is_empty() || nodes.contains(node));
 
-    let mut plan = Vec::new();
-    for _ in 0..*count {
-        let mut emptiest: Vec<(&NodeId, &mut usize)> = loads.iter_mut().collect();
-        emptiest.sort_by_key(|(_, load)| **load);
-        emptiest.truncate(size);
-
-        for (node, load) in &mut emptiest {
-            **load += 1;
-            if **load > REPLICAS_PER_NODE_MAX {
-                return object("node_full", format!("node {node} would have over {REPLICAS_PER_NODE_MAX} replicas"));
-            }
-        }
-        plan.push(emptiest.into_iter().map(|(node, _)| *node).collect());
+    match (0..*count).map(|_| layout.add_shard(size)).collect() {
+        Some(plan) => Ok(plan),
+        None => object("node_full", format!("a node would have over {REPLICAS_PER_NODE_MAX} replicas")),
     }
-    Ok(plan)
+}
+
+fn layout(base: &Base) -> Layout<'_> {
+    let zones = base.findings.zones.iter().filter_map(|(node, zone)| Some((*node, zone.as_deref()?)));
+    Layout { zones: zones.collect(), counts: replica_counts(base) }
+}
+
+/// A node that has just joined reports its zone within moments, so the error is one after which a call is retried.
+fn check_zones_known(base: &Base) -> Result<(), Failure> {
+    let Layout { zones, counts } = layout(base);
+    match counts.keys().find(|node| !base.findings.zones.contains_key(node)) {
+        Some(node) if !zones.is_empty() => {
+            let text = format!("node {node} has not reported its zone; nothing was changed: start or remove that node");
+            Err(Failure::new(ErrorCode::ReadOnlyDegraded, text))
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn check_move(base: &Base, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), Objection> {

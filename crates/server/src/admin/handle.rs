@@ -48,6 +48,7 @@ impl Process for AdminHandle {
         let others = self.peers.directory.others(self.node_id);
         BrokerStatus {
             node_id: self.node_id.get(),
+            zone: self.peers.statuses.zone(self.node_id),
             uptime_s: status.started.elapsed().as_secs(),
             connections: self.shared.metrics.connections(),
             certificates: self.certificates.statuses(),

@@ -52,6 +52,8 @@ pub enum Kind {
     Url,
     /// The name of an AWS region.
     Region,
+    /// The name of a failure zone, or `none`.
+    Zone,
     /// A secret of at least this many bytes, or `none`.
     Secret(usize),
     /// A password, or `none`.
@@ -89,6 +91,13 @@ pub const KEYS: &[Key] = &[
         Kind::Flag,
         "false",
         "Never bootstrap a new cluster, and use `peers` only to find the existing one. Set this on nodes that are added, and before `peers` changes",
+    ),
+    ready(
+        "zone",
+        Kind::Zone,
+        "none",
+        "This node's failure zone, such as a rack or an availability zone. New replicas are spread over zones, and `doctor` warns if \
+         one zone holds a majority",
     ),
     ready(
         "listen_client",

@@ -14,6 +14,7 @@ use super::peers::{self, PeerAddress};
 use super::{ConfigError, Source, amqp, sqs};
 use crate::admin::hosts;
 use crate::cluster::peers::Secret;
+use crate::cluster::peers::zone_report::{ZONE_BYTES_MAX, is_zone};
 
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,8 +120,9 @@ impl Value {
             Kind::Tokens => read_tokens(text).ok().map(Self::Tokens),
             Kind::Users => read_users(text).ok().map(Self::Users),
             Kind::Peers => peers::read(text).ok().map(Self::Peers),
-            Kind::Url if text == NO_FILE => Some(Self::Text(None)),
+            Kind::Url | Kind::Zone if text == NO_FILE => Some(Self::Text(None)),
             Kind::Url => sqs::read_url(text).map(|url| Self::Text(Some(url))),
+            Kind::Zone => is_zone(text).then(|| Self::Text(Some(text.to_owned()))),
             Kind::Region => sqs::is_region(text).then(|| Self::Text(Some(text.to_owned()))),
             Kind::Secret(least) => read_secret(text, least).map(Self::Secret),
             Kind::Password => read_root(text).ok().map(Self::Root),
@@ -256,6 +258,9 @@ impl Kind {
             Self::Users => "expected a list of entries from `mortarmq hash-password`".to_owned(),
             Self::Peers => peers::EXPECTED.to_owned(),
             Self::Url => "expected a URL without a query, such as https://queue.example, or none".to_owned(),
+            Self::Zone => {
+                format!("expected 1 to {ZONE_BYTES_MAX} letters, digits, dots, dashes or underscores, or none")
+            }
             Self::Region => "expected letters, digits and dashes, such as us-east-1".to_owned(),
             Self::Secret(least) => {
                 format!("expected a random string of at least {least} and at most 1024 bytes, or none")

@@ -15,6 +15,7 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     let broker = crate::commands::broker::fetch(&admin)?;
     let mut rows = vec![version(release(&broker.version, broker.health)), who_may(args)?, ready(&admin)?];
     rows.extend(cluster::examine(&broker));
+    rows.extend(super::zones::examine(&admin, &broker));
     rows.extend(by_metrics(&Scrape::new(admin.text(METRICS)?.1)));
     rows.extend(super::settings::examine(&admin));
     rows.extend(super::retention::examine(&admin));

@@ -130,6 +130,7 @@ fn accepted(kind: Kind) -> String {
         | Kind::Peers
         | Kind::Url
         | Kind::Region
+        | Kind::Zone
         | Kind::Secret(_)
         | Kind::Password => String::new(),
     }
@@ -143,7 +144,7 @@ const fn value_name(kind: Kind) -> &'static str {
         Kind::Path => "DIR",
         Kind::File => "FILE",
         Kind::Flag => "BOOL",
-        Kind::Choice(..) | Kind::Region => "NAME",
+        Kind::Choice(..) | Kind::Region | Kind::Zone => "NAME",
         Kind::Url => "URL",
         Kind::Secret(_) | Kind::Password => "SECRET",
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Arguments | Kind::Peers => "JSON",

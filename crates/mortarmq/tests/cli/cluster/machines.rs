@@ -23,7 +23,16 @@ impl Machines {
 
     /// A cluster that these nodes have founded.
     pub(super) fn founded_by(nodes: &[usize]) -> Self {
+        Self::in_zones(nodes, &[])
+    }
+
+    /// As [`Self::founded_by`], with the zone of each machine.
+    pub(super) fn in_zones(nodes: &[usize], zones: &[&str]) -> Self {
         let mut machines = Self::idle();
+        for (node, zone) in machines.nodes.iter_mut().zip(zones) {
+            node.set_env("MORTARMQ_ZONE", zone);
+        }
+
         machines.launch(nodes, nodes, false);
         for &node in nodes {
             machines.nodes[node].wait_until_ready();

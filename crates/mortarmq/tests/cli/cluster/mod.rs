@@ -13,6 +13,7 @@ mod operations;
 mod pipeline;
 mod readmit;
 mod resize;
+mod scaling;
 mod shards;
 mod split;
 mod tls;

@@ -14,7 +14,7 @@ use crate::{released, sqs};
 
 impl Machines {
     /// Starts nodes, and adds them without a replica.
-    fn add_without_replica(&mut self, nodes: &[usize]) {
+    pub(super) fn add_without_replica(&mut self, nodes: &[usize]) {
         for &node in nodes {
             self.launch(&[node], &[0, node], true);
             let listen = &self.nodes[node].listen;
@@ -49,7 +49,7 @@ impl Machines {
 }
 
 /// A single node with the topic `old` in shard 0, and the empty shard 1.
-fn single_with_two_shards(folder: &tempfile::TempDir, flags: &[&str]) -> Broker {
+pub(super) fn single_with_two_shards(folder: &tempfile::TempDir, flags: &[&str]) -> Broker {
     // The listeners then take every file descriptor, and must lend some to the new replica.
     let mut broker = Broker::new(&folder.path().join("data"), flags);
     broker.set_prelude("ulimit -n 4096");

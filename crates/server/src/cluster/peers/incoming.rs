@@ -18,13 +18,13 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Refusal, Welcome, nonce, verify_proof};
-use super::health_report;
 use super::messages::{read_message, write_message};
 use super::metadata::wall_ms;
 use super::outgoing::query::sender_apply_version;
 use super::report::{REPORT_BYTES_MAX, put_report, read_table};
 use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, verify_host};
+use super::{health_report, zone_report};
 use crate::compat::ProxiedClients;
 use crate::runtime::event::Event;
 use crate::runtime::inboxes::Inboxes;
@@ -256,6 +256,7 @@ impl InboundConnection {
                             let metadata = statuses.own();
                             if announced.as_ref() != Some(&metadata) {
                                 sealer.seal(&mut out, |out| metadata.put(wall_ms(), out));
+                                sealer.seal(&mut out, |out| zone_report::put(statuses.zone(own.node).as_deref(), out));
                                 announced = Some(metadata);
                             }
                             if let Some(health) = statuses.own_health() {

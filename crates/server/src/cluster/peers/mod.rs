@@ -28,6 +28,7 @@ mod rig;
 mod startup_admin;
 mod status;
 mod tls;
+pub(crate) mod zone_report;
 
 pub use bootstrap::BootstrapError;
 pub(crate) use directory::Directory;

@@ -22,11 +22,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoint::Peers;
 use super::handshake::{Hello, Keys, Lane, LocalNode, Refusal, nonce, verify_welcome};
-use super::health_report;
 use super::messages::{read_message, write_message};
 use super::metadata::{HEARTBEAT_BYTES_MAX, wall_ms};
 use super::status::PeerStatuses;
 use super::tls::{self, TlsRefusal};
+use super::{health_report, zone_report};
 use crate::runtime::inboxes::Inboxes;
 use crate::runtime::threads::AbortOnPanic;
 use address::{Address, DnsError};
@@ -205,10 +205,12 @@ impl OutboundConnection {
         }
     }
 
-    /// Handles a peer's health report, or its heartbeat, which may include its metadata.
+    /// Handles a peer's health or zone report, or its heartbeat, which may include its metadata.
     fn handle_heartbeat(&self, heartbeat: &[u8]) {
         if let Some(health) = health_report::read(heartbeat) {
             self.statuses.handle_health_report(self.node, health, Instant::now().into_std());
+        } else if let Some(name) = zone_report::read(heartbeat) {
+            self.statuses.set_zone(self.node, (!name.is_empty()).then(|| name.to_owned()));
         } else if self.statuses.handle_heartbeat(self.node, heartbeat, wall_ms()) {
             tracing::warn!(
                 peer = %self.node,

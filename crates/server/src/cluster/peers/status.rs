@@ -2,7 +2,7 @@
 //! about itself.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use mortarmq_admin_api::{LinkStatus, NodeHealth};
@@ -138,6 +138,16 @@ impl PeerStatuses {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).foreign = foreign;
     }
 
+    /// Records the zone of this node or a peer. It outlasts the link, because replicas are also placed while a node is down.
+    pub(crate) fn set_zone(&self, node: NodeId, zone: Option<String>) {
+        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::make_mut(&mut findings.zones).insert(node, zone);
+    }
+
+    pub(crate) fn zone(&self, node: NodeId) -> Option<String> {
+        self.findings().zones.get(&node)?.clone()
+    }
+
     pub(crate) fn findings(&self) -> PeerFindings {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -179,6 +189,7 @@ impl PeerStatuses {
         Some(LinkStatus {
             address: peer.address.clone(),
             up: is_up,
+            zone: self.zone(node),
             error: peer.error.clone().filter(|_| !is_up),
             version: peer.release().map(str::to_owned),
             clock_ahead_ms: peer.metadata.as_ref().map(|_| peer.clock_ahead_ms),
