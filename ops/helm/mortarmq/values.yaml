@@ -3,6 +3,9 @@ replicas: 3
 # If true, pods with an empty volume never found a cluster, and stay unready until `mortarmq members add` admits them.
 # Leave it false for the first install. Set it when you first change replicas, and keep it set. A single node ignores it.
 join: false
+# The number of pods that found the cluster and vote, if not all do. The others stay unready until
+# `mortarmq members add --no-replica` admits them; see docs/operating/scaling.md. Changing it later does not change who votes.
+voters: null
 
 image:
   repository: mortarmq
@@ -84,6 +87,9 @@ startupProbe:
 requireSeparateHosts: true
 # Spread the nodes over this topology where possible. Empty disables spreading.
 topologyKey: topology.kubernetes.io/zone
+# The pod label that holds each node's `zone`. From Kubernetes 1.35 on, pods inherit topology.kubernetes.io/zone from their hosts.
+# A pod that lacks the label does not start. Empty sets no zone.
+zoneLabel: ""
 
 nodeSelector: {}
 tolerations: []

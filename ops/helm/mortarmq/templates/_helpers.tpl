@@ -55,6 +55,21 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end }}
 
+{{/* The number of pods that found the cluster, or nothing if all pods have the same configuration. */}}
+{{- define "mortarmq.founders" -}}
+{{- if not (kindIs "invalid" .Values.voters) -}}
+  {{- $voters := int .Values.voters -}}
+  {{- $replicas := int .Values.replicas -}}
+  {{- if or (not (has $voters (list 3 5 7 9))) (and $replicas (gt $voters $replicas)) -}}
+    {{- fail (printf "voters is %v, but must be 3, 5, 7 or 9, and at most replicas" .Values.voters) -}}
+  {{- else if or (.Values.config).peers (hasKey (.Values.config | default dict) "join") -}}
+    {{- fail "voters cannot be combined with config.peers or config.join" -}}
+  {{- else if and (lt $voters $replicas) (not .Values.join) -}}
+    {{- $voters -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/*
 Rejects an unsafe change of replicas. `lookup` finds nothing under `helm template`, so this guards only installs and upgrades.
 Scaling to or from 0 stops or starts the same nodes, and is not checked.

@@ -1,4 +1,4 @@
-{{- /* The keys that the chart sets, one per line. */}}
+{{- /* The keys that the chart sets, one per line. Besides the usual context, it takes `joins` and the number of `nodes` to list. */}}
 {{- define "mortarmq.chartConfig" }}
     listen_client = "0.0.0.0:7188"
     listen_admin = "0.0.0.0:7190"
@@ -16,7 +16,7 @@
     {{- end }}
     {{- if gt (int .Values.replicas) 1 }}
     listen_peer = "0.0.0.0:7189"
-    {{- if .Values.join }}
+    {{- if .joins }}
     join = true
     {{- end }}
     {{- if .Values.peerTls.existingSecret }}
@@ -26,7 +26,7 @@
     {{- end }}
     {{- /* No http addresses: nodes with different lists reject each other, which would stall a rolling upgrade. */}}
     {{- $peers := list }}
-    {{- range $id := until (int .Values.replicas) }}
+    {{- range $id := until (int .nodes) }}
     {{- $host := include "mortarmq.host" (dict "root" $ "id" $id) }}
     {{- $peers = append $peers (dict "id" $id "peer" (print $host ":7189") "client" (print $host ":7188")) }}
     {{- end }}
@@ -44,6 +44,12 @@
 {{- else if not (kindIs "invalid" $value) }}
 {{- $_ := set $config $key $value }}
 {{- end }}
+{{- end }}
+
+{{- $founders := include "mortarmq.founders" . }}
+{{- $files := dict "mortarmq.toml" (dict "joins" .Values.join "nodes" ($founders | default .Values.replicas)) }}
+{{- if $founders }}
+{{- $_ := set $files "joining.toml" (dict "joins" true "nodes" .Values.replicas) }}
 {{- end -}}
 
 apiVersion: v1
@@ -52,9 +58,11 @@ metadata:
   name: {{ include "mortarmq.name" . }}
   labels: {{- include "mortarmq.labels" . | nindent 4 }}
 data:
-  mortarmq.toml: |
+  {{- range $file, $role := $files }}
+  {{- $context := dict "Values" $.Values "Chart" $.Chart "Release" $.Release "joins" $role.joins "nodes" $role.nodes }}
+  {{ $file }}: |
     {{- /* TOML rejects a repeated key, so a key of config replaces the chart's line. */}}
-    {{- range $line := include "mortarmq.chartConfig" . | trim | splitList "\n" }}
+    {{- range $line := include "mortarmq.chartConfig" $context | trim | splitList "\n" }}
     {{- if not (hasKey $config (trim $line | splitList " " | first)) }}
     {{ trim $line }}
     {{- end }}
@@ -62,3 +70,4 @@ data:
     {{- range $key, $value := $config }}
     {{ $key }} = {{ include "mortarmq.toml" $value }}
     {{- end }}
+  {{- end }}

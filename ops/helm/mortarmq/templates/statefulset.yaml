@@ -1,5 +1,6 @@
 {{- $name := include "mortarmq.name" . -}}
 {{- $config := .Values.config | default dict -}}
+{{- $founders := include "mortarmq.founders" . | int -}}
 {{- include "mortarmq.checkScaling" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -86,12 +87,19 @@ spec:
           {{- /* toJson keeps a numeric tag such as 20260101 from becoming 2.0260101e+07. */}}
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: ["serve", "--config", "/etc/mortarmq/config/mortarmq.toml"]
+          args: ["serve", "--config", "/etc/mortarmq/config/{{ if $founders }}node-$(MORTARMQ_NODE_ID){{ else }}mortarmq{{ end }}.toml"]
           env:
             - name: MORTARMQ_NODE_ID
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            {{- with .Values.zoneLabel }}
+            {{- if $config.zone }}{{ fail "set either zoneLabel or config.zone" }}{{ end }}
+            - name: MORTARMQ_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: {{ printf "metadata.labels['%s']" . | quote }}
+            {{- end }}
             {{- /* The environment overrides the file, so it must leave out the keys that config sets. */}}
             {{- if and (gt (int .Values.replicas) 1) (not $config.peer_secret) }}
             - name: MORTARMQ_PEER_SECRET
@@ -164,6 +172,12 @@ spec:
         - name: config
           configMap:
             name: {{ $name }}
+            {{- if $founders }}
+            items:
+              {{- range $id := until (int .Values.replicas) }}
+              - { key: {{ lt $id $founders | ternary "mortarmq" "joining" }}.toml, path: node-{{ $id }}.toml }
+              {{- end }}
+            {{- end }}
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret:
