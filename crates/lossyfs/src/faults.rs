@@ -1,13 +1,18 @@
-//! Fault injection settings: the writes and syncs that are to fail, and the sync delay.
+//! Fault injection settings: the writes and syncs that are to fail, the sync delay and the write rate.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::num::NonZeroU64;
+use std::time::{Duration, Instant};
 
 /// The faults to inject, by operation number.
 #[derive(Default)]
 pub(crate) struct Faults {
     /// The delay added to every sync.
     pub(crate) sync_delay: Duration,
+    /// The bytes that all writes together may store per second.
+    pub(crate) write_rate: Option<NonZeroU64>,
+    /// When the writes so far are paid for.
+    busy_until: Option<Instant>,
     syncs: Numbered,
     writes: Numbered,
 }
@@ -38,6 +43,17 @@ impl Faults {
     /// Makes the `nth` write from now fail.
     pub(crate) fn fail_write(&mut self, nth: u64) {
         self.writes.fail(nth);
+    }
+
+    /// Charges a write to the write rate, and returns how long it must wait. An idle disk saves up nothing.
+    pub(crate) fn charge(&mut self, bytes: usize) -> Duration {
+        let Some(rate) = self.write_rate else { return Duration::ZERO };
+        let now = Instant::now();
+
+        let start = self.busy_until.map_or(now, |until| until.max(now));
+        let end = start + Duration::from_nanos(bytes as u64 * 1_000_000_000 / rate);
+        self.busy_until = Some(end);
+        end - now
     }
 
     /// Counts a sync and returns whether it must fail.

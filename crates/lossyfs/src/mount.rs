@@ -5,6 +5,7 @@
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -117,6 +118,12 @@ impl LossyFs {
     /// continue meanwhile.
     pub fn set_sync_delay(&self, delay: Duration) {
         self.shared.lock().faults.sync_delay = delay;
+    }
+
+    /// Limits the bytes per second of all later writes together; `None` lifts the limit. A write that waits occupies one of the
+    /// file system's threads, so other operations can queue behind writes, as on a busy disk.
+    pub fn set_write_rate(&self, bytes_per_s: Option<NonZeroU64>) {
+        self.shared.lock().faults.write_rate = bytes_per_s;
     }
 
     /// Flips a bit of a file's durable bytes. A reader sees it too, unless a write to that byte is pending.

@@ -179,6 +179,9 @@ impl Filesystem for Operations {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let wait = self.0.lock().faults.charge(bytes.len());
+        std::thread::sleep(wait);
+
         // For O_APPEND, the kernel has already set the offset to the end of the file.
         match self.with(|state| state.write(handle.0, offset, bytes)) {
             Ok(written) => reply.written(written as u32),

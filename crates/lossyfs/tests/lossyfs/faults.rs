@@ -188,3 +188,20 @@ fn reads_of_a_bad_range_fail_until_it_is_healed() {
     mounted.fs.heal_reads(&mounted.path("file")).expect("healed");
     assert_eq!(mounted.read("file").expect("read"), [5; 2000]);
 }
+
+#[test]
+fn files_share_the_write_rate() {
+    let Some(mounted) = mounted() else { return };
+    let files = ["one", "two"].map(|name| mounted.durable_file(name, b""));
+    mounted.fs.set_write_rate(std::num::NonZeroU64::new(10 * BLOCK_BYTES as u64));
+
+    let start = Instant::now();
+    std::thread::scope(|scope| {
+        for file in &files {
+            scope.spawn(|| file.write_all_at(&[1; BLOCK_BYTES], 0).expect("written"));
+        }
+    });
+
+    assert!(start.elapsed() >= Duration::from_millis(200), "{:?}", start.elapsed());
+    assert_eq!(mounted.read("two").expect("read"), [1; BLOCK_BYTES]);
+}
