@@ -394,3 +394,30 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, topic: reports, schedule: daily, severity: ticket}
             exp_annotations: {summary: "a schedule cannot publish; run mortarmq schedules list reports"}
+
+  - name: one node loses sight of a shard's leader, and then all do
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_shard_has_leader{instance="a", shard="1"}', values: '0x20'}
+      - {series: 'mortarmq_shard_has_leader{instance="b", shard="1"}', values: '1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MortarMQShardHasNoLeader}
+      - eval_time: 13m
+        alertname: MortarMQShardHasNoLeader
+        exp_alerts:
+          - exp_labels: {shard: "1", severity: page, runbook: RB-9}
+            exp_annotations: {summary: "shard 1 has no leader, so its topics are stopped"}
+
+  - name: a move copies, stalls across a failover, and ends
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_move_copied_bytes{instance="a", move="7", shard="0"}', values: '0+10x20 200x4 stale'}
+      - {series: 'mortarmq_move_copied_bytes{instance="b", move="7", shard="0"}', values: '_x26 200x5 stale'}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: MortarMQMoveStuck}
+      - eval_time: 30m
+        alertname: MortarMQMoveStuck
+        exp_alerts:
+          - exp_labels: {move: "7", shard: "0", severity: ticket, runbook: RB-9}
+            exp_annotations: {summary: "move 7 out of shard 0 makes no progress"}
+      - {eval_time: 33m, alertname: MortarMQMoveStuck}

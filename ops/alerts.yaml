@@ -68,6 +68,21 @@ groups:
         labels: {severity: page, runbook: RB-1}
         annotations:
           summary: "{{ $labels.instance }} has no quorum or is stalled, and rejects writes"
+      # Every node reports on every shard, so this fires even if all replicas of one are down.
+      - alert: MortarMQShardHasNoLeader
+        expr: max without(instance, pod, node) (mortarmq_shard_has_leader) == 0
+        for: 15s
+        labels: {severity: page, runbook: RB-9}
+        annotations:
+          summary: "shard {{ $labels.shard }} has no leader, so its topics are stopped"
+      - record: mortarmq:move_copied_bytes:max
+        expr: max without(instance, pod, node) (mortarmq_move_copied_bytes)
+      - alert: MortarMQMoveStuck
+        expr: mortarmq:move_copied_bytes:max and changes(mortarmq:move_copied_bytes:max[3m]) == 0
+        for: 5m
+        labels: {severity: ticket, runbook: RB-9}
+        annotations:
+          summary: "move {{ $labels.move }} out of shard {{ $labels.shard }} makes no progress"
       - alert: MortarMQFollowerLags
         expr: mortarmq_replication_lag_bytes > 64 * 1024 * 1024 or mortarmq_replication_catching_up == 1
         for: 5m

@@ -9,6 +9,7 @@ mod meters;
 mod replication;
 mod requests;
 mod series;
+mod shards;
 mod snapshot;
 
 #[cfg(test)]
@@ -17,9 +18,9 @@ mod tests;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, StatsView};
+use mortarmq_admin_api::{BrokerStatus, StatsView, TopicMoveView};
 use mortarmq_node::ErrorCode;
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 use mortarmq_wire::Op;
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
@@ -48,6 +49,10 @@ pub struct Metrics {
 pub struct Scrape<'a> {
     /// The counters of each shard that the node can serve them for, each from one snapshot.
     pub stats: Vec<StatsView>,
+    /// The moves out of those shards.
+    pub moves: &'a [TopicMoveView],
+    /// Each shard with the leader that this node hears from.
+    pub shard_leaders: &'a [(ShardId, Option<NodeId>)],
     /// The node's status.
     pub broker: &'a BrokerStatus,
     /// Bytes of proposals that wait for a commit.
@@ -201,7 +206,7 @@ impl Metrics {
         // Use a new registry per scrape, so that all series come from one snapshot and deleted topics disappear.
         let mut of_scrape = Registry::default();
         let mut add = |series: Series| of_scrape.register_collector(Box::new(series));
-        process_series(&scrape).into_iter().for_each(&mut add);
+        process_series(&scrape).into_iter().chain(shards::series(&scrape)).for_each(&mut add);
         replication::series(scrape.broker).into_iter().for_each(&mut add);
         if !scrape.broker.certificates.is_empty() {
             for series in certificate_series(scrape.broker) {

@@ -48,6 +48,8 @@ fn scrape() -> String {
     let broker = BrokerStatus { peers, certificates: vec![Default::default()], ..BrokerStatus::single(0, "0.1.0") };
     metrics.render(Scrape {
         stats: vec![stats()],
+        moves: &[Default::default()],
+        shard_leaders: &[(0.into(), None), (1.into(), None)],
         broker: &broker,
         pending_bytes: 0,
         unwritten_bytes: 0,

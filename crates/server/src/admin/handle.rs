@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, SqsConfig, StatsView};
+use mortarmq_admin_api::{BrokerStatus, SqsConfig, StatsView, TopicMoveView};
 use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
 use mortarmq_node::{Gauges, NodeAddresses, Query, QueryResponse};
 use mortarmq_service::QueueEdit;
 use mortarmq_shard::APPLY_VERSION_MAX;
-use mortarmq_types::NodeId;
+use mortarmq_types::{NodeId, ShardId};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::admin::health::{self, role};
@@ -145,10 +145,13 @@ impl AdminHandle {
         let _slot = self.scrapes.acquire().await;
         let gauges = self.gauges().await;
         let stats = self.stats().await;
+        let moves = self.moves().await;
         let file_system = file_system(&self.data_dir).ok();
         let sent_to_peers = self.peers.statuses.sent_bytes();
         self.shared.metrics.render(Scrape {
             stats,
+            moves: &moves,
+            shard_leaders: &self.shared.status.shard_leaders(),
             broker: &self.broker(),
             pending_bytes: gauges.pending_bytes,
             unwritten_bytes: gauges.unwritten_bytes,
@@ -172,14 +175,32 @@ impl AdminHandle {
     async fn stats(&self) -> Vec<StatsView> {
         let mut all = Vec::new();
         for shard in self.shared.inboxes.shards() {
-            let (responder, answered) = oneshot::channel();
-            self.shared.inboxes.send(shard, Event::Query { query: Query::Stats { topic: None }, responder });
-
-            if let Ok(Ok(QueryResponse::Stats(stats))) = answered.await.map(|reply| reply.result) {
+            if let Some(QueryResponse::Stats(stats)) = self.ask_replica(shard, Query::Stats { topic: None }).await {
                 all.push(stats);
             }
         }
         all
+    }
+
+    /// The moves out of the shards that this node leads.
+    async fn moves(&self) -> Vec<TopicMoveView> {
+        if !self.shared.status.is_sharded.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+
+        let mut all = Vec::new();
+        for shard in self.shared.inboxes.shards() {
+            if let Some(QueryResponse::Shards(view)) = self.ask_replica(shard, Query::Shards).await {
+                all.extend(view.moves.into_iter().map(|found| TopicMoveView { from: shard.get(), ..found }));
+            }
+        }
+        all
+    }
+
+    async fn ask_replica(&self, shard: ShardId, query: Query) -> Option<QueryResponse> {
+        let (responder, answered) = oneshot::channel();
+        self.shared.inboxes.send(shard, Event::Query { query, responder });
+        answered.await.ok()?.result.ok()
     }
 
     /// The gauges that the metrics show, summed over the replicas.

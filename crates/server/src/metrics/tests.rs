@@ -86,6 +86,8 @@ fn render(metrics: &Metrics, stats: Option<&StatsView>, per_partition: bool) -> 
     let broker = BrokerStatus { uptime_s: 61, connections: metrics.connections(), ..BrokerStatus::single(0, "0.1.0") };
     metrics.render(Scrape {
         stats: stats.cloned().into_iter().collect(),
+        moves: &[],
+        shard_leaders: &[],
         broker: &broker,
         pending_bytes: 1,
         unwritten_bytes: 2,
