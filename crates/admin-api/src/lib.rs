@@ -15,6 +15,7 @@ mod jobs;
 mod links;
 mod message_id;
 mod messages;
+mod plans;
 mod schedules;
 mod schemas;
 mod shards;
@@ -53,10 +54,12 @@ pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,
 };
+pub use plans::{PlanSteps, PlanView, RebalanceRequest, StepView};
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use shards::{
-    AddShardsRequest, MovePhase, MoveReplicaRequest, ShardPosition, ShardView, ShardsView, TopicMoveView,
+    AddShardsRequest, MovePhase, MoveReplicaRequest, MoveTopicRequest, ShardPosition, ShardView, ShardsView,
+    TopicMoveView,
 };
 pub use sqs::{SqsConfig, SqsView};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};

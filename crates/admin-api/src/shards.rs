@@ -10,6 +10,9 @@ pub struct ShardsView {
     pub shards: Vec<ShardView>,
     /// The unfinished moves and the latest finished ones, by ascending id.
     pub moves: Vec<TopicMoveView>,
+    /// The latest rebalance or removal, if there was one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<crate::PlanView>,
 }
 
 /// The move of a family of topics from one shard to another.
@@ -33,9 +36,33 @@ pub struct TopicMoveView {
     pub total_bytes: u64,
 }
 
+impl TopicMoveView {
+    /// Whether it is neither done nor aborted.
+    #[must_use]
+    pub const fn is_running(&self) -> bool {
+        !matches!(self.phase, MovePhase::Done | MovePhase::Aborted)
+    }
+}
+
+/// The body of `POST /v1/cluster/shards/moves`. It has either `shard` or `beside`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MoveTopicRequest {
+    /// The topic whose family moves.
+    pub topic: String,
+    /// The target shard.
+    pub shard: Option<u32>,
+    /// A topic whose shard is the target. The two are tied afterward.
+    pub beside: Option<String>,
+    /// Whether the topic first forgets its recorded ties.
+    #[serde(default)]
+    pub untie: bool,
+}
+
 /// The phase of a move.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, strum::Display, ToSchema)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum MovePhase {
     /// The source serves the family while it is copied.
     #[default]
@@ -79,10 +106,8 @@ pub struct ShardView {
 pub struct AddShardsRequest {
     /// Their number; 1 by default.
     pub count: Option<u8>,
-    /// The nodes of each; by default, those with the fewest replicas.
+    /// The nodes of each; by default across zones, those with the fewest replicas.
     pub nodes: Vec<u16>,
-    /// Accepts that a cluster with several shards cannot move topics, remove shards or take backups yet.
-    pub experimental: bool,
 }
 
 /// The state of one shard from which a combined response has its rows.

@@ -95,6 +95,9 @@ pub struct TopicView {
     pub schema: Option<JsonText>,
     /// Its partitions.
     pub partition_stats: Vec<TopicPartitionView>,
+    /// Up to 100 of the topics that move with it, including itself. Only a GET without `partition` has it, and only with several shards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub family: Vec<String>,
     /// Messages that are retained for a first reader, because the topic has no group and no child. Absent if 0.
     #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
     pub unread: u64,

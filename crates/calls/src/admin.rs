@@ -128,6 +128,10 @@ pub enum Query {
     FamilySize(Key),
     /// The ties that may lead to another shard, for the controller. Needs apply version 3.
     LooseTies,
+    /// The size and traffic of every family. Needs apply version 3.
+    Loads,
+    /// The topics in the family of the one with this name. Needs apply version 3.
+    Family(String),
 }
 
 impl Query {
@@ -139,6 +143,7 @@ impl Query {
             Self::Schedules(selection) => selection.topic.as_deref(),
             Self::Job(job) | Self::Jobs { first: job, .. } => Some(&job.topic),
             Self::Topic { name }
+            | Self::Family(name)
             | Self::Groups { topic: name }
             | Self::Children { topic: name }
             | Self::Queue { topic: name }
@@ -150,6 +155,7 @@ impl Query {
             | Self::Shards
             | Self::FamilySize(_)
             | Self::LooseTies
+            | Self::Loads
             | Self::Overview { .. }
             | Self::Summary(_)
             | Self::Topics
@@ -278,6 +284,10 @@ pub enum AdminOperation {
     MoveTopic(NewMove),
     /// Aborts a move, unless it is done. The response is as for [`Self::MoveTopic`]. Needs apply version 3.
     CancelMove(MoveId),
+    /// Starts a rebalance or the removal of a shard. The response lists the objections, or else the steps. Needs apply version 3.
+    StartPlan(crate::NewPlan),
+    /// Stops the running one. The response is as for [`Self::StartPlan`]. Needs apply version 3.
+    StopPlan,
     /// Takes a step of a move for a node's host. Needs apply version 3.
     Move(MoveId, crate::MoveCall),
 }
@@ -308,6 +318,8 @@ impl AdminOperation {
             | Self::Placement(_)
             | Self::MoveTopic(_)
             | Self::CancelMove(_)
+            | Self::StartPlan(_)
+            | Self::StopPlan
             | Self::Move(..)
             | Self::BeginBackup
             | Self::Backup(..) => None,

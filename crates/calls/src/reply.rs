@@ -114,6 +114,12 @@ pub enum QueryResponse {
     Move(crate::MoveResponse),
     /// For [`crate::AdminOperation::MoveTopic`] and [`crate::AdminOperation::CancelMove`].
     TopicMove(mortarmq_admin_api::TopicMoveView),
+    /// For [`crate::Query::Loads`].
+    Loads(Vec<crate::FamilyLoad>),
+    /// For [`crate::Query::Family`].
+    Family(Vec<String>),
+    /// For [`crate::AdminOperation::StartPlan`] and [`crate::AdminOperation::StopPlan`].
+    Plan(mortarmq_admin_api::PlanSteps),
     /// The topic has left the shard since the call arrived. The caller gets [`crate::CallResponse::Moved`] instead.
     Misrouted,
 }

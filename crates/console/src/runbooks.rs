@@ -16,7 +16,8 @@ const RUNBOOKS: &[(&str, &str)] = runbooks![
     "RB-5-lost-disk",
     "RB-6-link-lags",
     "RB-7-change-stalls",
-    "RB-8-majority-lost"
+    "RB-8-majority-lost",
+    "RB-9-shard-stops"
 ];
 
 /// Renders the runbook with this file name, given without its extension.

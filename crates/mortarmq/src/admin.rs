@@ -137,6 +137,13 @@ impl Admin {
         self.exchange(route, Method::Get).map(|response| (response.status().as_u16(), response.into_body()))
     }
 
+    /// Sends a GET; `None` if the response is stale or an error, or the node is down.
+    pub(crate) fn get_current<T: DeserializeOwned>(&self, route: Route<'_>) -> Option<T> {
+        let (_, text) = self.text(route).ok().filter(|(status, _)| *status == 200)?;
+        let Staleness { stale } = serde_json::from_str(&text).ok()?;
+        if stale { None } else { serde_json::from_str(&text).ok() }
+    }
+
     /// Sends a request and parses one header of the response as JSON, such as a number.
     ///
     /// # Errors

@@ -60,7 +60,7 @@ enum Command {
     Leader(leader::Command),
     #[command(subcommand)]
     Members(members::Command),
-    #[command(subcommand, hide = true)]
+    #[command(subcommand)]
     Shards(shards::Command),
     Backup(backup::Args),
     Restore(restore::Args),

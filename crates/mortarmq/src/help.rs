@@ -10,7 +10,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Messages", &["pub", "sub", "peek", "jobs", "dlq"]),
     ("Topics and groups", &["topics", "groups", "exchanges", "schemas", "schedules", "defaults", "topology"]),
     ("Running a node", &["serve", "local-cluster", "init", "config", "hash-token", "hash-password", "sqs-key"]),
-    ("Cluster", &["broker", "leader", "members", "users", "backup", "restore"]),
+    ("Cluster", &["broker", "leader", "members", "shards", "users", "backup", "restore"]),
     ("Diagnosis", &["top", "balance", "trace", "doctor", "verify", "explain"]),
     ("Testing", &["demo", "bench", "soak", "check", "history", "sim"]),
     ("Other", &["context", "completion", "man", "version"]),

@@ -76,6 +76,7 @@ pub use mortarmq_calls::{
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NewShards, NodeChange, NodeEdit,
     PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
 };
+pub use mortarmq_calls::{FamilyLoad, NewPlan};
 pub use mortarmq_calls::{GroupSettles, Request, Source, StreamInput, Subscribe, Unsent};
 pub use mortarmq_calls::{MemberAction, MemberRequest, MoveCall, NewQueue, QueueOperation, QueueStatus};
 pub use mortarmq_calls::{Resume, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};

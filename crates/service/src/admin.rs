@@ -59,7 +59,7 @@ impl Queue {
         }
         let allowed = match (&query, query.topic()) {
             (Query::Peek { topic, .. } | Query::DeadLetters { topic, .. }, _) => caller.require(Action::Consume, topic),
-            (Query::Defaults, _) => caller.require_admin(),
+            (Query::Defaults | Query::Loads, _) => caller.require_admin(),
             (_, Some(topic)) => caller.require_visible(topic),
             (_, None) => Ok(()),
         };
@@ -74,6 +74,8 @@ impl Queue {
         match &mut reply.result {
             Ok(QueryResponse::Schedules(list)) => hide_messages(caller, &mut list.schedules),
             Ok(QueryResponse::Exchanges(views)) => views.retain(|view| caller.rights.may_see(&view.name)),
+            Ok(QueryResponse::Family(names)) => names.retain(|name| caller.rights.may_see(name)),
+            Ok(QueryResponse::Shards(view)) if !caller.rights.is_admin() => crate::shards::hide_names(caller, view),
             Ok(QueryResponse::Stats(view)) => {
                 view.topics.retain(|topic| caller.rights.may_see(&topic.topic));
                 view.links.retain(is_visible);
@@ -178,6 +180,7 @@ impl Queue {
 fn has_changed(response: &QueryResponse) -> bool {
     match response {
         QueryResponse::Objections(_) => false,
+        QueryResponse::Plan(plan) => plan.id.is_some(),
         QueryResponse::Job(job) => !job.is_conflict,
         _ => true,
     }

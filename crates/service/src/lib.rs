@@ -21,6 +21,7 @@ mod profiles;
 mod queue;
 mod schedules;
 mod schemas;
+mod shards;
 mod topics;
 mod transactions;
 mod users;

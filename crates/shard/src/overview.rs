@@ -16,6 +16,7 @@ use self::exchanges::ExchangeChange;
 use crate::catalog::{Catalog, Listing, StoredUser};
 use crate::lineage::Lineage;
 use crate::nodes::NodeTable;
+use crate::placement::plan::Plan;
 use crate::placement::{ExchangeRow, Mandate, MoveRow, Placement, ShardRow, TopicRow};
 use crate::state::State;
 
@@ -47,6 +48,10 @@ pub struct Changes {
     rows: Vec<(String, Option<TopicRow>)>,
     exchange_rows: Vec<(String, Option<ExchangeRow>)>,
     moves: Option<BTreeMap<MoveId, MoveRow>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    plan: Option<Arc<Plan>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    removed: Option<BTreeMap<ShardId, ShardRow>>,
     lineage: Option<Arc<Lineage>>,
     nodes: Option<Arc<NodeTable>>,
     shards: Option<BTreeMap<ShardId, ShardRow>>,
@@ -87,6 +92,8 @@ impl Overview {
             rows: changed_entries(&old.placement.topics, &self.placement.topics),
             exchange_rows: changed_entries(&old.placement.exchanges, &self.placement.exchanges),
             moves: if_changed(&old.placement.moves, &self.placement.moves),
+            plan: if_changed(&old.placement.plan, &self.placement.plan),
+            removed: if_changed(&old.placement.removed, &self.placement.removed),
             lineage: if_changed(&old.catalog.lineage, &self.catalog.lineage),
             nodes: if_changed(&old.nodes, &self.nodes),
             shards: if_changed(&old.placement.shards, &self.placement.shards),
@@ -127,6 +134,8 @@ impl Overview {
             };
         }
         replace(&mut placement.moves, changes.moves);
+        replace(&mut placement.plan, changes.plan);
+        replace(&mut placement.removed, changes.removed);
         replace(&mut placement.shards, changes.shards);
 
         replace(&mut self.nodes, changes.nodes);

@@ -8,8 +8,10 @@
 
 mod mandate;
 mod moves;
+pub mod plan;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use mortarmq_types::{MoveId, NodeId, ShardId, TopicIncarnation};
@@ -18,6 +20,7 @@ use serde::{Deserialize, Serialize};
 pub use mandate::{Instruction, Mandate, Permit};
 pub use moves::{Decision, MoveRow, MoveTarget, NewMove, REASON_BYTES_MAX};
 
+use self::plan::Plan;
 use crate::family::Key;
 use crate::names::source_name;
 
@@ -30,6 +33,9 @@ pub struct Placement {
     /// The exchanges that have moved. Any other is in shard 0, which alone creates them.
     pub(crate) exchanges: OrdMap<String, ExchangeRow>,
     pub(crate) moves: BTreeMap<MoveId, MoveRow>,
+    pub(crate) plan: Arc<Plan>,
+    /// The removed shards, whose rows have only retired replicas. Their ids are not used again.
+    pub(crate) removed: BTreeMap<ShardId, ShardRow>,
     /// The keys of `topics`, by both incarnations.
     by_id: OrdMap<TopicIncarnation, String>,
     counts: BTreeMap<ShardId, usize>,
@@ -99,6 +105,9 @@ pub enum PlacementError {
     /// The shard is not open.
     #[error("shard {0} takes no topics; see mortarmq shards list")]
     NotOpen(ShardId),
+    /// Another plan has not ended.
+    #[error("another rebalance or removal is running: wait, or stop it with mortarmq shards cancel --plan")]
+    PlanRunning,
     /// The table has no such move.
     #[error("move {0} does not exist, or ended long ago")]
     UnknownMove(MoveId),
@@ -208,13 +217,18 @@ impl Placement {
     /// Describes a violation of invariant 2 or of a limit, if there is one. `last` is the highest assigned incarnation.
     pub(crate) fn fault(&self, last: TopicIncarnation) -> Option<&'static str> {
         let has_shard = |row: &TopicRow| self.shards.get(&row.shard).is_some_and(|shard| row.since <= shard.issued());
-        let moving = self.moves.values().flat_map(|row| [row.from, row.to]);
+        let moving = self.moves.values().flat_map(|row| {
+            [row.from, row.to].into_iter().filter(|id| row.decision.is_none() || !self.removed.contains_key(id))
+        });
         let mut named = moving.chain(self.exchanges.values().map(|row| row.shard));
         let is_valid =
             |row: &ShardRow| row.confirmed < NUMBER_MAX && row.instructions.iter().all(Instruction::is_valid);
+        let is_listed = |id: u32| self.shards.contains_key(&id.into()) || self.removed.contains_key(&id.into());
 
-        if !self.shards.keys().map(|id| id.get() as usize).eq(0..self.shards.len()) || self.shards.len() > SHARDS_MAX {
+        if !(0..self.used_ids() as u32).all(is_listed) || self.used_ids() > SHARDS_MAX {
             Some("shard ids")
+        } else if !self.plan.is_valid() || self.removed.contains_key(&ShardId::ZERO) {
+            Some("plan")
         } else if !self.shards.values().all(is_valid) {
             Some("instructions")
         } else if !named.all(|id| self.shards.contains_key(&id)) || self.moves.keys().any(|id| id.get() >= NUMBER_MAX) {

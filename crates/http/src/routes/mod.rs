@@ -29,6 +29,7 @@ pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod pause;
 pub(crate) mod peek;
+pub(crate) mod plans;
 pub(crate) mod purge;
 pub(crate) mod queue;
 pub(crate) mod readmit;

@@ -1,16 +1,20 @@
-//! `/v1/cluster/shards`: list the shards, add some, and move their replicas.
+//! `/v1/cluster/shards`: list the shards, add some, and move their replicas and topics.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use mortarmq_admin_api::{AddShardsRequest, Committed, MoveReplicaRequest, Objection, ShardsView};
+use mortarmq_admin_api::{
+    AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, ShardsView, TopicMoveView,
+};
 use mortarmq_node::{AdminOperation, NewShards, Query, QueryResponse};
-use mortarmq_types::{NodeId, ShardId};
+use mortarmq_shard::family::Key;
+use mortarmq_shard::placement::{MoveTarget, NewMove};
+use mortarmq_types::{MoveId, NodeId, ShardId};
 
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, ask, change, committed, json};
+use crate::response::{RouteResult, ask, change, committed, json, json_with_status};
 
 /// List shards
 #[utoipa::path(get, path = "/v1/cluster/shards", operation_id = "list_shards", tag = "cluster",
@@ -23,22 +27,12 @@ pub(crate) async fn list(node: Context) -> RouteResult {
     mark.json(&view)
 }
 
-/// Add shards (experimental)
+/// Add shards
 #[utoipa::path(post, path = "/v1/cluster/shards", operation_id = "add_shards", tag = "cluster",
     request_body = AddShardsRequest,
     responses((status = 202, description = "The shards are recorded, and open later.", body = Committed<ShardsView>)),
 )]
 pub(crate) async fn add(node: Context, JsonBody(request): JsonBody<AddShardsRequest>) -> RouteResult {
-    node.caller.require_admin()?;
-    if !request.experimental {
-        let message = "a cluster with several shards cannot move topics, remove shards or take backups yet; to add one \
-                       anyway, set experimental";
-        return Err(Refusal::objections(vec![Objection {
-            code: "experimental".to_owned(),
-            message: message.to_owned(),
-        }]));
-    }
-
     let nodes = request.nodes.into_iter().map(NodeId::new).collect();
     let shards = NewShards { count: request.count.unwrap_or(1), nodes };
     let mut response = match change(&node, AdminOperation::AddShards(shards)).await? {
@@ -61,11 +55,56 @@ pub(crate) async fn move_replica(
     Segments(id): Segments<String>,
     JsonBody(MoveReplicaRequest { from, to }): JsonBody<MoveReplicaRequest>,
 ) -> RouteResult {
-    let shard =
-        id.parse().map(ShardId::new).map_err(|_| Refusal::parameter(format!("{id} is not a valid shard id")))?;
+    let shard = shard_id(&id)?;
 
     match change(&node, AdminOperation::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to) }).await? {
         (_, QueryResponse::Done) => Ok(StatusCode::ACCEPTED.into_response()),
+        (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
+        _ => Err(Refusal::other_answer()),
+    }
+}
+
+/// Move a topic and its family to another shard
+#[utoipa::path(post, path = "/v1/cluster/shards/moves", operation_id = "move_topic", tag = "cluster",
+    request_body = MoveTopicRequest,
+    responses((status = 202, description = "The move is recorded, and ends later.", body = Committed<TopicMoveView>)),
+)]
+pub(crate) async fn move_topic(node: Context, JsonBody(request): JsonBody<MoveTopicRequest>) -> RouteResult {
+    node.caller.require_admin()?;
+    let to = match (request.shard, request.beside) {
+        (Some(shard), None) => MoveTarget::Shard(ShardId::new(shard)),
+        (None, Some(other)) => MoveTarget::Beside(topic_key(&node, other).await?),
+        _ => return Err(Refusal::parameter("set exactly one of shard and beside".to_owned())),
+    };
+
+    let key = topic_key(&node, request.topic).await?;
+    change_move(&node, AdminOperation::MoveTopic(NewMove { key, to, unties: request.untie })).await
+}
+
+/// Abort the move of a topic
+#[utoipa::path(delete, path = "/v1/cluster/shards/moves/{id}", operation_id = "cancel_move", tag = "cluster",
+    responses((status = 202, description = "The topic stays in its shard.", body = Committed<TopicMoveView>)),
+)]
+pub(crate) async fn cancel_move(node: Context, Segments(id): Segments<String>) -> RouteResult {
+    let id = id.parse().map(MoveId::new).map_err(|_| Refusal::parameter(format!("{id} is not a valid move id")))?;
+    change_move(&node, AdminOperation::CancelMove(id)).await
+}
+
+pub(super) fn shard_id(text: &str) -> Result<ShardId, Refusal> {
+    text.parse().map(ShardId::new).map_err(|_| Refusal::parameter(format!("{text} is not a valid shard id")))
+}
+
+/// The table ignores case, and would not say which of two names it lacks.
+async fn topic_key(node: &Context, name: String) -> Result<Key, Refusal> {
+    node.queue().current_listing(&name).await?;
+    Ok(Key::Name(name))
+}
+
+async fn change_move(node: &Context, operation: AdminOperation) -> RouteResult {
+    match change(node, operation).await? {
+        (position, QueryResponse::TopicMove(view)) => {
+            json_with_status(StatusCode::ACCEPTED, &committed(position, view))
+        }
         (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
         _ => Err(Refusal::other_answer()),
     }

@@ -27,6 +27,10 @@ pub(crate) async fn answer(node: Context, Segments(name): Segments<String>, para
             let message = format!("invalid partition {wanted}: {} has partitions 0 to {last}", view.summary.name);
             return Err(mark.refuse(Refusal::new(ErrorCode::UnknownPartition, message)));
         }
+    } else if view.summary.shard.is_some()
+        && let (_, QueryResponse::Family(names)) = ask(&node, Query::Family(view.summary.name.clone())).await?
+    {
+        view.family = names;
     }
     mark.json(&view)
 }

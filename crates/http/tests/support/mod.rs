@@ -91,10 +91,11 @@ impl FakeNode {
             AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
             AdminOperation::AddShards(_) => QueryResponse::Shards(Default::default()),
             AdminOperation::MoveReplica { .. } => QueryResponse::Done,
-            AdminOperation::Placement(_)
-            | AdminOperation::MoveTopic(_)
-            | AdminOperation::CancelMove(_)
-            | AdminOperation::Move(..) => unreachable!("only a host places topics"),
+            AdminOperation::MoveTopic(_) | AdminOperation::CancelMove(_) => {
+                QueryResponse::TopicMove(Default::default())
+            }
+            AdminOperation::StartPlan(_) | AdminOperation::StopPlan => QueryResponse::Plan(Default::default()),
+            AdminOperation::Placement(_) | AdminOperation::Move(..) => unreachable!("only a host places topics"),
             AdminOperation::Job(_) => unreachable!("only tests with a real node change a job"),
             AdminOperation::DeadLetters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
@@ -220,6 +221,8 @@ impl FakeNode {
             | Query::Metadata { .. }
             | Query::Shards
             | Query::Overview { .. }
+            | Query::Loads
+            | Query::Family(_)
             | Query::FamilySize(_)
             | Query::LooseTies
             | Query::Defaults => {}
@@ -255,6 +258,8 @@ impl FakeNode {
             | Query::Jobs { .. }
             | Query::Metadata { .. }
             | Query::Overview { .. }
+            | Query::Loads
+            | Query::Family(_)
             | Query::FamilySize(_)
             | Query::LooseTies => {
                 unreachable!("only tests with a real node make this query")
@@ -317,6 +322,7 @@ fn topic(name: &str) -> TopicView {
         owner_liveness: None,
     };
     TopicView {
+        family: Vec::new(),
         sources: [].into(),
         preset: None,
         summary: summary(name),

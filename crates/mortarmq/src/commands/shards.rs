@@ -1,37 +1,59 @@
-//! `shards list`, `shards add` and `shards move`. The command is hidden until topics can move between shards.
+//! `shards`: lists and adds shards, and moves their replicas. `moves` and `plans` have the commands that move topics.
+
+pub(super) mod moves;
+mod plans;
 
 use std::time::{Duration, Instant};
 
-use mortarmq_admin_api::{AddShardsRequest, MoveReplicaRequest, ShardsView};
+use mortarmq_admin_api::{AddShardsRequest, ErrorBody, MoveReplicaRequest, ShardsView};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
-/// List and add shards, and move their replicas (experimental)
+/// Spread topics over more nodes
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:\n  mortarmq shards list")]
 pub(crate) enum Command {
     /// List the shards
     ///
     /// Columns: id, leader_id, replicas, joining, leaving, open, topics, bytes, quorum_state (as in `broker status`).
+    /// Running moves and an unfinished plan are noted on stderr.
     #[command(after_help = "Examples:\n  mortarmq shards list")]
     List(ListArgs),
     /// Add shards, which take new topics
     ///
-    /// Each gets as many replicas as shard 0 has voters. Waits until they all vote.
-    #[command(after_help = "Examples:\n  mortarmq shards add --experimental")]
+    /// Each gets as many replicas as shard 0 has voters. Waits until they all vote. Read the limits in
+    /// docs/operating/scaling.md first.
+    #[command(after_help = "Examples:\n  mortarmq shards add\n  mortarmq shards add --nodes 3,4,5")]
     Add(AddArgs),
     /// Move a shard's replica to another node
     ///
     /// The new replica copies the data and votes before the old one leaves. The old one may be down.
     #[command(after_help = "Examples:\n  mortarmq shards move 1 2 5")]
     Move(MoveArgs),
+    /// Even out the replicas over the nodes, and the topics over the shards
+    ///
+    /// Prints a plan, and waits until it has run. Columns: kind (`replica` or `family`), name (the replica's shard or the
+    /// family's oldest topic), from, to (nodes or shards), bytes.
+    #[command(after_help = "Examples:\n  mortarmq shards rebalance --dry-run\n  mortarmq shards rebalance")]
+    Rebalance(plans::RebalanceArgs),
+    /// Move all topics out of a shard, and remove it
+    ///
+    /// Prints a plan as `shards rebalance` does, and waits until it has run. Shard 0 cannot be removed.
+    #[command(after_help = "Examples:\n  mortarmq shards remove 1")]
+    Remove(plans::RemoveArgs),
+    /// Abort the move of a topic, or stop a rebalance or removal
+    #[command(after_help = "Examples:\n  mortarmq shards cancel 7\n  mortarmq shards cancel --plan")]
+    Cancel(moves::CancelArgs),
 }
 
 /// Arguments of `shards list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
+    /// List the running and recent moves instead: id, topics, from, to, phase, copied_bytes, total_bytes, reason
+    #[arg(long)]
+    moves: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -47,9 +69,6 @@ pub(crate) struct AddArgs {
     /// IDs of the nodes to hold them, separated by commas [default: across zones, those with the fewest replicas]
     #[arg(long, value_name = "IDS", value_delimiter = ',')]
     nodes: Vec<u16>,
-    /// Accept that the cluster then cannot take backups, remove shards or move topics between them
-    #[arg(long, required = true)]
-    experimental: bool,
     /// Return at once; the shards open in the background
     #[arg(long)]
     no_wait: bool,
@@ -80,16 +99,34 @@ pub(crate) struct MoveArgs {
 /// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::List(args) => print(&Admin::new(&args.admin)?.get(ROUTE)?, args.rows),
+        Command::List(args) => list(args),
         Command::Add(args) => add(args),
         Command::Move(args) => move_replica(args),
+        Command::Rebalance(args) => plans::rebalance(args),
+        Command::Remove(args) => plans::remove(args),
+        Command::Cancel(args) => moves::cancel(args),
     }
+}
+
+fn list(args: &ListArgs) -> Result<(), Failure> {
+    let view: ShardsView = Admin::new(&args.admin)?.get(ROUTE)?;
+    if args.moves {
+        return moves::print(&view.moves, args.rows);
+    }
+    print(&view, args.rows)?;
+
+    for running in view.moves.iter().filter(|found| found.is_running()) {
+        note(format_args!("{}, {} of {} bytes", moves::describe(running), running.copied_bytes, running.total_bytes));
+    }
+    if let Some(plan) = view.plan.filter(|plan| plan.running || plan.failure.is_some()) {
+        note(plans::describe(&plan));
+    }
+    Ok(())
 }
 
 fn add(args: &AddArgs) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
-    let request =
-        AddShardsRequest { count: Some(args.count), nodes: args.nodes.clone(), experimental: args.experimental };
+    let request = AddShardsRequest { count: Some(args.count), nodes: args.nodes.clone() };
     let added: ShardsView = admin.post(ROUTE, &serde_json::json!(request), REMEDY)?;
     if args.no_wait {
         return print(&added, args.rows);
@@ -102,7 +139,9 @@ fn add(args: &AddArgs) -> Result<(), Failure> {
         all.shards.retain(|shard| shard.open && added.shards.iter().any(|new| new.id == shard.id));
 
         if all.shards.len() == added.shards.len() {
-            note("new topics now start in the shard with the fewest topics");
+            note(
+                "new topics now start in the shard with the fewest topics; to move existing ones, run: mortarmq shards rebalance",
+            );
             return print(&all, args.rows);
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -120,22 +159,32 @@ fn move_replica(args: &MoveArgs) -> Result<(), Failure> {
     admin.post::<()>(route, &body, REMEDY)?;
     note(format_args!("the replica moves once node {} has caught up, even if this command is interrupted", args.to));
 
-    // No overall timeout: the copy can take long.
+    let moved = follow(&admin, |mut all| {
+        all.shards.retain(|shard| shard.id == args.shard);
+        (args.no_wait || all.shards.iter().all(|shard| !shard.leaving.contains(&args.from))).then_some(all)
+    })?;
+    print(&moved, args.rows)
+}
+
+/// Polls the list of shards until `inspect` has a result. There is no overall timeout, because a copy can take long.
+fn follow<T>(admin: &Admin, mut inspect: impl FnMut(ShardsView) -> Option<T>) -> Result<T, Failure> {
     let mut heard = Instant::now();
-    loop {
-        match admin.get::<ShardsView>(ROUTE) {
-            Ok(mut all) => {
-                all.shards.retain(|shard| shard.id == args.shard);
-                if args.no_wait || all.shards.iter().all(|shard| !shard.leaving.contains(&args.from)) {
-                    return print(&all, args.rows);
-                }
-                heard = Instant::now();
-            }
-            Err(failure) if heard.elapsed() > PATIENCE => return Err(failure),
-            Err(_) => {}
+    while heard.elapsed() < PATIENCE {
+        match admin.get_current(ROUTE).map(&mut inspect) {
+            Some(Some(result)) => return Ok(result),
+            Some(None) => heard = Instant::now(),
+            None => admin.choose_again(),
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+
+    let what = "no leader has reported on the change for a while; it continues in the background";
+    Err(Failure::unreachable(what, "see its progress at any node: mortarmq shards list"))
+}
+
+/// The remedy for a change that the leader has objected to.
+fn objected(error: &ErrorBody) -> Option<&'static str> {
+    (!error.reasons.is_empty()).then_some("see: mortarmq shards list, mortarmq shards list --moves")
 }
 
 fn print(view: &ShardsView, rows: RowArgs) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! `topics`: create, delete, list, describe, purge, set, and the links between topics.
+//! `topics`: create, delete, list, describe, purge, set, move, and the links between topics.
 
 mod attach;
 mod children;
@@ -10,6 +10,7 @@ mod list;
 mod purge;
 mod set;
 
+use super::shards::moves;
 use crate::errors::Failure;
 
 /// Create, inspect and manage topics
@@ -25,6 +26,7 @@ pub(crate) enum Command {
     Attach(attach::Args),
     Detach(detach::Args),
     Children(children::Args),
+    Move(moves::TopicArgs),
 }
 
 /// Runs the subcommand.
@@ -39,5 +41,6 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Attach(args) => attach::run(args),
         Command::Detach(args) => detach::run(args),
         Command::Children(args) => children::run(args),
+        Command::Move(args) => moves::move_topic(args),
     }
 }

@@ -102,6 +102,8 @@ fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>
         | AdminOperation::Nodes(_)
         | AdminOperation::AddShards(_)
         | AdminOperation::MoveReplica { .. }
+        | AdminOperation::StartPlan(_)
+        | AdminOperation::StopPlan
         | AdminOperation::TransferShard { .. }
         | AdminOperation::MoveTopic(_)
         | AdminOperation::CancelMove(_)

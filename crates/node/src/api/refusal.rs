@@ -47,6 +47,7 @@ pub fn failure(refusal: &Refusal) -> Failure {
             PlacementError::UnknownShard(_)
             | PlacementError::Unfit(_)
             | PlacementError::NotOpen(_)
+            | PlacementError::PlanRunning
             | PlacementError::UnknownMove(_)
             | PlacementError::Done(_)
             | PlacementError::Sharded,

@@ -419,6 +419,8 @@ fn needs_version_3(call: &Call) -> bool {
         Call::Admin(
             AdminOperation::AddShards(_)
             | AdminOperation::MoveReplica { .. }
+            | AdminOperation::StartPlan(_)
+            | AdminOperation::StopPlan
             | AdminOperation::TransferShard { .. }
             | AdminOperation::MoveTopic(_)
             | AdminOperation::CancelMove(_),

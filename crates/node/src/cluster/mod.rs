@@ -36,4 +36,6 @@ pub(crate) struct Cluster {
     pub(crate) repairs: Repairs,
     /// When the host of each node last called this leader.
     pub(crate) hosts: BTreeMap<NodeId, MonotonicTime>,
+    /// Since when the next action of the placement table's plan has been due.
+    plan_due_since: Option<MonotonicTime>,
 }

@@ -1,6 +1,7 @@
 //! An operator's requests about shards: adding them, moving their replicas, and describing this one.
 
 mod layout;
+pub(crate) mod plans;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -121,8 +122,11 @@ fn plan(base: &Base, NewShards { count, nodes }: &NewShards) -> Result<Vec<BTree
     if let Some((node, _)) = pending_nodes(base).next() {
         return object("members_changing", format!("node {node} is joining or leaving: wait until that is done"));
     }
-    if *count == 0 || base.state().placement.shards().len().max(1) + usize::from(*count) > SHARDS_MAX {
-        return object("shard_count", format!("add at least one shard; a cluster can have at most {SHARDS_MAX}"));
+    if *count == 0 || base.state().placement.used_ids().max(1) + usize::from(*count) > SHARDS_MAX {
+        return object(
+            "shard_count",
+            format!("add at least one shard; a cluster can have at most {SHARDS_MAX}, including removed ones"),
+        );
     }
     if let Some(node) = nodes.iter().find(|node| !layout.counts.contains_key(node)) {
         return object("unknown_node", format!("node {node} is not in this cluster"));

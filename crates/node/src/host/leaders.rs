@@ -32,6 +32,7 @@ impl LeaderBalancer {
             return None;
         }
         self.not_before = now.after_ms(INTERVAL_MS);
+        self.seen.retain(|shard, _| !table.removed().contains_key(shard));
         self.failed_at.retain(|_, at| now.since_ms(*at) < REST_MS);
 
         let load = |node| self.seen.values().filter(|(leader, _)| *leader == Some(node)).count();

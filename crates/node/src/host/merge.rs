@@ -9,6 +9,7 @@ use mortarmq_types::{NodeId, ShardId};
 
 use crate::admin::summary;
 use crate::api::refusal::not_leader;
+use crate::api::views::plans;
 use crate::api::views::shards::{topic_move, without_leader};
 
 /// Whether a shard has anything to add to a query. One that is not open yet has no topics.
@@ -83,6 +84,7 @@ fn add(all: &mut QueryResponse, more: QueryResponse) {
             all.shards.extend(more.shards);
             all.moves.extend(more.moves);
         }
+        (QueryResponse::Loads(all), QueryResponse::Loads(more)) => all.extend(more),
         (QueryResponse::Exchanges(all), QueryResponse::Exchanges(more)) => all.extend(more),
         _ => {}
     }
@@ -138,6 +140,9 @@ fn complete_shards(view: &mut ShardsView, table: &Placement) {
             None => view.shards.push(listed),
         }
     }
+
+    view.plan = plans::progress(table.plan());
+    view.shards.retain(|shard| !table.removed().contains_key(&shard.id.into()));
     view.shards.sort_by_key(|shard| shard.id);
 }
 

@@ -118,7 +118,7 @@ impl Mirrors {
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> {
-        self.shards.keys().copied()
+        self.shards.keys().copied().filter(|shard| !self.placement().removed().contains_key(shard))
     }
 
     /// What a shard of the table is known to have made of its instructions.
@@ -184,9 +184,11 @@ impl Mirrors {
 
     /// Whether a shard is known to have applied the latest instruction of a move.
     pub(super) fn has_followed(&self, shard: ShardId, row: &MoveRow) -> bool {
-        self.shards
-            .get(&shard)
-            .is_none_or(|mirror| row.instructions.get(&shard) <= Some(&mirror.overview.mandate.applied))
+        self.placement().removed().contains_key(&shard)
+            || self
+                .shards
+                .get(&shard)
+                .is_none_or(|mirror| row.instructions.get(&shard) <= Some(&mirror.overview.mandate.applied))
     }
 
     /// Whether every family is live, as far as the mirrors show.
@@ -233,7 +235,10 @@ impl Mirrors {
             return false;
         }
 
-        for (shard, mirror) in self.shards.iter_mut().filter(|(_, mirror)| !mirror.is_paused) {
+        let removed = self.merged.placement.removed();
+        for (shard, mirror) in
+            self.shards.iter_mut().filter(|(id, mirror)| !mirror.is_paused && !removed.contains_key(id))
+        {
             let since = mirror.overview.version;
             let query = |waits| Call::Query(Query::Overview { since, waits });
 

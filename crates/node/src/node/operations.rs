@@ -11,8 +11,8 @@ use crate::admin::operations::propose_commands;
 use crate::admin::queries::Requester;
 use crate::api::config::Now;
 use crate::api::refusal::{failure, unknown, unknown_topic};
-use crate::api::views::defaults;
 use crate::api::views::queue::queue_status;
+use crate::api::views::{defaults, plans};
 use crate::base::Freshness;
 use crate::cluster::shards;
 use crate::moves::{table, target};
@@ -59,8 +59,13 @@ impl Node {
                 self.engine.base.reply(query_id, Ok(QueryResponse::Misrouted))
             }
             AdminOperation::Move(id, call) => self.take_move_step(query_id, *id, call.clone()),
+            AdminOperation::StartPlan(request) => self.cluster.start_plan(&mut self.engine, query_id, request),
+            AdminOperation::StopPlan => shards::plans::stop_plan(&mut self.engine, query_id),
             AdminOperation::MoveTopic(request) => table::begin(&mut self.engine, query_id, request.clone()),
-            AdminOperation::CancelMove(id) => table::cancel(&mut self.engine, query_id, *id),
+            AdminOperation::CancelMove(id) => {
+                shards::plans::stop_plan_of(&mut self.engine, *id);
+                table::cancel(&mut self.engine, query_id, *id);
+            }
             AdminOperation::SeekTime { topic, group, time } => {
                 if let Err(failure) = self.admin.begin_seek(&mut self.engine, query_id, topic, group, *time) {
                     self.engine.base.reply(query_id, Err(failure));
@@ -110,6 +115,7 @@ impl Node {
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.engine.base.state()))),
             (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster.cluster_view(&self.engine.base))),
+            (_, Change::Plan) => Ok(QueryResponse::Plan(plans::remaining(self.engine.base.state().placement.plan()))),
             (_, Change::Shards { count }) => Ok(QueryResponse::Shards(shards::newest(&self.engine.base, count))),
             (outcome, Change::Schedule { topic, name }) => {
                 self.publisher.schedule_set(&self.engine.base, &topic, &name, &outcome)

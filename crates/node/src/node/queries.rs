@@ -11,7 +11,7 @@ use crate::api::config::Now;
 use crate::api::output::ReadResult;
 use crate::api::refusal::unknown_topic;
 use crate::api::reply::Response;
-use crate::api::views::{balance, defaults, exchanges, links, metadata, queue, topics};
+use crate::api::views::{balance, defaults, exchanges, links, metadata, plans, queue, topics};
 use crate::base::Freshness;
 use crate::cluster::peers::leader_view;
 use crate::cluster::shards;
@@ -151,6 +151,8 @@ impl Node {
             Query::Shards => {
                 QueryResponse::Shards(ShardsView { moves: departures.views(state), ..shards::view(engine) })
             }
+            Query::Loads => QueryResponse::Loads(plans::loads(state)),
+            Query::Family(_) => QueryResponse::Family(topics::family(state, named().0)),
             Query::FamilySize(key) => QueryResponse::Move(MoveResponse::Size(family_size(state, key))),
             Query::LooseTies => QueryResponse::Move(MoveResponse::LooseTies(state.loose_ties())),
             Query::Metadata { names } => {

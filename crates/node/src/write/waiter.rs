@@ -83,6 +83,8 @@ pub(crate) enum Change {
     Nodes,
     /// Adds the last of this many shards.
     Shards { count: usize },
+    /// Starts or stops a rebalance or removal.
+    Plan,
     /// Takes a step of this move.
     MoveStep(MoveId),
     /// Begins a move, or aborts this one.

@@ -130,7 +130,8 @@ impl Shards {
 
     fn follow(&mut self, tables: &Overview) {
         // After a crash, older tables would start what is left of a replica.
-        for (shard, row) in Arc::clone(&self.saved.placement).shards() {
+        let saved = Arc::clone(&self.saved.placement);
+        for (shard, row) in saved.shards().iter().chain(saved.removed()) {
             if is_retired(&*self.machine.disk, &self.machine.config.data_dir, &self.identity, (*shard, row)) {
                 self.delete(*shard);
             }
@@ -167,8 +168,8 @@ impl Shards {
         join(self.running.remove(&shard).into_iter().flat_map(Replica::stop));
 
         match delete_replica(&*self.machine.disk, &self.machine.config.data_dir, shard) {
-            Ok(()) => tracing::info!(%shard, "deleted the replica, which has moved to another node"),
-            Err(error) => tracing::warn!(%shard, %error, "cannot delete the replica that has moved; trying again"),
+            Ok(()) => tracing::info!(%shard, "deleted the replica, which has moved or was removed"),
+            Err(error) => tracing::warn!(%shard, %error, "cannot delete the retired replica; trying again"),
         }
     }
 

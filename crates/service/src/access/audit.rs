@@ -70,6 +70,9 @@ impl Audit {
             AdminOperation::MoveReplica { shard, from, to } => {
                 ("move replica", json!({"shard": shard, "from": from, "to": to}))
             }
+            AdminOperation::StartPlan(plan) if plan.dry_run => return None,
+            AdminOperation::StartPlan(plan) => ("start plan", json!({"goal": plan.goal})),
+            AdminOperation::StopPlan => ("stop plan", json!({})),
             AdminOperation::MoveTopic(request) => ("move topic", json!(request)),
             AdminOperation::CancelMove(id) => ("cancel move", json!({"move": id})),
             AdminOperation::AddShards(shards) => ("add shards", json!(shards)),

@@ -40,6 +40,7 @@ mod moves;
 mod owner;
 mod placement;
 mod placement_moves;
+mod plan;
 mod publish;
 mod pull_again;
 mod purge_path;

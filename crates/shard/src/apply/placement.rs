@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortarmq_types::{Mutant, NodeId, ShardId};
 
-use super::{mandate, placement_moves};
+use super::{mandate, placement_moves, plan};
 use crate::command::PlacementCommand;
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
@@ -28,6 +28,7 @@ pub(super) fn apply(
         PlacementCommand::AbortMove(id, reason) => placement_moves::abort(state, id, reason)?,
         PlacementCommand::Retire(shard, node, number) => retire(row_of(state, shard)?, node, number),
         PlacementCommand::Left(node) => _ = Arc::make_mut(&mut state.mandate).leaving.remove(&node),
+        PlacementCommand::Plan(change) => plan::apply(state, change)?,
         PlacementCommand::Open(shard) => row_of(state, shard)?.is_open = true,
         PlacementCommand::Place(name, among) => place(state, name, &among)?,
         PlacementCommand::Confirm(shard, applied) => confirm(row_of(state, shard)?, applied),
@@ -53,7 +54,7 @@ fn row_of(state: &mut State, shard: ShardId) -> Result<&mut ShardRow, PlacementE
 }
 
 fn add_shard(state: &mut State, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> {
-    if state.placement.shards.len() >= SHARDS_MAX {
+    if state.placement.used_ids() >= SHARDS_MAX {
         return Err(Refusal::CatalogQuota { what: "shards", limit: SHARDS_MAX });
     }
 
@@ -73,8 +74,8 @@ fn add_shard(state: &mut State, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> 
         ..ShardRow::default()
     };
 
-    let shards = &mut Arc::make_mut(&mut state.placement).shards;
-    shards.insert(ShardId::new(shards.len() as u32), row);
+    let table = Arc::make_mut(&mut state.placement);
+    table.shards.insert(ShardId::new(table.used_ids() as u32), row);
     Ok(())
 }
 
@@ -117,7 +118,7 @@ fn register(state: &mut State, shard: ShardId, node: NodeId, incarnation: u32) -
     Ok(())
 }
 
-fn move_replica(state: &mut State, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), PlacementError> {
+pub(super) fn move_replica(state: &mut State, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), PlacementError> {
     if state.nodes.status(to).is_some_and(|status| !status.stays()) {
         return Err(PlacementError::Unfit(to));
     }
@@ -157,7 +158,7 @@ fn place(state: &mut State, name: String, among: &[ShardId]) -> Result<(), Refus
 
     let takes_topics =
         |id: &ShardId| table.shards.get(id).is_some_and(|row| row.is_open && row.instructions.len() < UNCONFIRMED_MAX);
-    let emptiest = among.iter().copied().filter(takes_topics).min_by_key(|id| table.topic_count(*id));
+    let emptiest = among.iter().copied().filter(takes_topics).min_by_key(|id| table.rank(*id));
     let shard = emptiest.ok_or(PlacementError::NoShard)?;
 
     let permit = Permit { name, id: state.next_incarnation(), dead_letters: state.next_incarnation() };

@@ -105,7 +105,8 @@ fn resolve(state: &State, key: &Key) -> Result<(Entity, String), Refusal> {
 }
 
 fn check(table: &Placement, new: &MoveRow) -> Result<(), Refusal> {
-    if !table.shards.get(&new.to).ok_or(PlacementError::UnknownShard(new.to))?.is_open {
+    let is_closing = table.plan.removes(new.to) && new.beside.is_none();
+    if !table.shards.get(&new.to).ok_or(PlacementError::UnknownShard(new.to))?.is_open || is_closing {
         return Err(PlacementError::NotOpen(new.to).into());
     }
 

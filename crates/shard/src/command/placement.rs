@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::CommandError;
 use crate::family::Family;
+use crate::placement::plan::PlanCommand;
 use crate::placement::{ExchangeRow, Instruction, NewMove, REASON_BYTES_MAX, TopicRow};
 
-/// A command about shards. Apart from the first three, each can be repeated or delayed without harm.
+/// A command about shards. Apart from the first four, each can be repeated or delayed without harm.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum PlacementCommand {
     /// Adds a shard with a replica on each of these nodes.
@@ -22,6 +23,8 @@ pub enum PlacementCommand {
     MoveReplica(ShardId, NodeId, NodeId),
     /// Starts a move, under the next number.
     BeginMove(NewMove),
+    /// Changes the plan of a rebalance or removal.
+    Plan(PlanCommand),
     /// Gives a family to its target, which has prepared it, unless the move is decided.
     CommitMove(MoveId, Family),
     /// Leaves a family with its source for this reason, unless the move is decided.
@@ -58,6 +61,7 @@ impl PlacementCommand {
             Self::AbortMove(_, reason) => reason.len() <= REASON_BYTES_MAX,
             Self::AddShard(_)
             | Self::BeginMove(_)
+            | Self::Plan(_)
             | Self::CommitMove(..)
             | Self::ForgetExchanges(_)
             | Self::MoveReplica(..)

@@ -4,7 +4,7 @@
 //!
 //! | field | meaning | guards against |
 //! |---|---|---|
-//! | shards, topics, exchanges, moves | the [placement table](crate::placement); empty except in shard 0 | a name in two shards |
+//! | shards, topics, exchanges, moves, plan, removed shards | the [placement table](crate::placement); empty except in shard 0 | a name in two shards |
 //! | applied, last move end, replicas, leaving, permits | the [`Mandate`] | an instruction that is applied twice |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::section::{self, Reader, Section};
 use super::{SnapshotError, StateSnapshot};
 use crate::command::placement::{pack, unpack};
+use crate::placement::plan::Plan;
 use crate::placement::{ExchangeRow, Mandate, MoveRow, Permit, Placement, ShardRow, TopicRow, key_of};
 use crate::state::State;
 
@@ -26,6 +27,8 @@ struct Fields {
     topics: Vec<TopicRow>,
     exchanges: BTreeMap<String, ExchangeRow>,
     moves: BTreeMap<MoveId, MoveRow>,
+    plan: Arc<Plan>,
+    removed: BTreeMap<ShardId, ShardRow>,
     applied: u64,
     last_move_end: u64,
     replicas: BTreeMap<NodeId, u32>,
@@ -44,6 +47,8 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         topics: placement.topics().cloned().collect(),
         exchanges: placement.exchanges.clone().into_iter().collect(),
         moves: placement.moves.clone(),
+        plan: Arc::clone(&placement.plan),
+        removed: placement.removed.clone(),
         applied: mandate.applied,
         last_move_end: mandate.last_move_end,
         replicas: mandate.replicas.clone(),
@@ -68,6 +73,8 @@ pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), Snapsho
     placement.shards = fields.shards;
     placement.exchanges = fields.exchanges.into_iter().collect();
     placement.moves = fields.moves;
+    placement.plan = fields.plan;
+    placement.removed = fields.removed;
     for row in fields.topics {
         placement.insert(row);
     }

@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::family::{Entity, Family, Key};
 use mortarmq_shard::overview::Changes;
+use mortarmq_shard::placement::plan::{Goal, PlanCommand, Step};
 use mortarmq_shard::placement::{Instruction, MoveTarget, NewMove, Permit};
 use mortarmq_shard::{BatchBuilder, BatchTime, Command, Overview, Shard, State};
 use mortarmq_types::{ClusterTime, DeliveryId, Epoch, NodeId, ShardId, TopicIncarnation, WallTime};
@@ -63,7 +64,7 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
     let name = (*random.pick(&["a", "b", "A", "orders", "$dlq.a", ""])).to_owned();
     let id = TopicIncarnation::new(random.below(12));
 
-    match random.below(17) {
+    match random.below(21) {
         0 => PlacementCommand::AddShard([node].into()),
         1 => PlacementCommand::Register(shard, node, 1 + random.below(3) as u32),
         2 => PlacementCommand::Open(shard),
@@ -86,6 +87,15 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
             Family([Entity::Topic(id), Entity::Exchange(name.into())].into()),
         ),
         14 => PlacementCommand::AbortMove(random.below(3).into(), name),
+        15 => {
+            let steps = [
+                Step::Replica { shard, from: node, to: NodeId::new(2) },
+                Step::Family { key: Key::Name(name), from: ShardId::ZERO, to: shard, bytes: 0 },
+            ];
+            let goal = *random.pick(&[Goal::Balance, Goal::Remove(shard)]);
+            PlacementCommand::Plan(PlanCommand::Start(goal, steps[random.below(3) as usize..].to_vec()))
+        }
+        16..=18 => PlacementCommand::Plan(PlanCommand::Advance(state.placement.plan().actions)),
         _ => {
             let permit = Permit { name, id, dead_letters: id.next() };
             let lineage = (0..random.below(3)).map(|_| ([random.below(2) as u8; 16], DeliveryId::new(random.below(9))));

@@ -2,9 +2,7 @@
 
 use std::time::Instant;
 
-use mortarmq_admin_api::{
-    AddressRequest, BrokerStatus, ErrorBody, MembersRequest, NewNode, NodeList, PendingChange, Staleness,
-};
+use mortarmq_admin_api::{AddressRequest, BrokerStatus, ErrorBody, MembersRequest, NewNode, NodeList, PendingChange};
 use mortarmq_wire::ErrorCode;
 
 use super::{LOOK_PAUSE, PATIENCE, ROUTE, as_list, print, role};
@@ -213,7 +211,7 @@ fn follow(admin: &Admin, mut nodes: NodeList, request: &MembersRequest) -> Resul
         bar.set_position(bar.position().max(changes().map(|change| change.copied_bytes).sum()));
         shown = lines;
         std::thread::sleep(LOOK_PAUSE);
-        if let Some(found) = current_list(admin) {
+        if let Some(found) = admin.get_current::<NodeList>(ROUTE) {
             (nodes, heard) = (found, Instant::now());
             continue;
         }
@@ -226,13 +224,6 @@ fn follow(admin: &Admin, mut nodes: NodeList, request: &MembersRequest) -> Resul
             return Err(Failure::unreachable(what, "see its progress at any node: mortarmq members list"));
         }
     }
-}
-
-/// The leader's list of nodes; `None` while there is no leader, or the node that is asked is down.
-fn current_list(admin: &Admin) -> Option<NodeList> {
-    let (_, text) = admin.text(ROUTE).ok().filter(|(status, _)| *status == 200)?;
-    let Staleness { stale } = serde_json::from_str(&text).ok()?;
-    serde_json::from_str(&text).ok().filter(|_| !stale)
 }
 
 /// The remedy for a rejected change. It offers `--force` only if that overrides every objection.

@@ -11,7 +11,7 @@ use crate::output::{Cell, RowArgs, Rows, note};
 ///
 /// Prints two tables: setting, value, source; then partition, leader, last_seq, depth, bytes. After the settings come `owner`,
 /// `schema_version` (0 without a schema), `parent` and `fanout_delay_ms` for a child or `children` for a parent, and `preset`.
-/// TSV has rows named `source.SETTING` in place of the third column.
+/// With several shards, `shard` and `family` follow. TSV has rows named `source.SETTING` in place of the third column.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics describe orders")]
 pub(crate) struct Args {
@@ -40,6 +40,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         add("children", json!(topic.summary.children.join(",")));
     }
     add("preset", json!(topic.preset));
+    if let Some(shard) = topic.summary.shard {
+        add("shard", json!(shard));
+        add("family", json!(topic.family.join(",")));
+    }
 
     let values = topic.settings.iter().chain(details.iter().map(|(name, value)| (name, value)));
     crate::settings::table(values, &topic.sources, args.rows)?.finish_before_another()?;

@@ -1,7 +1,13 @@
 //! An operator's tools for several shards: zones, moves, rebalancing and removal.
 
+use serde_json::json;
+
+use super::LONG;
 use super::machines::Machines;
-use crate::support::run;
+use super::resize::assert_refused;
+use super::shards::single_with_two_shards;
+use crate::http::client::{Api, column, sorted_payloads};
+use crate::support::{Cluster, run, wait_for};
 
 #[test]
 fn replicas_spread_over_zones() {
@@ -10,13 +16,16 @@ fn replicas_spread_over_zones() {
     assert!(doctor.contains("zone a has 2 of the 3 voters of the cluster") && !doctor.contains("shard"), "{doctor}");
 
     machines.add_without_replica(&[3, 4, 5]);
-    assert!(machines.rows(&["shards", "add", "--experimental"]).contains("\t0,3,5\t"));
+    assert!(machines.rows(&["shards", "add"]).contains("\t0,3,5\t"));
 
     machines.rows(&["members", "remove", "5"]);
     assert!(machines.nodes[0].rows(&["shards", "list"]).contains("\t0,2,3\t"), "node 4 is emptier, but in zone c");
 
     machines.nodes[0].rows(&["shards", "move", "1", "2", "4"]);
     assert!(machines.nodes[0].run(&["doctor"]).stdout.contains("zone c has 2 of the 3 voters of shard 1"));
+
+    assert_eq!(machines.nodes[4].rows(&["shards", "rebalance"]), "replica\t1\t3\t2\t-\n");
+    assert!(machines.nodes[0].rows(&["shards", "list"]).contains("\t0,2,4\t"));
 }
 
 #[test]
@@ -29,4 +38,96 @@ fn invalid_zones_are_rejected() {
         let checked = run(&["config", "check", file.to_str().unwrap()]);
         assert!(checked.code != Some(0) && checked.stderr.contains("1 to 54 letters"), "{checked:?}");
     }
+}
+
+#[test]
+fn p1_rebalance_and_removal_keep_messages_across_a_crash() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut broker = single_with_two_shards(&folder, &[]);
+    let http = Api::new(&broker.listen.http);
+    let listed = |field| column(&http.get("/v1/cluster/shards").json()["shards"], field);
+
+    http.create("jobs", json!({})).fill(3);
+    assert!(broker.rows(&["topics", "move", "jobs", "--shard", "0"]).starts_with("1\tjobs\t1\t0\tdone\t"));
+
+    let plan = broker.rows(&["shards", "rebalance", "--dry-run"]);
+    assert!(plan.starts_with("family\tjobs\t0\t1\t"), "{plan}");
+    assert_eq!(listed("topics"), json!([2, 0]));
+    assert_eq!(broker.rows(&["shards", "rebalance"]), plan);
+    assert_eq!(listed("topics"), json!([1, 1]));
+
+    assert_refused(&broker.run(&["shards", "remove", "0"]), "shard 0 cannot be removed");
+    broker.rows(&["shards", "remove", "1", "--no-wait"]);
+    broker.kill();
+    broker.restart();
+    wait_for(LONG, || (!broker.data_dir.join("shards/1").exists()).then_some(()));
+
+    assert_eq!(sorted_payloads(&http.topic("jobs").drain("")), [0, 1, 2]);
+    assert_refused(&broker.run(&["shards", "remove", "1"]), "shard 1 does not exist");
+    broker.rows(&["shards", "add"]);
+    assert_eq!(listed("id"), json!([0, 2]));
+}
+
+#[test]
+fn canceled_move_reports_its_reason_and_stops_its_plan() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = single_with_two_shards(&folder, &["--catch-up-bytes-per-s", "16KiB"]);
+    broker.rows(&["topics", "create", "large"]);
+    broker.rows(&["pub", "large", &"x".repeat(100_000), "--count", "80"]);
+
+    let canceled = |id: &str, command: &[&str]| {
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| broker.run(command));
+            wait_for(LONG, || broker.metric(&format!(r#"mortarmq_move_copied_bytes{{move="{id}",shard="1"}}"#)));
+            assert!(broker.run(&["shards", "list"]).stderr.contains("from shard 1 to shard 0: copying"));
+
+            broker.rows(&["shards", "cancel", id]);
+            let done = waiting.join().unwrap();
+            assert_eq!(done.code, Some(1), "{done:?}");
+            done.stderr
+        })
+    };
+    assert!(canceled("1", &["topics", "move", "large", "--shard", "0"]).contains("aborted: an operator canceled it"));
+    assert!(canceled("2", &["shards", "remove", "1"]).contains("shard 1 is incomplete: an operator stopped it"));
+    assert_refused(&broker.run(&["shards", "cancel", "9"]), "move 9 does not exist");
+
+    broker.rows(&["shards", "remove", "1", "--no-wait"]);
+    assert_refused(&broker.run(&["shards", "rebalance"]), "another rebalance or removal is running");
+    broker.rows(&["shards", "cancel", "--plan"]);
+    assert_refused(&broker.run(&["shards", "cancel", "--plan"]), "no rebalance or removal is running");
+
+    let described = broker.rows(&["topics", "describe", "large"]);
+    assert!(described.contains("\nshard\t1\n") && described.contains("\nfamily\tlarge\n"), "{described}");
+}
+
+#[test]
+fn moves_need_an_admin_and_hide_other_topics() {
+    const MOVES: &str = "/v1/cluster/shards/moves";
+    let node = Cluster::secured(1, &[]);
+    let admin = &node.apis[0];
+    let user = admin.create_user("anna", json!([{"action": "consume", "patterns": ["own"]}]));
+    let family = |api: &Api| api.get("/v1/topics/own").expect(200).json()["family"].clone();
+    let list = |api: &Api| api.get("/v1/cluster/shards").expect(200).json();
+
+    admin.create("own", json!({}));
+    assert!(family(admin).is_null());
+    admin.post(MOVES, json!({"topic": "own", "shard": 1})).expect_refused(409, "only one shard");
+    admin.post("/v1/cluster/shards", json!({})).expect(202);
+    wait_for(LONG, || (list(admin)["shards"][1]["open"] == true).then_some(()));
+
+    admin.create("secret", json!({}));
+    admin.post(MOVES, json!({"topic": "own"})).expect_refused(400, "exactly one of shard and beside");
+    admin.post(MOVES, json!({"topic": "own", "beside": "typo"})).expect_refused(404, "typo");
+    admin.post(MOVES, json!({"topic": "secret", "beside": "own"})).expect(202);
+    wait_for(LONG, || (family(admin) == json!(["own", "secret"])).then_some(()));
+    assert_eq!([family(&user), list(&user)["moves"][0]["topics"].clone()], [json!(["own"]), json!([])]);
+
+    user.post(MOVES, json!({"topic": "own", "shard": 1})).expect(403);
+    user.post("/v1/cluster/shards/rebalance", json!({"dry_run": true})).expect(403);
+    for path in ["1", "plan", "moves/1"] {
+        user.delete(&format!("/v1/cluster/shards/{path}")).expect(403);
+    }
+
+    admin.post(MOVES, json!({"topic": "secret", "shard": 1, "untie": true})).expect(202);
+    wait_for(LONG, || (family(admin) == json!(["own"])).then_some(()));
 }

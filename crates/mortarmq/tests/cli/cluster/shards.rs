@@ -30,7 +30,7 @@ impl Machines {
         let mut machines = Self::founded_by(&[0, 1, 2]);
         machines.nodes[0].rows(&["topics", "create", "old"]);
         machines.add_without_replica(&[3, 4]);
-        machines.rows(&["shards", "add", "--nodes", "2,3,4", "--experimental"]);
+        machines.rows(&["shards", "add", "--nodes", "2,3,4"]);
         machines
     }
 
@@ -57,7 +57,7 @@ pub(super) fn single_with_two_shards(folder: &tempfile::TempDir, flags: &[&str])
     broker.wait_until_ready();
 
     broker.rows(&["topics", "create", "old"]);
-    broker.rows(&["shards", "add", "--experimental"]);
+    broker.rows(&["shards", "add"]);
     broker
 }
 
@@ -136,6 +136,8 @@ fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
     machines.nodes[0].rows(&["topics", "create", "new"]);
     machines.kill(&[3, 4]);
     machines.wait_until_degraded(0, "shard 1 has no leader");
+    let has_leader = |shard| machines.nodes[0].metric(&format!(r#"mortarmq_shard_has_leader{{shard="{shard}"}}"#));
+    assert_eq!([0, 1].map(has_leader), [Some(1), Some(0)]);
 
     let http = machines.http(0);
     http.topic("old").fill(1);
@@ -243,8 +245,7 @@ fn released_data_gains_a_shard_and_is_then_neither_backed_up_nor_restored() {
     let mut broker = Broker::start(&released::unpack(folder.path()));
     let before = broker.rows(&["peek", "orders"]);
 
-    assert_eq!(broker.run(&["shards", "add"]).code, Some(2));
-    wait_for(LONG, || (broker.run(&["shards", "add", "--experimental"]).code == Some(0)).then_some(()));
+    wait_for(LONG, || (broker.run(&["shards", "add"]).code == Some(0)).then_some(()));
     assert_eq!(broker.rows(&["peek", "orders"]), before);
 
     let target = folder.path().join("copy");

@@ -6,6 +6,7 @@ pub(crate) mod defaults;
 pub(crate) mod exchanges;
 pub(crate) mod links;
 pub(crate) mod metadata;
+pub(crate) mod plans;
 pub(crate) mod queue;
 pub(crate) mod stats;
 pub(crate) mod topics;

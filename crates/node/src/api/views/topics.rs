@@ -2,6 +2,7 @@
 
 use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView};
 use mortarmq_calls::{Settings, TopicsView};
+use mortarmq_shard::family::Entity;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
@@ -56,10 +57,18 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         schema_version,
         schema,
         partition_stats,
+        family: Vec::new(),
         unread: unread_messages(topic),
         locked: topic.lifetime.lock.is_some(),
         partial: leader.is_none(),
     }
+}
+
+/// The oldest topics of a topic's family, without dead-letter topics. This is apart from [`describe`] because it visits the whole shard.
+pub(crate) fn family(state: &State, id: TopicIncarnation) -> Vec<String> {
+    let family = state.family_of(&Entity::Topic(id)).unwrap_or_default();
+    let topics = family.topics().map(|id| &state.topics[&id]).filter(|topic| !topic.holds_dead_letters());
+    topics.take(FAMILY_NAMES_MAX).map(|topic| topic.name.clone()).collect()
 }
 
 fn partition(state: &State, topic: &Topic, number: usize, leader: Option<u16>) -> TopicPartitionView {
@@ -112,3 +121,6 @@ fn summary(state: &State, id: TopicIncarnation, topic: &Topic) -> TopicSummary {
         attach_offsets: link.iter().flat_map(|link| &link.partitions).map(|own| own.start.get() - 1).collect(),
     }
 }
+
+/// Keeps the description of a topic from growing with the number of topics.
+const FAMILY_NAMES_MAX: usize = 100;

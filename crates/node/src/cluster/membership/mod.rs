@@ -165,6 +165,7 @@ impl Cluster {
             }
         }
         self.take_next_step(engine, now);
+        self.advance_plan(engine, now.monotonic);
     }
 
     /// Handles an applied membership change, given its log index and term.

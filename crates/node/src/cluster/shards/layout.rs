@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_types::NodeId;
+use mortarmq_shard::placement::plan::Step;
+use mortarmq_types::{NodeId, ShardId};
 
 use super::REPLICAS_PER_NODE_MAX;
 
@@ -30,6 +31,40 @@ impl Layout<'_> {
     pub(super) fn best_beside(&self, others: &BTreeSet<NodeId>) -> Option<NodeId> {
         let fit = self.counts.iter().filter(|(node, count)| !others.contains(node) && **count < REPLICAS_PER_NODE_MAX);
         fit.min_by_key(|(node, count)| (self.neighbors(**node, others), **count)).map(|(node, _)| *node)
+    }
+
+    /// The moves that spread these shards over more zones, and even out the counts. A shard with a node that may not be chosen stays.
+    pub(super) fn level(mut self, mut shards: BTreeMap<ShardId, BTreeSet<NodeId>>) -> Vec<Step> {
+        shards.retain(|_, nodes| nodes.iter().all(|node| self.counts.contains_key(node)));
+
+        // This ends, because a move leaves fewer pairs of replicas in one zone, or as many and more even counts.
+        let mut steps = Vec::new();
+        while let Some((shard, from, to)) = self.next_move(&shards) {
+            let nodes = shards.entry(shard).or_default();
+            nodes.remove(&from);
+            nodes.insert(to);
+
+            self.counts.entry(from).and_modify(|count| *count -= 1);
+            self.counts.entry(to).and_modify(|count| *count += 1);
+            steps.push(Step::Replica { shard, from, to });
+        }
+        steps
+    }
+
+    /// The first move that improves the layout, starting from the fullest node.
+    fn next_move(&self, shards: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> Option<(ShardId, NodeId, NodeId)> {
+        let mut replicas: Vec<_> =
+            shards.iter().flat_map(|(id, nodes)| nodes.iter().map(|node| (*id, *node))).collect();
+        replicas.sort_by_key(|(_, node)| std::cmp::Reverse(self.counts[node]));
+
+        replicas.into_iter().find_map(|(shard, from)| {
+            let others = &shards[&shard] - &BTreeSet::from([from]);
+            let to = self.best_beside(&others)?;
+
+            let before = (self.neighbors(from, &others), self.counts[&from]);
+            let after = (self.neighbors(to, &others), self.counts[&to] + 1);
+            (after < before).then_some((shard, from, to))
+        })
     }
 
     /// The number of these other nodes that are in a node's zone.
@@ -61,6 +96,17 @@ mod tests {
         assert_eq!(layout("", &counts).add_shard(3), Some(nodes([3, 4, 5])));
         assert_eq!(layout("a b c a a b", &counts).add_shard(3), Some(nodes([2, 3, 5])));
         assert_eq!(layout("a a b c c c", &counts).add_shard(5), Some(nodes([0, 1, 2, 3, 4])));
+    }
+
+    #[test]
+    fn leveling_never_gives_up_a_zone() {
+        let shard = ShardId::new(1);
+        let leveled = |zones, counts| layout(zones, counts).level([(shard, nodes([0, 1, 2]))].into());
+        let step = |from, to| Step::Replica { shard, from: NodeId::new(from), to: NodeId::new(to) };
+
+        assert_eq!(leveled("", &[2, 2, 2, 0, 0]), [step(0, 3), step(1, 4)]);
+        assert_eq!(leveled("a b c c c", &[2, 2, 2, 0, 0]), [step(2, 3)]);
+        assert_eq!(leveled("a a b c", &[1, 1, 1, 5]), [step(0, 3)]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The placement table, and the shards that follow it.
 
+mod plans;
+
 use mortarmq_types::{NodeId, ShardId, TopicIncarnation};
 
 use super::routes::topic;

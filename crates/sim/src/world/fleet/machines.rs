@@ -148,7 +148,7 @@ impl Fleet {
             write_tables(disk, Path::new(DATA_DIR), CLUSTER_ID, &tables).expect("the disk has no faults");
             *saved_version = tables.version;
         }
-        for (shard, row) in tables.placement.shards() {
+        for (shard, row) in tables.placement.shards().iter().chain(tables.placement.removed()) {
             self.delete_if_retired(node, *shard, row);
             if row.replicas.contains_key(&node_id(node)) {
                 self.run_replica(node, *shard, row);
