@@ -21,6 +21,7 @@ from harness.nodes import Cluster, Node, running, token, token_entry
 
 PAGES = {
     "overview": "",
+    "shards": "shards",
     "topics": "topics",
     "topic": "topics/orders",
     "group": "topics/orders/groups/default",

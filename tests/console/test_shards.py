@@ -34,7 +34,7 @@ def add_shard(node, holders):
     """Creates the topic `old` in shard 0, and `new` in a shard 1 on these nodes. They have 1 and 20 messages."""
     create(node, "old")
     ids = [holder.config["node_id"] for holder in holders]
-    node.http("POST", "/v1/cluster/shards", {"nodes": ids, "experimental": True})
+    node.http("POST", "/v1/cluster/shards", {"nodes": ids})
     until(lambda: node.http("GET", "/v1/cluster/shards").json()["shards"][1]["open"])
     create(node, "new")
     publish(node, "old", [{"payload": 0}])
@@ -85,6 +85,33 @@ def test_the_table_shows_each_state_and_the_leaving_replicas(page, node):
     expect(page.get_by_role("group", name="Shards").get_by_role("cell")).to_have_text([c for row in rows for c in row])
     expect(page.get_by_role("list", name="Problems").get_by_role("listitem")).to_have_text([re.compile("^Shard 2 ")])
     expect(page.locator(".banner")).to_be_empty()
+    assert not findings(page)
+    page.unroute_all(behavior="wait")
+
+
+def test_the_page_follows_a_move(page, node):
+    add_shard(node, [])
+    page.goto(node.console)
+    page.get_by_role("link", name="Nodes and moves").click()
+    expect(page.get_by_text("No recent moves")).to_be_visible()
+    expect(page.get_by_role("group", name="Nodes").get_by_role("cell").nth(3)).to_have_text("0, 1")
+
+    node.rows("topics", "move", "new", "--shard", "0")
+    expect(page.get_by_role("group", name="Moves").get_by_role("cell")).to_contain_text(["new", "1 to 0", "done"])
+
+
+def test_the_page_shows_progress_zones_and_reasons_as_text(page, node):
+    move = {"topics": list("abcd"), "from": 0, "to": 1, "copied_bytes": 1024, "total_bytes": 4096}
+    moves = [move | {"id": 1, "phase": "aborted", "reason": "<b>full</b>"}, move | {"id": 2, "phase": "copying"}]
+    plan = {"removes": 1, "running": True, "done": 2, "total": 5, "failure": None}
+    rewrite(page, "cluster/shards", lambda body: body.update(moves=moves, plan=plan))
+    rewrite(page, "broker", lambda body: body.update(zone="rack-7"))
+    page.goto(f"{node.console}#/shards")
+
+    cells = page.get_by_role("group", name="Moves").get_by_role("cell")
+    expect(cells).to_contain_text(["a, b, c and more", "1 KiB of 4 KiB copied", "aborted", "<b>full</b>"])
+    expect(page.get_by_text("The removal of shard 1 has taken 2 of 5 steps.")).to_be_visible()
+    expect(page.get_by_role("group", name="Nodes")).to_contain_text("rack-7")
     assert not findings(page)
     page.unroute_all(behavior="wait")
 

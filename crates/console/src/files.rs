@@ -56,6 +56,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/overview.js",
     "pages/schedules.js",
     "pages/settings.js",
+    "pages/shards.js",
     "pages/sign-in.js",
     "pages/snippets.js",
     "pages/topic.js",

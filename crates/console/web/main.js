@@ -12,6 +12,7 @@ import { messagesPage } from "./pages/messages.js";
 import { overviewPage } from "./pages/overview.js";
 import { schedulesPage, topicSchedulesPage } from "./pages/schedules.js";
 import { settingsPage } from "./pages/settings.js";
+import { shardsPage } from "./pages/shards.js";
 import { signIn } from "./pages/sign-in.js";
 import { snippetsPage } from "./pages/snippets.js";
 import { topicPage } from "./pages/topic.js";
@@ -31,6 +32,7 @@ const PAGES = [
   ["/topics", topicsPage],
   ["/dead-letters", deadLetterTopicsPage],
   ["/schedules", schedulesPage],
+  ["/shards", shardsPage],
   ["/exchanges", exchangesPage],
   [`/exchanges/(?<exchange>${NAME})`, exchangePage],
   [TOPIC, topicPage],

@@ -13,7 +13,7 @@ import { badge, muted, table } from "./widgets.js";
 export const healthOf = (broker, id) => (id === broker.node_id ? broker.health : linkTo(broker, id)?.health);
 
 /** @type {(broker: Broker, id: number) => NonNullable<Broker["peers"]>[number]["link"]} */
-const linkTo = (broker, id) => broker.peers?.find((peer) => peer.id === id)?.link;
+export const linkTo = (broker, id) => broker.peers?.find((peer) => peer.id === id)?.link;
 
 /**
  * A node that hangs keeps its connection, but stops reporting its health. Release 0.1.0 never reports it.
@@ -57,7 +57,7 @@ function lag({ leader, state, lag_bytes, lag_entries }) {
 }
 
 /** @type {(health: Health | undefined) => Child} */
-function disk(health) {
+export function disk(health) {
   if (!health) return muted("unknown");
   const { disk_free_bytes: free, disk_total_bytes: total, disk_low: isLow } = health;
   const parts = [

@@ -12,7 +12,8 @@
  * @property {number} quorum_state
  * @property {number} [leader_id]
  * @property {Health} [health]
- * @property {{ id: number, link?: { up: boolean, error?: string, version?: string, health?: Health } }[]} [peers]
+ * @property {string} [zone]
+ * @property {{ id: number, link?: { up: boolean, error?: string, version?: string, zone?: string, health?: Health } }[]} [peers]
  */
 
 /**
@@ -41,6 +42,20 @@
  * @property {number | null} bytes
  * @property {number} quorum_state
  */
+
+/**
+ * @typedef {object} Move
+ * @property {number} id
+ * @property {string[]} topics
+ * @property {number} from
+ * @property {number} to
+ * @property {string} phase
+ * @property {string | null} [reason]
+ * @property {number} copied_bytes
+ * @property {number} total_bytes
+ */
+
+/** @typedef {{ removes: number | null, running: boolean, done: number, total: number, failure: string | null }} Plan */
 
 /** @typedef {{ produced: number, delivered: number, dropped: number, dlq: number, depth: number }} Balance */
 

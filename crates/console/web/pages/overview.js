@@ -60,7 +60,7 @@ function view({ summary, nodes }) {
     balance(summary, hasShards),
     h("div", { class: "charts" }, charts),
     h("div", { class: "columns" }, backlogs(summary), nodeCard(nodes)),
-    hasShards && card("Shards", shardTable(nodes.shards)),
+    hasShards && card("Shards", shardTable(nodes.shards), h("a", { href: "#/shards" }, "Nodes and moves")),
   ];
 }
 
