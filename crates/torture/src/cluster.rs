@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod disk;
+pub(crate) mod growth;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,13 +25,15 @@ use crate::wait::wait_for;
 pub(crate) struct Cluster {
     // Field order matters: nodes stop before their disks are unmounted and their network is removed.
     nodes: Vec<Node>,
-    states: [State; NODES],
+    states: Vec<State>,
     disks: Vec<Disk>,
     network: Network,
     operator: AdminClient,
     binary: PathBuf,
     old_binary: Option<PathBuf>,
     clock: Option<Clock>,
+    folder: PathBuf,
+    ground: Ground,
 }
 
 /// The binary that a node runs.
@@ -57,30 +60,23 @@ struct Clock {
 impl Cluster {
     /// Creates the disks and the network, starts the nodes and waits for a leader.
     pub(crate) fn start(options: &Options, folder: &Path, ground: Ground) -> Outcome<Self> {
-        let disk = |node: usize| {
-            let folder = folder.join(format!("node{node}"));
-            if ground.is_lossy(node) { Disk::lossy(folder) } else { Disk::folder(folder) }
-        };
         let library = tools::find_faketime().filter(|_| ground.has_own_clock);
         let mut cluster = Self {
             nodes: Vec::new(),
-            states: [State::Down; NODES],
-            disks: (0..NODES).map(disk).collect::<Outcome<_>>()?,
+            states: Vec::new(),
+            disks: Vec::new(),
             network: Network::make(ground.links)?,
             operator: AdminClient::new(),
             binary: options.binary.clone(),
             old_binary: options.old_binary.clone(),
             clock: library.map(|library| Clock { library, file: folder.join("clock") }),
+            folder: folder.to_path_buf(),
+            ground,
         };
         cluster.set_clock(0)?;
 
         for id in 0..NODES {
-            let mut node = cluster.configure(id, ground.settings);
-            node.log = folder.join(format!("node{id}.log"));
-            if ground.protocol == Protocol::Amqp {
-                node.add_flags(&["--listen-amqp", &cluster.network.of(id).amqp]);
-            }
-            cluster.nodes.push(node);
+            cluster.add_machine()?;
             if ground.starts_old {
                 cluster.install(id, Release::Old);
             }
@@ -92,6 +88,27 @@ impl Cluster {
         }
         cluster.leader()?;
         Ok(cluster)
+    }
+
+    /// Creates the next node and its disk, without starting it.
+    fn add_machine(&mut self) -> Outcome {
+        let id = self.nodes.len();
+        let folder = self.folder.join(format!("node{id}"));
+        self.disks.push(if self.ground.is_lossy(id) { Disk::lossy(folder) } else { Disk::folder(folder) }?);
+
+        let mut node = self.configure(id, self.ground.settings);
+        node.log = self.folder.join(format!("node{id}.log"));
+        if self.ground.protocol == Protocol::Amqp {
+            node.add_flags(&["--listen-amqp", &self.network.of(id).amqp]);
+        }
+        if self.ground.is_sharded {
+            // Makes a move last long enough for a fault to hit it.
+            node.add_flags(&["--catch-up-bytes-per-s", "8MiB"]);
+        }
+
+        self.nodes.push(node);
+        self.states.push(State::Down);
+        Ok(())
     }
 
     fn configure(&self, id: usize, settings: Settings) -> Node {
@@ -237,7 +254,7 @@ impl Cluster {
 
     /// The nodes that are running and not paused.
     pub(crate) fn up(&self) -> Vec<usize> {
-        (0..NODES).filter(|node| self.states[*node] == State::Up).collect()
+        (0..self.nodes.len()).filter(|node| self.states[*node] == State::Up).collect()
     }
 
     /// Returns the process of a node, which must not be down.
@@ -289,7 +306,7 @@ impl Cluster {
 
     /// Fails if a node has exited unexpectedly.
     pub(crate) fn check_alive(&mut self) -> Outcome {
-        for node in 0..NODES {
+        for node in 0..self.nodes.len() {
             if let Ok(process) = self.process(node)
                 && let Some(status) = process.exit_status()
             {
@@ -300,7 +317,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The listen addresses of all nodes.
+    /// The listen addresses of the first three nodes.
     pub(crate) fn addresses(&self) -> Vec<Addresses> {
         (0..NODES).map(|node| self.network.of(node).clone()).collect()
     }

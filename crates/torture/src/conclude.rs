@@ -11,6 +11,7 @@ use mortarmq_testbed::workload;
 use crate::cluster::Cluster;
 use crate::copies;
 use crate::failure::{Failure, Outcome, ensure};
+use crate::ground::Ground;
 use crate::load::{Load, check_links};
 use crate::run::Run;
 use crate::wait::wait_for;
@@ -101,10 +102,10 @@ fn transfer(cluster: &mut Cluster, leader: usize, counters: &BalanceView, standi
 ///
 /// # Errors
 /// Any verdict other than OK, with the path of the full report.
-pub(crate) fn judge(history: &Path) -> Outcome {
+pub(crate) fn judge(history: &Path, ground: Ground) -> Outcome {
     let files = [history.to_path_buf()];
     let open = || Reader::open(&files, Limits::default());
-    let options = Options { is_strict: true, ..Options::default() };
+    let options = Options { is_strict: true, is_sharded: ground.is_sharded, ..Options::default() };
     let report = check(&open, &options, &mut |_| {}).map_err(|error| Failure::History(error.to_string()))?;
     let aside = history.with_file_name("report.txt");
     std::fs::write(&aside, AsText(&report).to_string()).map_err(crate::failure::machine("cannot write the report"))?;
@@ -135,7 +136,7 @@ const DRAIN_LIMIT: std::time::Duration = std::time::Duration::from_secs(90);
 
 #[cfg(test)]
 mod tests {
-    use super::judge;
+    use super::{Ground, judge};
 
     /// Checks a history of one published and acked message, followed by the records in `more`.
     fn judged(more: &str) -> Result<(), String> {
@@ -148,7 +149,7 @@ mod tests {
 {"op":"end","at":100,"drained":true}
 "#;
         std::fs::write(&history, format!("{whole}{more}")).expect("there is room");
-        judge(&history).map_err(|failure| failure.to_string())
+        judge(&history, Ground::PLAIN).map_err(|failure| failure.to_string())
     }
 
     #[test]

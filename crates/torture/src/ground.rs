@@ -57,6 +57,8 @@ pub struct Ground {
     pub starts_old: bool,
     /// Whether the workload has topics that the scenario attaches as children.
     pub has_children: bool,
+    /// Whether the cluster gains shards, so that the positions of different topics are not comparable.
+    pub is_sharded: bool,
 }
 
 impl Ground {
@@ -69,6 +71,7 @@ impl Ground {
         protocol: Protocol::Wire,
         starts_old: false,
         has_children: false,
+        is_sharded: false,
     };
     /// Disks that can lose unsynced writes.
     pub(crate) const LOSSY: Self = Self { disks: Disks::Lossy, ..Self::PLAIN };

@@ -9,7 +9,7 @@
 //! (nodes, disks) and `network`; [`sandbox`] keeps them from outliving the program.
 //!
 //! `scenario` and `ground` define a scenario and its environment, `runner` runs it, and `table`
-//! prints the results. `measure` has the failover and slow-follower measurements; `failure`, `tools` and `wait` are helpers.
+//! prints the results. `measure` has the failover, slow-follower and scaling measurements; `failure`, `tools` and `wait` are helpers.
 
 mod cluster;
 mod conclude;

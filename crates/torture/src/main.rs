@@ -1,7 +1,8 @@
-//! `mortarmq-torture`: injects faults into a cluster and checks its guarantees (`list`, `run`, `failover`, `slow-follower`).
+//! `mortarmq-torture`: injects faults into a cluster and checks its guarantees (`list`, `run`, `failover`, `slow-follower`, `scale`).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use mortarmq_torture::table::{self, Ended, Verdict};
@@ -43,6 +44,11 @@ enum Command {
     /// fails or the median throughput or p99 ratio misses its limit.
     #[command(after_help = "Examples:\n  mortarmq-torture slow-follower --pairs 5 --seconds 10")]
     SlowFollower(SlowFollowerArgs),
+    /// Measure how the publish rate grows from three nodes to six, on throttled disks
+    ///
+    /// Exits with 1 if the run fails, the rate grows less than 1.7 times, or a node holds over 60% of the messages.
+    #[command(after_help = "Examples:\n  mortarmq-torture scale")]
+    Scale(ScaleArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -65,6 +71,15 @@ struct SlowFollowerArgs {
     /// Duration of each interval in seconds
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
+    #[command(flatten)]
+    ground: GroundArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct ScaleArgs {
+    /// Duration of each of the two measurements in seconds
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=120))]
+    seconds: u64,
     #[command(flatten)]
     ground: GroundArgs,
 }
@@ -102,7 +117,7 @@ struct RunArgs {
     /// Run the workload over the HTTP API instead of the wire protocol
     #[arg(long, conflicts_with = "old_binary")]
     http: bool,
-    /// Path of the older broker binary from which the upgrade scenario starts
+    /// Path of the older broker binary from which the upgrade scenarios start
     #[arg(long, value_name = "PATH")]
     old_binary: Option<PathBuf>,
     /// Number of times to run each scenario
@@ -122,6 +137,7 @@ fn main() -> ExitCode {
         Command::Run(args) => run(&args),
         Command::Failover(args) => failover(&args),
         Command::SlowFollower(args) => slow_follower(&args),
+        Command::Scale(args) => scale(&args),
     };
     match told {
         Ok(true) => ExitCode::SUCCESS,
@@ -167,6 +183,16 @@ fn slow_follower(args: &SlowFollowerArgs) -> Result<bool, String> {
     let extent = measure::Extent { pairs: args.pairs, seconds: args.seconds };
     let found = measure::slow_follower(extent, &options).map_err(|failure| failure.to_string())?;
     println!("{}", found.table().trim_end());
+    let is_skipped = matches!(found.verdict, Verdict::Skipped(_));
+    Ok(args.ground.is_fine(&found.verdict) && (is_skipped || found.holds()))
+}
+
+/// Measures the gain from a second shard. Returns whether it is within the limits and the history passed the checks.
+fn scale(args: &ScaleArgs) -> Result<bool, String> {
+    let options = begin(&args.ground)?;
+    let found = measure::scale(Duration::from_secs(args.seconds), &options).map_err(|failure| failure.to_string())?;
+    println!("{}", found.table());
+
     let is_skipped = matches!(found.verdict, Verdict::Skipped(_));
     Ok(args.ground.is_fine(&found.verdict) && (is_skipped || found.holds()))
 }

@@ -134,5 +134,5 @@ fn in_cluster(play: Play<'_>, options: &Options, folder: &Path, ended: &mut Ende
     ended.counts = run.tally().counts();
     ended.silence = run.tally().longest_silence();
     drop(run);
-    outcome.and_then(|()| judge(&history))
+    outcome.and_then(|()| judge(&history, play.place.ground))
 }

@@ -60,6 +60,8 @@ pub enum Class {
     Fanout,
     /// Nodes of an older release are replaced one by one.
     Upgrade,
+    /// The cluster grows and shrinks, and nodes crash while topics move between shards.
+    Shards,
 }
 
 impl Class {

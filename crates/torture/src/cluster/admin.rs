@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use mortarmq_admin_api::{BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, Replication, TopicSummary};
+use mortarmq_admin_api::{
+    BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, Replication, ShardsView, TopicSummary,
+};
 use mortarmq_testbed::cluster::agent;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -75,6 +77,11 @@ impl AdminClient {
     /// Fetches a group's settings from the leader.
     pub(crate) fn group(&self, admin: &str, topic: &str, group: &str) -> Option<GroupView> {
         self.get(admin, &format!("/v1/topics/{topic}/groups/{group}"))
+    }
+
+    /// Lists the shards and their moves.
+    pub(crate) fn shards(&self, admin: &str) -> Option<ShardsView> {
+        self.get(admin, "/v1/cluster/shards")
     }
 
     /// Describes a topic.

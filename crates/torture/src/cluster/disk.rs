@@ -1,5 +1,6 @@
 //! A node's storage: a plain directory, or a disk that can lose unsynced writes.
 
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,6 +57,17 @@ impl Disk {
         Ok(())
     }
 
+    /// Limits the bytes that are written per second; `None` lifts the limit.
+    pub(crate) fn set_write_rate(&self, bytes_per_s: Option<NonZeroU64>) -> Outcome {
+        self.as_lossy()?.set_write_rate(bytes_per_s);
+        Ok(())
+    }
+
+    /// The size of the topics' files in shards 0 and 1.
+    pub(crate) fn topic_bytes(&self) -> u64 {
+        ["topics", "shards/1/topics"].iter().map(|dir| tree_bytes(&self.data_dir().join(dir))).sum()
+    }
+
     /// The number of syncs requested so far.
     pub(crate) fn syncs(&self) -> Outcome<u64> {
         Ok(self.as_lossy()?.syncs())
@@ -91,5 +103,13 @@ impl Disk {
             file.sync_all()
         };
         flip().map_err(machine(shown))
+    }
+}
+
+/// Whatever the running node deletes meanwhile counts as empty.
+fn tree_bytes(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| tree_bytes(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
     }
 }

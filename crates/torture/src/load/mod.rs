@@ -28,7 +28,8 @@ pub(crate) use children::{CHILDREN, check_links};
 use probe::Probes;
 pub(crate) use probe::{Failover, FirstResponses};
 use round_trips::RoundTrips;
-use site::{Site, TOPIC};
+use site::Site;
+pub(crate) use site::TOPIC;
 
 /// All clients of a run. Dropping it stops them.
 pub(crate) struct Load {
@@ -44,7 +45,7 @@ pub(crate) struct Load {
 }
 
 /// A runtime that, when dropped, abandons clients that are waiting for a cluster that will not return.
-struct ClientRuntime(Option<Runtime>);
+pub(crate) struct ClientRuntime(Option<Runtime>);
 
 impl Load {
     /// Name prefix of the consumers that run for the whole workload and whose sessions outlast every failover.
@@ -62,8 +63,7 @@ impl Load {
     ) -> Outcome<Self> {
         let children = if ground.has_children { CHILDREN } else { &[] };
         let site = Site::new(nodes, children, History::create(history).map_err(workload::Error::Record)?);
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        let runtime = ClientRuntime(Some(runtime.map_err(machine("cannot start the client runtime"))?));
+        let runtime = ClientRuntime::start()?;
 
         let has_queue = ground.protocol == Protocol::Amqp;
         let queue = has_queue.then(|| runtime.run("the queue is created", site.amqp.create_queue())).transpose()?;
@@ -208,12 +208,17 @@ impl Load {
 }
 
 impl ClientRuntime {
+    pub(crate) fn start() -> Outcome<Self> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        Ok(Self(Some(runtime.map_err(machine("cannot start the client runtime"))?)))
+    }
+
     fn handle(&self) -> &Handle {
         self.0.as_ref().expect("the runtime exists until drop").handle()
     }
 
     /// Runs client work with a timeout. `what` completes "waiting until" in an error message.
-    fn run<T>(&self, what: &str, work: impl Future<Output = workload::Result<T>>) -> Outcome<T> {
+    pub(crate) fn run<T>(&self, what: &str, work: impl Future<Output = workload::Result<T>>) -> Outcome<T> {
         let _entered = self.handle().enter();
         let mut work = std::pin::pin!(work);
         let poll = || Ok(self.handle().block_on(tokio::time::timeout(LOOK_EVERY, &mut work)).ok());

@@ -13,7 +13,7 @@ use crate::failure::{Failure, Outcome};
 use relays::Relays;
 use spaces::Spaces;
 
-/// How many nodes a cluster has.
+/// How many nodes a cluster starts with.
 pub(crate) const NODES: usize = 3;
 
 /// The kind of links that a scenario needs.
@@ -31,7 +31,7 @@ pub enum Links {
 pub(crate) struct Network {
     addresses: Vec<Addresses>,
     kind: Kind,
-    _ports: Reservation,
+    ports: Reservation,
 }
 
 enum Kind {
@@ -57,7 +57,14 @@ impl Network {
             Links::Relays => Kind::Relays(Relays::make(&addresses)?),
             Links::Spaces => Kind::Spaces(Spaces::make()?),
         };
-        Ok(Self { addresses, kind, _ports: ports })
+        Ok(Self { addresses, kind, ports })
+    }
+
+    /// Reserves the addresses of one more node.
+    pub(crate) fn add_node(&mut self) -> Outcome {
+        assert!(matches!(self.kind, Kind::Direct), "relays and namespaces exist only for the first nodes");
+        self.addresses.push(self.ports.addresses()?);
+        Ok(())
     }
 
     /// Returns a node's listen addresses.

@@ -11,6 +11,7 @@ mod link;
 mod network;
 mod pause;
 mod power;
+mod shards;
 mod upgrade;
 
 use crate::scenario::Scenario;
@@ -31,6 +32,7 @@ pub fn all() -> Vec<Scenario> {
         amqp::ALL,
         fanout::ALL,
         upgrade::ALL,
+        shards::ALL,
     ]
     .concat()
 }
