@@ -22,4 +22,22 @@ pub struct BackupView {
     pub taken_at_ms: u64,
     /// The version of the broker that answered.
     pub broker_version: String,
+    /// The shards other than 0, by ascending id. The fields above describe shard 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_shards: Vec<ShardBackupView>,
+}
+
+/// The part of a backup that one shard's leader keeps.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct ShardBackupView {
+    /// The shard.
+    pub shard: u32,
+    /// Identifies the part, together with `shard`.
+    pub id: String,
+    /// The log index of its checkpoint.
+    pub log_index: u64,
+    /// The size of the checkpoint's file.
+    pub checkpoint_bytes: u64,
+    /// The last command that it contains.
+    pub commit_index: u64,
 }

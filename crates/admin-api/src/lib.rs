@@ -29,7 +29,7 @@ mod upgrade;
 mod users;
 mod waiting;
 
-pub use backups::BackupView;
+pub use backups::{BackupView, ShardBackupView};
 pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
 pub use broker::{
     BrokerStatus, CLUSTER_ID_HEADER, CertificateStatus, LinkStatus, NodeHealth, PeerStatus, Ready, Replication, Role,

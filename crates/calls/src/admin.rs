@@ -260,6 +260,8 @@ pub enum AdminOperation {
     BeginBackup,
     /// Reads from a backup or ends it.
     Backup(BackupId, BackupOperation),
+    /// Backs up a shard other than 0. Needs apply version 3.
+    ShardBackup(ShardId, crate::ShardBackup),
     /// Adds shards. The response is sent once the placement table has them. Needs apply version 3.
     AddShards(crate::NewShards),
     /// Replaces a replica of a shard other than 0. The response is sent once the placement table says so. Needs apply version 3.
@@ -322,6 +324,7 @@ impl AdminOperation {
             | Self::StopPlan
             | Self::Move(..)
             | Self::BeginBackup
+            | Self::ShardBackup(..)
             | Self::Backup(..) => None,
         }
     }

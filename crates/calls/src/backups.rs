@@ -3,8 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use mortarmq_types::{CommitIndex, Epoch, WallTime};
+use mortarmq_shard::restore::Cut;
+use mortarmq_types::{CommitIndex, Epoch, ShardId, WallTime};
 use serde::{Deserialize, Serialize};
+
+use crate::AdminOperation;
 
 /// Identifies a backup in progress. As text it is `EPOCH-SERIAL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -31,8 +34,19 @@ pub enum BackupOperation {
     End,
 }
 
+/// A request about the backup of a shard other than 0.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum ShardBackup {
+    /// Makes the leader refuse instructions until it takes a backup's checkpoint, for at most a few seconds.
+    Hold,
+    /// Starts a backup. The response is sent once its checkpoint is written and pinned.
+    Begin,
+    /// Reads from a backup or ends it.
+    Use(BackupId, BackupOperation),
+}
+
 /// A checkpoint that is pinned for a backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct PinnedBackup {
     /// The backup.
     pub id: BackupId,
@@ -46,6 +60,21 @@ pub struct PinnedBackup {
     pub apply_version: u32,
     /// The leader's wall clock.
     pub taken_at: WallTime,
+    /// The checkpoint's instruction numbers, in a cluster with several shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cut: Option<Cut>,
+}
+
+impl AdminOperation {
+    /// A request about a backup of any shard. That for shard 0 needs no apply version 3.
+    #[must_use]
+    pub fn backup(shard: ShardId, id: BackupId, operation: BackupOperation) -> Self {
+        if shard == ShardId::ZERO {
+            Self::Backup(id, operation)
+        } else {
+            Self::ShardBackup(shard, ShardBackup::Use(id, operation))
+        }
+    }
 }
 
 impl fmt::Display for BackupId {

@@ -24,7 +24,7 @@ mod stream;
 mod views;
 
 pub use admin::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Settings, TopicSelection};
-pub use backups::{BackupId, BackupOperation, PinnedBackup};
+pub use backups::{BackupId, BackupOperation, PinnedBackup, ShardBackup};
 pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement, Worker};
 pub use delivery::Delivery;
 pub use item::{DecodeError, Item, ToFollower, ToLeader};

@@ -74,7 +74,8 @@ pub use host::{Host, HostOutput};
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NewShards, NodeChange, NodeEdit,
-    PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, SizeRule, Worker,
+    PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, ShardBackup,
+    SizeRule, Worker,
 };
 pub use mortarmq_calls::{FamilyLoad, NewPlan};
 pub use mortarmq_calls::{GroupSettles, Request, Source, StreamInput, Subscribe, Unsent};

@@ -10,6 +10,7 @@
 pub mod access;
 mod admin;
 mod backend;
+mod backups;
 pub mod connection;
 pub mod contents;
 mod exchanges;
@@ -29,6 +30,7 @@ mod warnings;
 
 pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
+pub use backups::BackupScope;
 pub use contents::Contents;
 pub use exchanges::{Copies, CreatedExchange, DefinedExchange, Page, check_binding, check_exchange};
 pub use limits::{Limits, Permit};

@@ -37,6 +37,7 @@ pub mod profile;
 pub mod queue;
 pub mod record;
 pub mod recurring;
+pub mod restore;
 pub mod retention;
 pub mod schedule;
 pub mod settings;

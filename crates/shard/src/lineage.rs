@@ -11,13 +11,14 @@ use std::collections::BTreeMap;
 use mortarmq_types::{CommitIndex, DeliveryId, Seq, TopicIncarnation};
 
 use crate::effect::MessageLocation;
+use crate::placement::NUMBER_MAX;
 
 /// The clusters that have held the data, oldest first. The last one is this cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Lineage(pub(crate) Vec<Generation>);
 
 /// One cluster, and the counters when its id was set. It assigned the numbers from there to those of the next generation.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Generation {
     pub(crate) cluster_id: [u8; 16],
     pub(crate) commit_index: CommitIndex,
@@ -26,6 +27,9 @@ pub(crate) struct Generation {
     /// The last sequence of each partition; empty in the first generation. An entry outlives its topic, because a dead letter
     /// in another queue keeps the id of its original.
     pub(crate) last_seqs: BTreeMap<TopicIncarnation, Vec<Seq>>,
+    /// After a restore of several shards, `last_delivery` is the highest of them all, and this has that of each topic's own shard.
+    /// The restore undid the topic's deliveries between the two.
+    pub(crate) last_deliveries: BTreeMap<TopicIncarnation, DeliveryId>,
 }
 
 impl Lineage {
@@ -57,7 +61,7 @@ impl Lineage {
     /// Removes the salt from a receipt's delivery id. `None` if another cluster issued the receipt, or a restore undid its
     /// delivery. `last` is the shard's latest delivery.
     #[must_use]
-    pub fn unsalt(&self, salted: DeliveryId, last: DeliveryId) -> Option<DeliveryId> {
+    pub fn unsalt(&self, topic: TopicIncarnation, salted: DeliveryId, last: DeliveryId) -> Option<DeliveryId> {
         if self.0.is_empty() {
             return Some(salted);
         }
@@ -65,8 +69,25 @@ impl Lineage {
         let mut salts = self.0.iter().rev().map(Generation::salt).chain([0]);
         salts.find_map(|salt| {
             let id = DeliveryId::new(salted.get() ^ salt);
-            (id <= last && self.delivery_salt(id) == salt).then_some(id)
+            (id <= last && self.delivery_salt(id) == salt && !self.was_undone(topic, id)).then_some(id)
         })
+    }
+
+    /// Whether a snapshot can hold it, as it must if it arrives in a command (P11).
+    pub(crate) fn is_valid(&self) -> bool {
+        self.0.iter().all(|generation| {
+            let Generation { commit_index, last_delivery, last_topic, last_seqs, last_deliveries, .. } = generation;
+            let mut topics = last_seqs.keys().chain(last_deliveries.keys());
+
+            (1..NUMBER_MAX).contains(&commit_index.get())
+                && last_delivery.get().max(last_topic.get()) < NUMBER_MAX
+                && topics.all(|topic| topic.get() > 0 && topic <= last_topic)
+        })
+    }
+
+    fn was_undone(&self, topic: TopicIncarnation, id: DeliveryId) -> bool {
+        let next = self.0.iter().find(|generation| id <= generation.last_delivery);
+        next.and_then(|generation| generation.last_deliveries.get(&topic)).is_some_and(|last| *last < id)
     }
 }
 
@@ -74,6 +95,12 @@ impl Generation {
     /// Changing this function would invalidate the handles of live leases.
     pub(crate) fn salt(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(&self.cluster_id) >> 1
+    }
+
+    /// The delivery id after which a restored cluster continues. The wire protocol has no salt, so two restores of one backup must
+    /// differ in this.
+    pub(crate) fn skip_deliveries(&self) -> DeliveryId {
+        self.last_delivery.plus(self.salt() % SKIPPED_IDS_MAX)
     }
 
     /// Whether this generation began before the message was stored.
@@ -84,3 +111,6 @@ impl Generation {
         }
     }
 }
+
+/// Delivery ids stay exact as JavaScript numbers for thousands of successive restores.
+const SKIPPED_IDS_MAX: u64 = 1 << 40;

@@ -114,9 +114,6 @@ pub enum PlacementError {
     /// A move cannot be aborted any more.
     #[error("move {0} is already done")]
     Done(MoveId),
-    /// The command needs a cluster with one shard.
-    #[error("this is not supported in a cluster with several shards")]
-    Sharded,
 }
 
 impl Placement {

@@ -32,6 +32,7 @@ mod reserve;
 mod scrub;
 mod sealed_file;
 pub mod segment;
+pub mod shard_dirs;
 mod staging;
 mod verify;
 
@@ -41,7 +42,7 @@ pub use checkpoint::{
 };
 pub use damaged_range::DamagedRange;
 pub use disk::{DirectoryLock, LockError, make_private};
-pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk, Reread};
+pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk, Reread, create_dir_durable};
 pub use identity::{IDENTITY_FILE, Identity, IdentityError, IdentityState, has_data};
 pub use journal::{
     Clock, Covered, HardState, Journal, JournalBatch, JournalEntry, JournalError, JournalOptions, RecoverStop,

@@ -313,6 +313,8 @@ mutants! {
     LeaderRemovesItself = "leader-removes-itself";
     /// A checkpoint deletes the files of a backup that is in progress.
     PinnedFileDeleted = "pinned-file-deleted";
+    /// A backup may hold the target of a move from before it, and the source from after it (P1).
+    BackupSpansMove = "backup-spans-move";
     /// A transaction acks its messages and reports its records as stored, but does not store them.
     AckWithoutPublish = "ack-without-publish";
     /// A route stores only some of its copies (P4).

@@ -88,7 +88,10 @@ impl FakeNode {
                 QueryResponse::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
             }
             AdminOperation::Readmit { node } => QueryResponse::Nodes(cluster(node.get(), 77, "learner")),
-            AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
+            AdminOperation::Nodes(_)
+            | AdminOperation::BeginBackup
+            | AdminOperation::ShardBackup(..)
+            | AdminOperation::Backup(..) => QueryResponse::Done,
             AdminOperation::AddShards(_) => QueryResponse::Shards(Default::default()),
             AdminOperation::MoveReplica { .. } => QueryResponse::Done,
             AdminOperation::MoveTopic(_) | AdminOperation::CancelMove(_) => {

@@ -8,7 +8,7 @@ use mortarmq_server::{DirectoryLock, Disk, RealDisk, RestoreError, Restored};
 use mortarmq_types::NodeId;
 
 use crate::errors::{Failure, chain};
-use crate::output::{Cell, Progress, RowArgs, Rows, note, one_line, shell_word, utc};
+use crate::output::{Cell, Progress, RowArgs, note, one_line, shell_word, utc};
 
 /// Create a new single-node cluster from a backup or from a stopped node's data
 ///
@@ -17,6 +17,7 @@ use crate::output::{Cell, Progress, RowArgs, Rows, note, one_line, shell_word, u
 /// Of a node's damaged or missing partition files, the readable part is restored, and a warning names each one.
 ///
 /// Columns: commit_index and written_at of the last restored command, topics, and the epoch at the end of the source's log.
+/// With several shards, all go to the one node, and each has a row that ends with shard.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq restore ./backup --data-dir ./restored")]
 pub(crate) struct Args {
@@ -52,21 +53,28 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     print(args, &restored.map_err(|error| not_restored(&error))?)
 }
 
-fn print(args: &Args, restored: &Restored) -> Result<(), Failure> {
-    let Restored { commit_index, epoch, written_at, topics, damaged } = restored;
-    let mut rows = Rows::listed(COLUMNS, args.rows);
-    rows.push(vec![
-        Cell::Number(commit_index.get()),
-        Cell::Text(utc(written_at.get())),
-        Cell::Number(*topics),
-        Cell::Number(epoch.get()),
-    ])?;
-    rows.finish()?;
-    for line in damaged {
+fn print(args: &Args, shards: &[Restored]) -> Result<(), Failure> {
+    let row = |restored: &Restored| {
+        vec![
+            Cell::Number(restored.commit_index.get()),
+            Cell::Text(utc(restored.written_at.get())),
+            Cell::Number(restored.topics),
+            Cell::Number(restored.epoch.get()),
+            Cell::Number(restored.shard.get().into()),
+        ]
+    };
+    super::backup::print_shards(COLUMNS, args.rows, shards.iter().map(row).collect())?;
+
+    for line in shards.iter().flat_map(|restored| &restored.damaged) {
         note(one_line(&format!("warning: {line}")));
     }
+
+    let extent = match shards {
+        [only] => format!("up to commit index {}", only.commit_index),
+        _ => format!("{} shards, each up to its commit index", shards.len()),
+    };
     note(format_args!(
-        "restored up to commit index {commit_index}. Whatever the original cluster did later is undone:\n\
+        "restored {extent}. Whatever the original cluster did later is undone:\n\
          \x20 - later publishes are lost, and their sequence numbers will be used again (P1, P10)\n\
          \x20 - messages that were acked later are delivered again (P3, P6)\n\
          The counters still balance (P9). Shut down every node of the original cluster, then start this one:\n\
@@ -84,11 +92,14 @@ fn not_restored(error: &RestoreError) -> Failure {
             "use another backup; if mortarmq verify lists only files under topics/, --allow-damage restores the rest"
         }
         RestoreError::NoData(_) => "pass a directory that mortarmq backup wrote, or a node's data_dir",
-        RestoreError::Sharded(_) => "use a backup from before the first shard was added",
+        RestoreError::FurtherShard(_) => "pass the data directory of a node that has a replica of shard 0",
+        RestoreError::Shards(_) | RestoreError::OtherCluster(_) => {
+            "gather the newest replica of each shard as in runbook RB-8, or use a backup; empty the new directory first"
+        }
         RestoreError::CatchingUp(_) => "use the directory of another node, or a backup",
         _ => "check the source with mortarmq verify, and empty the new directory before you try again",
     };
     Failure::local(chain(error), remedy)
 }
 
-const COLUMNS: &[&str] = &["commit_index", "written_at", "topics", "epoch"];
+const COLUMNS: &[&str] = &["commit_index", "written_at", "topics", "epoch", "shard"];

@@ -12,8 +12,13 @@ use crate::support::{Broker, run};
 
 #[test]
 fn p6_foreign_handles_settle_nothing() {
+    exchange_handles(in_one_shard);
+    exchange_handles(in_a_further_shard);
+}
+
+fn exchange_handles(create: Create) {
     let directory = tempfile::tempdir().unwrap();
-    let brokers = similar_clusters(directory.path());
+    let brokers = similar_clusters(directory.path(), create);
     let leases = brokers.each_ref().map(Leases::take);
     assert_ne!(leases[1].http["delivery_id"], leases[2].http["delivery_id"], "the wire protocol has only this id");
 
@@ -27,6 +32,11 @@ fn p6_foreign_handles_settle_nothing() {
 
 #[test]
 fn p5_live_handles_survive_restores() {
+    use_live_handles(in_one_shard);
+    use_live_handles(in_a_further_shard);
+}
+
+fn use_live_handles(create: Create) {
     let directory = tempfile::tempdir().unwrap();
     let original = create(&directory.path().join("original"));
     let leases = Leases::take(&original);
@@ -40,8 +50,13 @@ fn p5_live_handles_survive_restores() {
 
 #[test]
 fn foreign_task_handles_cancel_nothing() {
+    exchange_task_handles(in_one_shard);
+    exchange_task_handles(in_a_further_shard);
+}
+
+fn exchange_task_handles(create: Create) {
     let directory = tempfile::tempdir().unwrap();
-    let brokers = similar_clusters(directory.path());
+    let brokers = similar_clusters(directory.path(), create);
     let tasks = brokers.each_ref().map(|broker| {
         broker.rows(&["pub", "dead", "x", "--count", "600"]);
         let task = json!({"SourceArn": arn("dead"), "DestinationArn": arn("jobs"), "MaxNumberOfMessagesPerSecond": 1});
@@ -58,6 +73,11 @@ fn foreign_task_handles_cancel_nothing() {
 
 #[test]
 fn message_ids_survive_restores() {
+    compare_message_ids(in_one_shard);
+    compare_message_ids(in_a_further_shard);
+}
+
+fn compare_message_ids(create: Create) {
     let directory = tempfile::tempdir().unwrap();
     let mut broker = create(&directory.path().join("original"));
     let mut kept = Vec::new();
@@ -128,14 +148,35 @@ impl Leases {
 }
 
 /// A cluster, two restores of its backup, and an unrelated cluster.
-fn similar_clusters(directory: &Path) -> [Broker; 4] {
+fn similar_clusters(directory: &Path, create: Create) -> [Broker; 4] {
     let original = create(&directory.join("original"));
     let backup = back_up(&original);
     [original, restore(&backup, "first"), restore(&backup, "second"), create(&directory.join("unrelated"))]
 }
 
-fn create(data: &Path) -> Broker {
+/// Starts a cluster with the queues of these tests.
+type Create = fn(&Path) -> Broker;
+
+fn in_one_shard(data: &Path) -> Broker {
+    with_queues(Broker::start_with(data, &LISTEN))
+}
+
+/// Shard 0 has more topics, so the queues start in shard 1. Its counters are also further ahead.
+fn in_a_further_shard(data: &Path) -> Broker {
     let broker = Broker::start_with(data, &LISTEN);
+    for name in ["a", "b", "c", "d"] {
+        broker.rows(&["topics", "create", name, "--partitions", "1"]);
+    }
+    broker.rows(&["pub", "a", "x", "--count", "1000"]);
+    broker.rows(&["sub", "a", "--group", "g", "--count", "100"]);
+
+    broker.rows(&["shards", "add", "--experimental"]);
+    let broker = with_queues(broker);
+    assert_eq!(Api::new(&broker.http_addr).get("/v1/cluster/shards").json()["shards"][1]["topics"], 4);
+    broker
+}
+
+fn with_queues(broker: Broker) -> Broker {
     Api::new(&broker.http_addr).create("orders", json!({"partitions": 1}));
 
     let policy = json!({"deadLetterTargetArn": arn("dead"), "maxReceiveCount": 1});

@@ -33,12 +33,24 @@ pub(crate) struct Backups {
     reads: BTreeMap<u64, (u64, u64)>,
     /// After a checkpoint was put off, no other is taken for a backup before this time.
     not_before: MonotonicTime,
+    /// The leader refuses instructions before this time.
+    held_until: MonotonicTime,
 }
 
 impl Backups {
     /// Removes a request whose client has gone.
     pub(crate) fn forget(&mut self, query: u64) {
         self.waiting.remove(&query);
+    }
+
+    /// Refuses instructions until the next backup has its state, so that this shard stays behind the checkpoint of shard 0.
+    pub(crate) fn hold(&mut self, base: &mut Base, query: u64) {
+        self.held_until = base.clock.last_turn().after_ms(HOLD_MS);
+        base.reply(query, Ok(QueryResponse::Done));
+    }
+
+    pub(crate) fn is_holding(&self, base: &Base) -> bool {
+        base.clock.last_turn() < self.held_until
     }
 
     /// Queues the start of a backup, whose read index is confirmed.
@@ -129,6 +141,10 @@ impl Backups {
 
     /// Pins the last checkpoint for each request that it is recent enough for (invariants 1 and 2).
     pub(crate) fn pin(&mut self, base: &mut Base, checkpoints: &Checkpoints, now: Now) {
+        if self.waiting.values().any(|needed| checkpoints.writing() >= Some(*needed)) {
+            self.held_until = MonotonicTime::default();
+        }
+
         let durable =
             checkpoints.offerable().zip(checkpoints.commit_index()).filter(|_| checkpoints.writing().is_none());
         let Some((snapshot, commit_index)) = durable else { return };
@@ -136,6 +152,8 @@ impl Backups {
         for (query, _) in self.waiting.extract_if(.., |_, needed| *needed <= snapshot.log_index) {
             self.last_serial += 1;
             self.not_before = now.monotonic;
+            self.held_until = MonotonicTime::default();
+
             let serial = self.last_serial;
             self.pins.insert(serial, (snapshot.log_index, now.monotonic));
             let pinned = PinnedBackup {
@@ -145,6 +163,7 @@ impl Backups {
                 commit_index,
                 apply_version: base.state().defaults().apply_version,
                 taken_at: now.wall,
+                cut: checkpoints.cut().cloned(),
             };
             base.reply(query, Ok(QueryResponse::Backup(pinned)));
         }
@@ -172,5 +191,7 @@ impl Backups {
 
 const ENDED: &str = "the backup has ended: it was deleted or idle for a minute, the leader changed, or its disk is low";
 const BACKUPS_MAX: usize = 8;
+/// Long enough for shard 0 to write a checkpoint. New topics and the ends of moves wait meanwhile.
+const HOLD_MS: u64 = 3000;
 const IDLE_MS: u64 = 60_000;
 const CHECKPOINT_RETRY_MS: u64 = 1000;

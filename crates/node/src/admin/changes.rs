@@ -70,6 +70,7 @@ pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminO
         | AdminOperation::CancelMove(_)
         | AdminOperation::Move(..)
         | AdminOperation::BeginBackup
+        | AdminOperation::ShardBackup(..)
         | AdminOperation::Backup(..)
         | AdminOperation::Readmit { .. } => return false,
     };

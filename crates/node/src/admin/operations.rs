@@ -110,6 +110,7 @@ fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>
         | AdminOperation::Move(..)
         | AdminOperation::Placement(_)
         | AdminOperation::BeginBackup
+        | AdminOperation::ShardBackup(..)
         | AdminOperation::Backup(..) => {
             unreachable!("the callers handle this operation")
         }

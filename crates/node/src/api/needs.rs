@@ -60,7 +60,9 @@ impl Scope {
         match operation {
             AdminOperation::ChangeTopic { topic, settings } => Self::One(Needs::name(topic).with_settings(settings)),
             AdminOperation::Catalog(change) => Needs::of_change(change).map_or(Self::Cluster, Self::One),
-            AdminOperation::TransferShard { shard, .. } => Self::One(Needs { shard: Some(*shard), ..Needs::default() }),
+            AdminOperation::TransferShard { shard, .. } | AdminOperation::ShardBackup(shard, _) => {
+                Self::One(Needs { shard: Some(*shard), ..Needs::default() })
+            }
             _ => operation.topic().map_or(Self::Cluster, |name| Self::One(Needs::name(name))),
         }
     }

@@ -49,8 +49,7 @@ pub fn failure(refusal: &Refusal) -> Failure {
             | PlacementError::NotOpen(_)
             | PlacementError::PlanRunning
             | PlacementError::UnknownMove(_)
-            | PlacementError::Done(_)
-            | PlacementError::Sharded,
+            | PlacementError::Done(_),
         ) => ErrorCode::MalformedPayload,
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)

@@ -75,6 +75,7 @@ impl PendingCall {
     fn is_repeatable(&self) -> bool {
         match &self.call {
             Call::Publish(run) => run.check().unwrap_or(false),
+            Call::Admin(AdminOperation::ShardBackup(..)) => true,
             Call::Admin(operation) => {
                 use AdminOperation::{Backup, BeginBackup, CancelMove, Job, Move, Placement, Transfer, TransferShard};
                 matches!(
@@ -422,6 +423,7 @@ fn needs_version_3(call: &Call) -> bool {
             | AdminOperation::StartPlan(_)
             | AdminOperation::StopPlan
             | AdminOperation::TransferShard { .. }
+            | AdminOperation::ShardBackup(..)
             | AdminOperation::MoveTopic(_)
             | AdminOperation::CancelMove(_),
         )

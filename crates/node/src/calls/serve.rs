@@ -371,7 +371,7 @@ fn settle_items(
 }
 
 fn delivery_of(state: &State, group: &GroupName, receipt: Receipt) -> Option<DeliveryId> {
-    state.catalog.lineage.unsalt(group.delivery_id(receipt), state.last_delivery)
+    state.catalog.lineage.unsalt(group.topic, group.delivery_id(receipt), state.last_delivery)
 }
 
 /// Keeps the response to a call's query, and returns any other output.

@@ -190,7 +190,7 @@ fn object<T>(code: &str, message: String) -> Result<T, Objection> {
 }
 
 /// The number of replicas on each node that has joined and is not leaving.
-fn replica_counts(base: &Base) -> BTreeMap<NodeId, usize> {
+pub(super) fn replica_counts(base: &Base) -> BTreeMap<NodeId, usize> {
     let state = base.state();
     let stays = |node: &NodeId| state.nodes.status(*node) != Some(NodeStatus::Leaving);
     let of_shard_0 = voters(base).into_iter().filter(stays).map(|node| (node, 1));

@@ -7,11 +7,13 @@
 //! The file `tables` is a [`SealedFile`] with the magic `MMQO`. Its body is the cluster id (16 bytes) and an encoded overview.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use mortarmq_shard::Overview;
 use mortarmq_shard::overview::Changes;
 use mortarmq_shard::placement::ShardRow;
+use mortarmq_storage::shard_dirs::{SHARDS_DIR, delete_tree};
+pub use mortarmq_storage::shard_dirs::{replica_dir, stored_replicas};
 use mortarmq_storage::{Disk, IDENTITY_FILE, Identity, IdentityError, IdentityState, SealedFile, SealedFileError};
 use mortarmq_types::ShardId;
 
@@ -28,19 +30,6 @@ pub enum ReplicaStep {
     Start(Identity),
     /// The table has retired its incarnation or has a later one, so the directory is an old copy and must not be used.
     Replaced,
-}
-
-/// The directory of a replica. That of shard 0 is the data directory itself.
-#[must_use]
-pub fn replica_dir(data_dir: &Path, shard: ShardId) -> PathBuf {
-    if shard == ShardId::ZERO { data_dir.to_path_buf() } else { data_dir.join(SHARDS_DIR).join(shard.to_string()) }
-}
-
-/// The shards other than 0 that have a directory in a data directory.
-#[must_use]
-pub fn stored_replicas(disk: &dyn Disk, data_dir: &Path) -> Vec<ShardId> {
-    let names = disk.list(&data_dir.join(SHARDS_DIR)).unwrap_or_default();
-    names.iter().filter_map(|name| name.parse().ok().filter(|id| *id > 0).map(ShardId::new)).collect()
 }
 
 /// The shard whose replica has this directory.
@@ -128,14 +117,6 @@ pub fn delete_replica(disk: &dyn Disk, data_dir: &Path, shard: ShardId) -> io::R
     disk.sync_dir(&data_dir.join(SHARDS_DIR))
 }
 
-fn delete_tree(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let Ok(names) = disk.list(path) else { return disk.remove(path) };
-    for name in names {
-        delete_tree(disk, &path.join(name))?;
-    }
-    disk.remove_dir(path)
-}
-
 impl NodeConfig {
     /// Turns a node's configuration into that of its replica of a shard other than 0, which has this many replicas.
     pub fn set_replica(&mut self, shard: ShardId, identity: &Identity, replicas: usize) {
@@ -197,6 +178,5 @@ pub fn write_tables(
     TABLES.write(disk, data_dir, &[&cluster_id[..], &changes.encode()].concat())
 }
 
-const SHARDS_DIR: &str = "shards";
 pub(super) const TABLES_FILE: &str = "tables";
 const TABLES: SealedFile = SealedFile { name: TABLES_FILE, magic: *b"MMQO" };

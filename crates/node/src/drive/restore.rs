@@ -1,32 +1,35 @@
 //! Restore: builds the data directory of a new single-node cluster from a backup, or from the directory of a stopped node.
 //!
 //! The new directory gets a copy of the checkpoint under its own membership. Its journal holds the commands that the source has
-//! beyond that, and then [`Command::Restored`]. The first start replays them like any journal.
+//! beyond that, and then [`Command::Restored`]. The first start replays them like any journal. Further shards are copied in the same
+//! way, and [`mortarmq_shard::restore`] provides the end of all journals.
 //!
 //! # Invariants
 //! 1. The source is only read, and the target is written only if it is empty.
-//! 2. The identity is written last, so no node starts with an incomplete restore.
+//! 2. The identity of shard 0 is written last, so no node starts with an incomplete restore.
 
 use std::cell::LazyCell;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mortarmq_replica::{Entry, EntryKind, Membership, Replica};
-use mortarmq_shard::{BatchBuilder, BatchTime, Command, Shard};
+use mortarmq_shard::restore::{Cut, Mismatch, batch_after, closing_commands};
+use mortarmq_shard::{Command, Shard};
 use mortarmq_storage::backup::{self, BackupError};
 use mortarmq_storage::checkpoint::peek_checkpoint;
 use mortarmq_storage::segment::DamagedFile;
 use mortarmq_storage::{
     Covered, Disk, Finding, HardState, Identity, IdentityState, Journal, JournalBatch, JournalOptions,
-    LoadedCheckpoint, Quarantined, Repairing,
+    LoadedCheckpoint, Quarantined, Repairing, create_dir_durable,
 };
 use mortarmq_types::{CommitIndex, Epoch, NodeId, ShardId, WallTime};
 
 use super::check::{check_log, config_of};
 use super::identity::ForeignData;
 use super::recover::{RecoverError, stop};
-use super::replicas::stored_replicas;
+use super::replicas::{replica_dir, shard_of_dir, stored_replicas};
 use crate::api::config::{NodeConfig, Peer};
 use crate::api::envelope::key_and_size;
 use crate::api::error::NodeError;
@@ -34,9 +37,11 @@ use crate::tasks::apply_version::check_supported;
 use crate::write::journal_queue::{from_journal, to_journal};
 use crate::write::open_batch::BATCH_MAX_BYTES;
 
-/// The result of a restore.
+/// The result of a restore for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
+    /// The shard.
+    pub shard: ShardId,
     /// The last command that the source contains.
     pub commit_index: CommitIndex,
     /// The epoch of the source's last log entry. Of several nodes, the one with the highest has every confirmed command that any of
@@ -62,9 +67,15 @@ pub enum RestoreError {
     /// The source's node was replacing its data with a leader's when it stopped.
     #[error("{} is incomplete: its node was fetching or installing a snapshot when it stopped", .0.display())]
     CatchingUp(PathBuf),
-    /// The source holds a part of a cluster with several shards.
-    #[error("{} belongs to a cluster with several shards, which cannot be restored", .0.display())]
-    Sharded(PathBuf),
+    /// The source has only shards other than 0.
+    #[error("{} lacks shard 0, without which no other shard can be restored", .0.display())]
+    FurtherShard(PathBuf),
+    /// The directory of a further shard does not belong to the source's shard 0.
+    #[error("{} belongs to another cluster", .0.display())]
+    OtherCluster(PathBuf),
+    /// The source's shards do not make a whole cluster.
+    #[error(transparent)]
+    Shards(#[from] Mismatch),
     /// The target is not empty, or a file cannot be copied.
     #[error(transparent)]
     Files(#[from] BackupError),
@@ -91,7 +102,7 @@ pub fn restore(
     (source, target): (&Path, &Path),
     owner: (NodeId, [u8; 16]),
     on_bytes: &mut dyn FnMut(u64),
-) -> Result<Restored, RestoreError> {
+) -> Result<Vec<Restored>, RestoreError> {
     let mut damage = None;
     if backup::is_backup(&**disk, source) {
         backup::verify(&**disk, source, &mut |finding| {
@@ -116,41 +127,107 @@ pub fn restore_damaged(
     (source, target): (&Path, &Path),
     (node_id, cluster_id): (NodeId, [u8; 16]),
     on_bytes: &mut dyn FnMut(u64),
-) -> Result<Restored, RestoreError> {
+) -> Result<Vec<Restored>, RestoreError> {
     backup::require_empty(&**disk, target)?;
-    if !stored_replicas(&**disk, source).is_empty() {
-        return Err(RestoreError::Sharded(source.into()));
+    let has_no_replica =
+        matches!(Identity::read(&**disk, source), Ok(Some(Identity { state: IdentityState::NoReplica, .. })));
+    if has_no_replica || (shard_of_dir(source) != ShardId::ZERO && !backup::is_backup(&**disk, source)) {
+        return Err(RestoreError::FurtherShard(source.into()));
     }
 
-    let quarantined = Quarantined { disk: &**disk, data_dir: source };
-    let source_disk = log_disk(&quarantined)?;
-    let (loaded, owner) = open_source(source_disk, source)?;
     let incarnation = Identity::FIRST_INCARNATION;
-    let identity = Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made };
     let membership = Membership::new(vec![Peer { node_id, data_incarnation: incarnation }.raft_id()], Vec::new());
-    let shard = loaded.as_ref().map(|loaded| Shard::from_snapshot(loaded.snapshot.clone())).transpose();
-    let shard = shard.map_err(|error| RecoverError::Node(NodeError::Snapshot(error)))?.unwrap_or_default();
-    check_supported(&NodeConfig::new(node_id, [0; 16], 0), &shard).map_err(RecoverError::Node)?;
-    let mut damaged = Vec::new();
-    if let Some(mut copy) = loaded.clone() {
-        copy.meta.membership = membership.encode();
-        let files = backup::copy_checkpoint(&**disk, (source, target), &copy, key_and_size, on_bytes)?;
-        damaged = describe_damage(source, &files, &copy.snapshot);
-    }
-    let mut log = NewLog::create(disk, target, &membership, shard, loaded.as_ref())?;
-    if let Some(owner) = owner {
-        log.copy_journal(source_disk, source, &owner, loaded.as_ref())?;
-    }
-    let state = log.shard.state();
-    if state.is_sharded() {
-        return Err(RestoreError::Sharded(source.into()));
+    let mut copier = Copier { disk, source, target, node_id, membership, on_bytes };
+    let mut logs = BTreeMap::from([(ShardId::ZERO, copier.copy(ShardId::ZERO)?)]);
+    for shard in Cut::of(logs[&ShardId::ZERO].shard.state()).further_shards() {
+        logs.insert(shard, copier.copy(shard)?);
     }
 
-    let (commit_index, written_at, topics) = (state.commit_index, state.wall, state.topics.len() as u64);
-    let epoch = log.last_epoch;
-    log.finish([source_cluster_id(&**disk, source)?, cluster_id])?;
-    identity.write(&**disk, target).map_err(ForeignData::Identity)?;
-    Ok(Restored { commit_index, epoch, written_at, topics, damaged })
+    let mut batches = closing_batches(&logs, node_id, [source_cluster_id(&**disk, source)?, cluster_id])?;
+    let identity = Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made };
+    let mut restored = Vec::new();
+    for (shard, log) in logs.into_iter().rev() {
+        restored.push(log.finish(shard, &batches.remove(&shard).unwrap_or_default())?);
+        identity.write(&**disk, &replica_dir(target, shard)).map_err(ForeignData::Identity)?;
+    }
+
+    restored.reverse();
+    Ok(restored)
+}
+
+/// The batches that end the log of each shard.
+fn closing_batches(
+    logs: &BTreeMap<ShardId, NewLog>,
+    node_id: NodeId,
+    [source_id, new_id]: [[u8; 16]; 2],
+) -> Result<BTreeMap<ShardId, Vec<Vec<Command>>>, Mismatch> {
+    if !logs[&ShardId::ZERO].shard.state().is_sharded() {
+        let upgrade = Command::RaiseApplyVersion { version: Command::SetClusterId(new_id).apply_version() };
+        let batch = vec![upgrade, Command::SetClusterId(source_id), Command::SetClusterId(new_id), Command::Restored];
+        return Ok(BTreeMap::from([(ShardId::ZERO, vec![batch])]));
+    }
+
+    let shards = logs.iter().map(|(id, log)| (*id, log.shard.clone())).collect();
+    let commands = closing_commands(shards, (node_id, Identity::FIRST_INCARNATION), new_id)?;
+    Ok(commands.into_iter().map(|(id, list)| (id, list.into_iter().map(|command| vec![command]).collect())).collect())
+}
+
+/// Copies shards from the source to the target.
+struct Copier<'a> {
+    disk: &'a Arc<dyn Disk>,
+    source: &'a Path,
+    target: &'a Path,
+    node_id: NodeId,
+    membership: Membership,
+    on_bytes: &'a mut dyn FnMut(u64),
+}
+
+impl Copier<'_> {
+    fn copy(&mut self, shard: ShardId) -> Result<NewLog, RestoreError> {
+        let disk = &**self.disk;
+        if backup::is_backup(disk, self.source) {
+            let saved = backup::require_manifest(disk, self.source)?.shards().find(|saved| saved.shard == shard);
+            let loaded = backup::load_shard(disk, self.source, saved.ok_or(Mismatch::Missing(shard))?)?;
+            return self.copy_checkpoint(shard, Some(&loaded));
+        }
+        if shard != ShardId::ZERO && !stored_replicas(disk, self.source).contains(&shard) {
+            return Err(Mismatch::Missing(shard).into());
+        }
+
+        let dir = replica_dir(self.source, shard);
+        let quarantined = Quarantined { disk, data_dir: &dir };
+        let source_disk = log_disk(&quarantined)?;
+        let (loaded, owner) = open_source(source_disk, &dir)?;
+        if source_cluster_id(disk, &dir)? != source_cluster_id(disk, self.source)? {
+            return Err(RestoreError::OtherCluster(dir));
+        }
+
+        let mut log = self.copy_checkpoint(shard, loaded.as_ref())?;
+        log.copy_journal(source_disk, &dir, &owner, loaded.as_ref())?;
+        Ok(log)
+    }
+
+    /// Copies a shard's checkpoint, if it has one, and starts the journal after it.
+    fn copy_checkpoint(&mut self, id: ShardId, loaded: Option<&LoadedCheckpoint>) -> Result<NewLog, RestoreError> {
+        let shard = loaded.map(|loaded| Shard::from_snapshot(loaded.snapshot.clone())).transpose();
+        let shard = shard.map_err(|error| RecoverError::Node(NodeError::Snapshot(error)))?.unwrap_or_default();
+        check_supported(&NodeConfig::new(self.node_id, [0; 16], 0), &shard).map_err(RecoverError::Node)?;
+
+        let source = replica_dir(self.source, id);
+        let target = replica_dir(self.target, id);
+        if id != ShardId::ZERO {
+            let created = create_dir_durable(&**self.disk, &target);
+            created.map_err(|source| BackupError::Io { doing: "create", path: target.clone(), source })?;
+        }
+
+        let mut damaged = Vec::new();
+        if let Some(mut copy) = loaded.cloned() {
+            copy.meta.membership = self.membership.encode();
+            let files = backup::copy_checkpoint(&**self.disk, (&source, &target), &copy, key_and_size, self.on_bytes)?;
+            damaged = describe_damage(&source, &files, &copy.snapshot);
+        }
+        Ok(NewLog { damaged, ..NewLog::create(self.disk, &target, id, &self.membership, shard, loaded)? })
+    }
 }
 
 /// Describes each damaged file under `dir` in a line, with the name that its topic has in the checkpoint's `snapshot`.
@@ -177,11 +254,8 @@ fn log_disk<'a>(quarantined: &'a Quarantined<'_>) -> Result<&'a dyn Disk, Restor
     Err(RestoreError::CatchingUp(data_dir.into()))
 }
 
-/// Checks the source. Returns its checkpoint and, if it is a node's directory, that node's configuration.
-fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoint>, Option<NodeConfig>), RestoreError> {
-    if backup::is_backup(disk, source) {
-        return Ok((Some(backup::load(disk, source)?.1), None));
-    }
+/// Checks the directory of a replica. Returns its checkpoint and its configuration.
+fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoint>, NodeConfig), RestoreError> {
     let unreadable = |error| RecoverError::DataDir { path: source.into(), source: error };
     let identity = Identity::read(disk, source).map_err(ForeignData::Identity)?;
     let has_data = mortarmq_storage::has_data(disk, source).map_err(unreadable)?;
@@ -195,7 +269,7 @@ fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoin
         return Err(RestoreError::CatchingUp(source.into()));
     }
     check_log(disk, source, owner.clone(), loaded.clone().zip(is_installing))?;
-    Ok((loaded, Some(owner)))
+    Ok((loaded, owner))
 }
 
 /// The id of the cluster that wrote the source. A state before apply version 3 does not contain it.
@@ -220,22 +294,33 @@ struct NewLog {
     last_epoch: Epoch,
     /// The highest term of the source.
     term: u64,
+    /// As in [`Restored`].
+    damaged: Vec<String>,
 }
 
 impl NewLog {
     fn create(
         disk: &Arc<dyn Disk>,
         target: &Path,
+        id: ShardId,
         members: &Membership,
         shard: Shard,
         loaded: Option<&LoadedCheckpoint>,
     ) -> Result<Self, RecoverError> {
-        let options = JournalOptions::new(ShardId::ZERO);
+        let options = JournalOptions::new(id);
         let created = Journal::recover(Arc::clone(disk), target, options, members.encode(), None, &mut |_| Ok(()));
         let (journal, _) = created.map_err(RecoverError::Journal)?;
         let (last_index, term) = loaded.map_or((0, 0), |loaded| (loaded.meta.log_index, loaded.meta.term));
-        let mut log =
-            Self { journal, shard, entries: Vec::new(), bytes: 0, last_index, last_epoch: Epoch::new(term), term };
+        let mut log = Self {
+            journal,
+            shard,
+            entries: Vec::new(),
+            bytes: 0,
+            last_index,
+            last_epoch: Epoch::new(term),
+            term,
+            damaged: Vec::new(),
+        };
         if loaded.is_some() {
             log.entries.push(Entry { log_index: last_index, term, kind: EntryKind::Snapshot, data: Bytes::new() });
             log.write()?;
@@ -287,16 +372,19 @@ impl NewLog {
         Ok(())
     }
 
-    /// Ends the log with [`Command::Restored`], in an epoch that the source never reached.
-    fn finish(mut self, [source_id, new_id]: [[u8; 16]; 2]) -> Result<(), RecoverError> {
-        let mut batch = BatchBuilder::default();
-        batch.add(&Command::RaiseApplyVersion { version: Command::SetClusterId(new_id).apply_version() });
-        batch.add(&Command::SetClusterId(source_id));
-        batch.add(&Command::SetClusterId(new_id));
-        batch.add(&Command::Restored);
-        let timestamp = BatchTime { time: self.shard.state().time, gap_ms: 0, wall: self.shard.state().wall };
-        self.add(self.term + 1, batch.close(timestamp))?;
-        self.write()
+    /// Ends the log with these batches, in an epoch that the source never reached.
+    fn finish(mut self, shard: ShardId, batches: &[Vec<Command>]) -> Result<Restored, RecoverError> {
+        let commit_index = self.shard.state().commit_index;
+        let written_at = self.shard.state().wall;
+
+        let term = self.term + 1;
+        for commands in batches {
+            self.add(term, batch_after(self.shard.state(), commands))?;
+        }
+        self.write()?;
+
+        let topics = self.shard.state().topics.len() as u64;
+        Ok(Restored { shard, commit_index, epoch: self.last_epoch, written_at, topics, damaged: self.damaged })
     }
 
     fn write(&mut self) -> Result<(), RecoverError> {

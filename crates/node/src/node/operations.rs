@@ -1,8 +1,9 @@
 //! Dispatch of admin operations, and of their outcomes.
 
 use mortarmq_admin_api::Moved;
-use mortarmq_calls::{AdminOperation, CatalogChange, QueryResponse};
+use mortarmq_calls::{AdminOperation, CatalogChange, QueryResponse, ShardBackup};
 use mortarmq_shard::Outcome;
+use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::PlacementError;
 use mortarmq_types::Position;
 
@@ -10,7 +11,7 @@ use crate::admin::changes::describe_topic;
 use crate::admin::operations::propose_commands;
 use crate::admin::queries::Requester;
 use crate::api::config::Now;
-use crate::api::refusal::{failure, unknown, unknown_topic};
+use crate::api::refusal::{back_pressure, failure, unknown, unknown_topic};
 use crate::api::views::queue::queue_status;
 use crate::api::views::{defaults, plans};
 use crate::base::Freshness;
@@ -36,6 +37,12 @@ impl Node {
         }
         if let AdminOperation::Backup(backup, step) = operation {
             return self.backups.handle_operation(&mut self.engine, &mut self.tasks.checkpoints, id, backup, step);
+        }
+        if let AdminOperation::ShardBackup(shard, ShardBackup::Use(backup, step)) = &operation
+            && *shard == self.engine.base.config.shard
+        {
+            let checkpoints = &mut self.tasks.checkpoints;
+            return self.backups.handle_operation(&mut self.engine, checkpoints, id, *backup, step.clone());
         }
 
         // Under version 1 a follower cannot pass these on, and the leader would only reject them.
@@ -86,10 +93,16 @@ impl Node {
             &AdminOperation::MoveReplica { shard, from, to } => {
                 shards::move_replica(&mut self.engine, query_id, shard, from, to)
             }
-            AdminOperation::BeginBackup if self.engine.base.state().is_sharded() => {
-                self.engine.base.reply(query_id, Err(failure(&PlacementError::Sharded.into())));
+            AdminOperation::ShardBackup(shard, _) if *shard != self.engine.base.config.shard => {
+                self.engine.base.reply(query_id, Err(failure(&PlacementError::UnknownShard(*shard).into())));
             }
-            AdminOperation::BeginBackup => self.backups.begin(&mut self.engine.base, query_id),
+            AdminOperation::BeginBackup | AdminOperation::ShardBackup(_, ShardBackup::Begin) => {
+                self.backups.begin(&mut self.engine.base, query_id)
+            }
+            AdminOperation::ShardBackup(_, ShardBackup::Hold) => self.backups.hold(&mut self.engine.base, query_id),
+            AdminOperation::Placement(PlacementCommand::Follow(..)) if self.backups.is_holding(&self.engine.base) => {
+                self.engine.base.reply(query_id, Err(back_pressure("a backup is starting: retry shortly")));
+            }
             _ => propose_commands(&mut self.engine, query_id, operation),
         }
     }

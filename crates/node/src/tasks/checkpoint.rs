@@ -1,6 +1,7 @@
 //! Checkpoints: after enough journal, the segment writer persists a state snapshot. Once it is durable, old journal is released.
 
 use mortarmq_replica::{Entry, Snapshot};
+use mortarmq_shard::restore::Cut;
 use mortarmq_storage::{CheckpointMeta, CheckpointWritten};
 use mortarmq_types::{CommitIndex, MonotonicTime, Mutant};
 
@@ -8,7 +9,7 @@ use crate::api::output::Output;
 use crate::base::Base;
 
 /// Checkpoint progress.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Checkpoints {
     /// Journal bytes applied since the last snapshot.
     pub(super) journal_bytes: u64,
@@ -34,6 +35,8 @@ pub(crate) struct Checkpoints {
     terms: (u64, u64),
     /// Their commit indexes; `None` for a checkpoint that this process has not written.
     commits: (CommitIndex, Option<CommitIndex>),
+    /// Their instruction numbers, in a cluster with several shards.
+    cuts: (Option<Cut>, Option<Cut>),
 }
 
 impl Checkpoints {
@@ -44,7 +47,7 @@ impl Checkpoints {
     }
 
     /// Sets the size of the durable checkpoint's file.
-    pub(crate) const fn with_bytes(self, last_bytes: u64) -> Self {
+    pub(crate) fn with_bytes(self, last_bytes: u64) -> Self {
         Self { last_bytes, ..self }
     }
 
@@ -72,6 +75,11 @@ impl Checkpoints {
     /// The commit index of the last durable checkpoint, if this process wrote it.
     pub(crate) const fn commit_index(&self) -> Option<CommitIndex> {
         self.commits.1
+    }
+
+    /// The instruction numbers of that checkpoint, in a cluster with several shards.
+    pub(crate) const fn cut(&self) -> Option<&Cut> {
+        self.cuts.1.as_ref()
     }
 
     /// The last durable checkpoint, unless there is none or it is suspected to be corrupt.
@@ -109,6 +117,7 @@ impl Checkpoints {
         self.deleted_topics = 0;
         self.writing = Some(log_index);
         (self.terms.0, self.commits.0) = (term, state.commit_index);
+        self.cuts.0 = state.is_sharded().then(|| Cut::of(state));
         base.outputs.push(Output::Checkpoint { meta, snapshot, holds: holds.collect() });
     }
 
@@ -129,6 +138,7 @@ impl Checkpoints {
         self.durable = log_index;
         self.terms.1 = self.terms.0;
         self.commits.1 = Some(self.commits.0);
+        self.cuts.1 = self.cuts.0.take();
         (self.last_bytes, self.last_synced) = (written.bytes, written.synced);
         self.is_suspect = false;
     }

@@ -79,6 +79,8 @@ impl Audit {
             AdminOperation::Readmit { node } => ("readmit node", json!({"node": node})),
             AdminOperation::Nodes(change) if change.dry_run => return None,
             AdminOperation::Nodes(change) => ("change nodes", json!(change.edit)),
+            // The start of a backup is logged once, for shard 0.
+            AdminOperation::ShardBackup(..) => return None,
             AdminOperation::BeginBackup => ("start backup", json!({})),
             AdminOperation::Backup(..)
             | AdminOperation::Catalog(_)

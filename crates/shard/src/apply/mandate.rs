@@ -1,15 +1,14 @@
 //! A shard's side of the placement table: applies each instruction once and in order, and creates topics only with a permit.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mortarmq_types::{DeliveryId, MoveId, Mutant, ShardId, TopicIncarnation};
+use mortarmq_types::{MoveId, Mutant, ShardId, TopicIncarnation};
 
 use super::{change_defaults, family};
 use crate::command::{FamilyCommand, MoveStep};
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
-use crate::lineage::{Generation, Lineage};
+use crate::lineage::Lineage;
 use crate::outcome::Refusal;
 use crate::placement::{Instruction, Permit, PlacementError, TopicRow, key_of};
 use crate::state::State;
@@ -30,7 +29,7 @@ pub(super) fn follow(
         }
 
         match instruction {
-            Instruction::Lineage(generations) => inherit_lineage(state, generations),
+            Instruction::Lineage(lineage) => inherit_lineage(state, lineage, effects),
             Instruction::Limits(values) => {
                 let values = DefaultKey::OF_THE_SHARD.into_iter().zip(values).collect();
                 change_defaults::change(state, &DefaultsPatch { values }, effects);
@@ -110,14 +109,20 @@ fn add_permit(state: &mut State, permit: Permit) {
     Arc::make_mut(&mut state.mandate).permits.insert(key_of(&permit.name), permit);
 }
 
-fn inherit_lineage(state: &mut State, generations: Vec<([u8; 16], DeliveryId)>) {
-    let mut lineage = Lineage::default();
-    for (cluster_id, last_delivery) in generations {
-        state.last_delivery = state.last_delivery.max(last_delivery);
+/// Sets the lineage, and raises the counters so that all further numbers belong to its newest cluster.
+pub(super) fn inherit_lineage(state: &mut State, lineage: Lineage, effects: &mut Vec<Effect>) {
+    let before = state.commit_index;
+    for generation in &lineage.0 {
+        state.commit_index = state.commit_index.max(generation.commit_index);
+        state.last_delivery = state.last_delivery.max(generation.last_delivery);
+        state.last_topic = state.last_topic.max(generation.last_topic);
+    }
+    if let [_, .., restored] = &lineage.0[..] {
+        state.last_delivery = state.last_delivery.max(restored.skip_deliveries());
+    }
 
-        // Only receipts depend on this shard's lineage. Other handles are made from shard 0's.
-        let State { commit_index, last_topic, .. } = *state;
-        lineage.0.push(Generation { cluster_id, commit_index, last_delivery, last_topic, last_seqs: BTreeMap::new() });
+    if state.commit_index != before {
+        effects.push(Effect::Jumped(before, state.position()));
     }
     Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage);
 }

@@ -26,6 +26,10 @@ pub(super) fn apply(
         PlacementCommand::BeginMove(request) => return placement_moves::begin(state, &request).map(Outcome::MoveBegun),
         PlacementCommand::CommitMove(id, family) => placement_moves::commit(state, id, &family)?,
         PlacementCommand::AbortMove(id, reason) => placement_moves::abort(state, id, reason)?,
+        PlacementCommand::AddReplica(shard, node) => super::restored::add_replica(state, shard, node)?,
+        PlacementCommand::Restore(node, incarnation, lineage) => {
+            super::restored::rehome(state, (node, incarnation), lineage, effects)
+        }
         PlacementCommand::Retire(shard, node, number) => retire(row_of(state, shard)?, node, number),
         PlacementCommand::Left(node) => _ = Arc::make_mut(&mut state.mandate).leaving.remove(&node),
         PlacementCommand::Plan(change) => plan::apply(state, change)?,
@@ -49,7 +53,7 @@ pub(super) fn spread_defaults(state: &mut State, patch: &DefaultsPatch) {
     }
 }
 
-fn row_of(state: &mut State, shard: ShardId) -> Result<&mut ShardRow, PlacementError> {
+pub(super) fn row_of(state: &mut State, shard: ShardId) -> Result<&mut ShardRow, PlacementError> {
     Arc::make_mut(&mut state.placement).shards.get_mut(&shard).ok_or(PlacementError::UnknownShard(shard))
 }
 
@@ -58,25 +62,30 @@ fn add_shard(state: &mut State, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> 
         return Err(Refusal::CatalogQuota { what: "shards", limit: SHARDS_MAX });
     }
 
+    super::restored::check_lineage_size(state)?;
+
     if !state.placement.is_in_use() {
         state.check_not_moving(|_| true)?;
         begin_table(state);
     }
 
-    let generations = state.catalog.lineage.0.iter().map(|found| (found.cluster_id, found.last_delivery));
-    let row = ShardRow {
+    let row = new_row(state, nodes);
+    let table = Arc::make_mut(&mut state.placement);
+    table.shards.insert(ShardId::new(table.used_ids() as u32), row);
+    Ok(())
+}
+
+/// The row of a shard that has yet to be founded.
+pub(super) fn new_row(state: &State, nodes: BTreeSet<NodeId>) -> ShardRow {
+    ShardRow {
         replicas: nodes.into_iter().map(|node| (node, 0)).collect(),
         instructions: vec![
-            Instruction::Lineage(generations.collect()),
+            Instruction::Lineage((*state.catalog.lineage).clone()),
             Instruction::Limits(DefaultKey::OF_THE_SHARD.map(|key| state.defaults().get(key))),
             Instruction::Defaults(DefaultsPatch::of_settings(state.defaults())),
         ],
         ..ShardRow::default()
-    };
-
-    let table = Arc::make_mut(&mut state.placement);
-    table.shards.insert(ShardId::new(table.used_ids() as u32), row);
-    Ok(())
+    }
 }
 
 /// Enters shard 0 and its topics into the empty table.

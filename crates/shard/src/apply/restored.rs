@@ -2,26 +2,32 @@
 //!
 //! The original went on after the backup, and its clients may still hold ids from that time. The counters therefore jump, so that
 //! none of those ids names a new delivery, topic, group or ownership.
+//!
+//! With several shards, `Restore` precedes it, and `AddReplica` later lets each shard grow again.
 
-use super::end_member;
+use super::placement::{new_row, row_of};
+use super::{end_member, mandate};
 use crate::command::EndMember;
+use crate::command::placement::pack;
 use crate::effect::Effect;
-use crate::outcome::Outcome;
-use crate::placement::PlacementError;
+use crate::lineage::Lineage;
+use crate::nodes::NodeStatus;
+use crate::outcome::{Outcome, Refusal};
+use crate::placement::{Instruction, PlacementError};
 use crate::state::State;
-use mortarmq_types::{DeliveryId, PathId, TopicIncarnation};
+use bytes::BytesMut;
+use mortarmq_types::{DeliveryId, NodeId, PathId, ShardId, TopicIncarnation};
 use std::sync::Arc;
 
 /// More ids than the original is likely to have assigned since.
 const SKIPPED_IDS: u64 = 1 << 32;
+/// A new shard receives the lineage in one command, which must fit into a batch.
+const LINEAGE_BYTES_MAX: usize = 3 << 20;
 
 pub(super) fn apply(state: &mut State, effects: &mut Vec<Effect>) -> Outcome {
     // The members in an image would escape this, so a restore must first end the moves.
     if let Err(error) = state.check_not_moving(|_| true) {
         return Outcome::Refused(error.into());
-    }
-    if state.is_sharded() {
-        return Outcome::Refused(PlacementError::Sharded.into());
     }
 
     state.nodes = Arc::default();
@@ -38,4 +44,54 @@ pub(super) fn apply(state: &mut State, effects: &mut Vec<Effect>) -> Outcome {
         end_member::apply(state, EndMember { path, member, lost: false }, effects);
     }
     Outcome::Done
+}
+
+/// Gives a shard its only replica and the lineage of the new cluster. In shard 0, the table says the same of all others.
+pub(super) fn rehome(state: &mut State, replica: (NodeId, u32), lineage: Lineage, effects: &mut Vec<Effect>) {
+    mandate::inherit_lineage(state, lineage, effects);
+
+    if state.is_sharded() && !state.placement.is_in_use() {
+        let mandate = Arc::make_mut(&mut state.mandate);
+        mandate.replicas = [replica].into();
+        mandate.leaving.clear();
+    }
+
+    let unfounded = new_row(state, [replica.0].into());
+    for row in Arc::make_mut(&mut state.placement).shards.values_mut().skip(1) {
+        if row.is_open {
+            row.replicas = [replica].into();
+            row.founder = Some(replica);
+            row.leaving.clear();
+            row.retired.clear();
+        } else {
+            row.clone_from(&unfounded);
+        }
+    }
+}
+
+pub(super) fn add_replica(state: &mut State, shard: ShardId, node: NodeId) -> Result<(), PlacementError> {
+    if shard == ShardId::ZERO || state.nodes.status(node).is_some_and(|status| !status.stays()) {
+        return Err(PlacementError::Unfit(node));
+    }
+
+    let wanted = state.nodes.with_status(NodeStatus::Wanted).count();
+    let row = row_of(state, shard)?;
+    if row.lacks_replicas(wanted) && !row.replicas.contains_key(&node) {
+        row.replicas.insert(node, 0);
+        row.issue(Instruction::Replica(node, 0));
+    }
+    Ok(())
+}
+
+pub(super) fn check_lineage_size(state: &State) -> Result<(), Refusal> {
+    let mut packed = BytesMut::new();
+    pack(&mut packed, &*state.catalog.lineage);
+
+    if packed.len() > LINEAGE_BYTES_MAX {
+        return Err(Refusal::CatalogQuota {
+            what: "bytes of restore history for a new shard",
+            limit: LINEAGE_BYTES_MAX,
+        });
+    }
+    Ok(())
 }

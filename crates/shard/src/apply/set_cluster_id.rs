@@ -1,6 +1,5 @@
 //! `SetClusterId`: adds a cluster to the [lineage](crate::lineage), unless it is already the current one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::lineage::Generation;
@@ -14,19 +13,15 @@ pub(super) fn apply(state: &mut State, cluster_id: [u8; 16]) -> Outcome {
     }
 
     let State { commit_index, last_delivery, last_topic, .. } = *state;
-    let mut generation = Generation { cluster_id, commit_index, last_delivery, last_topic, last_seqs: BTreeMap::new() };
+    let mut generation = Generation { cluster_id, commit_index, last_delivery, last_topic, ..Generation::default() };
     if previous.is_some() {
         for (id, topic) in &state.topics {
             generation.last_seqs.insert(*id, topic.partitions.iter().map(|partition| partition.last_seq).collect());
         }
-        // The wire protocol has no salt, so two restores of one backup must continue with different delivery ids.
-        state.last_delivery = last_delivery.plus(generation.salt() % SKIPPED_IDS_MAX);
+        state.last_delivery = generation.skip_deliveries();
     }
 
     let catalog = Arc::make_mut(&mut state.catalog);
     Arc::make_mut(&mut catalog.lineage).0.push(generation);
     Outcome::Done
 }
-
-/// Delivery ids stay exact as JavaScript numbers for thousands of successive restores.
-const SKIPPED_IDS_MAX: u64 = 1 << 40;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CommandError;
 use crate::family::Family;
+use crate::lineage::Lineage;
 use crate::placement::plan::PlanCommand;
 use crate::placement::{ExchangeRow, Instruction, NewMove, REASON_BYTES_MAX, TopicRow};
 
@@ -29,6 +30,10 @@ pub enum PlacementCommand {
     CommitMove(MoveId, Family),
     /// Leaves a family with its source for this reason, unless the move is decided.
     AbortMove(MoveId, String),
+    /// Gives a shard a replica on this node, unless it has as many as the node table wants for shard 0.
+    AddReplica(ShardId, NodeId),
+    /// In any shard, and only from a [restore](crate::restore): makes this node and incarnation the only replica, with this lineage.
+    Restore(NodeId, u32, Lineage),
     /// Records that a replica has left as the instruction with this number said.
     Retire(ShardId, NodeId, u64),
     /// Records the incarnation of a replica, unless a later one has registered.
@@ -57,6 +62,7 @@ impl PlacementCommand {
     pub fn is_valid(&self) -> bool {
         match self {
             Self::Register(_, _, incarnation) => *incarnation > 0,
+            Self::Restore(_, incarnation, lineage) => *incarnation > 0 && lineage.is_valid(),
             Self::Follow(_, instructions) => instructions.iter().all(Instruction::is_valid),
             Self::AbortMove(_, reason) => reason.len() <= REASON_BYTES_MAX,
             Self::AddShard(_)
@@ -65,6 +71,7 @@ impl PlacementCommand {
             | Self::CommitMove(..)
             | Self::ForgetExchanges(_)
             | Self::MoveReplica(..)
+            | Self::AddReplica(..)
             | Self::Retire(..)
             | Self::Left(_)
             | Self::Open(_)

@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_types::{DeliveryId, MoveId, NodeId, TopicIncarnation};
+use mortarmq_types::{MoveId, NodeId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 use super::{NUMBER_MAX, key_of};
 use crate::defaults::DefaultsPatch;
 use crate::family::{Entity, Family};
+use crate::lineage::Lineage;
 use crate::state::State;
 
 /// A change that the table makes to one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Instruction {
-    /// Gives a new shard the id and first delivery of each cluster in shard 0's lineage, so that both salt receipts alike.
-    Lineage(Vec<([u8; 16], DeliveryId)>),
+    /// Gives a new shard the lineage of shard 0, so that identifiers mean the same in both.
+    Lineage(Lineage),
     /// Gives a new shard the values of [`DefaultKey::OF_THE_SHARD`](crate::DefaultKey::OF_THE_SHARD). Unlike a change, the first
     /// defaults are not bound to the ranges of these keys.
     Limits([u64; 6]),
@@ -72,7 +73,7 @@ impl Instruction {
     /// Whether its numbers are in range.
     pub(crate) fn is_valid(&self) -> bool {
         match self {
-            Self::Lineage(generations) => generations.iter().all(|(_, first)| first.get() < NUMBER_MAX),
+            Self::Lineage(lineage) => lineage.is_valid(),
             Self::Limits(_)
             | Self::Defaults(_)
             | Self::Replica(..)

@@ -7,6 +7,13 @@
 //! | commit_index, last_delivery, last_topic | 3 × 8 | the shard's counters when the id was set | a handle that a restore undid |
 //! | topic count | 8 | number of topics, which follow by ascending incarnation | |
 //! | topic, partition count, last sequences | 8, 8, n × 8 | its messages at that time | a changed or reused `MessageId` |
+//!
+//! Only after a restore of several shards, these follow for each generation:
+//!
+//! | field | bytes | meaning | guards against |
+//! |---|---|---|---|
+//! | topic count | 8 | number of topics, which follow by ascending incarnation | |
+//! | topic, last delivery | 8, 8 | the counter of the topic's shard at that time | a handle that a restore undid |
 
 use std::collections::BTreeMap;
 
@@ -35,11 +42,38 @@ pub(super) fn put(out: &mut BytesMut, lineage: &Lineage) {
             }
         }
     }
+
+    if lineage.0.iter().all(|generation| generation.last_deliveries.is_empty()) {
+        return;
+    }
+    for generation in &lineage.0 {
+        out.put_u64(generation.last_deliveries.len() as u64);
+        for (topic, last) in &generation.last_deliveries {
+            out.put_u64(topic.get());
+            out.put_u64(last.get());
+        }
+    }
 }
 
 pub(super) fn take(body: &mut Body, state: &State) -> Result<Lineage, SnapshotError> {
     let count = body.count("generations", 48)?;
-    (0..count).map(|_| take_generation(body, state)).collect::<Result<_, _>>().map(Lineage)
+    let mut generations: Vec<_> = (0..count).map(|_| take_generation(body, state)).collect::<Result<_, _>>()?;
+    if body.is_empty() {
+        return Ok(Lineage(generations));
+    }
+
+    for generation in &mut generations {
+        let mut topic = 0;
+        for _ in 0..body.count("topics", 16)? {
+            topic = body.u64_in("topic", topic + 1, generation.last_topic.get())?;
+            generation.last_deliveries.insert(TopicIncarnation::new(topic), DeliveryId::new(body.u64()?));
+        }
+    }
+
+    if generations.iter().all(|generation| generation.last_deliveries.is_empty()) {
+        return Err(body.wrong("last deliveries", 0));
+    }
+    Ok(Lineage(generations))
 }
 
 fn take_generation(body: &mut Body, state: &State) -> Result<Generation, SnapshotError> {
@@ -57,5 +91,5 @@ fn take_generation(body: &mut Body, state: &State) -> Result<Generation, Snapsho
         last_seqs.insert(TopicIncarnation::new(topic), seqs);
     }
 
-    Ok(Generation { cluster_id, commit_index, last_delivery, last_topic, last_seqs })
+    Ok(Generation { cluster_id, commit_index, last_delivery, last_topic, last_seqs, last_deliveries: BTreeMap::new() })
 }

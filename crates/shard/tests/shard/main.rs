@@ -7,4 +7,5 @@ mod memory;
 mod passing;
 mod placement;
 mod random;
+mod restore;
 mod snapshot;

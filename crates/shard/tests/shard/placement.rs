@@ -4,11 +4,12 @@
 use bytes::BytesMut;
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::family::{Entity, Family, Key};
+use mortarmq_shard::lineage::Lineage;
 use mortarmq_shard::overview::Changes;
 use mortarmq_shard::placement::plan::{Goal, PlanCommand, Step};
 use mortarmq_shard::placement::{Instruction, MoveTarget, NewMove, Permit};
 use mortarmq_shard::{BatchBuilder, BatchTime, Command, Overview, Shard, State};
-use mortarmq_types::{ClusterTime, DeliveryId, Epoch, NodeId, ShardId, TopicIncarnation, WallTime};
+use mortarmq_types::{ClusterTime, Epoch, NodeId, ShardId, TopicIncarnation, WallTime};
 use mortarmq_util::Rng;
 
 use crate::random::{batch, first_seed};
@@ -64,7 +65,7 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
     let name = (*random.pick(&["a", "b", "A", "orders", "$dlq.a", ""])).to_owned();
     let id = TopicIncarnation::new(random.below(12));
 
-    match random.below(21) {
+    match random.below(22) {
         0 => PlacementCommand::AddShard([node].into()),
         1 => PlacementCommand::Register(shard, node, 1 + random.below(3) as u32),
         2 => PlacementCommand::Open(shard),
@@ -96,11 +97,20 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
             PlacementCommand::Plan(PlanCommand::Start(goal, steps[random.below(3) as usize..].to_vec()))
         }
         16..=18 => PlacementCommand::Plan(PlanCommand::Advance(state.placement.plan().actions)),
+        19 if random.coin() => PlacementCommand::AddReplica(shard, node),
+        19 if random.one_in(4) => PlacementCommand::Restore(node, 1, lineage(random)),
         _ => {
             let permit = Permit { name, id, dead_letters: id.next() };
-            let lineage = (0..random.below(3)).map(|_| ([random.below(2) as u8; 16], DeliveryId::new(random.below(9))));
-            let instructions = [Instruction::Lineage(lineage.collect()), Instruction::Permit(permit)];
+            let instructions = [Instruction::Lineage(lineage(random)), Instruction::Permit(permit)];
             PlacementCommand::Follow(state.mandate.applied, vec![random.pick(&instructions).clone()])
         }
     }
+}
+
+fn lineage(random: &mut Rng) -> Lineage {
+    let none = std::collections::BTreeMap::<u64, u64>::new();
+    let generations: Vec<_> = (0..random.below(3))
+        .map(|_| ([random.below(2) as u8; 16], 1 + random.below(999), random.below(9), random.below(3), &none, &none))
+        .collect();
+    rmp_serde::from_slice(&rmp_serde::to_vec(&generations).unwrap()).unwrap()
 }

@@ -163,7 +163,7 @@ impl World {
             Input::Act { query: BACKUP_QUERIES.start, act: AdminOperation::Backup(id, BackupOperation::End) },
         );
         let damaged = match download.finish() {
-            Ok(totals) => totals.damaged,
+            Ok(mut totals) => totals.remove(0).damaged,
             Err(error) => return self.fail(format!("a backup failed: {}", error_chain(&error))),
         };
         if !damaged.is_empty() && !was_corrupted(&self.nodes[node]) {
@@ -276,7 +276,16 @@ fn manifest(pinned: &PinnedBackup) -> Manifest {
     let PinnedBackup { log_index, checkpoint_bytes, apply_version, .. } = *pinned;
     let (commit_index, taken_at_ms) = (pinned.commit_index.get(), pinned.taken_at.get());
     let (cluster_id, broker_version) = (CLUSTER_ID, String::new());
-    Manifest { cluster_id, log_index, checkpoint_bytes, commit_index, taken_at_ms, apply_version, broker_version }
+    Manifest {
+        cluster_id,
+        log_index,
+        checkpoint_bytes,
+        commit_index,
+        taken_at_ms,
+        apply_version,
+        broker_version,
+        further_shards: Vec::new(),
+    }
 }
 
 const BACKUP_DIR: &str = "backup";

@@ -1,6 +1,8 @@
 //! Backups: a directory with one checkpoint, the files that it lists, and a manifest that names that checkpoint.
 //!
-//! `download.rs` writes one, `verify.rs` checks it, and `copy.rs` starts a data directory from it.
+//! Each further shard has its checkpoint and files under `shards/ID`. The one manifest names them all, so they change together.
+//!
+//! `download.rs` writes one, shard by shard (`part.rs`). `verify.rs` checks it, and `copy.rs` starts a data directory from it.
 //!
 //! # Invariants
 //! 1. The manifest is replaced only after everything that it refers to is durable.
@@ -17,10 +19,12 @@
 //! | 32 | commit_index u64 | the last command that the backup contains |
 //! | 40 | taken_at_ms u64 | the leader's wall clock |
 //! | 48 | apply_version u32 | the version that a build must support to restore it |
-//! | 52 | broker_version | UTF-8, to the end |
+//! | 52 | broker_version | UTF-8 |
+//! | then, per further shard | 0xFF, shard u32, log_index u64, checkpoint_bytes u64, commit_index u64 | 0xFF is not UTF-8, so a build without shards rejects the manifest |
 
 mod copy;
 mod download;
+mod part;
 mod probe;
 mod verify;
 
@@ -28,17 +32,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
+use mortarmq_types::ShardId;
 
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointError, list_if_there};
 use crate::disk::Disk;
 use crate::sealed_file::{SealedFile, SealedFileError};
 use crate::segment::TOPICS_DIR;
+use crate::shard_dirs::{SHARDS_DIR, replica_dir, stored_replicas};
 use crate::staging::StagingError;
 
 pub use copy::{copy_checkpoint, require_empty};
 pub use download::{Download, DownloadStep, DownloadTotals};
 pub(crate) use probe::read_with_gaps;
-pub use verify::{load, verify};
+pub use verify::{load_shard, require_manifest, verify};
 
 /// Describes a complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +63,21 @@ pub struct Manifest {
     pub apply_version: u32,
     /// The version of the broker that served the backup.
     pub broker_version: String,
+    /// The checkpoints of the shards other than 0, by ascending id.
+    pub further_shards: Vec<SavedShard>,
+}
+
+/// The checkpoint of one shard in a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SavedShard {
+    /// The shard.
+    pub shard: ShardId,
+    /// The log index of the checkpoint.
+    pub log_index: u64,
+    /// The size of its file.
+    pub checkpoint_bytes: u64,
+    /// Its last command.
+    pub commit_index: u64,
 }
 
 /// Why a backup cannot be written, read or restored.
@@ -137,9 +158,20 @@ impl Manifest {
                 commit_index: body.try_get_u64_le().ok()?,
                 taken_at_ms: body.try_get_u64_le().ok()?,
                 apply_version: body.try_get_u32_le().ok()?,
-                broker_version: String::from_utf8(body.to_vec()).ok()?,
+                broker_version: take_text(&mut body)?,
+                further_shards: take_shards(body)?,
             })
         })
+    }
+
+    /// The checkpoints of all shards, starting with shard 0.
+    pub fn shards(&self) -> impl Iterator<Item = SavedShard> {
+        [self.first_shard()].into_iter().chain(self.further_shards.iter().copied())
+    }
+
+    const fn first_shard(&self) -> SavedShard {
+        let Self { log_index, checkpoint_bytes, commit_index, .. } = *self;
+        SavedShard { shard: ShardId::ZERO, log_index, checkpoint_bytes, commit_index }
     }
 
     fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), SealedFileError> {
@@ -149,8 +181,35 @@ impl Manifest {
         }
         body.put_u32_le(self.apply_version);
         body.put_slice(self.broker_version.as_bytes());
+
+        for saved in &self.further_shards {
+            body.put_u8(SHARD_MARK);
+            body.put_u32_le(saved.shard.get());
+            for field in [saved.log_index, saved.checkpoint_bytes, saved.commit_index] {
+                body.put_u64_le(field);
+            }
+        }
         MANIFEST.write(disk, dir, &body)
     }
+}
+
+fn take_text(body: &mut &[u8]) -> Option<String> {
+    let length = body.iter().take_while(|byte| **byte != SHARD_MARK).count();
+    String::from_utf8(body.split_off(..length)?.to_vec()).ok()
+}
+
+fn take_shards(mut body: &[u8]) -> Option<Vec<SavedShard>> {
+    let mut shards = Vec::new();
+    while !body.is_empty() {
+        body = body.strip_prefix(&[SHARD_MARK])?;
+        shards.push(SavedShard {
+            shard: ShardId::new(body.try_get_u32_le().ok()?),
+            log_index: body.try_get_u64_le().ok()?,
+            checkpoint_bytes: body.try_get_u64_le().ok()?,
+            commit_index: body.try_get_u64_le().ok()?,
+        });
+    }
+    Some(shards)
 }
 
 /// Whether a directory holds a backup, complete or not, rather than a node's data.
@@ -175,7 +234,13 @@ pub fn require_backup_or_empty(disk: &dyn Disk, dir: &Path) -> Result<(), Backup
     if Manifest::read(disk, dir)?.is_some() {
         return Ok(());
     }
-    require_only(disk, dir, &["manifest.new", CHECKPOINTS_DIR, TOPICS_DIR])
+    require_only(disk, dir, &["manifest.new", CHECKPOINTS_DIR, TOPICS_DIR, SHARDS_DIR])?;
+
+    // An update deletes the directories of removed shards, so these must not be a node's.
+    for shard in stored_replicas(disk, dir) {
+        require_only(disk, &replica_dir(dir, shard), &[CHECKPOINTS_DIR, TOPICS_DIR])?;
+    }
+    Ok(())
 }
 
 /// Checks that a directory holds nothing but these names, a lock file, and what a file system puts at its root.
@@ -190,6 +255,7 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupE
     move |source| BackupError::Io { doing, path, source }
 }
 
+const SHARD_MARK: u8 = 0xFF;
 const DAMAGED_EXTENSION: &str = "damaged";
 const MANIFEST: SealedFile = SealedFile { name: "manifest", magic: *b"MMQM" };
 /// The most bytes to fetch, read or write at once.

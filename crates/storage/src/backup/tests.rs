@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortarmq_types::KeyHash;
+use mortarmq_types::{KeyHash, ShardId};
 
 use super::{
-    BackupError, Download, DownloadStep, Manifest, copy_checkpoint, is_backup, load, read_with_gaps, require_empty,
-    verify, was_saved_damaged,
+    BackupError, Download, DownloadStep, Manifest, SavedShard, copy_checkpoint, is_backup, load_shard, read_with_gaps,
+    require_empty, require_manifest, verify, was_saved_damaged,
 };
-use crate::checkpoint::CheckpointMeta;
+use crate::checkpoint::{CheckpointMeta, LoadedCheckpoint};
 use crate::disk::{Disk, MemoryDisk};
 use crate::segment::SegmentWriter;
 use crate::staging::tests::{data, filled, record};
@@ -29,13 +29,24 @@ fn manifest(log_index: u64, checkpoint_bytes: u64) -> Manifest {
         taken_at_ms: 5,
         apply_version: 2,
         broker_version,
+        further_shards: Vec::new(),
     }
+}
+
+fn load(disk: &MemoryDisk, dir: &Path) -> Result<(Manifest, LoadedCheckpoint), BackupError> {
+    let manifest = require_manifest(disk, dir)?;
+    load_shard(disk, dir, manifest.first_shard()).map(|loaded| (manifest, loaded))
 }
 
 /// Runs a whole download. Returns the number of bytes that were fetched.
 fn back_up(disk: &MemoryDisk, leader: &SegmentWriter, manifest: Manifest) -> Result<u64, BackupError> {
+    back_up_shards(disk, &[leader], manifest)
+}
+
+fn back_up_shards(disk: &MemoryDisk, leaders: &[&SegmentWriter], manifest: Manifest) -> Result<u64, BackupError> {
     let mut download = Download::begin(Arc::new(disk.clone()), dir(), manifest)?;
     loop {
+        let leader = leaders[download.shard().get() as usize];
         match download.next_step()? {
             DownloadStep::Fetch { file, offset, bytes } => match leader.reader().read_file(&file, offset, bytes) {
                 Ok(data) => download.write(offset, &data)?,
@@ -113,6 +124,47 @@ fn p1_a_power_loss_at_any_operation_of_an_update_leaves_a_valid_backup_that_the_
         assert_eq!((damaged(&disk).len(), load(&disk, dir()).expect("it is complete").0.log_index), (0, 25));
         if is_done {
             return assert!(ahead > 20);
+        }
+    }
+}
+
+#[test]
+fn further_shards_extend_the_manifest() {
+    let disk = MemoryDisk::new();
+    disk.create_dir_all(dir()).expect("no crash");
+    let saved = SavedShard { shard: ShardId::new(9), log_index: 6, checkpoint_bytes: 7, commit_index: 8 };
+    Manifest { further_shards: vec![saved], ..manifest(1, 2) }.write(&disk, dir()).expect("no crash");
+
+    let contents = disk.contents(&dir().join("manifest")).expect("it is there");
+    let numbers = [6_u64, 7, 8].map(u64::to_le_bytes).concat();
+    assert_eq!(contents[58..contents.len() - 4], [&b"1.2.3\xff\x09\0\0\0"[..], &numbers].concat());
+}
+
+#[test]
+fn p1_shards_are_updated_together() {
+    let (original, first, alone) = outdated();
+    let previous = require_manifest(&original, dir()).expect("it is complete");
+
+    let (_, mut second, _) = filled(5);
+    let shard = ShardId::new(1);
+    let meta = CheckpointMeta { shard, log_index: 6, term: 1, ..CheckpointMeta::default() };
+    let checkpoint_bytes = second.checkpoint(&meta, b"another state").expect("a checkpoint").bytes;
+    let saved = SavedShard { shard, log_index: 6, checkpoint_bytes, commit_index: 0 };
+    let next = Manifest { further_shards: vec![saved], ..alone.clone() };
+
+    for ahead in 1.. {
+        let disk = original.after_process_kill();
+        disk.crash_at(disk.operations() + ahead);
+        let is_done = back_up_shards(&disk, &[&first, &second], next.clone()).is_ok();
+
+        let disk = disk.after_power_loss(ahead);
+        let found = require_manifest(&disk, dir()).expect("it is complete");
+        assert!(found == next || (found == previous && !is_done), "after {ahead} operations: {found:?}");
+        assert_eq!(damaged(&disk), [] as [PathBuf; 0], "after {ahead} operations");
+
+        if is_done {
+            back_up(&disk, &first, alone).expect("no crash");
+            return assert!(!disk.exists(&dir().join("shards/1")).expect("no crash"), "a removed shard is deleted");
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Backup and restore with real processes: under load, through a failover, with damage, and from one surviving node.
 
+mod shards;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

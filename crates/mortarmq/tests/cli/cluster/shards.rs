@@ -26,7 +26,7 @@ impl Machines {
     }
 
     /// Shard 0 with the topic `old` on nodes 0 to 2, and the empty shard 1 on nodes 2 to 4.
-    fn with_two_shards() -> Self {
+    pub(super) fn with_two_shards() -> Self {
         let mut machines = Self::founded_by(&[0, 1, 2]);
         machines.nodes[0].rows(&["topics", "create", "old"]);
         machines.add_without_replica(&[3, 4]);
@@ -39,7 +39,7 @@ impl Machines {
         list["topics"].as_array().unwrap().iter().find(|row| row["name"] == topic).unwrap()["shard"].clone()
     }
 
-    fn leader_of(&self, shard: usize) -> usize {
+    pub(super) fn leader_of(&self, shard: usize) -> usize {
         let leader = |node: usize| {
             let list = self.http(node).try_send("GET", "/v1/cluster/shards", b"").ok()?;
             serde_json::from_str::<Value>(&list.text).ok()?["shards"][shard]["leader_id"].as_u64()
@@ -240,7 +240,7 @@ fn a_soak_in_a_further_shard_passes_the_checker() {
 }
 
 #[test]
-fn released_data_gains_a_shard_and_is_then_neither_backed_up_nor_restored() {
+fn released_data_gains_a_shard_and_is_then_restored() {
     let folder = tempfile::tempdir().unwrap();
     let mut broker = Broker::start(&released::unpack(folder.path()));
     let before = broker.rows(&["peek", "orders"]);
@@ -250,7 +250,7 @@ fn released_data_gains_a_shard_and_is_then_neither_backed_up_nor_restored() {
 
     let target = folder.path().join("copy");
     let target = target.to_str().unwrap();
-    assert!(broker.run(&["backup", target]).stderr.contains("several shards"));
     assert_eq!(broker.stop(), Some(0));
-    assert!(run(&["restore", &broker.data_dir(), "--data-dir", target]).stderr.contains("several shards"));
+    assert_eq!(run(&["restore", &broker.data_dir(), "--data-dir", target]).code, Some(0));
+    assert_eq!(Broker::start(target.as_ref()).rows(&["peek", "orders"]), before);
 }

@@ -11,6 +11,7 @@
 //! # Source
 //! Failure rule 4; docs/internals/membership.md.
 
+mod growth;
 mod readmission;
 mod requests;
 pub(crate) mod steps;

@@ -11,6 +11,7 @@ use mortarmq_wire::ErrorCode;
 use crate::api::config::{NODES_MAX, PEERS_MAX, node_of, peer_of};
 use crate::base::Base;
 use crate::cluster::Cluster;
+use crate::cluster::membership::growth::are_needed_as_voters;
 use crate::cluster::membership::readmission::is_reachable;
 use crate::cluster::membership::steps::role_of;
 use crate::cluster::peers::{PeerState, PeerView};
@@ -39,6 +40,11 @@ impl Draft {
 
     /// Checks that the nodes that stay can take the replicas of those that leave.
     fn check_room(&mut self, placement: &Placement) {
+        // A restored node may have more replicas than the limit, and must still be able to add others.
+        if self.table.with_status(NodeStatus::Leaving).next().is_none() {
+            return;
+        }
+
         let staying = self.table.rows.values().filter(|row| row.status.stays()).count();
         let sizes = || placement.shards().values().map(|row| row.staying().count());
         let replicas = sizes().sum::<usize>() + self.table.with_status(NodeStatus::Wanted).count();
@@ -159,7 +165,9 @@ impl Cluster {
         match &change.edit {
             NodeEdit::Resize { add, remove, sizes: rule } => {
                 // With several shards, a node that replaces none is meant for the others.
-                let has_replica = !base.state().placement.is_in_use() || !remove.is_empty();
+                let has_replica = !base.state().placement.is_in_use()
+                    || !remove.is_empty()
+                    || are_needed_as_voters(&draft.table, add);
 
                 remove.iter().try_for_each(|node| mark_leaving(base, &mut draft, *node))?;
                 self.add_nodes(

@@ -34,7 +34,8 @@ impl Cluster {
     pub(super) fn take_next_step(&mut self, engine: &mut Engine, now: Now) {
         let is_settled = engine.base.replica.members().learners().is_empty()
             && pending_nodes(&engine.base).next().is_none()
-            && missing_replica(&engine.base).is_none();
+            && missing_replica(&engine.base).is_none()
+            && self.next_added_replica(&engine.base).is_none();
         if is_settled
             || !engine.base.is_ready()
             || self.transfers.is_transferring()
@@ -74,7 +75,7 @@ impl Cluster {
         let State { nodes: table, mandate, placement, .. } = base.state();
         let members = base.replica.members();
         let followers = base.replica.followers();
-        if let Some(command) = self.next_replica_move(base) {
+        if let Some(command) = self.next_replica_move(base).or_else(|| self.next_added_replica(base)) {
             return Some(Step::Placement(command));
         }
 

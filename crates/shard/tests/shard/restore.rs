@@ -1,0 +1,194 @@
+//! Goal: a restore has each topic exactly once. Method: save three shards after every step of some moves, and restore all combinations.
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use mortarmq_shard::command::PlacementCommand::{
+    AbortMove, AddShard, BeginMove, CommitMove, Confirm, Follow, Open, Place, Register,
+};
+use mortarmq_shard::command::{CreateTopic, FamilyCommand, MoveStep, PlacementCommand};
+use mortarmq_shard::family::{Entity, Key};
+use mortarmq_shard::placement::{MoveTarget, NewMove};
+use mortarmq_shard::restore::{Cut, Mismatch, batch_after, closing_commands};
+use mortarmq_shard::{Command, Defaults, MessageLocation, Outcome, SettingsPatch, Shard};
+use mortarmq_types::{Epoch, MoveId, Mutant, NodeId, Partition, Seq, ShardId, TopicIncarnation, mutants};
+
+/// Three shards, and their states after each step.
+struct History {
+    shards: [Shard; 3],
+    moments: Vec<[Shard; 3]>,
+}
+
+impl History {
+    /// The topic `a` moves from shard 0 to 1 and on to 2. Its move back to 0 is aborted.
+    fn new() -> Self {
+        let mut first = first_shard();
+        for command in [AddShard([OLD_NODE].into()), Open(ONE), Open(ShardId::new(2))] {
+            apply(&mut first, placement(command));
+        }
+
+        let mut history = Self { shards: [first, empty(1), empty(2)], moments: Vec::new() };
+        for (from, to) in [(0, 1), (1, 2), (2, 0)] {
+            let id = MoveId::new(from as u64 + 1);
+            let family = history.shards[from].state().family_of(&Entity::Topic(TOPIC)).unwrap();
+            let target = MoveTarget::Shard(ShardId::new(to as u32));
+            history.instruct(BeginMove(NewMove { key: Key::Id(TOPIC), to: target, unties: false }), [from, to]);
+
+            history.step(from, id, MoveStep::Export(family.clone()));
+            let import = history.shards[from].state().moves[&id].image().unwrap().without_messages();
+            history.step(to, id, MoveStep::Import(import));
+            history.step(to, id, MoveStep::Prepare);
+
+            history.instruct(if to == 0 { AbortMove(id, String::new()) } else { CommitMove(id, family) }, [from, to]);
+        }
+        history
+    }
+
+    /// Changes the table, and has these shards follow it.
+    fn instruct(&mut self, command: PlacementCommand, shards: [usize; 2]) {
+        self.run(0, placement(command));
+
+        for shard in shards {
+            let id = ShardId::new(shard as u32);
+            self.run(shard, instructions(&self.shards[0], id));
+            apply(&mut self.shards[0], placement(Confirm(id, u64::MAX)));
+        }
+    }
+
+    fn step(&mut self, shard: usize, id: MoveId, step: MoveStep) {
+        self.run(shard, Command::Family(FamilyCommand::Move(id, step).into()));
+    }
+
+    fn run(&mut self, shard: usize, command: Command) {
+        apply(&mut self.shards[shard], command);
+        self.moments.push(self.shards.clone());
+    }
+
+    /// Restores every combination of moments that a backup would accept. Returns the number of copies of `a` in each.
+    fn copies(&self) -> BTreeMap<[usize; 3], Result<usize, Mismatch>> {
+        let count = self.moments.len();
+        let has_topic = |shard: &&Shard| shard.state().topics.contains_key(&TOPIC);
+
+        let mut copies = BTreeMap::new();
+        for number in 0..count.pow(3) {
+            let moments = [number % count, number / count % count, number / count / count];
+            let saved = [0, 1, 2].map(|shard| &self.moments[moments[shard]][shard]);
+            let cuts = saved.map(|shard| Cut::of(shard.state()));
+
+            if cuts[0].further_shards().all(|shard| cuts[0].admits(shard, &cuts[shard.get() as usize])) {
+                copies.insert(moments, restore(&saved).map(|shards| shards.iter().filter(has_topic).count()));
+            }
+        }
+        copies
+    }
+}
+
+fn apply(shard: &mut Shard, command: Command) {
+    let applied = shard.apply(batch_after(shard.state(), &[command]), Epoch::new(1)).unwrap();
+    assert!(!matches!(applied.outcomes[0], Outcome::Refused(_)), "{applied:?}");
+    shard.check();
+}
+
+fn placement(command: PlacementCommand) -> Command {
+    Command::Placement(command.into())
+}
+
+fn instructions(first: &Shard, shard: ShardId) -> Command {
+    let row = &first.state().placement.shards()[&shard];
+    placement(Follow(row.confirmed, row.instructions.clone()))
+}
+
+fn empty(id: u32) -> Shard {
+    let mut shard = Shard::default();
+    apply(&mut shard, Command::SetDefaults(Defaults { apply_version: 3, ..Defaults::BUILD }.into()));
+    apply(&mut shard, Command::Family(FamilyCommand::SetShardId(ShardId::new(id)).into()));
+    shard
+}
+
+/// Shard 0 with the topic `a`, and a table in which shard 1 is not open yet.
+fn first_shard() -> Shard {
+    let mut shard = empty(0);
+    apply(&mut shard, Command::SetClusterId([1; 16]));
+    apply(&mut shard, Command::CreateTopic(CreateTopic { name: "a".to_owned(), settings: SettingsPatch::default() }));
+    apply(&mut shard, placement(AddShard([OLD_NODE].into())));
+    shard
+}
+
+fn restore(saved: &[&Shard]) -> Result<Vec<Shard>, Mismatch> {
+    let shards = (0..).map(ShardId::new).zip(saved.iter().copied().cloned()).collect();
+    let commands = closing_commands(shards, (NODE, 1), NEW_CLUSTER)?;
+
+    let mut restored = Vec::new();
+    for (mut shard, commands) in saved.iter().copied().cloned().zip(commands.into_values()) {
+        for command in commands {
+            apply(&mut shard, command);
+        }
+
+        let mut bytes = BytesMut::new();
+        shard.snapshot().encode(&mut bytes);
+        restored.push(Shard::from_snapshot(bytes.freeze()).unwrap());
+    }
+    Ok(restored)
+}
+
+/// Whether shard 0 was saved first, as in a backup. The replicas of stopped nodes can be of any age.
+fn is_backup(moments: [usize; 3]) -> bool {
+    moments[0] <= moments[1].min(moments[2])
+}
+
+#[test]
+fn p1_moving_topic_is_restored_once() {
+    let history = History::new();
+    let copies = history.copies();
+
+    assert!((0..history.moments.len()).all(|moment| copies.contains_key(&[moment; 3])), "each moment can be saved");
+    for (moments, copies) in copies {
+        assert!(copies == Ok(1) || (copies.is_err() && !is_backup(moments)), "{moments:?}: {copies:?}");
+    }
+}
+
+#[test]
+fn backup_spans_move_loses_the_topic() {
+    let mut history = History::new();
+    history.moments = history.moments.into_iter().step_by(2).collect();
+
+    if mutants::choose(Some(Mutant::BackupSpansMove)) {
+        assert!(history.copies().into_iter().any(|(moments, copies)| is_backup(moments) && copies == Ok(0)));
+    }
+}
+
+#[test]
+fn reserved_topics_get_new_message_ids() {
+    let mut first = first_shard();
+    apply(&mut first, placement(Open(ONE)));
+    apply(&mut first, placement(Place("c".to_owned(), vec![ONE])));
+    let permit = &first.state().placement.topic("c").unwrap().permit;
+
+    for shard in restore(&[&first, &empty(1)]).unwrap() {
+        for topic in [permit.id, permit.dead_letters] {
+            let message = MessageLocation { topic, partition: Partition::ZERO, seq: Seq::FIRST };
+            assert_eq!(shard.state().catalog.lineage.cluster_of(message), Some(NEW_CLUSTER));
+        }
+    }
+}
+
+#[test]
+fn unopened_shard_is_founded_again() {
+    let mut first = first_shard();
+    apply(&mut first, placement(Register(ONE, OLD_NODE, 40)));
+    apply(&mut first, placement(Confirm(ONE, 4)));
+
+    let first = restore(&[&first]).unwrap().remove(0);
+    let row = &first.state().placement.shards()[&ONE];
+    assert_eq!((row.founder, &row.replicas), (None, &[(NODE, 0)].into()));
+
+    let mut second = empty(1);
+    apply(&mut second, instructions(&first, ONE));
+    assert_eq!(second.state().catalog.lineage, first.state().catalog.lineage);
+}
+
+const ONE: ShardId = ShardId::new(1);
+const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
+const OLD_NODE: NodeId = NodeId::new(1);
+const NODE: NodeId = NodeId::new(9);
+const NEW_CLUSTER: [u8; 16] = [2; 16];
