@@ -183,6 +183,15 @@ class Cluster:
         self.leader()
         self.heal()
 
+    def add_shard(self) -> None:
+        self.leader().rows("shards", "add")
+
+    def move(self, topic: str) -> None:
+        """Moves a topic's family to the other of two shards."""
+        node = self.leader()
+        (shard,) = (row["shard"] for row in node.http("GET", "/v1/topics").json()["topics"] if row["name"] == topic)
+        node.rows("topics", "move", topic, "--shard", str(1 - shard))
+
 
 @contextmanager
 def running(*nodes: Node) -> Iterator[None]:

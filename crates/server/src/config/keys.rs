@@ -225,7 +225,7 @@ pub const KEYS: &[Key] = &[
         "catch_up_bytes_per_s",
         Kind::Bytes(0, 1 << 40),
         "64MiB",
-        "Rate at which this node copies the leader's data while it is added or readmitted; 0 for no limit",
+        "Rate at which this node copies the leader's data while it is added or readmitted, and sends topics to another shard; 0 for no limit",
     ),
     ready(
         "scrub_bytes_per_s",
