@@ -96,7 +96,8 @@ impl Copier {
     ) -> Option<(ShardId, AdminOperation)> {
         let now = routers.now;
         let copy = self.copies.entry(id).or_insert_with(|| FamilyCopy::new(id));
-        if now < copy.not_before {
+        let awaits_table = copy.ready_since.is_some() && routers.leader(ShardId::ZERO).is_none();
+        if now < copy.not_before || awaits_table {
             return None;
         }
 

@@ -16,8 +16,8 @@ pub(super) enum Location {
     Found(ShardId, Vec<Key>),
     /// Its new topic needs a row first: in this shard, or else in any.
     Unplaced(Option<ShardId>),
-    /// These two must be brought into one shard first.
-    Apart([Key; 2]),
+    /// These must be brought into one shard first.
+    Apart(Vec<Key>),
     /// The table may be too old to tell.
     Unsure,
     /// This shard or the table is about to change.
@@ -60,21 +60,23 @@ fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Result<Loca
     }
 
     let alternates: Vec<Key> = needs.keys.iter().filter_map(|key| alternate_of(mirrors, key)).collect();
-    let mut first: Option<(&Key, ShardId)> = None;
+    let mut found = Vec::new();
     let mut absent = Vec::new();
     for key in needs.keys.iter().chain(&needs.related).chain(&alternates) {
-        match (locate_key(mirrors, key)?, first) {
-            (None, _) if alternates.contains(key) && !needs.keys.contains(key) => {}
-            (None, _) => absent.push(key.clone()),
-            (Some(shard), None) => first = Some((key, shard)),
-            (Some(shard), Some((_, known))) if shard == known => {}
-            (Some(_), Some(_)) if !is_synced => return Ok(Location::Unsure),
-            (Some(_), Some((other, _))) => return Ok(Location::Apart([other.clone(), key.clone()])),
+        match locate_key(mirrors, key)? {
+            None if alternates.contains(key) && !needs.keys.contains(key) => {}
+            None => absent.push(key.clone()),
+            Some(shard) => found.push((key, shard)),
         }
     }
 
+    let beside = found.first().map(|(_, shard)| *shard);
+    if found.iter().any(|(_, shard)| Some(*shard) != beside) {
+        let keys = found.into_iter().map(|(key, _)| key.clone()).collect();
+        return Ok(if is_synced { Location::Apart(keys) } else { Location::Unsure });
+    }
+
     // If nothing exists, shard 0 gets the request, and sends it back if its table knows better.
-    let beside = first.map(|(_, shard)| shard);
     if !absent.is_empty() && !is_synced && (beside.is_some() || new_topic.is_some()) {
         return Ok(Location::Unsure);
     }

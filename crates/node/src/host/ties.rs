@@ -1,4 +1,4 @@
-//! Brings two families into one shard when a request or a setting ties them. The smaller one moves, or else the other.
+//! Brings families into one shard when a request or a setting ties them. The largest one stays, unless another cannot move.
 
 use std::collections::BTreeMap;
 
@@ -26,13 +26,17 @@ pub(super) struct Ties {
 
 #[derive(Debug)]
 struct Tie {
-    keys: [Key; 2],
+    keys: Vec<Key>,
     wanted_at: MonotonicTime,
     step: Step,
-    /// The sizes of the two families, as far as they are known.
+    /// The sizes of their families, as far as they are known.
     sizes: Vec<u64>,
-    /// The side whose move has aborted, if any.
+    /// The index of the key that was last asked to move.
+    moving: usize,
+    /// The index of a key whose move has aborted.
     aborted: Option<usize>,
+    /// The wait after its next failure. It doubles, because each attempt may copy whole families.
+    backoff_ms: u64,
 }
 
 #[derive(Debug)]
@@ -41,13 +45,13 @@ enum Step {
     Due(MonotonicTime),
     Calling,
     Moving(MoveId),
-    /// Neither family could move. Requests get this error until the given time.
+    /// Two moves have aborted. Requests get this error until the given time.
     Failed(Failure, MonotonicTime),
 }
 
 impl Ties {
     /// Asks for a tie. Returns the error for a request that cannot wait for it, as `Err` if waiting is of no use.
-    pub(super) fn request(&mut self, now: MonotonicTime, mut keys: [Key; 2]) -> Result<Failure, Failure> {
+    pub(super) fn request(&mut self, now: MonotonicTime, mut keys: Vec<Key>) -> Result<Failure, Failure> {
         let waiting = |what: &str| {
             back_pressure(&format!(
                 "the request ties topics of different shards, and waits for {what}; nothing was stored: retry"
@@ -55,11 +59,11 @@ impl Ties {
         };
 
         keys.sort();
+        keys.dedup();
         let Some(tie) = self.open.values_mut().find(|tie| tie.keys == keys) else {
             if self.open.len() < TIES_MAX {
                 self.last_number += 1;
-                let tie = Tie { keys, wanted_at: now, step: Step::Due(now), sizes: Vec::new(), aborted: None };
-                self.open.insert(self.last_number, tie);
+                self.open.insert(self.last_number, Tie::new(now, keys));
             }
             return Ok(waiting("a move"));
         };
@@ -111,52 +115,64 @@ impl Ties {
 
         for (entity, key) in found {
             if matches!(locate_key(mirrors, &key), Ok(Some(_))) {
-                _ = self.request(now, [entity.into(), key]);
+                _ = self.request(now, vec![entity.into(), key]);
             }
         }
     }
 }
 
 impl Tie {
+    const fn new(now: MonotonicTime, keys: Vec<Key>) -> Self {
+        Self {
+            keys,
+            wanted_at: now,
+            step: Step::Due(now),
+            sizes: Vec::new(),
+            moving: 0,
+            aborted: None,
+            backoff_ms: BACKOFF_MS,
+        }
+    }
+
     /// Returns whether it is still needed.
     fn advance(&mut self, number: u64, mirrors: &Mirrors, routers: &mut Routers<Purpose>) -> bool {
         let now = routers.now;
-        let shards = match self.keys.each_ref().map(|key| locate_key(mirrors, key)) {
+        let located: Result<Option<Vec<_>>, _> = self.keys.iter().map(|key| locate_key(mirrors, key)).collect();
+        let shards = match located {
             _ if now.since_ms(self.wanted_at) >= WANTED_MS => return false,
-            [Ok(Some(one)), Ok(Some(other))] if one != other => [one, other],
-            [Ok(_), Ok(_)] => return false,
-            _ => return true,
+            Ok(Some(shards)) if shards.iter().any(|shard| *shard != shards[0]) => shards,
+            Ok(_) => return false,
+            Err(_) => return true,
         };
 
         match self.step {
             Step::Due(at) if at <= now && shards.iter().all(|shard| routers.leader(*shard).is_some()) => {
-                let (shard, call) = self.next_call(shards);
+                let (shard, call) = self.next_call(&shards);
                 routers.call(shard, Purpose::Tie(number), call);
                 self.step = Step::Calling;
             }
             Step::Moving(id) => self.follow_move(now, id, mirrors),
-            Step::Failed(_, until) => return now < until,
-            Step::Due(_) | Step::Calling => {}
+            Step::Failed(_, until) if until <= now => self.start_over(now),
+            Step::Due(_) | Step::Calling | Step::Failed(..) => {}
         }
         true
     }
 
-    fn next_call(&self, shards: [ShardId; 2]) -> (ShardId, Call) {
+    fn next_call(&mut self, shards: &[ShardId]) -> (ShardId, Call) {
         if let Some(key) = self.keys.get(self.sizes.len()) {
             return (shards[self.sizes.len()], Call::Query(Query::FamilySize(key.clone())));
         }
 
-        let side = self.moving_side();
+        let largest = (0..shards.len()).max_by_key(|index| self.sizes[*index]);
+        let staying = self.aborted.or(largest).expect("a tie has keys");
+        self.moving = shards.iter().position(|shard| *shard != shards[staying]).expect("the keys are apart");
+
         let request = NewMove {
-            key: self.keys[side].clone(),
-            to: MoveTarget::Beside(self.keys[1 - side].clone()),
+            key: self.keys[self.moving].clone(),
+            to: MoveTarget::Beside(self.keys[staying].clone()),
             unties: false,
         };
         (ShardId::ZERO, Call::Admin(AdminOperation::MoveTopic(request)))
-    }
-
-    fn moving_side(&self) -> usize {
-        self.aborted.map_or(usize::from(self.sizes[1] < self.sizes[0]), |side| 1 - side)
     }
 
     fn follow_move(&mut self, now: MonotonicTime, id: MoveId, mirrors: &Mirrors) {
@@ -164,13 +180,15 @@ impl Tie {
             None | Some((true, None)) => {}
             Some((true, Some(Decision::Aborted(reason)))) if self.aborted.is_some() => {
                 let text = format!("the request ties topics of different shards, and neither can move: {reason}");
-                self.step = Step::Failed(cannot_move(text), now.after_ms(FAILED_MS));
+                self.step = Step::Failed(cannot_move(text), now.after_ms(self.backoff_ms));
+                self.backoff_ms = BACKOFF_MS_MAX.min(2 * self.backoff_ms);
+                self.aborted = None;
             }
             Some((true, Some(Decision::Aborted(_)))) => {
-                self.aborted = Some(self.moving_side());
+                self.aborted = Some(self.moving);
                 self.start_over(now);
             }
-            // The other family has moved on.
+            // A further family is apart, or the staying one has moved on.
             Some(_) => self.start_over(now),
         }
     }
@@ -194,4 +212,5 @@ const RETRY_MS: u64 = 100;
 const SEARCH_INTERVAL_MS: u64 = 1000;
 /// Longer than the pause before a client's retry.
 const WANTED_MS: u64 = 10_000;
-const FAILED_MS: u64 = 30_000;
+const BACKOFF_MS: u64 = 30_000;
+const BACKOFF_MS_MAX: u64 = 3_600_000;

@@ -64,17 +64,18 @@ impl State {
     }
 
     /// Visits each exchange that the route reaches once, so that cycles end.
-    fn walk(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, ExchangeError> {
+    fn walk(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, Refusal> {
         let mut walk = Walk { route, steps, topics: Vec::new(), pending: Vec::new() };
         walk.visit(entry)?;
 
         let mut visited = BTreeSet::new();
         while let Some(name) = walk.pending.pop() {
-            if let Some(exchange) = self.catalog.exchanges.get(name)
-                && exchange.id != entry.id
-                && visited.insert(exchange.id)
-            {
-                walk.visit(exchange)?;
+            match self.catalog.exchanges.get(name) {
+                Some(exchange) if exchange.id != entry.id && visited.insert(exchange.id) => walk.visit(exchange)?,
+                Some(_) => {}
+                // An alternate that is on its way must not be taken for a missing one.
+                None if self.placement.exchange(name).is_some() => return Err(PlacementError::Apart.into()),
+                None => self.check_not_moving(|image| image.catalog.exchanges.get(name).is_some())?,
             }
         }
         Ok(walk.topics)
