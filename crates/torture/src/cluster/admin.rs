@@ -95,7 +95,9 @@ impl AdminClient {
         struct Page {
             messages: Vec<Peeked>,
         }
-        let page: Page = self.get(admin, &format!("/v1/topics/{topic}/peek?partition={partition}&from={from}"))?;
+
+        let patient = Self { agent: agent(PAGE_LIMIT) };
+        let page: Page = patient.get(admin, &format!("/v1/topics/{topic}/peek?partition={partition}&from={from}"))?;
         Some(page.messages)
     }
 
@@ -154,3 +156,5 @@ const NEAR_ENTRIES: u64 = 100;
 const NEAR_MS: u64 = 500;
 /// Shorter than the pauses of most scenarios.
 const ANSWER_LIMIT: Duration = Duration::from_millis(800);
+/// A page can have several MiB of JSON, and is read only from a healthy cluster.
+const PAGE_LIMIT: Duration = Duration::from_secs(20);
