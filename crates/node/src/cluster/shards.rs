@@ -65,9 +65,14 @@ impl Cluster {
         placement.shards().iter().find_map(|(shard, row)| {
             let from = row.staying().find(is_leaving)?;
             let others = row.staying().filter(|node| !is_leaving(node)).collect();
-            let to = self.running_layout(base).best_beside(&others)?;
+            let to = self.best_node_beside(base, &others)?;
             Some(PlacementCommand::MoveReplica(*shard, from, to))
         })
+    }
+
+    /// The best running node for one more replica of a shard that has these.
+    pub(super) fn best_node_beside(&self, base: &Base, others: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.running_layout(base).best_beside(others)
     }
 
     fn running_layout<'a>(&self, base: &'a Base) -> Layout<'a> {
@@ -190,7 +195,7 @@ fn object<T>(code: &str, message: String) -> Result<T, Objection> {
 }
 
 /// The number of replicas on each node that has joined and is not leaving.
-pub(super) fn replica_counts(base: &Base) -> BTreeMap<NodeId, usize> {
+fn replica_counts(base: &Base) -> BTreeMap<NodeId, usize> {
     let state = base.state();
     let stays = |node: &NodeId| state.nodes.status(*node) != Some(NodeStatus::Leaving);
     let of_shard_0 = voters(base).into_iter().filter(stays).map(|node| (node, 1));

@@ -7,10 +7,9 @@ use mortarmq_types::NodeId;
 use super::steps::pending_nodes;
 use crate::base::Base;
 use crate::cluster::Cluster;
-use crate::cluster::shards::{REPLICAS_PER_NODE_MAX, replica_counts};
 
 impl Cluster {
-    /// A new replica for a shard that has too few, on the running node with the fewest, once no node is joining or leaving.
+    /// A new replica for a shard that has too few, once no node is joining or leaving.
     pub(super) fn next_added_replica(&self, base: &Base) -> Option<PlacementCommand> {
         let State { nodes, placement, .. } = base.state();
         let wanted = nodes.with_status(NodeStatus::Wanted).count();
@@ -19,12 +18,9 @@ impl Cluster {
             return None;
         }
 
-        let mut counts = replica_counts(base);
-        counts.retain(|node, count| *count < REPLICAS_PER_NODE_MAX && self.hears_host(base, *node));
         short.find_map(|(shard, row)| {
-            let free = counts.iter().filter(|(node, _)| !row.replicas.contains_key(node));
-            let (node, _) = free.min_by_key(|(_, count)| **count)?;
-            Some(PlacementCommand::AddReplica(*shard, *node))
+            let node = self.best_node_beside(base, &row.replicas.keys().copied().collect())?;
+            Some(PlacementCommand::AddReplica(*shard, node))
         })
     }
 }
