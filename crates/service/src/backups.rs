@@ -79,6 +79,8 @@ impl Queue {
         for (shard, result) in shards.into_iter().zip(results) {
             match result {
                 Ok(pinned) => _ = further.insert(shard, pinned),
+                // The shard was removed since, so the table must be saved again.
+                Err(error) if error.code == ErrorCode::MalformedPayload => {}
                 Err(error) => {
                     failure =
                         Some(Failure { message: format!("cannot back up shard {shard}: {}", error.message), ..error })
@@ -86,8 +88,8 @@ impl Queue {
             }
         }
 
-        let fits =
-            further.iter().all(|(shard, pinned)| pinned.cut.as_ref().is_some_and(|cut| table.admits(*shard, cut)));
+        let cut_of = |shard| further.get(&shard)?.cut.as_ref();
+        let fits = table.further_shards().all(|shard| cut_of(shard).is_some_and(|cut| table.admits(shard, cut)));
         failure.map_or(Ok(fits), Err)
     }
 

@@ -123,7 +123,7 @@ impl Closing {
 
     fn abort_moves(&mut self) -> Result<(), Mismatch> {
         for id in self.table().placement.undecided().map(|(id, _)| id).collect::<Vec<_>>() {
-            self.place(ShardId::ZERO, PlacementCommand::AbortMove(id, "the cluster was restored".to_owned()))?;
+            self.place(ShardId::ZERO, PlacementCommand::AbortMove(id, ABORT_REASON.to_owned()))?;
         }
         Ok(())
     }
@@ -194,3 +194,6 @@ impl Closing {
         Ok(())
     }
 }
+
+/// The reason that the table records for the moves and the plan that a restore ends.
+pub(crate) const ABORT_REASON: &str = "the cluster was restored";

@@ -170,7 +170,7 @@ fn in_a_further_shard(data: &Path) -> Broker {
     broker.rows(&["pub", "a", "x", "--count", "1000"]);
     broker.rows(&["sub", "a", "--group", "g", "--count", "100"]);
 
-    broker.rows(&["shards", "add", "--experimental"]);
+    broker.rows(&["shards", "add"]);
     let broker = with_queues(broker);
     assert_eq!(Api::new(&broker.http_addr).get("/v1/cluster/shards").json()["shards"][1]["topics"], 4);
     broker

@@ -39,7 +39,7 @@ fn start(state: &mut State, goal: Goal, steps: Vec<Step>) -> Result<(), Placemen
     Ok(())
 }
 
-fn stop(state: &mut State, failure: String) {
+pub(super) fn stop(state: &mut State, failure: String) {
     let plan = plan_of(state);
     plan.is_running = false;
     plan.failure = Some(failure);

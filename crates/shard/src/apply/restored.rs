@@ -14,6 +14,7 @@ use crate::lineage::Lineage;
 use crate::nodes::NodeStatus;
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::{Instruction, PlacementError};
+use crate::restore::ABORT_REASON;
 use crate::state::State;
 use bytes::BytesMut;
 use mortarmq_types::{DeliveryId, NodeId, PathId, ShardId, TopicIncarnation};
@@ -54,6 +55,11 @@ pub(super) fn rehome(state: &mut State, replica: (NodeId, u32), lineage: Lineage
         let mandate = Arc::make_mut(&mut state.mandate);
         mandate.replicas = [replica].into();
         mandate.leaving.clear();
+    }
+
+    // Its steps name the nodes of the original cluster.
+    if state.placement.plan().is_running {
+        super::plan::stop(state, ABORT_REASON.to_owned());
     }
 
     let unfounded = new_row(state, [replica.0].into());

@@ -8,6 +8,7 @@ use mortarmq_shard::command::PlacementCommand::{
 };
 use mortarmq_shard::command::{CreateTopic, FamilyCommand, MoveStep, PlacementCommand};
 use mortarmq_shard::family::{Entity, Key};
+use mortarmq_shard::placement::plan::{Goal, PlanCommand};
 use mortarmq_shard::placement::{MoveTarget, NewMove};
 use mortarmq_shard::restore::{Cut, Mismatch, batch_after, closing_commands};
 use mortarmq_shard::{Command, Defaults, MessageLocation, Outcome, SettingsPatch, Shard};
@@ -185,6 +186,16 @@ fn unopened_shard_is_founded_again() {
     let mut second = empty(1);
     apply(&mut second, instructions(&first, ONE));
     assert_eq!(second.state().catalog.lineage, first.state().catalog.lineage);
+}
+
+#[test]
+fn running_plan_is_stopped() {
+    let mut first = first_shard();
+    apply(&mut first, placement(PlacementCommand::Plan(PlanCommand::Start(Goal::Remove(ONE), Vec::new()))));
+
+    let restored = restore(&[&first]).unwrap().remove(0);
+    let plan = restored.state().placement.plan();
+    assert_eq!((plan.is_running, plan.failure.as_deref()), (false, Some("the cluster was restored")));
 }
 
 const ONE: ShardId = ShardId::new(1);

@@ -126,7 +126,8 @@ fn backups_succeed_while_instructions_keep_coming() {
 
     std::thread::scope(|scope| {
         let running = Arc::new(());
-        for running in vec![Arc::downgrade(&running); 4] {
+        for _ in 0..4 {
+            let running = Arc::downgrade(&running);
             scope.spawn(|| change_defaults(running));
         }
 
@@ -164,6 +165,39 @@ fn p1_restore_aborts_a_move_that_can_then_be_repeated() {
     for (topic, lease) in topics.into_iter().zip(&leases) {
         assert!(second.rows(&["peek", topic]) == original.rows(&["peek", topic]), "{topic} differs");
         Api::new(&second.http_addr).topic(topic).settle(lease, "").expect(204);
+    }
+}
+
+#[test]
+fn p1_backups_span_the_removal_of_a_shard() {
+    let folder = tempfile::tempdir().unwrap();
+    let original = single_with_two_shards(&folder, &["--disk-reserve-bytes", "0"]);
+    original.rows(&["shards", "add"]);
+    let topics: Vec<String> = (0..24).map(|number| format!("jobs-{number}")).collect();
+    for topic in &topics {
+        Api::new(&original.http_addr).create(topic, json!({"partitions": 1})).fill(2);
+    }
+
+    // Restores are slow, so they wait until the removal is over.
+    original.rows(&["shards", "remove", "1", "--no-wait"]);
+    let mut backups = Vec::new();
+    wait_for(LONG, || {
+        let backup = format!("{}-{}", original.data_dir(), backups.len());
+        let shards = original.rows(&["backup", &backup]).lines().count();
+        backups.push(backup);
+        (shards == 2).then_some(())
+    });
+
+    for backup in backups.iter().rev().step_by(backups.len().div_ceil(4)) {
+        let target = format!("{backup}-restored");
+        let done = restore(backup, &target);
+        assert_eq!(done.code, Some(0), "{done:?}");
+
+        let restored = Broker::start_with(target.as_ref(), &["--disk-reserve-bytes", "0"]);
+        assert_eq!(restored.rows(&["topics", "list"]).lines().count(), topics.len() + 1);
+        for topic in &topics {
+            assert_eq!(restored.rows(&["peek", topic]).lines().count(), 2, "{topic} in {backup}");
+        }
     }
 }
 
