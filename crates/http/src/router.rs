@@ -33,9 +33,6 @@ pub fn router(api: Arc<Api>, listener: Listener) -> Router {
 }
 
 fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
-    let members = OpenApiRouter::new()
-        .routes(routes!(to::members::answer, to::change_members::resize))
-        .layer(Extension(listener));
     OpenApiRouter::with_openapi(openapi::Base::openapi())
         .routes(routes!(queue::produce::answer))
         .routes(routes!(queue::produce_batch::answer))
@@ -89,6 +86,15 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::balance::answer))
         .routes(routes!(to::defaults::answer, to::change_defaults::answer))
         .routes(routes!(to::broker::answer))
+        .merge(cluster_table(listener))
+}
+
+fn cluster_table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
+    let members = OpenApiRouter::new()
+        .routes(routes!(to::members::answer, to::change_members::resize))
+        .layer(Extension(listener));
+
+    OpenApiRouter::new()
         .routes(routes!(to::leader::answer))
         .routes(routes!(to::transfer::answer))
         .routes(routes!(to::shards::list, to::shards::add))

@@ -199,8 +199,8 @@ impl Process for FakeNode {
 }
 
 impl FakeNode {
-    fn answer(&self, question: Query) -> Result<QueryResponse, Failure> {
-        match &question {
+    fn check_topic_of(&self, question: &Query) -> Result<(), Failure> {
+        match question {
             Query::Stats { topic: Some(name) }
             | Query::Balance { topic: Some(name) }
             | Query::Topic { name }
@@ -210,7 +210,7 @@ impl FakeNode {
             | Query::Peek { topic: name, .. }
             | Query::DeadLetters { topic: name, .. }
             | Query::DeadLetterProgress { topic: name }
-            | Query::Trace { topic: name, .. } => self.check(name)?,
+            | Query::Trace { topic: name, .. } => self.check(name),
             Query::Stats { topic: None }
             | Query::Balance { topic: None }
             | Query::Topics
@@ -228,8 +228,13 @@ impl FakeNode {
             | Query::Family(_)
             | Query::FamilySize(_)
             | Query::LooseTies
-            | Query::Defaults => {}
+            | Query::Defaults => Ok(()),
         }
+    }
+
+    fn answer(&self, question: Query) -> Result<QueryResponse, Failure> {
+        self.check_topic_of(&question)?;
+
         Ok(match question {
             Query::Stats { .. } => QueryResponse::Stats(stats()),
             Query::Schedules(_) => QueryResponse::Schedules(mortarmq_node::ScheduleList::default()),

@@ -14,7 +14,7 @@ use mortarmq_wire::ErrorCode;
 use super::Purpose;
 use super::mirrors::Mirrors;
 use super::routers::Routers;
-use crate::api::config::NodeConfig;
+use crate::api::config::{NodeConfig, TICK_MS};
 
 /// The moves that this node drives.
 #[derive(Debug)]
@@ -206,7 +206,7 @@ impl FamilyCopy {
     fn start_over(&mut self, now: MonotonicTime, id: MoveId) {
         self.next = Some(AdminOperation::Move(id, MoveCall::Status));
         self.after_piece = None;
-        self.not_before = now.after_ms(crate::TICK_MS / 2);
+        self.not_before = now.after_ms(TICK_MS / 2);
     }
 }
 

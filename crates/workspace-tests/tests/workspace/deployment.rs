@@ -52,7 +52,7 @@ fn a_setting_that_does_not_exist_is_found_wherever_it_stands() {
         (&format!("{chart}/values.yaml"), "  log_level:", "  log_lvel:", "log_lvel"),
         (&format!("{chart}/templates/configmap.yaml"), "listen_peer =", "listen_peers =", "listen_peers"),
         (&format!("{chart}/templates/configmap.yaml"), "listen_peer =", "tls_ca =", "tls_ca"),
-        (&format!("{chart}/templates/statefulset.yaml"), "MORTARMQ_NODE_ID", "MORTARMQ_NODE", "node"),
+        (&format!("{chart}/templates/statefulset.yaml"), ": MORTARMQ_NODE_ID", ": MORTARMQ_NODE", "node"),
     ] {
         let report = found_with(file, from, to);
         assert!(

@@ -282,9 +282,16 @@ fn golden_commands() {
     let unbind = ExchangeCommand::Unbind { source: "x".into(), binding, owner: None };
 
     // The record follows as in a publish, after its length, kind, topic, partition and producer.
-    let route = NewRoute { schema_versions: &[7], priority: 5, unresolved: Some(3), sizes: (10, 10), ..message(9, 1) };
+    let route = NewRoute {
+        schema_versions: &[7],
+        priority: 5,
+        unresolved: Some(3),
+        unrelated: 2,
+        sizes: (10, 10),
+        ..message(9, 1)
+    };
     let publish = run(1..2, b"", b"v").take().unwrap().commands;
-    let route_bytes = [b"\x34\x01x\x01\x01k\0\0\0\x07\x05\0\0\0\0\0\0\0\x09\x01\0\x03", &publish[23..]].concat();
+    let route_bytes = [b"\x34\x01x\x01\x01k\0\0\0\x07\x05\0\0\0\0\0\0\0\x09\x01\0\x03\0\x02", &publish[23..]].concat();
 
     let cases: [(_, &[u8]); 5] = [
         (Command::Exchange(create.into()), b"\x33\0\0\x01x\0\x03\x01\0\x01y\x01\0\x01\0\x01d\0\x01\0\x01n\0\x01v"),
