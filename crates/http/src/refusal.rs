@@ -56,10 +56,10 @@ impl Refusal {
         Self::new(ErrorCode::ReadOnlyDegraded, "shutting down; retry when the node is back")
     }
 
-    /// A membership change that the leader has rejected.
+    /// A change of nodes or shards that the leader has rejected.
     pub(crate) fn objections(reasons: Vec<Objection>) -> Self {
         let messages: Vec<&str> = reasons.iter().map(|reason| reason.message.as_str()).collect();
-        let text = format!("the membership was not changed: {}", messages.join("; "));
+        let text = format!("the cluster was not changed: {}", messages.join("; "));
         Self { reasons, ..Self::new(ErrorCode::MutationFenced, text) }
     }
 

@@ -366,8 +366,8 @@ registry! {
         "check the name, or subscribe to create the group";
     MutationFenced = 0x2006
         [StaysOpen, Refused, RetryHelps, Client] MUTATION_FENCED:
-        "the cluster's state prevented a leadership transfer, a membership change or a readmission",
-        "check mortarmq members list, then retry";
+        "the cluster's state prevented a leadership transfer, a change of nodes or shards, or a readmission",
+        "check the ids and states in mortarmq members list or shards list, then retry";
     ExchangeExistsMismatch = 0x2007
         [StaysOpen, Refused, RetryIsVain, Client] EXCHANGE_EXISTS_MISMATCH:
         "the exchange exists with another type or other options",

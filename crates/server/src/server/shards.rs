@@ -11,7 +11,7 @@ use mortarmq_node::drive::{
 };
 use mortarmq_node::{Host, Node};
 use mortarmq_shard::Overview;
-use mortarmq_shard::placement::ShardRow;
+use mortarmq_shard::placement::{Decision, MoveRow, Placement, ShardRow};
 use mortarmq_storage::{Identity, IdentityState};
 use mortarmq_types::ShardId;
 use mortarmq_util::error_chain;
@@ -87,6 +87,20 @@ fn saved_tables(machine: &Machine, identity: &Identity) -> Option<Overview> {
     tables.inspect_err(|error| tracing::warn!("{}; asking shard 0 instead", error_chain(error))).ok()?
 }
 
+/// Logs the moves that have begun or been decided, because the table keeps only the latest.
+fn log_moves(before: &Placement, after: &Placement) {
+    for (id, MoveRow { name, from, to, decision, .. }) in after.moves() {
+        match decision {
+            _ if before.moves().get(id).is_some_and(|known| known.decision == *decision) => {}
+            None => tracing::info!(%id, family = name, %from, %to, "a move between shards has begun"),
+            Some(Decision::Done) => tracing::info!(%id, family = name, %from, %to, "a move is done"),
+            Some(Decision::Aborted(reason)) => {
+                tracing::warn!(%id, family = name, %from, %to, reason, "a move was aborted")
+            }
+        }
+    }
+}
+
 impl Shards {
     /// Follows the versions of the tables until `None` arrives, and then stops the replicas.
     fn run(mut self, mut tables: Overview, versions: &Receiver<Option<Overview>>) {
@@ -102,6 +116,7 @@ impl Shards {
                 Err(RecvTimeoutError::Disconnected) => None,
             };
             let Some(next) = next else { break };
+            log_moves(&tables.placement, &next.placement);
             tables = next;
         }
 

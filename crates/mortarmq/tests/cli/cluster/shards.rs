@@ -206,7 +206,7 @@ fn interfaces_share_the_topics_of_another_shard_across_a_restart() {
 }
 
 #[test]
-fn related_topics_share_a_shard_and_other_ties_are_refused() {
+fn related_topics_start_in_one_shard_or_move_there() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &[]);
     let http = Api::new(&broker.listen.http);
@@ -219,10 +219,13 @@ fn related_topics_share_a_shard_and_other_ties_are_refused() {
 
     wait_for(Duration::from_secs(5), || broker.rows(&["dlq", "list", "jobs"]).lines().next().map(drop));
     assert_eq!(column(&http.get("/v1/cluster/shards").json()["shards"], "topics"), json!([1, 3]));
-    assert_refused(&broker.run(&["topics", "attach", "jobs", "old"]), "different shards");
+
+    broker.rows(&["topics", "attach", "jobs", "old"]);
+    wait_for(LONG, || broker.log_since_start().contains("a move is done").then_some(()));
 
     let forwarding = ["--set", "dead_letter_exchange=", "--set", "dead_letter_routing_key=jobs"];
-    assert_refused(&broker.run(&[&["topics", "create", "source"], &forwarding[..]].concat()), "different shards");
+    broker.rows(&[&["topics", "create", "source"], &forwarding[..]].concat());
+    assert_eq!(column(&http.get("/v1/cluster/shards").json()["shards"], "topics"), json!([0, 5]));
 }
 
 #[test]
