@@ -15,7 +15,7 @@ use mortarmq_wire::ErrorCode;
 
 use self::layout::Layout;
 use super::Cluster;
-use super::membership::steps::pending_nodes;
+use super::membership::steps::{is_settled, pending_nodes};
 use super::peers::quorum_state;
 use crate::api::config::node_of;
 use crate::api::views::shards::without_leader;
@@ -86,6 +86,7 @@ impl Cluster {
 pub(crate) fn view(engine: &Engine) -> ShardsView {
     let base = &engine.base;
     let topics = || base.state().topics.values();
+    let is_changing = base.config.shard != ShardId::ZERO && !is_settled(base);
 
     let shard = ShardView {
         id: base.config.shard.get(),
@@ -96,7 +97,7 @@ pub(crate) fn view(engine: &Engine) -> ShardsView {
         open: true,
         topics: topics().filter(|topic| !topic.holds_dead_letters()).count() as u64,
         bytes: Some(topics().flat_map(|topic| &topic.partitions).map(|partition| partition.kept_bytes()).sum()),
-        quorum_state: quorum_state(engine),
+        quorum_state: quorum_state(engine).max(is_changing.into()),
     };
     ShardsView { shards: vec![shard], ..ShardsView::default() }
 }

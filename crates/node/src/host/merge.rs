@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{BalanceView, ShardsView, StatsView, TopicMoveView};
 use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, TopicSelection};
 use mortarmq_shard::Placement;
+use mortarmq_shard::placement::Instruction;
 use mortarmq_types::{NodeId, ShardId};
 
 use crate::admin::summary;
@@ -136,6 +137,9 @@ fn complete_shards(view: &mut ShardsView, table: &Placement) {
                 shard.open = listed.open;
                 shard.joining = row.staying().map(NodeId::get).filter(|node| !shard.replicas.contains(node)).collect();
                 shard.leaving = listed.leaving;
+
+                let has_new_replica = row.instructions.iter().any(|it| matches!(it, Instruction::Replica(..)));
+                shard.quorum_state = shard.quorum_state.max(has_new_replica.into());
             }
             None => view.shards.push(listed),
         }

@@ -178,6 +178,14 @@ fn missing_replica(base: &Base) -> Option<Change> {
     })
 }
 
+/// Whether every replica of a further shard votes and knows of the last change. Until then, one failure can stop the shard.
+pub(crate) fn is_settled(base: &Base) -> bool {
+    let is_informed = |follower: &Follower| follower.committed >= base.replica.changed_at();
+    missing_replica(base).is_none()
+        && pending_nodes(base).next().is_none()
+        && base.replica.followers().iter().all(is_informed)
+}
+
 /// The joining nodes that have not caught up yet.
 pub(super) fn awaited_nodes(base: &Base) -> Vec<NodeId> {
     let followers = base.replica.followers();

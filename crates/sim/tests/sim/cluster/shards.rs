@@ -132,6 +132,31 @@ fn p1_replicas_move_away_and_back_under_load() {
 }
 
 #[test]
+fn p12_a_shard_that_is_listed_as_healthy_can_lose_its_leader() {
+    for seed in 1..5 {
+        let (mut fleet, [_, topic]) = two_shards(seed);
+        let leader = fleet.shard(1).leader().unwrap();
+        let lost = if leader == 4 { 3 } else { 4 };
+        let incarnation = |fleet: &Fleet| fleet.table().shards()[&ShardId::new(1)].replicas[&node_id(lost)];
+        let old = incarnation(&fleet);
+
+        fleet.lose_replica(1, lost);
+        fleet.start(lost);
+        fleet.expect_within(5000, |fleet| incarnation(fleet) > old);
+
+        let is_healthy = |_| {
+            let Ok(CallResponse::Query(response)) = fleet.ask(0, Call::Query(Query::Shards)) else { return false };
+            matches!(*response, QueryResponse::Shards(view) if view.shards[1].quorum_state == 0)
+        };
+        assert!((0..5000).any(is_healthy));
+
+        fleet.kill(leader);
+        fleet.run_for(2000);
+        assert_eq!(publish(&mut fleet, 0, topic), Ok(()));
+    }
+}
+
+#[test]
 fn p12_a_replica_stays_until_its_successor_has_caught_up() {
     let (mut fleet, [_, topic]) = two_shards(9);
     fleet.kill(0);
