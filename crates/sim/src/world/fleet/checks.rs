@@ -40,22 +40,32 @@ impl Fleet {
         })
     }
 
+    /// The shards that were not removed.
+    pub(super) fn listed_shards(&self) -> impl Iterator<Item = usize> {
+        (0..self.shards.len()).filter(|shard| !self.table().removed().contains_key(&shard_id(*shard)))
+    }
+
     /// Describes what the controller or the hosts have yet to do, if anything.
     pub(super) fn unfinished_placement(&self) -> Option<String> {
         let is_live = |id| self.seen.topics.get(id).is_some_and(|topic| topic.is_live);
         let defaults = |shard: usize| Some(self.shards[shard].world.main_node()?.shard().state().defaults());
+        let has_replicas = |shard: usize| self.nodes().any(|node| self.shards[shard].is_up(node));
         let has_calls = |node: &usize| self.shards[0].world.is_scripted && self.host(*node).has_calls();
 
         if let Some((shard, row)) =
             self.table().shards().iter().find(|(_, row)| !row.is_open || row.issued() > row.confirmed)
         {
             Some(format!("shard {shard} lags behind the table: {row:?}"))
-        } else if let Some(shard) = (1..self.shards.len()).find(|shard| !self.may_lose_replica(*shard)) {
+        } else if let Some(shard) = self.listed_shards().skip(1).find(|shard| !self.may_lose_replica(*shard)) {
             Some(format!("a replica of shard {shard} does not vote"))
-        } else if let Some(shard) = (1..self.shards.len()).find(|shard| defaults(*shard) != defaults(0)) {
+        } else if let Some(shard) = self.listed_shards().find(|shard| defaults(*shard) != defaults(0)) {
             Some(format!("shard {shard} has other defaults than shard 0"))
         } else if let Some((id, row)) = self.table().undecided().next() {
             Some(format!("move {id} does not end: {row:?}"))
+        } else if self.table().plan().is_running {
+            Some(format!("a plan does not end: {:?}", self.table().plan()))
+        } else if let Some(shard) = self.table().removed().keys().find(|shard| has_replicas(shard.get() as usize)) {
+            Some(format!("removed shard {shard} still has a replica"))
         } else if let Some(row) = self.table().topics().find(|row| !is_live(&row.permit.id)) {
             Some(format!("a row has no topic: {row:?}"))
         } else if let Some(node) = self.nodes().find(has_calls) {

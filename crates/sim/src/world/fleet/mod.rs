@@ -263,18 +263,18 @@ impl Fleet {
         assert!(is_settled, "P12: {:?} after all faults healed", self.unfinished_placement());
 
         self.bring_topics_home();
-        for shard in &mut self.shards {
-            shard.stop_producers();
-            shard.world.happen(Event::EndOfWork);
+        let listed: Vec<usize> = self.listed_shards().collect();
+        for &shard in &listed {
+            self.shards[shard].stop_producers();
+            self.shards[shard].world.happen(Event::EndOfWork);
         }
-        self.run_until(60_000, |fleet| fleet.shards.iter().all(|shard| shard.world.is_over));
+        self.run_until(60_000, |fleet| listed.iter().all(|shard| fleet.shards[*shard].world.is_over));
 
-        for Script { world, .. } in &self.shards {
-            assert!(world.is_over, "P4: shard {} has unfinished work: {}", world.shard, world.open_before);
-        }
-        for shard in &mut self.shards {
-            shard.check_equal();
-            shard.check_history();
+        for shard in listed {
+            let script = &mut self.shards[shard];
+            assert!(script.world.is_over, "P4: shard {shard} has unfinished work: {}", script.world.open_before);
+            script.check_equal();
+            script.check_history();
         }
     }
 

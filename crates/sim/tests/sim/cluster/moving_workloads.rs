@@ -2,12 +2,15 @@
 
 use std::panic::catch_unwind;
 
-use mortarmq_node::{AdminOperation, Call};
-use mortarmq_shard::placement::Decision;
+use mortarmq_node::{AdminOperation, Call, NewPlan};
+use mortarmq_shard::family::Key;
+use mortarmq_shard::placement::plan::{Goal, Step};
+use mortarmq_shard::placement::{Decision, Placement};
 use mortarmq_sim::draw;
 use mortarmq_sim::fleet::{Fleet, MoveStage};
 use mortarmq_sim::plan::{Deed, Plan, Settings};
 use mortarmq_sim::script::Script;
+use mortarmq_types::ShardId;
 use mortarmq_util::Rng;
 use mortarmq_util::testing::Sample;
 
@@ -23,21 +26,25 @@ fn random_moves_keep_guarantees() {
     };
 
     let mut done = 0;
+    let mut removed = 0;
     let mut failed = Vec::new();
     for &seed in &seeds {
         match catch_unwind(|| run(seed)) {
-            Ok(moves) => done += moves,
+            Ok(table) => {
+                done += table.moves().values().filter(|row| row.decision == Some(Decision::Done)).count();
+                removed += table.removed().len();
+            }
             Err(_) => failed.push(seed),
         }
     }
 
     assert_eq!(failed, [0; 0], "these seeds fail");
     assert!(done >= 2 * seeds.len(), "only {done} moves were done");
-    println!("{} seeds hold, with {done} moves", seeds.len());
+    println!("{} seeds hold, with {done} moves and {removed} removed shards", seeds.len());
 }
 
-/// Returns the number of moves that were done.
-fn run(seed: u64) -> usize {
+/// Returns the final table.
+fn run(seed: u64) -> Placement {
     use MoveStage::{Begun, Copying, Decided, Exported, Finished, Prepared};
 
     let mut rng = Rng::new(seed);
@@ -58,6 +65,7 @@ fn run(seed: u64) -> usize {
             0..6 => inject(&mut fleet, &mut rng),
             6 | 7 => _ = fleet.call(node, Call::Admin(AdminOperation::CancelMove(id))),
             8 => _ = fleet.call(node, replica_move(1, rng.below(5) as usize, rng.below(5) as usize)),
+            9 => start_plan(&mut fleet, &mut rng, node),
             _ => {}
         }
 
@@ -69,7 +77,20 @@ fn run(seed: u64) -> usize {
     }
 
     fleet.end();
-    fleet.table().moves().values().filter(|row| row.decision == Some(Decision::Done)).count()
+    fleet.table().clone()
+}
+
+/// Requests a rebalance that sends every topic to a random shard, or the removal of the last shard.
+fn start_plan(fleet: &mut Fleet, rng: &mut Rng, node: usize) {
+    let mut plan = NewPlan { goal: Goal::Remove(ShardId::new(2)), steps: Vec::new(), dry_run: false };
+    if !rng.one_in(3) {
+        plan.goal = Goal::Balance;
+        for row in fleet.table().topics() {
+            let to = ShardId::new((row.shard.get() + 1 + rng.below(2) as u32) % 3);
+            plan.steps.push(Step::Family { key: Key::Id(row.permit.id), from: row.shard, to, bytes: 0 });
+        }
+    }
+    fleet.call(node, Call::Admin(AdminOperation::StartPlan(plan)));
 }
 
 /// A seed's producers and consumers. Its operators are left out, because they inspect the state of one shard.
