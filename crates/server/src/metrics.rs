@@ -18,7 +18,7 @@ mod tests;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, StatsView, TopicMoveView};
+use mortarmq_admin_api::{BrokerStatus, PeerStatus, StatsView, TopicMoveView};
 use mortarmq_node::ErrorCode;
 use mortarmq_types::{NodeId, ShardId};
 use mortarmq_wire::Op;
@@ -53,6 +53,8 @@ pub struct Scrape<'a> {
     pub moves: &'a [TopicMoveView],
     /// Each shard with the leader that this node hears from.
     pub shard_leaders: &'a [(ShardId, Option<NodeId>)],
+    /// The peers, as this node's replicas of shards other than 0 see them.
+    pub shard_peers: &'a [(ShardId, PeerStatus)],
     /// The node's status.
     pub broker: &'a BrokerStatus,
     /// Bytes of proposals that wait for a commit.
@@ -69,7 +71,7 @@ pub struct Scrape<'a> {
     pub sent_to_peers: &'a [(NodeId, u64)],
     /// Bytes of all journal files.
     pub journal_bytes: u64,
-    /// How old the newest checkpoint is; `None` before the first.
+    /// The highest age of a replica's newest checkpoint; `None` before the first.
     pub checkpoint_age: Option<Duration>,
     /// Bytes that are held in reserve for a full disk.
     pub reserve_bytes: u64,
@@ -207,7 +209,7 @@ impl Metrics {
         let mut of_scrape = Registry::default();
         let mut add = |series: Series| of_scrape.register_collector(Box::new(series));
         process_series(&scrape).into_iter().chain(shards::series(&scrape)).for_each(&mut add);
-        replication::series(scrape.broker).into_iter().for_each(&mut add);
+        replication::series(&scrape).into_iter().for_each(&mut add);
         if !scrape.broker.certificates.is_empty() {
             for series in certificate_series(scrape.broker) {
                 add(series);

@@ -25,7 +25,7 @@ dashboard, see [monitoring](../operating/monitoring.md).
 - For each group, `mortarmq_path_obliged_total` equals the topic's produced + requeued - before_start.
 - For each exchange, received equals routed + unroutable + rejected.
 - An ended link keeps its final counters until its child is attached again or deleted.
-- Only the leader exports the `mortarmq_replication_*` series.
+- Only the leader exports the `mortarmq_replication_*` series. For a shard other than 0, they also have the label `shard`.
 - The two `oldest` ages are sampled. They can be low by a quarter or three seconds, and lower after a restart.
 - `metrics_per_partition = false` omits the series with a `partition` label.
 
@@ -47,6 +47,7 @@ fn scrape() -> String {
     let peers = vec![PeerStatus { id: 1, link: None, replication: Some(follower) }];
     let broker = BrokerStatus { peers, certificates: vec![Default::default()], ..BrokerStatus::single(0, "0.1.0") };
     metrics.render(Scrape {
+        shard_peers: &[],
         stats: vec![stats()],
         moves: &[Default::default()],
         shard_leaders: &[(0.into(), None), (1.into(), None)],

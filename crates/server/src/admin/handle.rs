@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, SqsConfig, StatsView, TopicMoveView};
+use mortarmq_admin_api::{BrokerStatus, PeerStatus, SqsConfig, StatsView, TopicMoveView};
 use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
+use mortarmq_node::drive::replica_dir;
 use mortarmq_node::{Gauges, NodeAddresses, Query, QueryResponse};
 use mortarmq_service::QueueEdit;
 use mortarmq_shard::APPLY_VERSION_MAX;
@@ -23,7 +24,7 @@ use crate::host::machine;
 use crate::host::open_files;
 use crate::metrics::Scrape;
 use crate::runtime::event::Event;
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::{ReplicaStatus, Shared, Status};
 
 /// The HTTP API's view of the process.
 pub(crate) struct AdminHandle {
@@ -148,19 +149,23 @@ impl AdminHandle {
         let moves = self.moves().await;
         let file_system = file_system(&self.data_dir).ok();
         let sent_to_peers = self.peers.statuses.sent_bytes();
+
+        let dirs = self.shared.inboxes.shards().into_iter().map(|shard| replica_dir(&self.data_dir, shard));
+        let mut replicas = self.further_replicas().map(|(_, status)| status).chain([Arc::clone(&self.shared.status)]);
         self.shared.metrics.render(Scrape {
             stats,
             moves: &moves,
             shard_leaders: &self.shared.status.shard_leaders(),
+            shard_peers: &self.shard_peers(),
             broker: &self.broker(),
             pending_bytes: gauges.pending_bytes,
             unwritten_bytes: gauges.unwritten_bytes,
             repairing: gauges.repairing,
             repaired: gauges.repaired,
-            is_rejoining: self.shared.status.is_rejoining.load(Ordering::Relaxed),
+            is_rejoining: replicas.any(|status| status.is_rejoining.load(Ordering::Relaxed)),
             sent_to_peers: &sent_to_peers,
-            journal_bytes: machine::dir_bytes(&self.data_dir.join("journal")),
-            checkpoint_age: machine::newest_age(&self.data_dir.join("checkpoints")),
+            journal_bytes: dirs.clone().map(|dir| machine::dir_bytes(&dir.join("journal"))).sum(),
+            checkpoint_age: dirs.filter_map(|dir| machine::newest_age(&dir.join("checkpoints"))).max(),
             reserve_bytes: self.disk_space.reserve_bytes(),
             is_disk_low: self.disk_space.is_low(),
             disk_free_bytes: machine::free_bytes(&self.data_dir),
@@ -169,6 +174,25 @@ impl AdminHandle {
             memory_bytes: machine::resident_bytes(),
             per_partition: self.metrics_per_partition,
         })
+    }
+
+    /// This node's running replicas of shards other than 0.
+    fn further_replicas(&self) -> impl Iterator<Item = (ShardId, Arc<Status>)> {
+        self.shared.status.replicas().into_iter().filter_map(|(shard, replica)| match replica {
+            ReplicaStatus::Running(status) => Some((shard, status)),
+            ReplicaStatus::Recovering | ReplicaStatus::Failed(_) => None,
+        })
+    }
+
+    fn shard_peers(&self) -> Vec<(ShardId, PeerStatus)> {
+        let others = self.peers.directory.others(self.node_id);
+
+        let mut all = Vec::new();
+        for (shard, status) in self.further_replicas() {
+            let peers = health::peers(&others, &status.leadership(), &self.peers.statuses);
+            all.extend(peers.into_iter().map(|peer| (shard, peer)));
+        }
+        all
     }
 
     /// The counters of the shards that this node leads.

@@ -88,6 +88,7 @@ fn render(metrics: &Metrics, stats: Option<&StatsView>, per_partition: bool) -> 
         stats: stats.cloned().into_iter().collect(),
         moves: &[],
         shard_leaders: &[],
+        shard_peers: &[],
         broker: &broker,
         pending_bytes: 1,
         unwritten_bytes: 2,

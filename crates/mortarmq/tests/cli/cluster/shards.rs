@@ -257,3 +257,15 @@ fn released_data_gains_a_shard_and_is_then_restored() {
     assert_eq!(run(&["restore", &broker.data_dir(), "--data-dir", target]).code, Some(0));
     assert_eq!(Broker::start(target.as_ref()).rows(&["peek", "orders"]), before);
 }
+
+#[test]
+fn metrics_show_a_silent_replica_of_a_further_shard() {
+    let mut machines = Machines::with_two_shards();
+    machines.kill(&[4]);
+
+    wait_for(LONG, || {
+        let metrics = [2, 3].map(|node| Api::new(&machines.nodes[node].admin_addr).get("/metrics").text).concat();
+        let series = r#"mortarmq_replication_silent_seconds{peer="4",shard="1"} "#;
+        metrics.lines().filter_map(|line| line.strip_prefix(series)).any(|seconds| seconds != "0").then_some(())
+    });
+}
