@@ -12,9 +12,10 @@ import { isDown, isWorking } from "./shards.js";
 
 /** @typedef {{ text: string, tone: "warn" | "bad", runbook: [string, string] }} Problem */
 
-/** @type {Record<"quorum" | "node" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
+/** @type {Record<"quorum" | "shard" | "node" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
 const RUNBOOKS = {
   quorum: ["RB-1-quorum-lost", "quorum lost"],
+  shard: ["RB-9-shard-stops", "shard has no leader"],
   node: ["RB-1-quorum-lost", "node down or lagging"],
   corrupt: ["RB-2-quarantine", "corrupt data"],
   disk: ["RB-4-disk-full", "disk full"],
@@ -37,25 +38,27 @@ export function problemSign(nodes) {
   return worst && h("a", { class: `badge ${worst.tone}`, href: "#/", title }, `Degraded: ${worst.runbook[1]}`);
 }
 
-/** @type {(nodes: Nodes) => string[]} */
+/** @type {(nodes: Nodes) => Problem[]} */
 function outages({ broker, shards }) {
   // These two fields describe shard 0.
   const lacksMajority = broker.leader_id === undefined || broker.quorum_state === 2;
-  if (lacksMajority && !shards.slice(1).some(isWorking))
-    return ["This node cannot reach a majority, so it rejects publishes and acks. Confirmed messages are safe."];
+  if (lacksMajority && !shards.slice(1).some(isWorking)) {
+    const text = "This node cannot reach a majority, so it rejects publishes and acks. Confirmed messages are safe.";
+    return [{ text, tone: "bad", runbook: RUNBOOKS.quorum }];
+  }
 
   const down = shards.filter((shard) => (shard.id === 0 ? lacksMajority : isDown(shard)));
   return down.map(({ id }) => {
     const more = id === 0 ? " Creating topics, using exchanges and some logins also fail." : "";
-    return `Shard ${id} has no leader. Only its topics are stopped, and their confirmed messages are safe.${more}`;
+    const text = `Shard ${id} has no leader. Only its topics are stopped, and their confirmed messages are safe.${more}`;
+    return { text, tone: "bad", runbook: RUNBOOKS.shard };
   });
 }
 
 /** @type {(nodes: Nodes) => Problem[]} */
 function nodeProblems(nodes) {
   const { broker, cluster } = nodes;
-  /** @type {Problem[]} */
-  const found = outages(nodes).map((text) => ({ text, tone: "bad", runbook: RUNBOOKS.quorum }));
+  const found = outages(nodes);
   for (const { id, state = "", voter, role } of cluster.members) {
     const node = `Node ${id}`;
     const health = healthOf(broker, id);
