@@ -21,6 +21,7 @@
 //! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
 //! - `cluster`: peer messages, transfers of leadership, catch-up, repair, rebuilding from peers, membership.
 //! - `admin`: queries and operations of the admin API, and backups.
+//! - `moves`: the leaders' part in moving topics between shards.
 //! - `calls`: routing to the leader, for single [`Call`]s and for the streams of connections.
 //! - `host`: the [`Host`], through which a node reaches the shards that it has no replica of.
 //! - `compat`: sharing a cluster with nodes of release 0.2.0.

@@ -141,7 +141,7 @@ pub struct Config {
     pub tokens: Vec<Token>,
     /// HTTP users and their grants, including the root user if `admin_password` is set.
     pub users: Vec<User>,
-    /// If set, the client, WebSocket, HTTP, SQS and admin listeners accept only TLS.
+    /// If set, the client, WebSocket, AMQP, HTTP, SQS and admin listeners accept only TLS.
     pub tls: Option<TlsFiles>,
     /// Whether `/metrics` returns metrics.
     pub metrics_enabled: bool,

@@ -14,13 +14,13 @@
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
 //! | version | 1 | 1 to 3, as the apply version; others are rejected | a layout that this build would misread (P11) |
-//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: kinds 7 to 9; version 3: also 12 and 10 | |
+//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; then those that the version has added | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links, 9 queues, 10 lineage, 12 sources | misplacement |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition; `snapshot/section.rs` has the others | misplacement |
 //! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |

@@ -13,7 +13,7 @@ the file's directory, and `~` is the home directory. An unknown key stops the st
 `mortarmq init` generates a file, `mortarmq config check FILE` validates one, and `mortarmq config show` prints the
 effective values and their sources.
 
-Without `tokens`, `users` or `admin_password`, the client, WebSocket, HTTP, SQS and admin listeners accept only loopback addresses, unless
+Without `tokens`, `users` or `admin_password`, the client, WebSocket, AMQP, HTTP, SQS and admin listeners accept only loopback addresses, unless
 `allow_anonymous` is set. SIGHUP reloads the credentials, `peers` and the TLS files. See also [security](../operating/security.md) and [sizing](../operating/sizing.md).
 
 This page is generated from the code.

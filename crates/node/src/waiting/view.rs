@@ -171,7 +171,7 @@ fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
         WaitReason::Unavailable => "check the nodes: mortarmq broker status".into(),
         WaitReason::Disk => "check the leader's disk: mortarmq doctor".into(),
         WaitReason::UnreadableIndex | WaitReason::Unreadable => {
-            "a cluster repairs it from another node; a single node needs a backup, or a seek past the message".into()
+            "a cluster repairs it from another node; on a single node, restore a backup or drop it with mortarmq jobs cancel".into()
         }
         WaitReason::StateEntriesMax => {
             "settle that message, or raise the limit: mortarmq defaults set state_entries_max=N".into()

@@ -270,7 +270,7 @@ pub const KEYS: &[Key] = &[
         "tls_cert",
         Kind::File,
         "none",
-        "PEM certificate chain, leaf first; the client, WebSocket, HTTP, SQS and admin listeners then require TLS",
+        "PEM certificate chain, leaf first; the client, WebSocket, AMQP, HTTP, SQS and admin listeners then require TLS",
     ),
     ready("tls_key", Kind::File, "none", "PEM private key for `tls_cert` (RSA, ECDSA or Ed25519); set both or neither"),
     unsupported("tls_ca", TLS_CA),
