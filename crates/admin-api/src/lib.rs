@@ -58,8 +58,8 @@ pub use plans::{PlanSteps, PlanView, RebalanceRequest, StepView};
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use shards::{
-    AddShardsRequest, MovePhase, MoveReplicaRequest, MoveTopicRequest, ShardPosition, ShardView, ShardsView,
-    TopicMoveView,
+    AddShardsRequest, MovePhase, MoveReplicaRequest, MoveTopicRequest, RecoverShardRequest, ShardPosition, ShardView,
+    ShardsView, TopicMoveView,
 };
 pub use sqs::{SqsConfig, SqsView};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};

@@ -92,6 +92,9 @@ pub struct ShardView {
     pub leaving: Vec<u16>,
     /// Whether it takes topics. A new shard does once all its replicas vote.
     pub open: bool,
+    /// Whether it is being recovered, and has yet to be restored on the node in `replicas`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_restore: bool,
     /// The number of its topics, without dead-letter topics.
     pub topics: u64,
     /// The size of its retained messages on one replica; absent without a leader.
@@ -129,4 +132,12 @@ pub struct MoveReplicaRequest {
     pub from: u16,
     /// The node that is to have it.
     pub to: u16,
+}
+
+/// The body of `POST /v1/cluster/shards/{id}/recover`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RecoverShardRequest {
+    /// The node on which the shard is to be restored.
+    pub node: u16,
 }

@@ -273,6 +273,13 @@ pub enum AdminOperation {
         /// The node that is to have it.
         to: NodeId,
     },
+    /// Abandons the replicas of a leaderless shard other than 0. The response is as for [`Self::MoveReplica`]. Needs apply version 3.
+    RecoverShard {
+        /// The shard.
+        shard: ShardId,
+        /// The node on which it is to be restored.
+        node: NodeId,
+    },
     /// As [`Self::Transfer`], in any shard. Needs apply version 3.
     TransferShard {
         /// The shard.
@@ -316,6 +323,7 @@ impl AdminOperation {
             | Self::Nodes(_)
             | Self::AddShards(_)
             | Self::MoveReplica { .. }
+            | Self::RecoverShard { .. }
             | Self::TransferShard { .. }
             | Self::Placement(_)
             | Self::MoveTopic(_)

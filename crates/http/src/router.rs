@@ -99,6 +99,7 @@ fn cluster_table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::transfer::answer))
         .routes(routes!(to::shards::list, to::shards::add))
         .routes(routes!(to::shards::move_replica))
+        .routes(routes!(to::shards::recover))
         .routes(routes!(to::shards::move_topic))
         .routes(routes!(to::shards::cancel_move))
         .routes(routes!(to::plans::rebalance))

@@ -39,6 +39,18 @@ impl Lineage {
         self.0.last().map(|generation| generation.cluster_id)
     }
 
+    /// Whether a cluster has held the data.
+    #[must_use]
+    pub fn includes(&self, cluster_id: [u8; 16]) -> bool {
+        self.0.iter().any(|generation| generation.cluster_id == cluster_id)
+    }
+
+    /// Whether a cluster created a topic after the state from which the next cluster was restored.
+    #[must_use]
+    pub fn has_undone_topic(&self, cluster_id: [u8; 16], topic: TopicIncarnation) -> bool {
+        self.0.windows(2).any(|pair| pair[0].cluster_id == cluster_id && pair[1].last_topic < topic)
+    }
+
     /// The id of the cluster that stored a message.
     #[must_use]
     pub fn cluster_of(&self, message: MessageLocation) -> Option<[u8; 16]> {
@@ -113,4 +125,4 @@ impl Generation {
 }
 
 /// Delivery ids stay exact as JavaScript numbers for thousands of successive restores.
-const SKIPPED_IDS_MAX: u64 = 1 << 40;
+pub(crate) const SKIPPED_IDS_MAX: u64 = 1 << 40;

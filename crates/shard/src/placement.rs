@@ -59,6 +59,12 @@ pub struct ShardRow {
     pub confirmed: u64,
     /// The instructions after those.
     pub instructions: Vec<Instruction>,
+    /// The number of its recoveries.
+    pub recoveries: u8,
+    /// The incarnation of the replica from which it was last recovered, or 0. All lower ones are **abandoned**.
+    pub recovered_as: u32,
+    /// Whether that replica has yet to be restored and started.
+    pub awaits_restore: bool,
 }
 
 /// The place of one topic and its dead letters.
@@ -105,6 +111,9 @@ pub enum PlacementError {
     /// The shard is not open.
     #[error("shard {0} takes no topics; see mortarmq shards list")]
     NotOpen(ShardId),
+    /// The shard is being recovered.
+    #[error("shard {0} waits for mortarmq restore --shard {0}")]
+    AwaitsRestore(ShardId),
     /// Another plan has not ended.
     #[error("another rebalance or removal is running: wait, or stop it with mortarmq shards cancel --plan")]
     PlanRunning,
@@ -250,10 +259,10 @@ impl ShardRow {
         self.replicas.keys().copied().filter(|node| !self.leaving.contains_key(node))
     }
 
-    /// The highest incarnation on a node that has registered or left; 0 for none.
+    /// The highest incarnation on a node that has registered, has left or could be abandoned; 0 for none.
     #[must_use]
     pub fn latest(&self, node: NodeId) -> u32 {
-        self.replicas.get(&node).max(self.retired.get(&node)).copied().unwrap_or(0)
+        self.replicas.get(&node).max(self.retired.get(&node)).copied().unwrap_or(0).max(self.recovered_as)
     }
 
     /// Adds an instruction, and returns its number.

@@ -4,12 +4,15 @@
 //! state. The set **fits** if no shard has applied an instruction that the saved table lacks. A move ends only by instructions, so
 //! the table decides where each family lives, and that shard has it either live or as an image.
 
+mod rejoin;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mortarmq_types::{DeliveryId, NodeId, ShardId, mutant};
 use serde::{Deserialize, Serialize};
 
+pub use self::rejoin::{Rejoining, rejoining};
 use crate::command::{BatchBuilder, BatchTime, Command, PlacementCommand};
 use crate::family::Entity;
 use crate::lineage::{Generation, Lineage};
@@ -35,6 +38,15 @@ pub enum Mismatch {
         "shard {0} and the placement table in shard 0 are from different times, so topics could be lost or doubled"
     )]
     OutOfStep(ShardId),
+}
+
+/// The shards that a new cluster starts with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// All of them.
+    Whole,
+    /// Only shard 0. Each of the others waits for a restore of its own, which can be on another node.
+    Table,
 }
 
 impl Cut {
@@ -64,12 +76,12 @@ impl ShardRow {
     /// Whether it is to get another replica, in a cluster whose shard 0 is to have this many.
     #[must_use]
     pub fn lacks_replicas(&self, wanted: usize) -> bool {
-        self.is_open && (1..wanted).contains(&self.staying().count())
+        self.is_open && !self.awaits_restore && (1..wanted).contains(&self.staying().count())
     }
 }
 
 /// The commands that end the log of each shard in a restore, each alone in its [batch](batch_after). `replica` is the node of the
-/// new cluster and the incarnation of its replicas.
+/// new cluster and the incarnation of its replicas. With [`Extent::Table`], the other shards only inform the lineage, and may be absent.
 ///
 /// # Errors
 /// If the shards do not fit.
@@ -77,10 +89,11 @@ pub fn closing_commands(
     saved: BTreeMap<ShardId, Shard>,
     replica: (NodeId, u32),
     cluster_id: [u8; 16],
+    extent: Extent,
 ) -> Result<BTreeMap<ShardId, Vec<Command>>, Mismatch> {
     let cut_of = |id| saved.get(&id).map(|shard| Cut::of(shard.state())).ok_or(Mismatch::Missing(id));
     let table = cut_of(ShardId::ZERO)?;
-    for shard in table.further_shards() {
+    for shard in table.further_shards().filter(|_| extent == Extent::Whole) {
         if !table.admits(shard, &cut_of(shard)?) {
             return Err(Mismatch::OutOfStep(shard));
         }
@@ -96,6 +109,13 @@ pub fn closing_commands(
     for shard in saved.into_keys() {
         closing.place(shard, PlacementCommand::Restore(replica.0, replica.1, lineage.clone()))?;
         closing.run(shard, Command::Restored)?;
+    }
+
+    if extent == Extent::Table {
+        for shard in table.further_shards() {
+            closing.place(ShardId::ZERO, PlacementCommand::Recover(shard, replica.0))?;
+        }
+        closing.commands.retain(|shard, _| *shard == ShardId::ZERO);
     }
     Ok(closing.commands)
 }

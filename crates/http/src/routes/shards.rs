@@ -1,9 +1,9 @@
-//! `/v1/cluster/shards`: list the shards, add some, and move their replicas and topics.
+//! `/v1/cluster/shards`: list the shards, add or recover some, and move their replicas and topics.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use mortarmq_admin_api::{
-    AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, ShardsView, TopicMoveView,
+    AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, RecoverShardRequest, ShardsView, TopicMoveView,
 };
 use mortarmq_node::{AdminOperation, NewShards, Query, QueryResponse};
 use mortarmq_shard::family::Key;
@@ -56,8 +56,25 @@ pub(crate) async fn move_replica(
     JsonBody(MoveReplicaRequest { from, to }): JsonBody<MoveReplicaRequest>,
 ) -> RouteResult {
     let shard = shard_id(&id)?;
+    change_replicas(&node, AdminOperation::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to) }).await
+}
 
-    match change(&node, AdminOperation::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to) }).await? {
+/// Abandon the replicas of a shard that has lost its majority for good
+#[utoipa::path(post, path = "/v1/cluster/shards/{id}/recover", operation_id = "recover_shard", tag = "cluster",
+    request_body = RecoverShardRequest,
+    responses((status = 202, description = "The shard waits to be restored on that node.")),
+)]
+pub(crate) async fn recover(
+    node: Context,
+    Segments(id): Segments<String>,
+    JsonBody(request): JsonBody<RecoverShardRequest>,
+) -> RouteResult {
+    change_replicas(&node, AdminOperation::RecoverShard { shard: shard_id(&id)?, node: NodeId::new(request.node) })
+        .await
+}
+
+async fn change_replicas(node: &Context, operation: AdminOperation) -> RouteResult {
+    match change(node, operation).await? {
         (_, QueryResponse::Done) => Ok(StatusCode::ACCEPTED.into_response()),
         (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
         _ => Err(Refusal::other_answer()),

@@ -93,7 +93,7 @@ impl FakeNode {
             | AdminOperation::ShardBackup(..)
             | AdminOperation::Backup(..) => QueryResponse::Done,
             AdminOperation::AddShards(_) => QueryResponse::Shards(Default::default()),
-            AdminOperation::MoveReplica { .. } => QueryResponse::Done,
+            AdminOperation::MoveReplica { .. } | AdminOperation::RecoverShard { .. } => QueryResponse::Done,
             AdminOperation::MoveTopic(_) | AdminOperation::CancelMove(_) => {
                 QueryResponse::TopicMove(Default::default())
             }

@@ -257,9 +257,10 @@ fn manifest(view: &BackupView) -> Result<Manifest, Failure> {
 
 fn not_written(error: &BackupError) -> Failure {
     let remedy = match error {
-        BackupError::NotEmpty { .. } | BackupError::OtherCluster { .. } | BackupError::Manifest(_) => {
-            "choose a new or empty directory"
-        }
+        BackupError::NotEmpty { .. }
+        | BackupError::OtherCluster { .. }
+        | BackupError::Ahead { .. }
+        | BackupError::Manifest(_) => "choose a new or empty directory",
         BackupError::DamagedAtSource { .. } => {
             "publish any message and run the command again, so that the leader writes a new checkpoint"
         }

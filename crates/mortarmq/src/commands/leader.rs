@@ -38,7 +38,7 @@ pub(crate) struct TransferArgs {
     #[arg(value_name = "ID")]
     to: u16,
     /// ID of the shard [default: 0]
-    #[arg(long, value_name = "ID", hide = true)]
+    #[arg(long, value_name = "ID")]
     shard: Option<u32>,
     #[command(flatten)]
     admin: AdminArgs,

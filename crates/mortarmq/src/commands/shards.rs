@@ -1,11 +1,11 @@
-//! `shards`: lists and adds shards, and moves their replicas. `moves` and `plans` have the commands that move topics.
+//! `shards`: lists, adds and recovers shards, and moves their replicas. `moves` and `plans` have the commands that move topics.
 
 pub(super) mod moves;
 mod plans;
 
 use std::time::{Duration, Instant};
 
-use mortarmq_admin_api::{AddShardsRequest, ErrorBody, MoveReplicaRequest, ShardsView};
+use mortarmq_admin_api::{AddShardsRequest, ErrorBody, MoveReplicaRequest, RecoverShardRequest, ShardsView};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -43,6 +43,12 @@ pub(crate) enum Command {
     /// Prints a plan as `shards rebalance` does, and waits until it has run. Shard 0 cannot be removed.
     #[command(after_help = "Examples:\n  mortarmq shards remove 1")]
     Remove(plans::RemoveArgs),
+    /// Abandon the replicas of a shard that has lost its majority for good
+    ///
+    /// The shard then waits for `mortarmq restore --shard` on the chosen node, while the others keep working. Confirmed messages
+    /// can be lost, so read runbook RB-8 first.
+    #[command(after_help = "Examples:\n  mortarmq shards recover 1 4 --force")]
+    Recover(RecoverArgs),
     /// Abort the move of a topic, or stop a rebalance or removal
     #[command(after_help = "Examples:\n  mortarmq shards cancel 7\n  mortarmq shards cancel --plan")]
     Cancel(moves::CancelArgs),
@@ -96,6 +102,20 @@ pub(crate) struct MoveArgs {
     rows: RowArgs,
 }
 
+/// Arguments of `shards recover`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// ID of the shard
+    shard: u32,
+    /// ID of the node on which it is to be restored
+    node: u16,
+    /// Confirm that the shard's lost nodes will not return with their data
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
 /// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
@@ -104,6 +124,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Move(args) => move_replica(args),
         Command::Rebalance(args) => plans::rebalance(args),
         Command::Remove(args) => plans::remove(args),
+        Command::Recover(args) => recover(args),
         Command::Cancel(args) => moves::cancel(args),
     }
 }
@@ -115,6 +136,9 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     }
     print(&view, args.rows)?;
 
+    for shard in view.shards.iter().filter(|shard| shard.awaits_restore) {
+        shard.replicas.iter().for_each(|node| note_restore(shard.id, *node));
+    }
     for running in view.moves.iter().filter(|found| found.is_running()) {
         note(format_args!("{}, {} of {} bytes", moves::describe(running), running.copied_bytes, running.total_bytes));
     }
@@ -164,6 +188,30 @@ fn move_replica(args: &MoveArgs) -> Result<(), Failure> {
         (args.no_wait || all.shards.iter().all(|shard| !shard.leaving.contains(&args.from))).then_some(all)
     })?;
     print(&moved, args.rows)
+}
+
+fn recover(args: &RecoverArgs) -> Result<(), Failure> {
+    if !args.force {
+        let what = "a recovery loses the confirmed messages that only the shard's lost nodes have";
+        return Err(Failure::arguments(
+            what,
+            "start those nodes if you can; otherwise read runbook RB-8, and pass --force",
+        ));
+    }
+
+    let id = args.shard.to_string();
+    let route = Route { path: &["v1", "cluster", "shards", &id, "recover"], query: &[] };
+    Admin::new(&args.admin)?.post::<()>(route, &serde_json::json!(RecoverShardRequest { node: args.node }), REMEDY)?;
+
+    note_restore(args.shard, args.node);
+    Ok(())
+}
+
+fn note_restore(shard: u32, node: u16) {
+    note(format_args!(
+        "shard {shard} waits for its data: stop node {node}, run this there, and start it again:\n\
+         \x20 mortarmq restore SOURCE --shard {shard} --data-dir DATA_DIR"
+    ));
 }
 
 /// Polls the list of shards until `inspect` has a result. There is no overall timeout, because a copy can take long.

@@ -63,6 +63,7 @@ pub(super) fn propose_change(engine: &mut Engine, query: u64, operation: &AdminO
         | AdminOperation::Nodes(_)
         | AdminOperation::AddShards(_)
         | AdminOperation::MoveReplica { .. }
+        | AdminOperation::RecoverShard { .. }
         | AdminOperation::StartPlan(_)
         | AdminOperation::StopPlan
         | AdminOperation::TransferShard { .. }

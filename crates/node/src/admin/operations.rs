@@ -102,6 +102,7 @@ fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>
         | AdminOperation::Nodes(_)
         | AdminOperation::AddShards(_)
         | AdminOperation::MoveReplica { .. }
+        | AdminOperation::RecoverShard { .. }
         | AdminOperation::StartPlan(_)
         | AdminOperation::StopPlan
         | AdminOperation::TransferShard { .. }

@@ -63,6 +63,8 @@ impl Scope {
             AdminOperation::TransferShard { shard, .. } | AdminOperation::ShardBackup(shard, _) => {
                 Self::One(Needs { shard: Some(*shard), ..Needs::default() })
             }
+            // Only a host knows whether the shard has a leader.
+            AdminOperation::RecoverShard { .. } => Self::One(Needs { shard: Some(ShardId::ZERO), ..Needs::default() }),
             _ => operation.topic().map_or(Self::Cluster, |name| Self::One(Needs::name(name))),
         }
     }

@@ -48,6 +48,7 @@ pub fn failure(refusal: &Refusal) -> Failure {
             | PlacementError::Unfit(_)
             | PlacementError::NotOpen(_)
             | PlacementError::PlanRunning
+            | PlacementError::AwaitsRestore(_)
             | PlacementError::UnknownMove(_)
             | PlacementError::Done(_),
         ) => ErrorCode::MalformedPayload,

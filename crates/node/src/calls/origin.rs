@@ -420,6 +420,7 @@ fn needs_version_3(call: &Call) -> bool {
         Call::Admin(
             AdminOperation::AddShards(_)
             | AdminOperation::MoveReplica { .. }
+            | AdminOperation::RecoverShard { .. }
             | AdminOperation::StartPlan(_)
             | AdminOperation::StopPlan
             | AdminOperation::TransferShard { .. }

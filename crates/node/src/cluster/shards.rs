@@ -1,4 +1,4 @@
-//! An operator's requests about shards: adding them, moving their replicas, and describing this one.
+//! An operator's requests about shards: adding and recovering them, moving their replicas, and describing this one.
 
 mod layout;
 pub(crate) mod plans;
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_admin_api::{Objection, ShardView, ShardsView};
 use mortarmq_calls::{Failure, NewShards, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
-use mortarmq_shard::placement::SHARDS_MAX;
+use mortarmq_shard::placement::{SHARDS_MAX, ShardRow};
 use mortarmq_shard::{Command, NodeStatus, State};
 use mortarmq_types::{NodeId, ShardId};
 use mortarmq_wire::ErrorCode;
@@ -47,9 +47,21 @@ pub(crate) fn add_shards(engine: &mut Engine, query: u64, request: &NewShards) -
 
 /// Handles a request whose read index is confirmed. The response lists the objections, or else follows once the move is recorded.
 pub(crate) fn move_replica(engine: &mut Engine, query: u64, shard: ShardId, from: NodeId, to: NodeId) {
-    match check_move(&engine.base, shard, from, to) {
-        Ok(()) => {
-            let command = Command::Placement(Box::new(PlacementCommand::MoveReplica(shard, from, to)));
+    let checked = check_move(&engine.base, shard, from, to);
+    propose(engine, query, checked.map(|()| PlacementCommand::MoveReplica(shard, from, to)));
+}
+
+/// As [`move_replica`]. The origin's host has checked that the shard has no leader.
+pub(crate) fn recover(engine: &mut Engine, query: u64, shard: ShardId, node: NodeId) {
+    let row = added_shard(&engine.base, shard, "shard 0 is recovered with mortarmq restore");
+    let checked = row.and_then(|row| check_room(&engine.base, row, node));
+    propose(engine, query, checked.map(|()| PlacementCommand::Recover(shard, node)));
+}
+
+fn propose(engine: &mut Engine, query: u64, checked: Result<PlacementCommand, Objection>) {
+    match checked {
+        Ok(command) => {
+            let command = Command::Placement(Box::new(command));
             engine.writes.add_command(&command, WaiterKind::Change { query, change: Box::new(Change::Other) });
         }
         Err(objection) => engine.base.reply(query, Ok(QueryResponse::Objections(vec![objection]))),
@@ -62,7 +74,7 @@ impl Cluster {
         let State { nodes, placement, .. } = base.state();
         let is_leaving = |node: &NodeId| nodes.status(*node) == Some(NodeStatus::Leaving);
 
-        placement.shards().iter().find_map(|(shard, row)| {
+        placement.shards().iter().filter(|(_, row)| !row.awaits_restore).find_map(|(shard, row)| {
             let from = row.staying().find(is_leaving)?;
             let others = row.staying().filter(|node| !is_leaving(node)).collect();
             let to = self.best_node_beside(base, &others)?;
@@ -95,6 +107,7 @@ pub(crate) fn view(engine: &Engine) -> ShardsView {
         joining: Vec::new(),
         leaving: Vec::new(),
         open: true,
+        awaits_restore: false,
         topics: topics().filter(|topic| !topic.holds_dead_letters()).count() as u64,
         bytes: Some(topics().flat_map(|topic| &topic.partitions).map(|partition| partition.kept_bytes()).sum()),
         quorum_state: quorum_state(engine).max(is_changing.into()),
@@ -166,26 +179,32 @@ fn check_zones_known(base: &Base) -> Result<(), Failure> {
 }
 
 fn check_move(base: &Base, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), Objection> {
-    let Some(row) = base.state().placement.shards().get(&shard).filter(|_| shard != ShardId::ZERO) else {
-        return object(
-            "unknown_shard",
-            format!("{shard} is not the id of an added shard; shard 0 moves with mortarmq members replace"),
-        );
-    };
+    let row = added_shard(base, shard, "shard 0 moves with mortarmq members replace")?;
 
-    match replica_counts(base).get(&to) {
-        _ if row.leaving.contains_key(&from) => {
-            object("moving", format!("the replica on node {from} is already moving"))
-        }
-        _ if !row.replicas.contains_key(&from) => {
-            object("no_replica", format!("node {from} has no replica of shard {shard}"))
-        }
-        _ if row.staying().any(|node| node == to) => {
-            object("has_replica", format!("node {to} has a replica of shard {shard}"))
-        }
-        None => object("unknown_node", format!("node {to} is not in this cluster, or is joining or leaving")),
-        Some(REPLICAS_PER_NODE_MAX..) if !row.leaving.contains_key(&to) => {
-            object("node_full", format!("node {to} has {REPLICAS_PER_NODE_MAX} replicas"))
+    if row.leaving.contains_key(&from) {
+        object("moving", format!("the replica on node {from} is already moving"))
+    } else if !row.replicas.contains_key(&from) {
+        object("no_replica", format!("node {from} has no replica of shard {shard}"))
+    } else if row.staying().any(|node| node == to) {
+        object("has_replica", format!("node {to} has a replica of shard {shard}"))
+    } else {
+        check_room(base, row, to)
+    }
+}
+
+fn added_shard<'a>(base: &'a Base, shard: ShardId, hint: &str) -> Result<&'a ShardRow, Objection> {
+    match base.state().placement.shards().get(&shard) {
+        Some(row) if shard != ShardId::ZERO => Ok(row),
+        Some(_) | None => object("unknown_shard", format!("{shard} is not the id of an added shard; {hint}")),
+    }
+}
+
+/// Checks that a node can hold a replica of a shard.
+fn check_room(base: &Base, row: &ShardRow, node: NodeId) -> Result<(), Objection> {
+    match replica_counts(base).get(&node) {
+        None => object("unknown_node", format!("node {node} is not in this cluster, or is joining or leaving")),
+        Some(REPLICAS_PER_NODE_MAX..) if !row.replicas.contains_key(&node) => {
+            object("node_full", format!("node {node} has {REPLICAS_PER_NODE_MAX} replicas"))
         }
         Some(_) => Ok(()),
     }

@@ -33,10 +33,13 @@ pub use nodes_file::{NODES_FILE, read_nodes, write_nodes};
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode, recover};
 pub use replicas::{
-    ReplicaStep, delete_replica, first_tables, is_retired, prepare_replica, read_tables, replica_dir, stored_replicas,
-    write_tables,
+    ReplicaStep, abandoned_as, delete_replica, first_tables, is_retired, prepare_replica, read_tables, replica_dir,
+    set_aside, stored_replicas, write_tables,
 };
-pub use restore::{RestoreError, Restored, describe_damage, restore, restore_damaged};
+pub use restore::{
+    Extent, RestoreError, Restored, ShardRestore, describe_damage, require_intact, restore, restore_shard,
+    restore_unverified,
+};
 pub use segment_writer::{CheckpointJob, DeferReason, Flushed, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};

@@ -7,7 +7,7 @@
 //! The file `tables` is a [`SealedFile`] with the magic `MMQO`. Its body is the cluster id (16 bytes) and an encoded overview.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mortarmq_shard::Overview;
 use mortarmq_shard::overview::Changes;
@@ -30,12 +30,16 @@ pub enum ReplicaStep {
     Start(Identity),
     /// The table has retired its incarnation or has a later one, so the directory is an old copy and must not be used.
     Replaced,
+    /// A recovery has abandoned it, and it has yet to be [set aside](set_aside).
+    Abandoned,
+    /// The shard is being recovered on this node, and an operator has yet to restore it.
+    AwaitRestore,
 }
 
 /// The shard whose replica has this directory.
 pub(super) fn shard_of_dir(dir: &Path) -> ShardId {
     let name = dir.file_name().filter(|_| dir.parent().is_some_and(|parent| parent.ends_with(SHARDS_DIR)));
-    name.and_then(|name| name.to_str()?.parse().ok()).map_or(ShardId::ZERO, ShardId::new)
+    name.and_then(|name| name.to_str()?.split(ABANDONED).next()?.parse().ok()).map_or(ShardId::ZERO, ShardId::new)
 }
 
 /// Takes the next step toward running a replica. `node` is the identity of the data directory.
@@ -60,7 +64,9 @@ pub fn prepare_replica(
         Some(found) if found.cluster_id != node.cluster_id => {
             return Err(ForeignData::OtherOwner { path: dir, found, expected: node.node_id, peers: Vec::new() });
         }
+        Some(found) if found.incarnation < row.recovered_as => return Ok(ReplicaStep::Abandoned),
         Some(found) => found,
+        None if row.awaits_restore => return Ok(ReplicaStep::AwaitRestore),
         None => {
             let identity = persist_readmission_request(disk, &dir, node.node_id, &[], (node.cluster_id, next?))?;
             return Ok(ReplicaStep::Register(identity.incarnation));
@@ -92,12 +98,54 @@ pub fn prepare_replica(
 #[must_use]
 pub fn is_retired(disk: &dyn Disk, data_dir: &Path, node: &Identity, (shard, row): (ShardId, &ShardRow)) -> bool {
     let Some(&retired) = row.retired.get(&node.node_id) else { return false };
-    let found = Identity::read(disk, &replica_dir(data_dir, shard)).ok().flatten();
-    let is_own = |found: &Identity| (found.cluster_id, found.node_id) == (node.cluster_id, node.node_id);
 
     // One that the table never registered has no data.
     let is_unused = |found: &Identity| found.state == IdentityState::Asks && !row.replicas.contains_key(&node.node_id);
-    found.filter(is_own).is_some_and(|found| found.incarnation <= retired || is_unused(&found))
+    own_identity(disk, data_dir, node, shard).is_some_and(|found| found.incarnation <= retired || is_unused(&found))
+}
+
+/// The name under which to [keep](set_aside) a node's directory of a shard, if a recovery has abandoned that replica. It may hold
+/// confirmed messages that no other has, so this takes precedence over [`is_retired`].
+#[must_use]
+pub fn abandoned_as(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    node: &Identity,
+    (shard, row): (ShardId, &ShardRow),
+) -> Option<PathBuf> {
+    if row.recovered_as == 0 {
+        return None;
+    }
+
+    let Identity { incarnation, state, .. } = own_identity(disk, data_dir, node, shard)?;
+    let is_abandoned = incarnation < row.recovered_as || (row.awaits_restore && state == IdentityState::Asks);
+    is_abandoned.then(|| data_dir.join(SHARDS_DIR).join(format!("{shard}{ABANDONED}{incarnation}")))
+}
+
+/// Renames the directory of an [abandoned](abandoned_as) replica, which must not be running.
+///
+/// # Durability
+/// The new name.
+/// # Errors
+/// Disk errors.
+pub fn set_aside(disk: &dyn Disk, data_dir: &Path, shard: ShardId, new_name: &Path) -> io::Result<()> {
+    disk.rename(&replica_dir(data_dir, shard), new_name)?;
+    disk.sync_dir(&data_dir.join(SHARDS_DIR))
+}
+
+/// The newest directory of a shard that a node has set aside.
+pub(super) fn last_abandoned(disk: &dyn Disk, data_dir: &Path, shard: ShardId) -> Option<PathBuf> {
+    let dir = data_dir.join(SHARDS_DIR);
+    let prefix = format!("{shard}{ABANDONED}");
+
+    let names = disk.list(&dir).ok()?;
+    let incarnation = names.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse::<u32>().ok()).max()?;
+    Some(dir.join(format!("{prefix}{incarnation}")))
+}
+
+fn own_identity(disk: &dyn Disk, data_dir: &Path, node: &Identity, shard: ShardId) -> Option<Identity> {
+    let found = Identity::read(disk, &replica_dir(data_dir, shard)).ok()??;
+    ((found.cluster_id, found.node_id) == (node.cluster_id, node.node_id)).then_some(found)
 }
 
 /// Deletes the directory of a [retired](is_retired) replica, which must not be running.
@@ -178,5 +226,6 @@ pub fn write_tables(
     TABLES.write(disk, data_dir, &[&cluster_id[..], &changes.encode()].concat())
 }
 
+const ABANDONED: &str = ".abandoned-";
 pub(super) const TABLES_FILE: &str = "tables";
 const TABLES: SealedFile = SealedFile { name: TABLES_FILE, magic: *b"MMQO" };

@@ -8,6 +8,8 @@
 //! 1. The source is only read, and the target is written only if it is empty.
 //! 2. The identity of shard 0 is written last, so no node starts with an incomplete restore.
 
+mod one_shard;
+
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortarmq_replica::{Entry, EntryKind, Membership, Replica};
+pub use mortarmq_shard::restore::Extent;
 use mortarmq_shard::restore::{Cut, Mismatch, batch_after, closing_commands};
 use mortarmq_shard::{Command, Shard};
 use mortarmq_storage::backup::{self, BackupError};
@@ -26,6 +29,7 @@ use mortarmq_storage::{
 };
 use mortarmq_types::{CommitIndex, Epoch, NodeId, ShardId, WallTime};
 
+pub use self::one_shard::{ShardRestore, restore_shard};
 use super::check::{check_log, config_of};
 use super::identity::ForeignData;
 use super::recover::{RecoverError, stop};
@@ -51,8 +55,11 @@ pub struct Restored {
     pub written_at: WallTime,
     /// The number of topics.
     pub topics: u64,
-    /// A line for each partition file that was damaged or missing. Lost messages are held as unreadable.
+    /// A line for each partition file that was damaged or missing, whose lost messages are held as unreadable. In the restore of
+    /// one shard, also for each topic that the source lacks.
     pub damaged: Vec<String>,
+    /// In the restore of one shard: the source's topics and exchanges that were deleted since, or live in another shard.
+    pub left_out: Vec<String>,
 }
 
 /// Why a restore failed.
@@ -73,6 +80,12 @@ pub enum RestoreError {
     /// The directory of a further shard does not belong to the source's shard 0.
     #[error("{} belongs to another cluster", .0.display())]
     OtherCluster(PathBuf),
+    /// The target is not the node on which a shard is being recovered.
+    #[error("{} is not the data directory of a node that waits for shard {}", .0.display(), .1)]
+    NotAwaited(PathBuf, ShardId),
+    /// The source of one shard has these gaps, of which there is at least one.
+    #[error("the restore would lose data: {}{}", .0[0], if .0.len() > 1 { format!(", and {} more", .0.len() - 1) } else { String::new() })]
+    Incomplete(Vec<String>),
     /// The source's shards do not make a whole cluster.
     #[error(transparent)]
     Shards(#[from] Mismatch),
@@ -103,29 +116,35 @@ pub fn restore(
     owner: (NodeId, [u8; 16]),
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<Vec<Restored>, RestoreError> {
+    require_intact(&**disk, source)?;
+    restore_unverified(disk, (source, target), owner, Extent::Whole, on_bytes)
+}
+
+/// Checks that a source is no backup whose files were damaged after it was taken.
+///
+/// # Errors
+/// [`RestoreError::Damaged`].
+pub fn require_intact(disk: &dyn Disk, source: &Path) -> Result<(), RestoreError> {
     let mut damage = None;
-    if backup::is_backup(&**disk, source) {
-        backup::verify(&**disk, source, &mut |finding| {
-            if !backup::was_saved_damaged(&**disk, &finding.path) {
+    if backup::is_backup(disk, source) {
+        backup::verify(disk, source, &mut |finding| {
+            if !backup::was_saved_damaged(disk, &finding.path) {
                 damage.get_or_insert(finding);
             }
         });
     }
-
-    match damage {
-        Some(finding) => Err(RestoreError::Damaged(finding)),
-        None => restore_damaged(disk, (source, target), owner, on_bytes),
-    }
+    damage.map_or(Ok(()), |finding| Err(RestoreError::Damaged(finding)))
 }
 
-/// As [`restore`], but also accepts a backup whose partition files were damaged after it was taken.
+/// As [`restore`], but without [`require_intact`], and for the chosen shards.
 ///
 /// # Errors
 /// As [`restore`].
-pub fn restore_damaged(
+pub fn restore_unverified(
     disk: &Arc<dyn Disk>,
     (source, target): (&Path, &Path),
     (node_id, cluster_id): (NodeId, [u8; 16]),
+    extent: Extent,
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<Vec<Restored>, RestoreError> {
     backup::require_empty(&**disk, target)?;
@@ -139,11 +158,17 @@ pub fn restore_damaged(
     let membership = Membership::new(vec![Peer { node_id, data_incarnation: incarnation }.raft_id()], Vec::new());
     let mut copier = Copier { disk, source, target, node_id, membership, on_bytes };
     let mut logs = BTreeMap::from([(ShardId::ZERO, copier.copy(ShardId::ZERO)?)]);
+    let mut states = BTreeMap::new();
     for shard in Cut::of(logs[&ShardId::ZERO].shard.state()).further_shards() {
-        logs.insert(shard, copier.copy(shard)?);
+        if extent == Extent::Whole {
+            logs.insert(shard, copier.copy(shard)?);
+        } else if backup::is_backup(&**disk, source) {
+            states.insert(shard, state_of(Some(&copier.load_saved(shard)?))?);
+        }
     }
+    states.extend(logs.iter().map(|(id, log)| (*id, log.shard.clone())));
 
-    let mut batches = closing_batches(&logs, node_id, [source_cluster_id(&**disk, source)?, cluster_id])?;
+    let mut batches = closing_batches(states, node_id, [source_cluster_id(&**disk, source)?, cluster_id], extent)?;
     let identity = Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made };
     let mut restored = Vec::new();
     for (shard, log) in logs.into_iter().rev() {
@@ -157,18 +182,18 @@ pub fn restore_damaged(
 
 /// The batches that end the log of each shard.
 fn closing_batches(
-    logs: &BTreeMap<ShardId, NewLog>,
+    shards: BTreeMap<ShardId, Shard>,
     node_id: NodeId,
     [source_id, new_id]: [[u8; 16]; 2],
+    extent: Extent,
 ) -> Result<BTreeMap<ShardId, Vec<Vec<Command>>>, Mismatch> {
-    if !logs[&ShardId::ZERO].shard.state().is_sharded() {
+    if !shards[&ShardId::ZERO].state().is_sharded() {
         let upgrade = Command::RaiseApplyVersion { version: Command::SetClusterId(new_id).apply_version() };
         let batch = vec![upgrade, Command::SetClusterId(source_id), Command::SetClusterId(new_id), Command::Restored];
         return Ok(BTreeMap::from([(ShardId::ZERO, vec![batch])]));
     }
 
-    let shards = logs.iter().map(|(id, log)| (*id, log.shard.clone())).collect();
-    let commands = closing_commands(shards, (node_id, Identity::FIRST_INCARNATION), new_id)?;
+    let commands = closing_commands(shards, (node_id, Identity::FIRST_INCARNATION), new_id, extent)?;
     Ok(commands.into_iter().map(|(id, list)| (id, list.into_iter().map(|command| vec![command]).collect())).collect())
 }
 
@@ -186,15 +211,23 @@ impl Copier<'_> {
     fn copy(&mut self, shard: ShardId) -> Result<NewLog, RestoreError> {
         let disk = &**self.disk;
         if backup::is_backup(disk, self.source) {
-            let saved = backup::require_manifest(disk, self.source)?.shards().find(|saved| saved.shard == shard);
-            let loaded = backup::load_shard(disk, self.source, saved.ok_or(Mismatch::Missing(shard))?)?;
-            return self.copy_checkpoint(shard, Some(&loaded));
+            let loaded = self.load_saved(shard)?;
+            return self.copy_checkpoint(shard, &replica_dir(self.source, shard), Some(&loaded));
         }
         if shard != ShardId::ZERO && !stored_replicas(disk, self.source).contains(&shard) {
             return Err(Mismatch::Missing(shard).into());
         }
 
-        let dir = replica_dir(self.source, shard);
+        self.copy_replica(shard, replica_dir(self.source, shard))
+    }
+
+    fn load_saved(&self, shard: ShardId) -> Result<LoadedCheckpoint, RestoreError> {
+        let saved = backup::require_manifest(&**self.disk, self.source)?.shards().find(|saved| saved.shard == shard);
+        Ok(backup::load_shard(&**self.disk, self.source, saved.ok_or(Mismatch::Missing(shard))?)?)
+    }
+
+    fn copy_replica(&mut self, shard: ShardId, dir: PathBuf) -> Result<NewLog, RestoreError> {
+        let disk = &**self.disk;
         let quarantined = Quarantined { disk, data_dir: &dir };
         let source_disk = log_disk(&quarantined)?;
         let (loaded, owner) = open_source(source_disk, &dir)?;
@@ -202,18 +235,21 @@ impl Copier<'_> {
             return Err(RestoreError::OtherCluster(dir));
         }
 
-        let mut log = self.copy_checkpoint(shard, loaded.as_ref())?;
+        let mut log = self.copy_checkpoint(shard, &dir, loaded.as_ref())?;
         log.copy_journal(source_disk, &dir, &owner, loaded.as_ref())?;
         Ok(log)
     }
 
     /// Copies a shard's checkpoint, if it has one, and starts the journal after it.
-    fn copy_checkpoint(&mut self, id: ShardId, loaded: Option<&LoadedCheckpoint>) -> Result<NewLog, RestoreError> {
-        let shard = loaded.map(|loaded| Shard::from_snapshot(loaded.snapshot.clone())).transpose();
-        let shard = shard.map_err(|error| RecoverError::Node(NodeError::Snapshot(error)))?.unwrap_or_default();
+    fn copy_checkpoint(
+        &mut self,
+        id: ShardId,
+        source: &Path,
+        loaded: Option<&LoadedCheckpoint>,
+    ) -> Result<NewLog, RestoreError> {
+        let shard = state_of(loaded)?;
         check_supported(&NodeConfig::new(self.node_id, [0; 16], 0), &shard).map_err(RecoverError::Node)?;
 
-        let source = replica_dir(self.source, id);
         let target = replica_dir(self.target, id);
         if id != ShardId::ZERO {
             let created = create_dir_durable(&**self.disk, &target);
@@ -223,11 +259,16 @@ impl Copier<'_> {
         let mut damaged = Vec::new();
         if let Some(mut copy) = loaded.cloned() {
             copy.meta.membership = self.membership.encode();
-            let files = backup::copy_checkpoint(&**self.disk, (&source, &target), &copy, key_and_size, self.on_bytes)?;
-            damaged = describe_damage(&source, &files, &copy.snapshot);
+            let files = backup::copy_checkpoint(&**self.disk, (source, &target), &copy, key_and_size, self.on_bytes)?;
+            damaged = describe_damage(source, &files, &copy.snapshot);
         }
         Ok(NewLog { damaged, ..NewLog::create(self.disk, &target, id, &self.membership, shard, loaded)? })
     }
+}
+
+fn state_of(checkpoint: Option<&LoadedCheckpoint>) -> Result<Shard, RecoverError> {
+    let Some(loaded) = checkpoint else { return Ok(Shard::default()) };
+    Shard::from_snapshot(loaded.snapshot.clone()).map_err(|error| RecoverError::Node(NodeError::Snapshot(error)))
 }
 
 /// Describes each damaged file under `dir` in a line, with the name that its topic has in the checkpoint's `snapshot`.
@@ -384,7 +425,15 @@ impl NewLog {
         self.write()?;
 
         let topics = self.shard.state().topics.len() as u64;
-        Ok(Restored { shard, commit_index, epoch: self.last_epoch, written_at, topics, damaged: self.damaged })
+        Ok(Restored {
+            shard,
+            commit_index,
+            epoch: self.last_epoch,
+            written_at,
+            topics,
+            damaged: self.damaged,
+            left_out: Vec::new(),
+        })
     }
 
     fn write(&mut self) -> Result<(), RecoverError> {

@@ -110,6 +110,10 @@ impl Job {
 
 impl Host {
     pub(super) fn begin_call(&mut self, asker: Asker, call: UnfinishedCall, is_partial: bool) {
+        if let Some(reply) = self.object_to_recovery(&call.call) {
+            return self.finish(asker, reply);
+        }
+
         let deadline = call.deadline(self.jobs.timeout_ms);
         let work = match (Scope::of(&call.call), &call.call) {
             (Scope::Everywhere, Call::Query(query)) => Work::Survey(Survey::new(query.clone(), is_partial)),

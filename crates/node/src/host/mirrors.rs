@@ -100,6 +100,13 @@ impl Mirrors {
         }
     }
 
+    /// Starts over with a shard other than 0, whose calls were abandoned.
+    pub(super) fn forget(&mut self, shard: ShardId) {
+        let dropped = self.shards.insert(shard, Mirror::default()).unwrap_or_default();
+        self.changed.extend(dropped.overview.catalog.topics().map(|(name, _)| key_of(name)));
+        self.is_due = true;
+    }
+
     pub(super) const fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
     }

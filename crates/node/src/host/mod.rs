@@ -15,6 +15,7 @@ mod leaders;
 mod locate;
 mod merge;
 mod mirrors;
+mod recovery;
 mod routers;
 mod surveys;
 mod ties;
@@ -283,6 +284,7 @@ impl Host {
     }
 
     fn act_on_news(&mut self) {
+        self.follow_recoveries();
         self.mirrors.update_catalog(|shard| self.routers.leader(shard).is_some());
         self.retry_jobs();
         self.controller.start_chores(&self.mirrors, &mut self.routers);

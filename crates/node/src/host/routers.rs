@@ -8,9 +8,10 @@ use mortarmq_shard::placement::SHARDS_MAX;
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position, ShardId};
 
 use super::HostOutput;
+use crate::TICK_MS;
 use crate::api::announcement::Announcement;
 use crate::api::call_frame::CallFrame;
-use crate::api::config::{HOST_INCARNATION, NodeConfig, node_of};
+use crate::api::config::{HOST_INCARNATION, NodeConfig, node_of, peer_of};
 use crate::api::output::{Output, UnfinishedCall};
 use crate::api::peer_frame::PeerFrame;
 use crate::api::refusal::blame_shard;
@@ -40,6 +41,8 @@ struct Way {
     leader: Option<Announcement>,
     /// The ticks since it was last repeated.
     silent_ticks: u32,
+    /// Replicas with a lower incarnation are abandoned, and must not be followed.
+    recovered_as: u32,
 }
 
 /// A result of routing.
@@ -70,11 +73,30 @@ impl<P> Routers<P> {
         Some(node_of(self.shards.get(&shard)?.current_leader()?.raft_id))
     }
 
+    /// How long no leader of a shard has been heard.
+    pub(super) fn silence_ms(&self, shard: ShardId) -> u64 {
+        self.shards.get(&shard).map_or(0, |way| u64::from(way.silent_ticks) * TICK_MS)
+    }
+
+    /// Stops following the replicas of a shard whose incarnations are below this one. Returns whether that is news.
+    pub(super) fn abandon_below(&mut self, shard: ShardId, incarnation: u32) -> bool {
+        let way = self.way(shard);
+        if incarnation <= way.recovered_as {
+            return false;
+        }
+
+        way.recovered_as = incarnation;
+        way.leader = None;
+        self.with_router(shard, Router::handle_role);
+        true
+    }
+
     /// Records an announcement. Returns whether the leader has changed.
     pub(super) fn note_leader(&mut self, shard: ShardId, announcement: Announcement) -> bool {
         let way = self.shards.get(&shard);
         let is_outdated = way.and_then(|way| way.leader).is_some_and(|known| known.epoch > announcement.epoch);
-        if is_outdated || shard.get() as usize >= SHARDS_MAX {
+        let is_abandoned = way.is_some_and(|way| peer_of(announcement.raft_id).data_incarnation < way.recovered_as);
+        if is_outdated || is_abandoned || shard.get() as usize >= SHARDS_MAX {
             return false;
         }
 
@@ -108,6 +130,14 @@ impl<P> Routers<P> {
     pub(super) fn abandon(&mut self, id: u64) {
         if let Some((shard, _)) = self.calls.remove(&id) {
             self.with_router(shard, |router, view| router.handle_call_abandoned(view, id));
+        }
+    }
+
+    /// As [`Self::abandon`], for the calls to a shard whose purposes match.
+    pub(super) fn abandon_all(&mut self, shard: ShardId, matches: impl Fn(&P) -> bool) {
+        let calls = self.calls.iter().filter(|(_, (to, purpose))| *to == shard && matches(purpose));
+        for id in calls.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.abandon(id);
         }
     }
 
@@ -202,7 +232,7 @@ impl<P> Routers<P> {
     }
 
     fn way(&mut self, shard: ShardId) -> &mut Way {
-        let new = || Way { router: Router::new(&self.config), leader: None, silent_ticks: 0 };
+        let new = || Way { router: Router::new(&self.config), leader: None, silent_ticks: 0, recovered_as: 0 };
         self.shards.entry(shard).or_insert_with(new)
     }
 

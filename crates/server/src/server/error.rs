@@ -56,6 +56,9 @@ pub enum StartError {
     /// The directory of a replica is older than the placement table's record of it.
     #[error("{} is an old copy that was replaced: delete it, and the node fetches the shard again", .0.display())]
     ReplicaReplaced(PathBuf),
+    /// The shard is being recovered on this node.
+    #[error("it is being recovered: stop this node, and run mortarmq restore --shard {0} (runbook RB-8)")]
+    AwaitsRestore(mortarmq_types::ShardId),
     /// Recovery failed.
     #[error(transparent)]
     Recover(RecoverError),

@@ -1,13 +1,15 @@
 //! The thread that keeps this node's replicas of other shards in step with the placement table, and saves that table.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use mortarmq_node::drive::{
-    ReplicaStep, delete_replica, first_tables, is_retired, prepare_replica, read_tables, write_tables,
+    ReplicaStep, abandoned_as, delete_replica, first_tables, is_retired, prepare_replica, read_tables, set_aside,
+    write_tables,
 };
 use mortarmq_node::{Host, Node};
 use mortarmq_shard::Overview;
@@ -147,7 +149,10 @@ impl Shards {
         // After a crash, older tables would start what is left of a replica.
         let saved = Arc::clone(&self.saved.placement);
         for (shard, row) in saved.shards().iter().chain(saved.removed()) {
-            if is_retired(&*self.machine.disk, &self.machine.config.data_dir, &self.identity, (*shard, row)) {
+            let Machine { disk, config, .. } = &self.machine;
+            if let Some(new_name) = abandoned_as(&**disk, &config.data_dir, &self.identity, (*shard, row)) {
+                self.abandon(*shard, &new_name);
+            } else if is_retired(&**disk, &config.data_dir, &self.identity, (*shard, row)) {
                 self.delete(*shard);
             }
         }
@@ -178,10 +183,21 @@ impl Shards {
         self.status.set_replicas(running.chain(failed).collect());
     }
 
-    fn delete(&mut self, shard: ShardId) {
+    fn stop(&mut self, shard: ShardId) {
         self.machine.peers.inboxes.remove(shard);
         join(self.running.remove(&shard).into_iter().flat_map(Replica::stop));
+    }
 
+    fn abandon(&mut self, shard: ShardId, new_name: &Path) {
+        self.stop(shard);
+        match set_aside(&*self.machine.disk, &self.machine.config.data_dir, shard, new_name) {
+            Ok(()) => tracing::warn!(%shard, path = ?new_name, "set aside the replica, which a recovery has abandoned"),
+            Err(error) => tracing::warn!(%shard, %error, "cannot set aside the abandoned replica; trying again"),
+        }
+    }
+
+    fn delete(&mut self, shard: ShardId) {
+        self.stop(shard);
         match delete_replica(&*self.machine.disk, &self.machine.config.data_dir, shard) {
             Ok(()) => tracing::info!(%shard, "deleted the replica, which has moved or was removed"),
             Err(error) => tracing::warn!(%shard, %error, "cannot delete the retired replica; trying again"),
@@ -198,6 +214,8 @@ impl Shards {
                 peers.inboxes.send_to_host(HostEvent::NewReplica { shard, incarnation })
             }
             ReplicaStep::Replaced => return Err(StartError::ReplicaReplaced(self.machine.dir_of(shard))),
+            ReplicaStep::Abandoned => {}
+            ReplicaStep::AwaitRestore => return Err(StartError::AwaitsRestore(shard)),
             ReplicaStep::Start(identity) => {
                 self.reserve_files()?;
                 let replica = self.start(shard, identity, row.replicas.len())?;

@@ -70,6 +70,7 @@ impl Audit {
             AdminOperation::MoveReplica { shard, from, to } => {
                 ("move replica", json!({"shard": shard, "from": from, "to": to}))
             }
+            AdminOperation::RecoverShard { shard, node } => ("recover shard", json!({"shard": shard, "node": node})),
             AdminOperation::StartPlan(plan) if plan.dry_run => return None,
             AdminOperation::StartPlan(plan) => ("start plan", json!({"goal": plan.goal})),
             AdminOperation::StopPlan => ("stop plan", json!({})),

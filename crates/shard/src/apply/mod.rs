@@ -47,6 +47,7 @@ mod purge_path;
 mod queue;
 mod raise_apply_version;
 mod record;
+mod recovery;
 mod recurring;
 mod redrive;
 mod restored;

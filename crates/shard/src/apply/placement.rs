@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortarmq_types::{Mutant, NodeId, ShardId};
 
-use super::{mandate, placement_moves, plan};
+use super::{mandate, placement_moves, plan, recovery};
 use crate::command::PlacementCommand;
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
@@ -30,6 +30,8 @@ pub(super) fn apply(
         PlacementCommand::Restore(node, incarnation, lineage) => {
             super::restored::rehome(state, (node, incarnation), lineage, effects)
         }
+        PlacementCommand::Recover(shard, node) => recovery::abandon(state, shard, node)?,
+        PlacementCommand::Rejoin(command) => recovery::rejoin(state, command, effects)?,
         PlacementCommand::Retire(shard, node, number) => retire(row_of(state, shard)?, node, number),
         PlacementCommand::Left(node) => _ = Arc::make_mut(&mut state.mandate).leaving.remove(&node),
         PlacementCommand::Plan(change) => plan::apply(state, change)?,
@@ -77,15 +79,20 @@ fn add_shard(state: &mut State, nodes: BTreeSet<NodeId>) -> Result<(), Refusal> 
 
 /// The row of a shard that has yet to be founded.
 pub(super) fn new_row(state: &State, nodes: BTreeSet<NodeId>) -> ShardRow {
+    let lineage = Instruction::Lineage((*state.catalog.lineage).clone());
     ShardRow {
         replicas: nodes.into_iter().map(|node| (node, 0)).collect(),
-        instructions: vec![
-            Instruction::Lineage((*state.catalog.lineage).clone()),
-            Instruction::Limits(DefaultKey::OF_THE_SHARD.map(|key| state.defaults().get(key))),
-            Instruction::Defaults(DefaultsPatch::of_settings(state.defaults())),
-        ],
+        instructions: [lineage].into_iter().chain(all_defaults(state)).collect(),
         ..ShardRow::default()
     }
+}
+
+/// The instructions that give a shard the defaults of shard 0.
+pub(super) fn all_defaults(state: &State) -> [Instruction; 2] {
+    [
+        Instruction::Limits(DefaultKey::OF_THE_SHARD.map(|key| state.defaults().get(key))),
+        Instruction::Defaults(DefaultsPatch::of_settings(state.defaults())),
+    ]
 }
 
 /// Enters shard 0 and its topics into the empty table.
@@ -111,7 +118,7 @@ fn register(state: &mut State, shard: ShardId, node: NodeId, incarnation: u32) -
     if !row.replicas.contains_key(&node) {
         return Err(PlacementError::UnknownShard(shard));
     }
-    if row.latest(node) >= incarnation {
+    if row.latest(node) >= incarnation || row.awaits_restore {
         return Ok(());
     }
 
@@ -133,6 +140,9 @@ pub(super) fn move_replica(state: &mut State, shard: ShardId, from: NodeId, to: 
     }
 
     let row = row_of(state, shard)?;
+    if row.awaits_restore {
+        return Err(PlacementError::AwaitsRestore(shard));
+    }
     if !row.staying().any(|node| node == from) {
         return Err(PlacementError::UnknownShard(shard));
     }
@@ -180,6 +190,7 @@ fn confirm(row: &mut ShardRow, applied: u64) {
     let count = applied.min(row.issued()).saturating_sub(row.confirmed);
     row.instructions.drain(..count as usize);
     row.confirmed += count;
+    row.awaits_restore &= count == 0;
 }
 
 /// A row that has changed since belongs to a topic that has moved, or to a new one.

@@ -107,6 +107,6 @@ fn finish(state: &mut State) {
         && let Some(row) = table.shards.remove(&shard)
     {
         let retired = row.replicas.keys().chain(row.retired.keys()).map(|node| (*node, row.latest(*node))).collect();
-        table.removed.insert(shard, ShardRow { retired, ..ShardRow::default() });
+        table.removed.insert(shard, ShardRow { retired, recovered_as: row.recovered_as, ..ShardRow::default() });
     }
 }

@@ -32,19 +32,25 @@ pub(super) fn apply(state: &mut State, effects: &mut Vec<Effect>) -> Outcome {
     }
 
     state.nodes = Arc::default();
-    state.last_delivery = DeliveryId::new(state.last_delivery.get() + SKIPPED_IDS);
     state.last_topic = TopicIncarnation::new(state.last_topic.get() + SKIPPED_IDS);
+    disown_consumers(state, effects);
+    Outcome::Done
+}
+
+/// Ends all sessions, and skips the ids that consumers may hold.
+pub(super) fn disown_consumers(state: &mut State, effects: &mut Vec<Effect>) {
+    state.last_delivery = DeliveryId::new(state.last_delivery.get() + SKIPPED_IDS);
     state.last_path = PathId::new(state.last_path.get() + SKIPPED_IDS);
     for id in state.paths.keys().copied().collect::<Vec<_>>() {
         if let Some(assignment) = state.path_mut(id).and_then(|path| path.assignment.as_mut()) {
             assignment.last_ownership_epoch += SKIPPED_IDS;
         }
     }
+
     let members = state.paths.iter().flat_map(|(path, found)| found.members.keys().map(|member| (*path, *member)));
     for (path, member) in members.collect::<Vec<_>>() {
         end_member::apply(state, EndMember { path, member, lost: false }, effects);
     }
-    Outcome::Done
 }
 
 /// Gives a shard its only replica and the lineage of the new cluster. In shard 0, the table says the same of all others.
@@ -69,6 +75,8 @@ pub(super) fn rehome(state: &mut State, replica: (NodeId, u32), lineage: Lineage
             row.founder = Some(replica);
             row.leaving.clear();
             row.retired.clear();
+            row.recovered_as = 0;
+            row.awaits_restore = false;
         } else {
             row.clone_from(&unfounded);
         }

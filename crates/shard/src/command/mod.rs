@@ -52,7 +52,7 @@ pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
 pub use pause::SetPaused;
-pub use placement::PlacementCommand;
+pub use placement::{PlacementCommand, Rejoin};
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
 pub use route::{NewRoute, Route};

@@ -13,15 +13,17 @@ use super::CommandError;
 use crate::family::Family;
 use crate::lineage::Lineage;
 use crate::placement::plan::PlanCommand;
-use crate::placement::{ExchangeRow, Instruction, NewMove, REASON_BYTES_MAX, TopicRow};
+use crate::placement::{ExchangeRow, Instruction, NUMBER_MAX, NewMove, REASON_BYTES_MAX, TopicRow};
 
-/// A command about shards. Apart from the first four, each can be repeated or delayed without harm.
+/// A command about shards. Apart from the first five and those of a restore, each can be repeated or delayed without harm.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum PlacementCommand {
     /// Adds a shard with a replica on each of these nodes.
     AddShard(BTreeSet<NodeId>),
     /// Replaces a shard's replica on the first node with one on the second.
     MoveReplica(ShardId, NodeId, NodeId),
+    /// Abandons all replicas of a shard, in favor of one that is to be restored on this node.
+    Recover(ShardId, NodeId),
     /// Starts a move, under the next number.
     BeginMove(NewMove),
     /// Changes the plan of a rebalance or removal.
@@ -34,6 +36,8 @@ pub enum PlacementCommand {
     AddReplica(ShardId, NodeId),
     /// In any shard, and only from a [restore](crate::restore): makes this node and incarnation the only replica, with this lineage.
     Restore(NodeId, u32, Lineage),
+    /// As [`Self::Restore`], for one shard that returns to a running cluster.
+    Rejoin(Rejoin),
     /// Records that a replica has left as the instruction with this number said.
     Retire(ShardId, NodeId, u64),
     /// Records the incarnation of a replica, unless a later one has registered.
@@ -56,6 +60,21 @@ pub enum PlacementCommand {
     Revoke(Vec<(String, TopicIncarnation)>),
 }
 
+/// What a [restored](crate::restore::rejoining) shard must know to continue under the placement table.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Rejoin {
+    /// The node and incarnation of its only replica.
+    pub replica: (NodeId, u32),
+    /// The cluster's lineage.
+    pub lineage: Lineage,
+    /// The number of instructions that count as applied.
+    pub applied: u64,
+    /// The number of this recovery, which selects a range of group and link ids.
+    pub recovery: u8,
+    /// Makes two restores of one backup assign different delivery ids.
+    pub random: u64,
+}
+
 impl PlacementCommand {
     /// Whether its numbers are in range, as they must be in the log (P11).
     #[must_use]
@@ -63,6 +82,9 @@ impl PlacementCommand {
         match self {
             Self::Register(_, _, incarnation) => *incarnation > 0,
             Self::Restore(_, incarnation, lineage) => *incarnation > 0 && lineage.is_valid(),
+            Self::Rejoin(Rejoin { replica, lineage, applied, .. }) => {
+                replica.1 > 0 && lineage.is_valid() && (1..NUMBER_MAX / 2).contains(applied)
+            }
             Self::Follow(_, instructions) => instructions.iter().all(Instruction::is_valid),
             Self::AbortMove(_, reason) => reason.len() <= REASON_BYTES_MAX,
             Self::AddShard(_)
@@ -71,6 +93,7 @@ impl PlacementCommand {
             | Self::CommitMove(..)
             | Self::ForgetExchanges(_)
             | Self::MoveReplica(..)
+            | Self::Recover(..)
             | Self::AddReplica(..)
             | Self::Retire(..)
             | Self::Left(_)

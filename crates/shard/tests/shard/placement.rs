@@ -97,6 +97,14 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
             PlacementCommand::Plan(PlanCommand::Start(goal, steps[random.below(3) as usize..].to_vec()))
         }
         16..=18 => PlacementCommand::Plan(PlanCommand::Advance(state.placement.plan().actions)),
+        19 if random.one_in(4) => PlacementCommand::Recover(shard, node),
+        19 if random.one_in(4) => PlacementCommand::Rejoin(mortarmq_shard::command::Rejoin {
+            replica: (node, 1),
+            lineage: lineage(random),
+            applied: 1 + random.below(8),
+            recovery: random.below(3) as u8,
+            random: random.next_u64(),
+        }),
         19 if random.coin() => PlacementCommand::AddReplica(shard, node),
         19 if random.one_in(4) => PlacementCommand::Restore(node, 1, lineage(random)),
         _ => {

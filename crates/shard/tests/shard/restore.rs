@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use mortarmq_shard::command::PlacementCommand::{
-    AbortMove, AddShard, BeginMove, CommitMove, Confirm, Follow, Open, Place, Register,
+    AbortMove, AddShard, BeginMove, CommitMove, Confirm, Follow, Open, Place, Recover, Register,
 };
 use mortarmq_shard::command::{CreateTopic, FamilyCommand, MoveStep, PlacementCommand};
 use mortarmq_shard::family::{Entity, Key};
 use mortarmq_shard::placement::plan::{Goal, PlanCommand};
 use mortarmq_shard::placement::{MoveTarget, NewMove};
-use mortarmq_shard::restore::{Cut, Mismatch, batch_after, closing_commands};
-use mortarmq_shard::{Command, Defaults, MessageLocation, Outcome, SettingsPatch, Shard};
+use mortarmq_shard::restore::{Cut, Extent, Mismatch, batch_after, closing_commands, rejoining};
+use mortarmq_shard::{Command, Defaults, MessageLocation, Outcome, Overview, SettingsPatch, Shard};
 use mortarmq_types::{Epoch, MoveId, Mutant, NodeId, Partition, Seq, ShardId, TopicIncarnation, mutants};
 
 /// Three shards, and their states after each step.
@@ -117,7 +117,7 @@ fn first_shard() -> Shard {
 
 fn restore(saved: &[&Shard]) -> Result<Vec<Shard>, Mismatch> {
     let shards = (0..).map(ShardId::new).zip(saved.iter().copied().cloned()).collect();
-    let commands = closing_commands(shards, (NODE, 1), NEW_CLUSTER)?;
+    let commands = closing_commands(shards, (NODE, 1), NEW_CLUSTER, Extent::Whole)?;
 
     let mut restored = Vec::new();
     for (mut shard, commands) in saved.iter().copied().cloned().zip(commands.into_values()) {
@@ -145,6 +145,72 @@ fn p1_moving_topic_is_restored_once() {
     assert!((0..history.moments.len()).all(|moment| copies.contains_key(&[moment; 3])), "each moment can be saved");
     for (moments, copies) in copies {
         assert!(copies == Ok(1) || (copies.is_err() && !is_backup(moments)), "{moments:?}: {copies:?}");
+    }
+}
+
+/// Restores one shard under a table that awaits it. Returns it with the names of the missing topics.
+fn rejoin(first: &Shard, id: ShardId, mut saved: Shard) -> (Shard, Vec<String>) {
+    let plan = rejoining(saved.clone(), id, &Overview::of(first.state(), 1), 7).unwrap();
+    for command in plan.commands {
+        saved.apply(batch_after(saved.state(), &[command]), Epoch::new(1)).unwrap();
+    }
+
+    apply(&mut saved, instructions(first, id));
+    assert_eq!(saved.state().mandate.applied, first.state().placement.shards()[&id].issued());
+    assert!(saved.state().moves.is_empty() && saved.state().shard_id() == id);
+    (saved, plan.missing)
+}
+
+fn count_copies(shards: &[Shard]) -> usize {
+    shards.iter().filter(|shard| shard.state().topics.contains_key(&TOPIC)).count()
+}
+
+#[test]
+fn p1_recovered_shard_of_any_age_doubles_nothing_and_reports_its_losses() {
+    let moments = History::new().moments;
+    let ages = || moments.iter().map(|shards| shards[1].clone()).chain([Shard::default()]).enumerate();
+
+    for (now, shards) in moments.iter().enumerate() {
+        let mut running = History { shards: shards.clone(), moments: Vec::new() };
+        running.instruct(Recover(ONE, NODE), [0, 2]);
+        let unrelated = running.shards[0].state().placement.undecided().map(|(id, _)| id).next();
+        unrelated.into_iter().for_each(|id| running.instruct(AbortMove(id, String::new()), [0, 2]));
+
+        for (then, saved) in ages() {
+            let (restored, missing) = rejoin(&running.shards[0], ONE, saved);
+            assert!(restored.state().last_delivery > shards[1].state().last_delivery);
+            running.shards[1] = restored;
+
+            assert_eq!(count_copies(&running.shards) + missing.len(), 1, "saved at {then}, recovered at {now}");
+            assert!(then != now || missing.is_empty(), "a current survivor has lost the topic at {now}");
+        }
+    }
+}
+
+#[test]
+fn second_recovery_from_one_source_assigns_later_group_ids() {
+    let mut first = first_shard();
+    let ids = [NODE, OLD_NODE].map(|node| {
+        apply(&mut first, placement(Recover(ONE, node)));
+        rejoin(&first, ONE, empty(1)).0.state().last_path
+    });
+
+    assert!(ids[1] > ids[0].plus(1 << 32));
+}
+
+#[test]
+fn p1_shards_restored_one_by_one_have_the_topic_once() {
+    for mut shards in History::new().moments {
+        let saved = (0..).map(ShardId::new).zip(shards.clone()).collect();
+        for command in closing_commands(saved, (NODE, 1), NEW_CLUSTER, Extent::Table).unwrap().into_values().flatten() {
+            apply(&mut shards[0], command);
+        }
+
+        for id in 1..3 {
+            shards[id] = rejoin(&shards[0], ShardId::new(id as u32), shards[id].clone()).0;
+            assert_eq!(shards[id].state().catalog.lineage.cluster_id(), Some(NEW_CLUSTER));
+        }
+        assert_eq!(count_copies(&shards), 1);
     }
 }
 

@@ -60,8 +60,8 @@ impl Download {
     /// If the directory holds anything but a backup of the same cluster, or on a disk error.
     pub fn begin(disk: Arc<dyn Disk>, dir: &Path, manifest: Manifest) -> Result<Self, BackupError> {
         require_backup_or_empty(&*disk, dir)?;
-        if Manifest::read(&*disk, dir)?.is_some_and(|found| found.cluster_id != manifest.cluster_id) {
-            return Err(BackupError::OtherCluster { dir: dir.to_path_buf() });
+        if let Some(previous) = Manifest::read(&*disk, dir)? {
+            check_continuation(dir, &previous, &manifest)?;
         }
 
         let current = Part::begin(Arc::clone(&disk), dir, manifest.first_shard())?;
@@ -139,4 +139,18 @@ impl Download {
         }
         self.complete.into_iter().map(|part| part.clean_up(disk)).collect()
     }
+}
+
+/// Checks that an update would not replace the backup with another history.
+fn check_continuation(dir: &Path, previous: &Manifest, next: &Manifest) -> Result<(), BackupError> {
+    if previous.cluster_id != next.cluster_id {
+        return Err(BackupError::OtherCluster { dir: dir.to_path_buf() });
+    }
+
+    for new in &next.further_shards {
+        if previous.shards().any(|old| old.shard == new.shard && old.log_index > new.log_index) {
+            return Err(BackupError::Ahead { dir: dir.to_path_buf(), shard: new.shard });
+        }
+    }
+    Ok(())
 }

@@ -107,6 +107,14 @@ pub enum BackupError {
         /// The directory.
         dir: PathBuf,
     },
+    /// A shard was recovered from older data than the directory has.
+    #[error("{} holds a later state of shard {shard} than the cluster has since its recovery", .dir.display())]
+    Ahead {
+        /// The directory.
+        dir: PathBuf,
+        /// The shard.
+        shard: ShardId,
+    },
     /// No run has finished.
     #[error("{} is missing: the backup is incomplete", .path.display())]
     Incomplete {

@@ -1,5 +1,6 @@
 //! Backup and restore with real processes: under load, through a failover, with damage, and from one surviving node.
 
+mod recovery;
 mod shards;
 
 use std::collections::BTreeSet;

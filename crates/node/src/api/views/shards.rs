@@ -23,6 +23,7 @@ pub(crate) fn without_leader(table: &Placement, id: ShardId, row: &ShardRow) -> 
         joining: Vec::new(),
         leaving: row.leaving.keys().map(|node| node.get()).collect(),
         open: row.is_open,
+        awaits_restore: row.awaits_restore,
         topics: table.topic_count(id) as u64,
         bytes: None,
         quorum_state: READ_ONLY,

@@ -209,6 +209,7 @@ impl Fleet {
                 machine.counts &= !std::mem::take(&mut machine.is_spare);
                 script.start(node);
             }
+            ReplicaStep::Abandoned | ReplicaStep::AwaitRestore => {}
             ReplicaStep::Replaced => panic!("the table disowns node {node}'s only directory of shard {shard}"),
         }
     }

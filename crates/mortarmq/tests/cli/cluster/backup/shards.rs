@@ -14,7 +14,7 @@ use crate::cluster::shards::single_with_two_shards;
 use crate::http::client::{Api, column};
 use crate::support::{Broker, Done, mortarmq, run, wait_for};
 
-fn assert_fails(done: &Done, reason: &str) {
+pub(super) fn assert_fails(done: &Done, reason: &str) {
     assert!(done.code == Some(1) && done.stderr.contains(reason), "{done:?}");
 }
 
