@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use crate::cluster::admin::{AdminClient, TOKEN, TOKEN_NAME, TOKEN_SHA256};
 use crate::cluster::disk::Disk;
 use crate::failure::{Failure, Outcome, ensure};
-use crate::ground::{Ground, Protocol, Settings};
+use crate::ground::{Ground, Settings};
 use crate::network::{Addresses, NODES, Network};
 use crate::runner::Options;
 use crate::tools;
@@ -77,9 +77,7 @@ impl Cluster {
 
         for id in 0..NODES {
             cluster.add_machine()?;
-            if ground.starts_old {
-                cluster.install(id, Release::Old);
-            }
+            cluster.install(id, if ground.starts_old { Release::Old } else { Release::Current });
             cluster.spawn(id)?;
         }
 
@@ -98,9 +96,6 @@ impl Cluster {
 
         let mut node = self.configure(id, self.ground.settings);
         node.log = self.folder.join(format!("node{id}.log"));
-        if self.ground.protocol == Protocol::Amqp {
-            node.add_flags(&["--listen-amqp", &self.network.of(id).amqp]);
-        }
         if self.ground.is_sharded {
             // Makes a move last long enough for a fault to hit it.
             node.add_flags(&["--catch-up-bytes-per-s", "8MiB"]);
@@ -148,6 +143,10 @@ impl Cluster {
             Release::Current => &self.binary,
         };
         self.nodes[node].program = self.network.command_line(node, binary.into());
+
+        if matches!(release, Release::Current) && self.ground.has_amqp() {
+            self.nodes[node].set_env("MORTARMQ_LISTEN_AMQP", &self.network.of(node).amqp);
+        }
     }
 
     /// Builds a command that runs the same binary as a client of `node`.

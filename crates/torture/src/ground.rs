@@ -91,6 +91,11 @@ impl Ground {
     /// The measurement setup in which one node's disk can be slowed down.
     pub(crate) const ONE_SLOW: Self = Self { disks: Disks::LastLossy, settings: Settings::Usual, ..Self::PLAIN };
 
+    /// Whether AMQP clients take part, from the start or later.
+    pub(crate) fn has_amqp(self) -> bool {
+        self.protocol == Protocol::Amqp || self.is_sharded
+    }
+
     /// Whether a node's disk can lose writes, fail and stall.
     pub(crate) const fn is_lossy(self, node: usize) -> bool {
         match self.disks {

@@ -66,5 +66,5 @@ pub(crate) const ADDED: Range<usize> = NODES..2 * NODES;
 
 /// Moves compete with the load, and the disks may be throttled.
 const COMMAND_LIMIT: Duration = Duration::from_secs(600);
-/// Each poll queries every leader.
-const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// Each poll queries every leader, but the last phases of a move are short.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);

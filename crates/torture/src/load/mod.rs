@@ -1,6 +1,7 @@
 //! Runs the testbed's mixed workload for a scenario, and adds producers without sequence numbers, probes and scrapes.
 
 mod children;
+mod held;
 mod probe;
 pub(crate) mod round_trips;
 mod site;
@@ -25,6 +26,7 @@ use crate::ground::{Ground, Protocol};
 use crate::network::Addresses;
 use crate::wait::wait_for;
 pub(crate) use children::{CHILDREN, check_links};
+pub(crate) use held::HeldMessages;
 use probe::Probes;
 pub(crate) use probe::{Failover, FirstResponses};
 use round_trips::RoundTrips;
@@ -40,8 +42,7 @@ pub(crate) struct Load {
     runtime: ClientRuntime,
     /// Number of bulk publishes so far.
     bulks: usize,
-    /// Whether the topic has the queue of the AMQP clients.
-    has_queue: bool,
+    ground: Ground,
 }
 
 /// A runtime that, when dropped, abandons clients that are waiting for a cluster that will not return.
@@ -65,8 +66,8 @@ impl Load {
         let site = Site::new(nodes, children, History::create(history).map_err(workload::Error::Record)?);
         let runtime = ClientRuntime::start()?;
 
-        let has_queue = ground.protocol == Protocol::Amqp;
-        let queue = has_queue.then(|| runtime.run("the queue is created", site.amqp.create_queue())).transpose()?;
+        let creation = ground.has_amqp().then(|| site.amqp.create_queue(ground.protocol == Protocol::Amqp));
+        let queue = creation.map(|creation| runtime.run("the queue is created", creation)).transpose()?;
         runtime.run("the topic and groups are created", site.mix.create_groups())?;
         let paths = site.mix.describe_groups(|topic, group| {
             fetch_group(topic, group).ok_or_else(|| format!("the leader does not report group {group} of {topic}"))
@@ -80,7 +81,7 @@ impl Load {
             let operator = operator.clone();
             clients.consumers.spawn_blocking(move || scrape(&site, &operator));
         }
-        Ok(Self { clients, probes: None, site, runtime, bulks: 0, has_queue })
+        Ok(Self { clients, probes: None, site, runtime, bulks: 0, ground })
     }
 
     /// Starts the producers and consumers of a protocol. Call it at most once per protocol.
@@ -97,7 +98,9 @@ impl Load {
             Protocol::Amqp => {
                 self.site.amqp.start(&mut self.clients, rng);
                 // Only these see sequences, which the checker needs to find a message that is stored twice (P3).
-                self.site.mix.start_consumers(&mut self.clients, rng);
+                if self.ground.protocol == Protocol::Amqp {
+                    self.site.mix.start_consumers(&mut self.clients, rng);
+                }
             }
         }
         Ok(self.clients.check_alive()?)
@@ -114,9 +117,9 @@ impl Load {
     }
 
     /// Starts the clients that measure the pauses of each protocol.
-    pub(crate) fn begin_round_trips(&self) -> RoundTrips {
+    pub(crate) fn begin_round_trips(&self, pause_max: Duration) -> RoundTrips {
         let _entered = self.runtime.handle().enter();
-        RoundTrips::begin(&self.site)
+        RoundTrips::begin(&self.site, pause_max)
     }
 
     /// Stops those clients, and prints and checks their longest pauses.
@@ -184,7 +187,7 @@ impl Load {
     /// Stops the consumers and reads each group until it is empty twice.
     pub(crate) fn drain(&mut self) -> Outcome {
         self.runtime.run("every consumer closes", self.clients.stop_consumers())?;
-        if self.has_queue {
+        if self.ground.has_amqp() {
             self.runtime.run("the queue is drained", self.site.amqp.drain())?;
         }
         self.runtime.run("every group is drained", self.site.mix.drain())
@@ -200,7 +203,7 @@ impl Load {
     /// The paths of the groups, each of which must receive every confirmed message.
     pub(crate) fn paths(&self) -> Vec<String> {
         let mut paths = vec![format!("{TOPIC}/{BILLING}"), format!("{TOPIC}/{AUDIT}")];
-        if self.has_queue {
+        if self.ground.has_amqp() {
             paths.push(self.queue());
         }
         paths

@@ -20,13 +20,16 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
-    pub(super) fn begin(site: &Site) -> Self {
+    pub(super) fn begin(site: &Site, pause_max: Duration) -> Self {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let progress = |name: &str| Progress {
             topic: format!("{TOPIC_PREFIX}{name}"),
             site: site.clone(),
             is_stopping: is_stopping.clone(),
+            pause_max,
             unreceived: BTreeSet::new(),
+            acked: BTreeSet::new(),
+            returned: Vec::new(),
             acked_at: vec![Instant::now()],
         };
 
@@ -60,8 +63,13 @@ struct Progress {
     topic: String,
     site: Site,
     is_stopping: Arc<AtomicBool>,
+    /// The longest allowed time without a confirmed ack.
+    pause_max: Duration,
     /// The confirmed messages that have not arrived.
     unreceived: BTreeSet<String>,
+    /// The messages whose acks were confirmed over HTTP or SQS, and those of them that arrived again.
+    acked: BTreeSet<String>,
+    returned: Vec<String>,
     /// The start, and the time of each confirmed ack.
     acked_at: Vec<Instant>,
 }
@@ -71,7 +79,22 @@ impl Progress {
         self.site.phase() == Phase::End || (self.is_stopping.load(Ordering::Relaxed) && self.unreceived.is_empty())
     }
 
+    /// Records a delivery, and its ack if that is confirmed.
+    fn settle(&mut self, number: String, ack: impl FnOnce() -> Option<Value>) -> Option<()> {
+        self.unreceived.remove(&number);
+        self.returned.extend(self.acked.get(&number).cloned());
+
+        ack()?;
+        self.acked.insert(number);
+        self.acked_at.push(Instant::now());
+        Some(())
+    }
+
     fn report(mut self) -> Result {
+        if !self.returned.is_empty() {
+            return Err(format!("P6: {}: these acked messages returned: {:?}", self.topic, self.returned).into());
+        }
+
         let acks = self.acked_at.len() - 1;
         self.acked_at.push(Instant::now());
         let pauses = self.acked_at.windows(2).map(|pair| (pair[1] - pair[0], pair[0] - self.acked_at[0]));
@@ -79,7 +102,11 @@ impl Progress {
 
         let report = format!("{}: {acks} acked, longest pause {pause:.2?} after {begin:.1?}", self.topic);
         eprintln!("{report}");
-        if pause > PAUSE_MAX { Err(format!("{report}, which exceeds {PAUSE_MAX:?}").into()) } else { Ok(()) }
+        if pause > self.pause_max {
+            Err(format!("{report}, which exceeds {:?}", self.pause_max).into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -124,7 +151,7 @@ fn run_balanced(mut progress: Progress, round_trip: fn(&mut Progress, &Addresses
 }
 
 fn http_round_trip(progress: &mut Progress, node: &Addresses, number: String) -> Option<()> {
-    let agent = agent(PAUSE_MAX);
+    let agent = agent(TIMEOUT);
     let url = format!("http://{}/v1/topics/{}", node.http, progress.topic);
     let post =
         |route: &str, body: &str| agent.post(format!("{url}/{route}")).content_type("application/json").send(body);
@@ -134,9 +161,8 @@ fn http_round_trip(progress: &mut Progress, node: &Addresses, number: String) ->
 
     let received = parse(agent.get(format!("{url}/consume?max=10")).header("x-narad-client", "torture").call())?;
     for message in received["messages"].as_array()? {
-        progress.unreceived.remove(&message["payload"].to_string());
-        parse(post(&format!("ack?receipt_handle={}", message["receipt_handle"].as_str()?), ""))?;
-        progress.acked_at.push(Instant::now());
+        let ack = format!("ack?receipt_handle={}", message["receipt_handle"].as_str()?);
+        progress.settle(message["payload"].to_string(), || parse(post(&ack, "")))?;
     }
     Some(())
 }
@@ -149,26 +175,24 @@ fn sqs_round_trip(progress: &mut Progress, node: &Addresses, number: String) -> 
 
     let received = call_sqs(node, "ReceiveMessage", &json!({"QueueUrl": url, "MaxNumberOfMessages": 10}))?;
     for message in received["Messages"].as_array()? {
-        progress.unreceived.remove(message["Body"].as_str()?);
-        call_sqs(node, "DeleteMessage", &json!({"QueueUrl": url, "ReceiptHandle": message["ReceiptHandle"]}))?;
-        progress.acked_at.push(Instant::now());
+        let receipt = json!({"QueueUrl": url, "ReceiptHandle": message["ReceiptHandle"]});
+        progress.settle(message["Body"].as_str()?.to_owned(), || call_sqs(node, "DeleteMessage", &receipt))?;
     }
     Some(())
 }
 
-fn call_sqs(node: &Addresses, action: &str, input: &Value) -> Option<Value> {
-    let request = agent(PAUSE_MAX).post(format!("http://{}/", node.sqs));
+pub(super) fn call_sqs(node: &Addresses, action: &str, input: &Value) -> Option<Value> {
+    let request = agent(TIMEOUT).post(format!("http://{}/", node.sqs));
     parse(request.header("x-amz-target", format!("AmazonSQS.{action}")).send(input.to_string()))
 }
 
 /// Returns the body of a successful response, which is null if there is none.
-fn parse(response: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Option<Value> {
+pub(super) fn parse(response: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Option<Value> {
     let mut response = response.ok().filter(|response| response.status().is_success())?;
     Some(response.body_mut().read_json().unwrap_or_default())
 }
 
 /// These topics are not part of the history.
 pub(crate) const TOPIC_PREFIX: &str = "round-trips-";
-/// The longest time without a confirmed ack that a rolling upgrade may cause.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 const PACE: Duration = Duration::from_millis(10);

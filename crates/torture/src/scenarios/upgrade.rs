@@ -1,5 +1,7 @@
 //! The rolling upgrade from an earlier release.
 
+use std::time::Duration;
+
 use crate::cluster::{PATIENCE, Release};
 use crate::failure::Outcome;
 use crate::ground::{Ground, Protocol, Settings};
@@ -20,7 +22,7 @@ fn rolling(run: &mut Run) -> Outcome {
     // The wire protocol workload prefers the low ids.
     let [first, second, last] = [0, 1, 2];
     run.transfer_to(last)?;
-    let round_trips = run.parts().1.begin_round_trips();
+    let round_trips = run.parts().1.begin_round_trips(PAUSE_MAX);
     run.serves_http()?;
 
     // The restart moves the wire protocol clients away, so the new node follows the old leader until more connect.
@@ -79,3 +81,6 @@ fn wait_for_increase(run: &mut Run, node: usize, series: &str) -> Outcome {
         Ok((count > *initial.get_or_insert(count)).then_some(()))
     })
 }
+
+/// The longest time without a confirmed ack that a rolling upgrade may cause.
+const PAUSE_MAX: Duration = Duration::from_secs(2);

@@ -54,15 +54,23 @@ impl Consumer<'_> {
         connection.call(AMQPClass::Basic(basic::AMQPMethod::Consume(consume))).await?;
 
         let mut tag = 0;
+        let mut body = Vec::new();
+        let mut body_size = 0;
         // While a `basic.qos` awaits its reply: the number of acks that precede it, and when it was sent.
         let mut barrier: Option<(usize, Instant)> = None;
         while self.amqp.workload.phase() < Phase::End {
             match connection.read_until(Instant::now() + BETWEEN_SETTLES).await? {
-                None | Some(AMQPFrame::Header(..)) => {}
+                None => {}
+                Some(AMQPFrame::Header(.., header)) => body_size = header.body_size,
                 Some(AMQPFrame::Method(_, AMQPClass::Basic(basic::AMQPMethod::Deliver(deliver)))) => {
                     tag = deliver.delivery_tag;
                 }
-                Some(AMQPFrame::Body(_, body)) => self.record_delivery(tag, &body).map_err(Ended::Broken)?,
+                Some(AMQPFrame::Body(_, part)) => {
+                    body.extend(part);
+                    if body.len() as u64 >= body_size {
+                        self.record_delivery(tag, &std::mem::take(&mut body)).map_err(Ended::Broken)?;
+                    }
+                }
                 Some(AMQPFrame::Method(_, AMQPClass::Basic(basic::AMQPMethod::QosOk(_)))) => {
                     self.confirm_acks(barrier.take().map_or(0, |(count, _)| count));
                 }

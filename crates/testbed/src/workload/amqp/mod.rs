@@ -33,9 +33,11 @@ pub struct AmqpWorkload {
 
 impl AmqpWorkload {
     /// Creates the topic and its queue, and describes the queue for the history. Call it before a mix creates its groups.
-    pub async fn create_queue(&self) -> Result<PathInfo<'static>> {
+    /// Only AMQP producers expect a limited queue to be full.
+    pub async fn create_queue(&self, is_limited: bool) -> Result<PathInfo<'static>> {
         let topic = &self.workload.topic;
-        self.workload.create_topic(TopicOptions::partitions(PARTITIONS).set("max_ready", MAX_READY)).await?;
+        let options = TopicOptions::partitions(PARTITIONS);
+        self.workload.create_topic(if is_limited { options.set("max_ready", MAX_READY) } else { options }).await?;
 
         let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() }
             .set("session_ms", SESSION_MS)
