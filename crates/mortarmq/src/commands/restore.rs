@@ -171,7 +171,7 @@ fn not_restored(error: &RestoreError) -> Failure {
 fn shard_not_restored(error: &RestoreError) -> Failure {
     let remedy = match error {
         RestoreError::NotAwaited(..) => {
-            "run mortarmq shards recover SHARD NODE while that node is up, and then stop it"
+            "run mortarmq shards recover SHARD NODE, and let that node run until its log asks for the restore"
         }
         RestoreError::Incomplete(_) => {
             "use another survivor or a newer backup; --allow-damage gives up what is missing"
@@ -180,7 +180,7 @@ fn shard_not_restored(error: &RestoreError) -> Failure {
             "pass a backup or a whole data directory of this cluster that has the shard"
         }
         RestoreError::Files(BackupError::NotEmpty { .. }) => {
-            "if the shard is restored already, start the node; otherwise move that directory away"
+            "if the shard is restored already, start the node; after an interrupted restore, move that directory away"
         }
         RestoreError::NoData(_) | RestoreError::CatchingUp(_) => return not_restored(error),
         _ => "check the source with mortarmq verify, and the free disk space",

@@ -40,9 +40,7 @@ pub fn failure(refusal: &Refusal) -> Failure {
         Refusal::Exchange(error) => exchange_code(error),
         Refusal::Placement(
             PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap | PlacementError::Apart,
-        ) => {
-            return unplaced();
-        }
+        ) => return unplaced(),
         Refusal::Placement(
             PlacementError::UnknownShard(_)
             | PlacementError::Unfit(_)

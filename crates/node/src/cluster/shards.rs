@@ -51,13 +51,6 @@ pub(crate) fn move_replica(engine: &mut Engine, query: u64, shard: ShardId, from
     propose(engine, query, checked.map(|()| PlacementCommand::MoveReplica(shard, from, to)));
 }
 
-/// As [`move_replica`]. The origin's host has checked that the shard has no leader.
-pub(crate) fn recover(engine: &mut Engine, query: u64, shard: ShardId, node: NodeId) {
-    let row = added_shard(&engine.base, shard, "shard 0 is recovered with mortarmq restore");
-    let checked = row.and_then(|row| check_room(&engine.base, row, node));
-    propose(engine, query, checked.map(|()| PlacementCommand::Recover(shard, node)));
-}
-
 fn propose(engine: &mut Engine, query: u64, checked: Result<PlacementCommand, Objection>) {
     match checked {
         Ok(command) => {
@@ -69,6 +62,17 @@ fn propose(engine: &mut Engine, query: u64, checked: Result<PlacementCommand, Ob
 }
 
 impl Cluster {
+    /// As [`move_replica`]. The origin's host has checked that the shard has no leader.
+    pub(crate) fn recover_shard(&self, engine: &mut Engine, query: u64, shard: ShardId, node: NodeId) {
+        let checked = self.check_recovery(&engine.base, shard, node);
+        propose(engine, query, checked.map(|()| PlacementCommand::Recover(shard, node)));
+    }
+
+    fn check_recovery(&self, base: &Base, shard: ShardId, node: NodeId) -> Result<(), Objection> {
+        check_room(base, added_shard(base, shard, "shard 0 is recovered with mortarmq restore")?, node)?;
+        if self.hears_host(base, node) { Ok(()) } else { object("node_down", format!("node {node} is not running")) }
+    }
+
     /// The move of a replica from a leaving node to the best running node, if one is needed and possible.
     pub(super) fn next_replica_move(&self, base: &Base) -> Option<PlacementCommand> {
         let State { nodes, placement, .. } = base.state();

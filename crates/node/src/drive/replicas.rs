@@ -56,6 +56,10 @@ pub fn prepare_replica(
     random: u32,
 ) -> Result<ReplicaStep, ForeignData> {
     let dir = replica_dir(data_dir, shard);
+    if row.awaits_restore && matches!(Identity::read(disk, &dir), Ok(None)) {
+        return Ok(ReplicaStep::AwaitRestore);
+    }
+
     let registered = row.latest(node.node_id);
     let exhausted = ForeignData::Identity(IdentityError::Invalid { what: "no incarnation numbers are left" });
     let next = next_incarnation(registered, random).ok_or(exhausted);
@@ -66,7 +70,6 @@ pub fn prepare_replica(
         }
         Some(found) if found.incarnation < row.recovered_as => return Ok(ReplicaStep::Abandoned),
         Some(found) => found,
-        None if row.awaits_restore => return Ok(ReplicaStep::AwaitRestore),
         None => {
             let identity = persist_readmission_request(disk, &dir, node.node_id, &[], (node.cluster_id, next?))?;
             return Ok(ReplicaStep::Register(identity.incarnation));

@@ -2,6 +2,7 @@
 
 use mortarmq_admin_api::Objection;
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, QueryResponse};
+use mortarmq_types::ShardId;
 
 use super::{Host, Purpose};
 
@@ -14,6 +15,7 @@ impl Host {
 
         let (code, message) = match self.routers.leader(shard) {
             Some(leader) => ("shard_alive", format!("shard {shard} needs no recovery: node {leader} leads it")),
+            None if shard == ShardId::ZERO => ("unknown_shard", "shard 0 needs a restore; see runbook RB-8".to_owned()),
             None if awaits_restore.is_none() => ("unknown_shard", format!("this node knows no shard {shard}")),
             None if self.routers.silence_ms(shard) >= wait_ms => return None,
             None => ("shard_alive", format!("shard {shard} may be electing a leader: wait {} s", wait_ms / 1000)),

@@ -93,7 +93,9 @@ impl Node {
             &AdminOperation::MoveReplica { shard, from, to } => {
                 shards::move_replica(&mut self.engine, query_id, shard, from, to)
             }
-            &AdminOperation::RecoverShard { shard, node } => shards::recover(&mut self.engine, query_id, shard, node),
+            &AdminOperation::RecoverShard { shard, node } => {
+                self.cluster.recover_shard(&mut self.engine, query_id, shard, node)
+            }
             AdminOperation::ShardBackup(shard, _) if *shard != self.engine.base.config.shard => {
                 self.engine.base.reply(query_id, Err(failure(&PlacementError::UnknownShard(*shard).into())));
             }

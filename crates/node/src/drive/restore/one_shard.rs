@@ -86,18 +86,29 @@ impl Copier<'_> {
             return self.copy_replica(shard, self.source.into());
         }
 
-        match self.copy(shard) {
-            Err(RestoreError::Shards(Mismatch::Missing(_)) | RestoreError::NoData(_)) => {}
-            result => return result,
+        let mut copied = self.copy(shard);
+        if has_no_state(&copied)
+            && let Some(dir) = last_abandoned(&**self.disk, self.source, shard)
+        {
+            copied = self.copy_replica(shard, dir);
         }
-        match last_abandoned(&**self.disk, self.source, shard) {
-            Some(dir) => self.copy_replica(shard, dir),
-            // Any other source without the shard is more likely a mistake than a decision to give it up.
-            None if self.source != self.target => Err(Mismatch::Missing(shard).into()),
-            None if allows_damage => self.copy_checkpoint(shard, self.source, None),
-            None => Err(RestoreError::Incomplete(vec![format!("the source lacks shard {shard}")])),
+
+        // Another source without the shard is more likely a mistake than a decision to give it up.
+        if !has_no_state(&copied) || self.source != self.target {
+            copied
+        } else if allows_damage {
+            self.copy_checkpoint(shard, self.source, None)
+        } else {
+            Err(RestoreError::Incomplete(vec![format!("the source has no complete replica of shard {shard}")]))
         }
     }
+}
+
+const fn has_no_state(copied: &Result<NewLog, RestoreError>) -> bool {
+    matches!(
+        copied,
+        Err(RestoreError::Shards(Mismatch::Missing(_)) | RestoreError::NoData(_) | RestoreError::CatchingUp(_))
+    )
 }
 
 impl NewLog {

@@ -83,7 +83,7 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
     first.rows(&["topics", "delete", "deleted"]);
     create_in_shard_1(first, "later");
     let http = machines.http(0);
-    (0..200).for_each(|_| _ = http.topic("kept").fill(1));
+    (0..200).for_each(|_| http.topic("kept").fill(1));
     first.rows(&["backup", &machines.path("newer")]);
 
     // The lost replicas reach a higher epoch than the restored one will have.
@@ -116,6 +116,28 @@ fn p1_old_backup_of_a_shard_yields_to_the_table() {
     create_in_shard_1(&machines.nodes[0], "later");
     machines.nodes[0].rows(&["topics", "move", "moved", "--shard", "1"]);
     assert!(machines.nodes[0].rows(&["peek", "moved"]).contains("early"));
+}
+
+#[test]
+fn shard_without_any_data_can_be_given_up() {
+    let mut machines = Machines::with_two_shards();
+    create_in_shard_1(&machines.nodes[0], "jobs");
+    machines.kill(&[3, 4]);
+
+    // This leaves node 1 with a replica that never gets any data.
+    machines.nodes[0].rows(&["shards", "move", "1", "3", "1", "--no-wait"]);
+    let on_dead_node = ["shards", "recover", "1", "4", "--force"];
+    wait_for(LONG, || machines.nodes[0].run(&on_dead_node).stderr.contains("node 4 is not running").then_some(()));
+    recover_on(&mut machines, 1);
+
+    let dir = machines.path("node1");
+    assert_fails(&restore_shard(&dir, "1", &dir, &[]), "would lose data");
+    assert!(restore_shard(&dir, "1", &dir, &["--allow-damage"]).stderr.contains("warning: topic or exchange jobs"));
+
+    machines.nodes[1].spawn();
+    wait_for_replicas(&machines);
+    create_in_shard_1(&machines.nodes[0], "jobs");
+    assert_eq!(machines.nodes[0].rows(&["peek", "jobs"]).lines().count(), 1);
 }
 
 #[test]
