@@ -898,7 +898,14 @@ fn delivery_of(model: &Model, path: PathId, pick: Pick) -> Option<(usize, u64, u
 }
 
 fn resume(model: &Model, member: u64, secret: u64) -> Command {
-    let (path, member) = pick_member(model, member);
+    // Few members hold leases, so most resumes look for one that does.
+    let holders = model.paths.iter().flat_map(|(id, path)| {
+        let holders = path.partitions.iter().flat_map(|part| part.leases()).map(|(_, lease)| lease.member);
+        holders.filter(|holder| path.members.contains_key(holder)).map(|holder| (*id, holder))
+    });
+    let (path, member) =
+        nth(member, holders).filter(|_| !member.is_multiple_of(8)).unwrap_or_else(|| pick_member(model, member));
+
     let (topic, group) = model.paths.get(&path).map_or_else(Default::default, |it| (it.topic, it.group.clone()));
     let secret_hash = if secret == 0 { 99 } else { member.get() };
     // From 2 on, the resume is automatic. With 3, it is stale.

@@ -147,7 +147,8 @@ impl Model {
 
     /// Deletes the group that is most overdue for expiry, unless it has a live lease.
     pub(super) fn expire_idle(&mut self, applied: &Applied) -> Verdict {
-        let mut due = self.paths.keys().filter_map(|id| Some((self.expires_at(*id)?, *id))).min();
+        let expiries = self.paths.keys().filter_map(|id| Some((self.expires_at(*id)?, *id)));
+        let mut due = expiries.min_by_key(|(at, id)| (*at, self.paths[id].topic));
         let is_leased = |id: PathId| self.paths[&id].partitions.iter().any(|it| it.leases().next().is_some());
         if let Some((_, id)) = due.take_if(|(at, id)| *at <= self.time && is_leased(*id)) {
             self.paths.get_mut(&id).expect("it is due").idle_since = self.time;

@@ -152,6 +152,7 @@ impl Model {
         let message =
             Message { key: source.key, size, due: 0, expiry: 0, stored_at: self.time, ages_from: self.time, bytes };
         self.store(target, Partition::from_index(number), message);
+        self.requeue_behind((dead.path, dead.partition), target, number);
         if self.defaults().apply_version >= 3 {
             self.topics.get_mut(&target).expect("found or made").partitions[number].has_dead_letters = true;
         }

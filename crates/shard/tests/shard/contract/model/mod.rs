@@ -110,6 +110,8 @@ pub(crate) struct Model {
     deaths: Vec<ends::DeadMessage>,
     /// Deliveries that expired at this batch's timestamp.
     expired_now: BTreeSet<u64>,
+    /// The deadlines that the timestamp has reached, while its dead letters are stored.
+    due_now: Vec<(u64, PathId, usize, u64)>,
     /// The shortest producer idle timeout ever in effect.
     idle_least_ms: Option<u64>,
     /// The shard's first sequence per partition after this batch. Retention may trim later than it could.
@@ -353,6 +355,7 @@ impl Model {
         self.stamp(applied);
         self.hand_over_due();
         self.account(&effects(self.commit_index)).map_err(|text| format!("at the stamp: {text}"))?;
+        self.due_now.clear();
         self.release_delays();
         self.expire_idle(applied)?;
         self.release_delays();

@@ -2,8 +2,26 @@
 
 use super::{Model, Stands, ends::Failure};
 use mortarmq_shard::Applied;
+use mortarmq_types::{PathId, TopicIncarnation};
 
 impl Model {
+    /// Requeues messages behind a new dead letter if their timer runs after that of the group in which it died.
+    pub(super) fn requeue_behind(&mut self, died_in: (PathId, usize), topic: TopicIncarnation, partition: usize) {
+        let mut due = self.due_now.clone();
+        due.sort_by_key(|(at, id, ..)| (*at, self.paths[id].topic));
+        let timer = |owner| due.iter().position(|(_, id, number, _)| (*id, *number) == owner);
+        let end = self.topics[&topic].partitions[partition].last() + 1;
+
+        for &(_, id, number, seq) in &due {
+            let is_later =
+                (self.paths[&id].topic, number) == (topic, partition) && timer((id, number)) > timer(died_in);
+            if is_later && let Some(open) = self.pair_mut(id, number, seq).open.as_mut().filter(|open| open.behind > 0)
+            {
+                open.behind = end;
+            }
+        }
+    }
+
     /// Advances both clocks and ends every expired lease, in deadline order.
     ///
     /// Uses the timestamp as applied. The caller checks that it never goes back.
@@ -22,12 +40,17 @@ impl Model {
             for (number, obligation) in path.partitions.iter().enumerate() {
                 for (seq, pair) in &obligation.pairs {
                     let Some(open) = &pair.open else { continue };
-                    if open.job.due.is_some_and(|due| due <= now) {
+                    if let Some(due) = open.job.due.filter(|due| *due <= now) {
+                        self.due_now.push((due, *id, number, *seq));
                         deferrals.push((*id, number, *seq));
                     }
                     match open.stands {
-                        Stands::Scheduled { latest, .. } if latest <= now => retries.push((*id, number, *seq)),
+                        Stands::Scheduled { latest, .. } if latest <= now => {
+                            self.due_now.push((latest, *id, number, *seq));
+                            retries.push((*id, number, *seq));
+                        }
                         Stands::Leased(lease) if lease.deadline <= lease_now => {
+                            self.due_now.push((lease.deadline + self.gaps, *id, number, *seq));
                             over.push((lease.deadline, *id, number, *seq, lease.delivery));
                         }
                         Stands::Waiting
