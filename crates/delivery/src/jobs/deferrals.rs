@@ -121,10 +121,11 @@ impl PathPartition {
     }
 
     /// The first message that may precede `seq` in its key's order. A rescheduled message in the backlog may have any key.
+    /// `order` is that of the group, which a partition adopts only when it is first used.
     #[must_use]
-    pub fn possible_predecessor(&self, seq: Seq, key: KeyHash, index: &dyn MessageIndex) -> Option<Seq> {
+    pub fn possible_predecessor(&self, seq: Seq, key: KeyHash, order: Order, index: &dyn MessageIndex) -> Option<Seq> {
         let head = self.head_of_key(key).filter(|head| *head < seq);
-        if head.is_some() || self.order == Order::None || !key.is_some() {
+        if head.is_some() || order == Order::None || !key.is_some() {
             return head;
         }
 

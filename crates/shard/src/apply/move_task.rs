@@ -163,7 +163,8 @@ fn move_one(
         }
     }
     // It must not overtake a hidden message of its key (P8). The task goes back, and waits until that one is visible or settled.
-    if let Some(at) = own.possible_predecessor(seq, message.key_hash, &found.facts()) {
+    let order = state.paths[&id].settings.rules().order;
+    if let Some(at) = own.possible_predecessor(seq, message.key_hash, order, &found.facts()) {
         return Step::Blocked { at };
     }
     let priority = state.topics.get(&to).and_then(|target| target.priority_of_copy(&state.topics[&source], partition));

@@ -667,6 +667,12 @@ fn live_with_routes(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 }
 
 #[test]
+fn retry_goes_behind_a_dead_letter_of_the_same_timestamp() {
+    live_with_priorities(669).unwrap();
+    live_with_routes(826).unwrap();
+}
+
+#[test]
 fn routes_match_the_model() {
     let first = from_environment("MORTARMQ_SEED", 1);
     let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 100 });
@@ -729,6 +735,16 @@ fn live_with_jobs(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 
     // An even seed leaves the shard far below `state_entries_max`.
     live(seed * 2, &[history])
+}
+
+#[test]
+fn move_task_of_an_unordered_queue_passes_a_rescheduled_job() {
+    live_with_jobs(715).unwrap();
+}
+
+#[test]
+fn groups_that_expire_together_go_in_the_order_of_their_topics() {
+    live_with_jobs(1085).unwrap();
 }
 
 #[test]
