@@ -199,6 +199,7 @@ impl LedgerEvent {
     }
 
     /// Merges `next` into this event if it continues the run. Returns whether it did.
+    #[inline(always)]
     pub fn absorb(&mut self, next: &Self) -> bool {
         let follows = next.first_seq.get() == self.first_seq.get() + u64::from(self.count)
             && Some(next.first_delivery) == self.delivery_after(u64::from(self.count));

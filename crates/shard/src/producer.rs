@@ -133,6 +133,7 @@ impl Producers {
     }
 
     /// Evicts at most `limit` producer streams that were idle for `idle_ms`, oldest first. Returns how many.
+    #[inline(always)]
     pub fn forget_idle(&mut self, now: TopicTime, idle_ms: u64, limit: usize) -> usize {
         let mut gone = 0;
         while gone < limit {

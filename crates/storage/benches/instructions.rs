@@ -27,7 +27,8 @@ fn limit(instructions: u64) -> LibraryBenchmarkConfig {
     let mut callgrind = Callgrind::default();
     callgrind.hard_limits([(EventKind::Ir, instructions + instructions * 3 / 100)]);
     let mut config = LibraryBenchmarkConfig::default();
-    config.tool(callgrind);
+    // The allocator frees memory on a timer, which would make the count depend on the machine's load.
+    config.tool(callgrind).env("MIMALLOC_PURGE_DELAY", "-1");
     config
 }
 

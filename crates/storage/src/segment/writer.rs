@@ -153,7 +153,11 @@ impl SegmentWriter {
                 .entry(key)
                 .or_insert_with(|| PartitionTail::new(&self.arrivals, key))
                 .append(record, self.options.segment_bytes.min(self.file_bytes_max))?;
-            self.waiting.insert(key);
+
+            // A lookup is cheaper than an insertion that finds its key.
+            if !self.waiting.contains(&key) {
+                self.waiting.insert(key);
+            }
         }
         Ok(())
     }
@@ -224,6 +228,7 @@ impl SegmentWriter {
 }
 
 impl PartitionTail {
+    #[cold]
     fn new(arrivals: &BTreeMap<TopicIncarnation, MoveId>, (topic, _): Key) -> Self {
         Self { arrival: arrivals.get(&topic).copied().unwrap_or_default(), ..Self::default() }
     }
