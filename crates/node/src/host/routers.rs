@@ -8,10 +8,9 @@ use mortarmq_shard::placement::SHARDS_MAX;
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position, ShardId};
 
 use super::HostOutput;
-use crate::TICK_MS;
 use crate::api::announcement::Announcement;
 use crate::api::call_frame::CallFrame;
-use crate::api::config::{HOST_INCARNATION, NodeConfig, node_of, peer_of};
+use crate::api::config::{HOST_INCARNATION, NodeConfig, TICK_MS, node_of, peer_of};
 use crate::api::output::{Output, UnfinishedCall};
 use crate::api::peer_frame::PeerFrame;
 use crate::api::refusal::blame_shard;
