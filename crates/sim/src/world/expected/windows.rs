@@ -10,7 +10,7 @@ use mortarmq_node::{SingleSettle, fold};
 use mortarmq_shard::command::{Batch, Settle};
 use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeJob, Command, DefaultKey, Defaults, DefaultsPatch, IdempotencyKey, JobCode, Outcome,
-    PublishExtras, PublishRun, Published, SettleCode, Shard,
+    PublishExtras, PublishRun, Published, SettleCode, Shard, State,
 };
 use mortarmq_types::{ClusterTime, Partition, PathId, ProducerId, TopicIncarnation};
 
@@ -35,8 +35,8 @@ pub(crate) enum Retry {
 /// The requests to retry.
 #[derive(Default)]
 pub(crate) struct Retries {
-    /// The latest one of each window, with a cluster time that is not after it.
-    latest: BTreeMap<Window, (ClusterTime, Retry)>,
+    /// The latest one of each window, with a simulated time that is not after it.
+    latest: BTreeMap<Window, (u64, Retry)>,
     /// The simulated time at which each cluster time was first seen.
     times: Vec<(u64, ClusterTime)>,
 }
@@ -63,10 +63,20 @@ impl Retries {
 
     /// Keeps a request that first took effect after `since_us`.
     pub(crate) fn keep(&mut self, window: Window, since_us: u64, retry: Retry) {
-        let earlier = &self.times[..self.times.partition_point(|(at_us, _)| *at_us < since_us)];
-        let since = earlier.last().map_or(ClusterTime::ZERO, |(_, time)| *time);
+        self.latest.insert(window, (since_us, retry));
+    }
 
-        self.latest.insert(window, (since, retry));
+    /// The greatest age that a request from after `since_us` can have in this state.
+    fn age_ms(&self, since_us: u64, state: &State, topic: TopicIncarnation) -> u64 {
+        let earlier = &self.times[..self.times.partition_point(|(at_us, _)| *at_us < since_us)];
+        let in_shard_ms = state.time.since_ms(earlier.last().map_or(ClusterTime::ZERO, |(_, time)| *time));
+        if state.topic_now(topic).cluster.get() == state.time.get() {
+            return in_shard_ms;
+        }
+
+        // The topic has aged in another shard even while this one's clock stood still, but no faster than real time.
+        let (seen_us, _) = self.times.iter().find(|(_, time)| *time >= state.time).expect("every time is noted");
+        in_shard_ms.max(seen_us.saturating_sub(since_us).div_ceil(1000))
     }
 }
 
@@ -100,16 +110,18 @@ impl World {
         let Some(process) = &self.nodes[node].process else { return };
         let shard = process.node.shard();
         let state = shard.state();
+        self.retries.note_time(self.now_us, state.time);
 
-        for (window, (since, retry)) in &self.retries.latest {
+        for (window, (since_us, retry)) in &self.retries.latest {
+            let current_age_ms = self.retries.age_ms(*since_us, state, retry.topic());
             for is_full in [false, true] {
                 let age_ms = window.length_ms(state.defaults(), is_full) - 1;
-                let time = since.after_ms(age_ms);
-                if time < state.time || !state.topics.contains_key(&retry.topic()) {
+                if age_ms < current_age_ms || !state.topics.contains_key(&retry.topic()) {
                     continue;
                 }
 
                 self.tally.reach("retry at the end of its window");
+                let time = state.time.after_ms(age_ms - current_age_ms);
                 if !retry.is_recognized(shard, other_traffic(retry.topic(), is_full), time) {
                     return self
                         .fail(format!("P3: the {window:?} window ended within {age_ms} ms (shard full: {is_full})"));

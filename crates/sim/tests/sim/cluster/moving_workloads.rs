@@ -10,11 +10,11 @@ use mortarmq_sim::draw;
 use mortarmq_sim::fleet::{Fleet, MoveStage};
 use mortarmq_sim::plan::{Deed, Plan, Settings};
 use mortarmq_sim::script::Script;
-use mortarmq_types::ShardId;
+use mortarmq_types::{Mutant, ShardId};
 use mortarmq_util::Rng;
 use mortarmq_util::testing::Sample;
 
-use super::shards::{inject, replica_move};
+use super::shards::{assert_catches, inject, replica_move};
 
 #[test]
 fn random_moves_keep_guarantees() {
@@ -41,6 +41,36 @@ fn random_moves_keep_guarantees() {
     assert_eq!(failed, [0; 0], "these seeds fail");
     assert!(done >= 2 * seeds.len(), "only {done} moves were done");
     println!("{} seeds hold, with {done} moves and {removed} removed shards", seeds.len());
+}
+
+#[test]
+fn p3_windows_keep_their_length_if_topics_return_to_a_shard_whose_clock_stood_still() {
+    assert_catches(Mutant::KeyWindowShort, return_after_outage, "Key window ended");
+}
+
+/// Shard 0 loses power while shard 1 serves the topics, and then gets them back.
+fn return_after_outage() {
+    let mut fleet = Fleet::with_workload(&workload(7, &mut Rng::new(7)));
+    fleet.add_shard(&[2, 3, 4]);
+    move_all(&mut fleet, 1);
+    fleet.run_for(WORK_MS);
+
+    (0..3).for_each(|node| fleet.lose_power(node));
+    fleet.run_for(3000);
+    (0..3).for_each(|node| fleet.start(node));
+    fleet.expect_within(10_000, |fleet| fleet.shards()[0].leader().is_some() && fleet.are_hosts_current());
+
+    move_all(&mut fleet, 0);
+    fleet.end();
+}
+
+fn move_all(fleet: &mut Fleet, to: usize) {
+    let elsewhere = |table: &Placement| Some(table.topics().find(|row| row.shard.get() as usize != to)?.permit.id);
+
+    while let Some(topic) = elsewhere(fleet.table()) {
+        let id = fleet.begin_move(0, topic, to);
+        assert_eq!(fleet.finish_move(id), Decision::Done);
+    }
 }
 
 /// Returns the final table.
