@@ -47,8 +47,8 @@ pub use host::open_files::{FILES_WANTED, TooFewFiles, client_permits};
 pub use mortarmq_http::CrossSiteGuard;
 pub use mortarmq_native::Origins;
 pub use mortarmq_node::drive::{
-    Extent, ForeignData, RecoverError, RestoreError, Restored, ShardRestore, describe_damage, replica_dir,
-    require_intact, restore_shard, restore_unverified, verify,
+    ClusterRestore, Extent, ForeignData, RecoverError, RestoreError, Restored, ShardRestore, describe_damage,
+    replica_dir, restore, restore_shard, verify,
 };
 pub use mortarmq_service::{backoff_warning, check_binding, check_exchange};
 pub use mortarmq_shard::LinkError;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mortarmq_server::backup::{self, BackupError};
-use mortarmq_server::{DirectoryLock, Disk, Extent, RealDisk, RestoreError, Restored, ShardRestore};
+use mortarmq_server::{ClusterRestore, DirectoryLock, Disk, Extent, RealDisk, RestoreError, Restored, ShardRestore};
 use mortarmq_types::{NodeId, ShardId};
 
 use crate::errors::{Failure, chain};
@@ -57,13 +57,9 @@ fn new_cluster(args: &Args, extent: Extent) -> Result<(), Failure> {
     let _target = super::backup::lock(&args.data_dir)?;
 
     let node_id = NodeId::new(args.node_id.unwrap_or(0));
-    let owner = (node_id, random()?);
-    let restored = with_progress(|disk, on_bytes| {
-        if !args.allow_damage {
-            mortarmq_server::require_intact(&**disk, &args.dir)?;
-        }
-        mortarmq_server::restore_unverified(disk, (&args.dir, &args.data_dir), owner, extent, on_bytes)
-    });
+    let options = ClusterRestore { node_id, cluster_id: random()?, extent, allows_damage: args.allow_damage };
+    let restored =
+        with_progress(|disk, on_bytes| mortarmq_server::restore(disk, (&args.dir, &args.data_dir), options, on_bytes));
 
     print(args, &restored.map_err(|error| not_restored(&error))?)?;
     note(format_args!(
@@ -173,6 +169,7 @@ fn shard_not_restored(error: &RestoreError) -> Failure {
         RestoreError::NotAwaited(..) => {
             "run mortarmq shards recover SHARD NODE, and let that node run until its log asks for the restore"
         }
+        RestoreError::Tables(_) => "check the permissions of that file, or recover the shard on another node",
         RestoreError::Incomplete(_) => {
             "use another survivor or a newer backup; --allow-damage gives up what is missing"
         }

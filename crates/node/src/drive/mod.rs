@@ -37,8 +37,7 @@ pub use replicas::{
     set_aside, stored_replicas, write_tables,
 };
 pub use restore::{
-    Extent, RestoreError, Restored, ShardRestore, describe_damage, require_intact, restore, restore_shard,
-    restore_unverified,
+    ClusterRestore, Extent, RestoreError, Restored, ShardRestore, describe_damage, restore, restore_shard,
 };
 pub use segment_writer::{CheckpointJob, DeferReason, Flushed, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};

@@ -25,7 +25,7 @@ use mortarmq_storage::checkpoint::peek_checkpoint;
 use mortarmq_storage::segment::DamagedFile;
 use mortarmq_storage::{
     Covered, Disk, Finding, HardState, Identity, IdentityState, Journal, JournalBatch, JournalOptions,
-    LoadedCheckpoint, Quarantined, Repairing, create_dir_durable,
+    LoadedCheckpoint, Quarantined, Repairing, SealedFileError, create_dir_durable,
 };
 use mortarmq_types::{CommitIndex, Epoch, NodeId, ShardId, WallTime};
 
@@ -95,13 +95,29 @@ pub enum RestoreError {
     /// An identity file cannot be read or written.
     #[error(transparent)]
     Identity(#[from] ForeignData),
+    /// The target's copy of the placement table cannot be read.
+    #[error(transparent)]
+    Tables(#[from] SealedFileError),
     /// The source's checkpoint or journal cannot be used, or the new journal cannot be written.
     #[error(transparent)]
     Log(#[from] RecoverError),
 }
 
-/// Restores `source` into `target`, for the node `node_id` of a new cluster with the id `cluster_id`. `on_bytes` reports each
-/// copied file. The caller holds the locks of both directories.
+/// The options of [`restore`].
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterRestore {
+    /// The only node of the new cluster.
+    pub node_id: NodeId,
+    /// The new cluster's id.
+    pub cluster_id: [u8; 16],
+    /// The shards to restore.
+    pub extent: Extent,
+    /// Whether the source may be a backup whose files were damaged after it was taken.
+    pub allows_damage: bool,
+}
+
+/// Restores `source` into `target`, as a new cluster. `on_bytes` reports each copied file. The caller holds the locks of both
+/// directories.
 ///
 /// Of a node's journal, even the entries that it does not know to be committed are restored: a lost majority may have confirmed
 /// them (P1).
@@ -113,40 +129,12 @@ pub enum RestoreError {
 pub fn restore(
     disk: &Arc<dyn Disk>,
     (source, target): (&Path, &Path),
-    owner: (NodeId, [u8; 16]),
+    ClusterRestore { node_id, cluster_id, extent, allows_damage }: ClusterRestore,
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<Vec<Restored>, RestoreError> {
-    require_intact(&**disk, source)?;
-    restore_unverified(disk, (source, target), owner, Extent::Whole, on_bytes)
-}
-
-/// Checks that a source is no backup whose files were damaged after it was taken.
-///
-/// # Errors
-/// [`RestoreError::Damaged`].
-pub fn require_intact(disk: &dyn Disk, source: &Path) -> Result<(), RestoreError> {
-    let mut damage = None;
-    if backup::is_backup(disk, source) {
-        backup::verify(disk, source, &mut |finding| {
-            if !backup::was_saved_damaged(disk, &finding.path) {
-                damage.get_or_insert(finding);
-            }
-        });
+    if !allows_damage {
+        require_intact(&**disk, source)?;
     }
-    damage.map_or(Ok(()), |finding| Err(RestoreError::Damaged(finding)))
-}
-
-/// As [`restore`], but without [`require_intact`], and for the chosen shards.
-///
-/// # Errors
-/// As [`restore`].
-pub fn restore_unverified(
-    disk: &Arc<dyn Disk>,
-    (source, target): (&Path, &Path),
-    (node_id, cluster_id): (NodeId, [u8; 16]),
-    extent: Extent,
-    on_bytes: &mut dyn FnMut(u64),
-) -> Result<Vec<Restored>, RestoreError> {
     backup::require_empty(&**disk, target)?;
     let has_no_replica =
         matches!(Identity::read(&**disk, source), Ok(Some(Identity { state: IdentityState::NoReplica, .. })));
@@ -178,6 +166,19 @@ pub fn restore_unverified(
 
     restored.reverse();
     Ok(restored)
+}
+
+/// Checks that a source is no backup whose files were damaged after it was taken.
+fn require_intact(disk: &dyn Disk, source: &Path) -> Result<(), RestoreError> {
+    let mut damage = None;
+    if backup::is_backup(disk, source) {
+        backup::verify(disk, source, &mut |finding| {
+            if !backup::was_saved_damaged(disk, &finding.path) {
+                damage.get_or_insert(finding);
+            }
+        });
+    }
+    damage.map_or(Ok(()), |finding| Err(RestoreError::Damaged(finding)))
 }
 
 /// The batches that end the log of each shard.

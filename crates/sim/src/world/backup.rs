@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_node::drive::{DiskSpace, DriveOptions, RecoveredNode, RestoreError, claim, recover, restore};
+use mortarmq_node::drive::{
+    ClusterRestore, DiskSpace, DriveOptions, Extent, RecoveredNode, RestoreError, claim, recover, restore,
+};
 use mortarmq_node::{
     AdminOperation, BackupId, BackupOperation, ErrorCode, Failure, NodeConfig, Output, PinnedBackup, QueryReply,
     QueryResponse,
@@ -214,11 +216,16 @@ impl World {
 
     /// Restores a directory on a copy of its disk, cuts the power, and starts a node with the result.
     fn restored(&self, disk: &MemoryDisk, source: &str) -> Result<RecoveredNode, String> {
-        let (copy, target, node_id) = (disk.after_process_kill(), Path::new("restored"), NodeId::new(9));
+        let copy = disk.after_process_kill();
+        let target = Path::new("restored");
+        let node_id = NodeId::new(9);
+        let options =
+            ClusterRestore { node_id, cluster_id: RESTORED_CLUSTER_ID, extent: Extent::Whole, allows_damage: false };
+
         let disk: Arc<dyn Disk> = Arc::new(copy.clone());
         let failed = |error: &dyn std::error::Error| error_chain(error);
-        restore(&disk, (Path::new(source), target), (node_id, RESTORED_CLUSTER_ID), &mut |_| ())
-            .map_err(|error| failed(&error))?;
+        restore(&disk, (Path::new(source), target), options, &mut |_| ()).map_err(|error| failed(&error))?;
+
         let disk: Arc<dyn Disk> = Arc::new(copy.after_power_loss(self.now_us));
         let identity = claim(&*disk, target, node_id, || Ok(CLUSTER_ID)).map_err(|error| failed(&error))?;
         let mut config = NodeConfig::new(node_id, [0; 16], 1);

@@ -44,7 +44,7 @@ pub fn restore_shard(
     on_bytes: &mut dyn FnMut(u64),
 ) -> Result<Restored, RestoreError> {
     let shard = options.shard;
-    let (identity, tables) = awaited(&**disk, target, shard).ok_or(RestoreError::NotAwaited(target.into(), shard))?;
+    let (identity, tables) = awaited(&**disk, target, shard)?;
     let source_cluster = source_cluster_id(&**disk, source)?;
     if !tables.catalog.lineage.includes(source_cluster) {
         return Err(RestoreError::OtherCluster(source.into()));
@@ -70,13 +70,15 @@ pub fn restore_shard(
 }
 
 /// The identity of the replica that a node waits for, and the tables that say so.
-fn awaited(disk: &dyn Disk, data_dir: &Path, shard: ShardId) -> Option<(Identity, Overview)> {
-    let Identity { cluster_id, node_id, .. } = Identity::read(disk, data_dir).ok()??;
-    let tables = read_tables(disk, data_dir, cluster_id).ok()??;
+fn awaited(disk: &dyn Disk, data_dir: &Path, shard: ShardId) -> Result<(Identity, Overview), RestoreError> {
+    let not_awaited = || RestoreError::NotAwaited(data_dir.into(), shard);
+    let identity = Identity::read(disk, data_dir).map_err(ForeignData::Identity)?;
+    let Identity { cluster_id, node_id, .. } = identity.ok_or_else(not_awaited)?;
+    let tables = read_tables(disk, data_dir, cluster_id)?.ok_or_else(not_awaited)?;
 
-    let row = tables.placement.shards().get(&shard).filter(|row| row.awaits_restore)?;
-    let incarnation = *row.replicas.get(&node_id)?;
-    Some((Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made }, tables))
+    let row = tables.placement.shards().get(&shard).filter(|row| row.awaits_restore);
+    let incarnation = *row.and_then(|row| row.replicas.get(&node_id)).ok_or_else(not_awaited)?;
+    Ok((Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made }, tables))
 }
 
 impl Copier<'_> {

@@ -55,6 +55,13 @@ fn p1_shard_continues_from_its_survivor() {
 
     let dir = machines.path("node2");
     assert_fails(&restore_shard(&dir, "1", &machines.path("node3"), &[]), "that waits for shard 1");
+    for file in ["identity", "tables"].map(|name| format!("{dir}/{name}")) {
+        let intact = std::fs::read(&file).unwrap();
+        std::fs::write(&file, &intact[..intact.len() / 2]).unwrap();
+        assert_fails(&restore_shard(&dir, "1", &dir, &[]), &file);
+        std::fs::write(&file, intact).unwrap();
+    }
+
     let restored = restore_shard(&dir, "1", &dir, &[]);
     assert_eq!(restored.code, Some(0), "{restored:?}");
     assert_fails(&restore_shard(&dir, "1", &dir, &[]), "restored already");
