@@ -291,6 +291,13 @@ impl Router {
         }
     }
 
+    /// Gives a call back if it waits for its next attempt, which is then safe to make elsewhere.
+    pub(crate) fn recall(&mut self, id: u64) {
+        if self.origin.unsent.contains(&id) {
+            self.give_back(id);
+        }
+    }
+
     /// Returns a call that belongs to another shard to whoever awaits it.
     fn give_back(&mut self, id: u64) {
         if let Some(PendingCall { call, accepted_at, is_uncertain, is_awaited: true, .. }) = self.origin.remove(id) {

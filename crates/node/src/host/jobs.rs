@@ -161,6 +161,13 @@ impl Host {
         }
     }
 
+    /// Restarts the jobs that wait for a removed shard, which will never reply.
+    pub(super) fn leave_removed_shards(&mut self) {
+        for shard in self.mirrors.placement().removed().keys() {
+            self.routers.recall_all(*shard, |purpose| matches!(purpose, Purpose::Job(_)));
+        }
+    }
+
     /// A shard has sent a job's call back, so the job starts over once the mirrors have news.
     pub(super) fn handle_misrouted(&mut self, asker: Asker, call: UnfinishedCall) {
         let mut job = self.jobs.open.remove(&asker).expect("the calls of a job end with it");

@@ -222,11 +222,12 @@ impl Mirrors {
     }
 
     /// Whether the mirror of a shard has everything that was committed before a sync began. If not, it will be refreshed.
+    /// A removed shard has nothing left to tell.
     pub(super) fn require(&mut self, shard: ShardId, sync: u64) -> bool {
         let mirror = self.shards.entry(shard).or_default();
         self.is_due |= mirror.wanted < sync;
         mirror.wanted = mirror.wanted.max(sync);
-        mirror.synced >= sync
+        mirror.synced >= sync || self.placement().removed().contains_key(&shard)
     }
 
     pub(super) fn tick(&mut self) {

@@ -286,6 +286,7 @@ impl Host {
     fn act_on_news(&mut self) {
         self.follow_recoveries();
         self.mirrors.update_catalog(|shard| self.routers.leader(shard).is_some());
+        self.leave_removed_shards();
         self.retry_jobs();
         self.controller.start_chores(&self.mirrors, &mut self.routers);
         self.copier.advance(&self.mirrors, &mut self.routers);

@@ -134,10 +134,23 @@ impl<P> Routers<P> {
 
     /// As [`Self::abandon`], for the calls to a shard whose purposes match.
     pub(super) fn abandon_all(&mut self, shard: ShardId, matches: impl Fn(&P) -> bool) {
-        let calls = self.calls.iter().filter(|(_, (to, purpose))| *to == shard && matches(purpose));
-        for id in calls.map(|(id, _)| *id).collect::<Vec<_>>() {
+        for id in self.calls_to(shard, matches) {
             self.abandon(id);
         }
+    }
+
+    /// Has the matching calls that wait for a shard's leader return as [`Routed::Misrouted`].
+    pub(super) fn recall_all(&mut self, shard: ShardId, matches: impl Fn(&P) -> bool) {
+        if self.shards.get(&shard).is_some_and(|way| way.router.has_calls()) {
+            for id in self.calls_to(shard, matches) {
+                self.with_router(shard, |router, _| router.recall(id));
+            }
+        }
+    }
+
+    fn calls_to(&self, shard: ShardId, matches: impl Fn(&P) -> bool) -> Vec<u64> {
+        let calls = self.calls.iter().filter(|(_, (to, purpose))| *to == shard && matches(purpose));
+        calls.map(|(id, _)| *id).collect()
     }
 
     pub(super) fn pass_stream(&mut self, shard: ShardId, connection: ConnectionId, input: StreamInput) {

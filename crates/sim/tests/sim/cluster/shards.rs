@@ -3,9 +3,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use mortarmq_node::{
-    AdminOperation, Call, CallResponse, ErrorCode, Outcome, Query, QueryResponse, Request, Settings as Values,
+    AdminOperation, Call, CallResponse, ErrorCode, NewPlan, Outcome, Query, QueryResponse, Request, Settings as Values,
+    ShardBackup,
 };
 use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::placement::plan::Goal;
 use mortarmq_sim::fleet::Fleet;
 use mortarmq_sim::plan::{FaultKind, Settings, Shape};
 use mortarmq_sim::script::Script;
@@ -93,6 +95,31 @@ fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
             assert!(fleet.ask(node, Call::Query(Query::Topics)).is_err(), "a list must not lack a shard silently");
         }
         fleet.end();
+    }
+}
+
+#[test]
+fn p12_calls_outlive_the_removal_of_their_shard() {
+    for seed in 1..=10 {
+        let (mut fleet, [_, topic]) = two_shards(seed);
+        let shard = ShardId::new(1);
+        let plan = NewPlan { goal: Goal::Remove(shard), steps: Vec::new(), dry_run: false };
+        fleet.ask(0, Call::Admin(AdminOperation::StartPlan(plan))).unwrap();
+
+        let mut reads = Vec::new();
+        let mut backups = Vec::new();
+        while fleet.nodes().any(|node| fleet.shards()[1].is_up(node)) {
+            let node = backups.len() % 5;
+            reads.extend([Call::Query(Query::Topics), Call::SyncTopic(topic)].map(|call| fleet.call(node, call)));
+            backups.push(fleet.call(node, Call::Admin(AdminOperation::ShardBackup(shard, ShardBackup::Begin))));
+            fleet.run_for(1);
+        }
+        fleet.run_for(2000);
+
+        let mut error_of =
+            |id| fleet.take_reply(id).expect("the call still waits").result.err().map(|error| error.code);
+        assert_eq!(reads.into_iter().find_map(&mut error_of), None);
+        assert!(backups.into_iter().all(|id| error_of(id) != Some(ErrorCode::QuorumLost)));
     }
 }
 
