@@ -50,7 +50,10 @@ impl Fleet {
         let is_live = |id| self.seen.topics.get(id).is_some_and(|topic| topic.is_live);
         let defaults = |shard: usize| Some(self.shards[shard].world.main_node()?.shard().state().defaults());
         let has_replicas = |shard: usize| self.nodes().any(|node| self.shards[shard].is_up(node));
-        let has_calls = |node: &usize| self.shards[0].world.is_scripted && self.host(*node).has_calls();
+        // A workload always has calls of its own, but one of the test could still start a move.
+        let has_calls = |node: &usize| {
+            self.machines[*node].open_calls > 0 || (self.shards[0].world.is_scripted && self.host(*node).has_calls())
+        };
 
         if let Some((shard, row)) =
             self.table().shards().iter().find(|(_, row)| !row.is_open || row.issued() > row.confirmed)

@@ -25,6 +25,8 @@ use crate::world::script::Script;
 pub(super) struct Machine {
     /// Absent while the machine is down.
     pub(super) host: Option<Host>,
+    /// The calls of the test that the host has yet to answer.
+    pub(super) open_calls: usize,
     next_tick: MonotonicTime,
     /// Holds the saved tables.
     disk: MemoryDisk,
@@ -33,7 +35,7 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn new() -> Self {
-        Self { host: None, next_tick: MonotonicTime::ZERO, disk: disk_with_data_dir(), saved_version: 0 }
+        Self { host: None, open_calls: 0, next_tick: MonotonicTime::ZERO, disk: disk_with_data_dir(), saved_version: 0 }
     }
 }
 
@@ -138,7 +140,7 @@ impl Fleet {
         }
 
         let applied = first_tables(self.first_replica(node), None);
-        let Machine { host: Some(host), next_tick, disk, saved_version } = &mut self.machines[node] else { return };
+        let Machine { host: Some(host), next_tick, disk, saved_version, .. } = &mut self.machines[node] else { return };
         *next_tick = now.after_ms(TICK_MS);
         applied.into_iter().for_each(|tables| host.handle_tables(tables));
         host.handle_tick(now);
@@ -221,6 +223,7 @@ impl Fleet {
 
     fn stop_with(&mut self, node: usize, fault: fn(&mut Script, usize)) {
         self.machines[node].host = None;
+        self.machines[node].open_calls = 0;
         for shard in &mut self.shards {
             fault(shard, node);
             shard.world.host_inputs.iter_mut().for_each(|inputs| inputs.retain(|(to, _)| *to != node));

@@ -165,6 +165,7 @@ impl Fleet {
 
         if let Some(host) = &mut self.machines[node].host {
             host.handle_call(now, self.last_call, UnfinishedCall::new(now, call));
+            self.machines[node].open_calls += 1;
         }
         self.last_call
     }
@@ -327,7 +328,10 @@ impl Fleet {
                         self.machines[node].host.as_mut().expect("it has replied").handle_detached_call(now, release);
                     }
                 }
-                HostOutput::Call(id, reply) => assert!(self.replies.insert(id, reply).is_none(), "a second reply"),
+                HostOutput::Call(id, reply) => {
+                    assert!(self.replies.insert(id, reply).is_none(), "a second reply");
+                    self.machines[node].open_calls -= 1;
+                }
                 HostOutput::Connection(connection, shard, output) => self.send_to(node, connection, shard, output),
             }
         }
