@@ -7,6 +7,7 @@
 //! # Source
 //! P10; failure rules 3 and 4.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -65,18 +66,38 @@ pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Findi
         on_finding(Finding { path: path.to_path_buf(), offset, what: error_chain(&*error), is_damage: true, at: None });
     }
 
+    let mut missing = registered_replicas(disk, data_dir).unwrap_or_default();
     for shard in stored_replicas(disk, data_dir) {
         let Summary { files, bytes, damages, notes } = match verify(disk, &replica_dir(data_dir, shard), on_finding) {
             // A crash can leave an empty directory, while a replica is created or deleted.
             Err(VerifyError::NoData { .. }) => continue,
             other => other?,
         };
+        missing.remove(&shard);
         summary.files += files;
         summary.bytes += bytes;
         summary.damages += damages;
         summary.notes += notes;
     }
+
+    for shard in missing {
+        let what = format!("this node's replica of shard {shard} is missing");
+        on_finding(Finding { path: replica_dir(data_dir, shard), offset: 0, what, is_damage: true, at: None });
+        summary.damages += 1;
+    }
     Ok(summary)
+}
+
+/// The further shards that a node's saved tables expect it to store; `None` without a readable identity and tables.
+fn registered_replicas(disk: &dyn Disk, data_dir: &Path) -> Option<BTreeSet<ShardId>> {
+    let Identity { cluster_id, node_id, .. } = Identity::read(disk, data_dir).ok()??;
+    let tables = read_tables(disk, data_dir, cluster_id).ok()??;
+
+    let stored = tables.placement.shards().iter().filter(|(_, row)| {
+        let is_registered = row.replicas.get(&node_id).is_some_and(|incarnation| *incarnation > 0);
+        is_registered && !row.awaits_restore && !row.leaving.contains_key(&node_id)
+    });
+    Some(stored.map(|(shard, _)| *shard).collect())
 }
 
 /// Runs the startup checks for the node that the identity file names.

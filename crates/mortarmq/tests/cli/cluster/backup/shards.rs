@@ -112,6 +112,24 @@ fn p11_partial_backups_are_refused() {
 }
 
 #[test]
+fn p11_verify_reports_a_lost_replica() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut broker = single_with_two_shards(&folder, &[]);
+    broker.stop();
+    let verify = || run(&["verify", broker.data_dir.to_str().unwrap()]);
+    assert_eq!(verify().code, Some(0));
+
+    let replica = broker.data_dir.join("shards/1");
+    std::fs::remove_dir_all(&replica).unwrap();
+    let without_directory = verify();
+    std::fs::create_dir(&replica).unwrap();
+
+    for done in [without_directory, verify()] {
+        assert!(done.code == Some(1) && done.stdout.contains("replica of shard 1 is missing"), "{done:?}");
+    }
+}
+
+#[test]
 fn backups_succeed_while_instructions_keep_coming() {
     let folder = tempfile::tempdir().unwrap();
     let broker = single_with_two_shards(&folder, &[]);
