@@ -262,8 +262,9 @@ registry! {
         "list the parent's children";
     LinkConflict = 0x0019
         [StaysOpen, Refused, RetryIsVain, Client] LINK_CONFLICT:
-        "the request conflicts with a link between a parent and a child, such as a publish to a delay child",
-        "use the parent, or detach the child";
+        "the request conflicts with a link between a parent and a child, such as a publish to a delay child, or \
+         it needs a topic move that failed",
+        "use the parent, or detach the child; after a failed move, fix the cause that the message names";
     UnknownNode = 0x001A
         [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_NODE:
         "the cluster has no node with this id",
@@ -374,7 +375,7 @@ registry! {
         "match the existing exchange, or use another name";
     Backpressure = 0x4001
         [StaysOpen, Refused, RetryHelps, Client] BACKPRESSURE:
-        "a queue or buffer in the broker is full",
+        "a queue or buffer in the broker is full, or the request waits for a topic to move",
         "back off for retry_after_ms, then retry";
     QuotaExceeded = 0x4002
         [StaysOpen, Refused, RetryHelps, Client] QUOTA_EXCEEDED:
@@ -406,7 +407,7 @@ registry! {
         "retry when consumers have caught up, or raise the limit";
     QuorumLost = 0x6001
         [StaysOpen, Unknown, RetryHelps, Client] QUORUM_LOST:
-        "a majority did not confirm the write in time; it may still commit",
+        "a majority did not respond in time; unless it was refused, a write may still commit",
         "retry; a publish with the same sequence number is stored at most once";
     ReadOnlyDegraded = 0x6002
         [StaysOpen, Refused, RetryHelps, Client] READ_ONLY_DEGRADED:
@@ -438,7 +439,7 @@ registry! {
         "no action is needed";
     DivergentCommitted = 0x6009
         [StaysOpen, Refused, RetryIsVain, Client] DIVERGENT_COMMITTED:
-        "the shard is quarantined because its log contradicts committed entries",
+        "this node's copy of the data is quarantined because its log contradicts committed entries",
         "see runbook RB-2";
     QuorumRecovered = 0x600a
         [StaysOpen, Refused, RetryHelps, Peer] QUORUM_RECOVERED:

@@ -10,7 +10,7 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// Check that every consumer group's message counters add up
 ///
 /// Columns: topic, group, produced, delivered (acked), dropped, dlq, depth (unsettled), difference (produced minus the
-/// other four). All are read at one commit index. Exits with 1 if a difference is not 0. Topics without a group are
+/// other four). Each row is read at one commit index. Exits with 1 if a difference is not 0. Topics without a group are
 /// listed on stderr.
 ///
 /// Links are always checked. A terminal shows them in a second table, and `--links` prints them alone: parent, child,

@@ -13,6 +13,7 @@ pub(crate) enum Command {
     /// Show the current leader
     ///
     /// Works on any node. Columns: leader_id, leader_epoch, quorum_state (as in `broker status`).
+    /// With several shards, this describes shard 0; see `shards list`.
     #[command(after_help = "Examples:\n  mortarmq leader get")]
     Get(GetArgs),
     /// Transfer leadership to another node

@@ -44,7 +44,8 @@ pub(crate) enum Command {
     Address(change::AddressArgs),
     /// Readmit a node that was restarted with an empty data directory
     ///
-    /// Works on any node. Waits until the node has caught up and is a voter again.
+    /// Works on any node. If the node was a voter, waits until it has caught up and votes again. With several shards, its
+    /// other replicas catch up afterwards; see `shards list`.
     #[command(after_help = "Examples:\n  mortarmq members readmit 2")]
     Readmit(ReadmitArgs),
 }

@@ -13,8 +13,8 @@ use crate::output::{Cell, Progress, RowArgs, note, one_line, shell_word, utc};
 
 /// Create a new single-node cluster from a backup or from a stopped node's data
 ///
-/// Runs offline and only reads the source. A backup is verified first. The data directory of one surviving node is restored to
-/// the end of its log; use that when a majority of the nodes is lost for good. Grow the result with `mortarmq members add`.
+/// Runs offline, and writes only to --data-dir. A backup is verified first. The data directory of one surviving voter is restored to
+/// the end of its log; use that when a majority of the voters is lost for good. Grow the result with `mortarmq members add`.
 /// Of a node's damaged or missing partition files, the readable part is restored, and a warning names each one.
 ///
 /// Columns: commit_index and written_at of the last restored command, topics, and the epoch at the end of the source's log.
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// A backup, or the data directory of a stopped node
     #[arg(value_parser = mortarmq_text::path::expand)]
     dir: PathBuf,
-    /// Data directory to create; it must be missing or empty
+    /// Data directory to create; it must be missing or empty, unless --shard is above 0
     #[arg(long, value_name = "DIR", value_parser = mortarmq_text::path::expand)]
     data_dir: PathBuf,
     /// The node_id of the node that will use it [default: 0]
@@ -169,7 +169,10 @@ fn shard_not_restored(error: &RestoreError) -> Failure {
         RestoreError::NotAwaited(..) => {
             "run mortarmq shards recover SHARD NODE, and let that node run until its log asks for the restore"
         }
-        RestoreError::Tables(_) => "check the permissions of that file, or recover the shard on another node",
+        RestoreError::Tables(_) => {
+            "if it is damaged, run the node until its log asks for the restore, which writes it again"
+        }
+        RestoreError::Identity(_) => "check the directory of that file with mortarmq verify",
         RestoreError::Incomplete(_) => {
             "use another survivor or a newer backup; --allow-damage gives up what is missing"
         }

@@ -29,7 +29,8 @@ pub(crate) enum Command {
     Add(AddArgs),
     /// Move a shard's replica to another node
     ///
-    /// The new replica copies the data and votes before the old one leaves. The old one may be down.
+    /// The new replica copies the data and votes before the old one leaves. The old one may be down. For shard 0, use
+    /// `members replace`.
     #[command(after_help = "Examples:\n  mortarmq shards move 1 2 5")]
     Move(MoveArgs),
     /// Even out the replicas over the nodes, and the topics over the shards

@@ -17,7 +17,7 @@ pub(crate) struct AddArgs {
     /// IDs of the new nodes
     #[arg(value_name = "ID", required = true)]
     ids: Vec<u16>,
-    /// Give the nodes no copy of the data: they serve clients, and do not vote
+    /// Add the nodes without a vote or a copy of the data; they serve clients, and can hold any shards that you add
     #[arg(long)]
     no_replica: bool,
     #[command(flatten)]

@@ -68,7 +68,7 @@ fn nobody_there_is_exit_code_3_and_says_how_to_start_a_broker() {
 #[test]
 fn explain_finds_a_code_by_name_and_by_number() {
     let expected = "QUORUM_LOST (0x6001)\n  \
-        meaning      a majority did not confirm the write in time; it may still commit\n  \
+        meaning      a majority did not respond in time; unless it was refused, a write may still commit\n  \
         outcome      unknown: the request may have taken effect\n  \
         retry helps  yes\n  \
         connection   stays open\n  \
