@@ -4,6 +4,8 @@
 //! or remove one. Give a new response field `#[serde(default)]`, so that a new command line can still read an older
 //! broker.
 
+#![warn(missing_docs)]
+
 mod backups;
 mod balance;
 mod broker;

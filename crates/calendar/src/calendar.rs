@@ -42,7 +42,6 @@ pub enum CalendarError {
     /// The expression cannot be parsed.
     #[error("invalid cron expression {expression:?}: {cause}")]
     Expression {
-        /// The expression.
         expression: String,
         /// The rule that it breaks.
         cause: String,

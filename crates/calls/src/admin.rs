@@ -18,15 +18,9 @@ use crate::{BackupId, BackupOperation, JobAddress, JobChange, NodeChange};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Query {
     /// Counters of all topics, or of one.
-    Stats {
-        /// The topic's name.
-        topic: Option<String>,
-    },
+    Stats { topic: Option<String> },
     /// The balance of all groups, or of one topic's groups.
-    Balance {
-        /// The topic's name.
-        topic: Option<String>,
-    },
+    Balance { topic: Option<String> },
     /// Totals over the selected topics, and one page of them.
     Summary(TopicSelection),
     /// A page of schedules. Needs apply version 3.
@@ -44,20 +38,12 @@ pub enum Query {
         name: String,
     },
     /// The groups of one topic.
-    Groups {
-        /// The topic's name.
-        topic: String,
-    },
+    Groups { topic: String },
     /// The children of one topic.
-    Children {
-        /// The topic's name.
-        topic: String,
-    },
+    Children { topic: String },
     /// Messages, without leasing any.
     Peek {
-        /// The topic's name.
         topic: String,
-        /// The partition.
         partition: Partition,
         /// The first sequence wanted.
         from: Seq,
@@ -68,7 +54,6 @@ pub enum Query {
     DeadLetters {
         /// The name of the source topic.
         topic: String,
-        /// The partition.
         partition: Partition,
         /// The first sequence wanted, in the dead-letter topic.
         from: Seq,
@@ -82,9 +67,7 @@ pub enum Query {
     },
     /// The history of one message.
     Trace {
-        /// The topic's name.
         topic: String,
-        /// The partition.
         partition: Partition,
         /// The message.
         seq: Seq,
@@ -106,10 +89,7 @@ pub enum Query {
     #[serde(rename = "Members")]
     Nodes,
     /// A topic's queue with its profile, counts and move tasks.
-    Queue {
-        /// The topic's name.
-        topic: String,
-    },
+    Queue { topic: String },
     /// Topics as a pipeline looks them up. Needs apply version 3.
     Metadata {
         /// Their names; empty for all topics.
@@ -172,61 +152,46 @@ impl Query {
 pub enum AdminOperation {
     /// Drops the unsettled messages of one or all of a topic's groups.
     Purge {
-        /// The topic's name.
         topic: String,
         /// The group's name; `None` for all groups.
         group: Option<String>,
     },
     /// Moves a group to another position.
     Seek {
-        /// The topic's name.
         topic: String,
-        /// The group's name.
         group: String,
         /// The target position.
         to: SeekTarget,
     },
     /// Moves a group to the first messages published at or after a time.
     SeekTime {
-        /// The topic's name.
         topic: String,
-        /// The group's name.
         group: String,
         /// The time, by the leader's wall clock.
         time: WallTime,
     },
     /// Deletes a group and drops its unsettled messages.
-    DeleteGroup {
-        /// The topic's name.
-        topic: String,
-        /// The group's name.
-        group: String,
-    },
+    DeleteGroup { topic: String, group: String },
     /// Redrives or purges dead letters. The response is sent once all are processed, however long that takes.
     DeadLetters(DeadLetterOperation),
     /// Cancels or reschedules one job. Needs apply version 3.
     Job(JobChange),
     /// Changes a topic's settings or adds partitions.
     ChangeTopic {
-        /// The topic's name.
         topic: String,
         /// Settings and their values, as in the options of a DECLARE.
         settings: Settings,
     },
     /// Changes a group's settings.
     ChangeGroup {
-        /// The topic's name.
         topic: String,
-        /// The group's name.
         group: String,
         /// Settings and their values, as in the options of a SUB.
         settings: Settings,
     },
     /// Pauses or resumes a group. Needs apply version 3.
     SetPaused {
-        /// The topic's name.
         topic: String,
-        /// The group's name.
         group: String,
         /// Whether the group is paused afterward.
         is_paused: bool,
@@ -250,10 +215,7 @@ pub enum AdminOperation {
     },
     /// Readmits a node that lost its data, under the incarnation that it requested. The response is sent once it is admitted
     /// as a learner. It is promoted when it has caught up.
-    Readmit {
-        /// The node.
-        node: NodeId,
-    },
+    Readmit { node: NodeId },
     /// Changes the node table. The response is sent once the table is applied; the membership follows it later.
     Nodes(NodeChange),
     /// Starts a backup. The response is sent once its checkpoint is written and pinned.
@@ -266,7 +228,6 @@ pub enum AdminOperation {
     AddShards(crate::NewShards),
     /// Replaces a replica of a shard other than 0. The response is sent once the placement table says so. Needs apply version 3.
     MoveReplica {
-        /// The shard.
         shard: ShardId,
         /// The node that has the replica.
         from: NodeId,
@@ -275,14 +236,12 @@ pub enum AdminOperation {
     },
     /// Abandons the replicas of a leaderless shard other than 0. The response is as for [`Self::MoveReplica`]. Needs apply version 3.
     RecoverShard {
-        /// The shard.
         shard: ShardId,
         /// The node on which it is to be restored.
         node: NodeId,
     },
     /// As [`Self::Transfer`], in any shard. Needs apply version 3.
     TransferShard {
-        /// The shard.
         shard: ShardId,
         /// The transferee.
         to: NodeId,
@@ -361,12 +320,10 @@ pub enum CatalogChange {
         schema: Option<String>,
         /// The link that makes it a child.
         link: Option<NewLink>,
-        /// The topic's profile.
         profile: Option<Box<Profile>>,
     },
     /// Changes a topic's settings, its queue, its schema and its profile atomically.
     ChangeTopic {
-        /// The topic.
         topic: TopicIncarnation,
         /// Topic settings.
         settings: Settings,
@@ -379,7 +336,6 @@ pub enum CatalogChange {
     },
     /// Deletes a topic.
     DeleteTopic {
-        /// The topic.
         topic: TopicIncarnation,
         /// Its name, for the error if it is gone.
         name: String,
@@ -388,50 +344,38 @@ pub enum CatalogChange {
     Queue {
         /// The secret of the connection, as in a [`crate::MemberRequest`].
         secret: u64,
-        /// The operation.
         operation: crate::QueueOperation,
     },
     /// Transfers a topic. Needs apply version 3.
     SetOwner {
-        /// The topic.
         topic: TopicIncarnation,
         /// The name of a user or token; empty for none.
         owner: String,
     },
     /// Creates a group, or checks that it has the given settings. Needs apply version 3.
     CreateGroup {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The group's name.
         group: String,
         /// Its settings and `start`, as in the options of a SUB.
         options: Settings,
     },
     /// Links a child to a parent. The response describes the parent.
     Attach {
-        /// The child.
         child: TopicIncarnation,
         /// The parent and the terms.
         link: NewLink,
     },
     /// Ends a link. The response counts the messages that were not copied yet as dropped.
-    Detach {
-        /// The parent.
-        parent: TopicIncarnation,
-        /// The child.
-        child: TopicIncarnation,
-    },
+    Detach { parent: TopicIncarnation, child: TopicIncarnation },
     /// Creates or deletes an exchange or a binding. Needs apply version 3.
     Exchange(Box<ExchangeCommand>),
     /// Creates, changes or deletes a user.
     User(ChangeUser),
     /// Changes a schedule. Needs apply version 3.
     Schedule {
-        /// The topic.
         topic: TopicIncarnation,
         /// The schedule's name.
         name: String,
-        /// The change.
         change: crate::ScheduleChange,
     },
     /// Starts a move task. Its id is the commit index of the response.

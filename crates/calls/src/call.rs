@@ -44,7 +44,6 @@ pub enum Call {
 /// A consumer group of one topic incarnation. The group need not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct GroupName {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The group's name.
     pub name: String,
@@ -53,7 +52,6 @@ pub struct GroupName {
 /// The terms of a receive. A group that does not exist is created, starting at the earliest message.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Receive {
-    /// The group.
     pub group: GroupName,
     /// 63 random bits, not 0. A retry under the same holder gets the leases of the first attempt instead of new ones.
     pub holder: MemberId,
@@ -88,9 +86,7 @@ pub struct Worker {
 /// Identifies a lease. It needs no secret, because the caller's grant authorizes a settle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Receipt {
-    /// The message's partition.
     pub partition: Partition,
-    /// The message's sequence.
     pub seq: Seq,
     /// The delivery id, masked so that the receipt matches no lease of another cluster, topic, group or message.
     pub nonce: u64,
@@ -134,9 +130,7 @@ pub enum CallResponse {
 /// The messages that a receive has leased; none if its wait ended first.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Received {
-    /// The group.
     pub group: GroupName,
-    /// The messages.
     pub messages: Vec<Delivery>,
     /// Whether the client can repeat the receive and get the same leases.
     pub is_repeatable: bool,

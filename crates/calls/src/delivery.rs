@@ -11,9 +11,7 @@ use crate::numbered;
 /// One leased message to send.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Delivery {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The message.
     pub seq: Seq,

@@ -8,11 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Identifies a job.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct JobAddress {
-    /// The topic's name.
     pub topic: String,
     /// The group's name; `None` for the topic's only group, or else its queue.
     pub group: Option<String>,
-    /// The partition.
     pub partition: Partition,
     /// The message.
     pub seq: Seq,
@@ -21,7 +19,6 @@ pub struct JobAddress {
 /// A cancel or reschedule.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct JobChange {
-    /// The job.
     pub job: JobAddress,
     /// The change.
     pub action: JobAction,

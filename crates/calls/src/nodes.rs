@@ -34,19 +34,14 @@ pub enum NodeEdit {
     Invite(Vec<(NodeId, NodeAddresses)>),
     /// Removes a node, but only if it is unreachable.
     Forget {
-        /// The node.
         node: NodeId,
         /// The numbers of nodes that the change may end with.
         sizes: SizeRule,
     },
     /// Cancels a removal.
-    Keep {
-        /// The node.
-        node: NodeId,
-    },
+    Keep { node: NodeId },
     /// Changes a node's addresses.
     Address {
-        /// The node.
         node: NodeId,
         /// The addresses that change.
         addresses: AddressRequest,

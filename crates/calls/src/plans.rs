@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 pub struct FamilyLoad {
     /// The name of its oldest topic.
     pub topic: String,
-    /// Its shard.
     pub shard: ShardId,
     /// The size of its retained messages.
     pub bytes: u64,
@@ -20,7 +19,6 @@ pub struct FamilyLoad {
 /// A request to start a plan.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NewPlan {
-    /// Its goal.
     pub goal: Goal,
     /// The moves of families. The leader adds those of replicas.
     pub steps: Vec<Step>,

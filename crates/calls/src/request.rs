@@ -63,7 +63,6 @@ pub enum Request {
     Member(Box<crate::MemberRequest>),
     /// Changes the credit window of a subscription.
     Credit {
-        /// The subscription.
         subscription: u16,
         /// Whether the amounts are added to the window or replace it.
         add: bool,
@@ -74,7 +73,6 @@ pub enum Request {
     },
     /// Requests one batch of messages. The response is sent when it is ready, outside the reply order.
     Pull {
-        /// The subscription.
         subscription: u16,
         /// Maximum number of messages, at least 1.
         max_messages: u16,
@@ -86,12 +84,7 @@ pub enum Request {
         wait_ms: u16,
     },
     /// Settles deliveries; the items are folded into runs, [`mortarmq_shard::command::ITEMS_MAX`] deliveries at most.
-    Settle {
-        /// The subscription.
-        subscription: u16,
-        /// The items.
-        items: Vec<SettleItem>,
-    },
+    Settle { subscription: u16, items: Vec<SettleItem> },
     /// Settles deliveries of a group without a subscription. The node makes this request for a [`crate::Call::Settle`].
     SettleGroup {
         /// The group.
@@ -117,7 +110,6 @@ pub enum Request {
     },
     /// Confirms a notice of an exclusive group.
     ConfirmNotice {
-        /// The subscription.
         subscription: u16,
         /// The notice's kind.
         kind: NoticeKind,
@@ -126,7 +118,6 @@ pub enum Request {
     },
     /// Keeps a session alive, or ends it.
     Heartbeat {
-        /// The subscription.
         subscription: u16,
         /// Whether the member leaves.
         leave: bool,
@@ -139,7 +130,6 @@ pub enum Request {
 /// after that has ended.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct GroupSettles {
-    /// The group.
     pub group: GroupName,
     /// The items, as for [`Request::Settle`].
     pub items: Vec<SettleItem>,
@@ -239,9 +229,7 @@ impl Request {
 /// Joins a group. The state machine validates the names.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Subscribe {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The group's name.
     pub group: String,
     /// Whether the group is exclusive. `options` may only repeat this.
     pub is_exclusive: bool,
@@ -264,10 +252,8 @@ pub struct Subscribe {
 /// A delivery that a connection could not send. Its lease is released (failure rule 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Unsent {
-    /// The partition.
     pub partition: Partition,
     /// The message.
     pub seq: Seq,
-    /// The delivery.
     pub delivery_id: mortarmq_types::DeliveryId,
 }

@@ -22,11 +22,9 @@ pub enum Response {
     Pong,
     /// The topic was created, or already existed.
     Declared {
-        /// The topic.
         topic: TopicIncarnation,
         /// Its name, with its exact spelling.
         name: String,
-        /// Its partitions.
         partitions: u16,
         /// Whether it already existed, with the same settings.
         existed: bool,
@@ -50,7 +48,6 @@ pub enum Response {
     Subscribed {
         /// The handle that the edge chose.
         subscription: u16,
-        /// The member.
         member: MemberId,
         /// The secret needed to resume the session.
         secret: u64,
@@ -61,7 +58,6 @@ pub enum Response {
     },
     /// A [`crate::MemberRequest`] has opened a session.
     Joined {
-        /// The topic.
         topic: TopicIncarnation,
         /// The time without a heartbeat after which the session ends.
         session_ms: u64,
@@ -112,7 +108,6 @@ pub struct MetadataView {
 pub struct TopicMetadata {
     /// The incarnation, which the edge maps to a handle.
     pub topic: TopicIncarnation,
-    /// The name.
     pub name: String,
     /// The number of partitions.
     pub partitions: u16,

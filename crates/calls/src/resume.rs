@@ -9,11 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct Resume {
     /// The subscription, which keeps its id.
     pub subscription: u16,
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The group's name.
     pub group: String,
-    /// The member.
     pub member: MemberId,
     /// The secret of its session.
     pub secret: u64,

@@ -44,7 +44,6 @@ pub struct ScheduleSelection {
 /// A page of schedules, ordered by topic and name.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct ScheduleList {
-    /// The schedules.
     pub schedules: Vec<ScheduleStatus>,
     /// The start of the next page, if there is one.
     pub next: Option<(String, String)>,

@@ -15,14 +15,12 @@ pub enum StreamInput {
     Requests(Vec<Request>),
     /// Deliveries missed their send deadline, and are released (failure rule 7).
     Unsent {
-        /// Their subscription.
         subscription: u16,
         /// The deliveries.
         unsent: Vec<Unsent>,
     },
     /// A closing connection did not accept deliveries. They are released if it is evicted.
     Refused {
-        /// Their subscription.
         subscription: u16,
         /// The deliveries.
         unsent: Vec<Unsent>,
@@ -37,7 +35,6 @@ pub enum StreamInput {
 
 /// An output for a client's connection.
 #[derive(Debug, Deserialize, Serialize)]
-#[expect(missing_docs, reason = "the variants of the node's `Output` document these fields")]
 pub enum StreamOutput {
     /// Replies, in request order.
     Replies(Vec<Reply>),

@@ -21,7 +21,6 @@ pub struct TopicsView {
 pub struct QueueView {
     /// When the topic was created.
     pub created_at: WallTime,
-    /// The topic's profile.
     pub profile: Profile,
     /// The queue's `lease_ms`.
     pub lease_ms: u64,
@@ -44,7 +43,6 @@ pub struct QueueView {
 /// The messages found, starting at the requested sequence.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct PeekView {
-    /// The topic's name.
     pub topic: String,
     /// The messages, ascending.
     pub messages: Vec<PeekedMessage>,
@@ -53,9 +51,7 @@ pub struct PeekView {
 /// One stored message.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct PeekedMessage {
-    /// The partition.
     pub partition: u16,
-    /// The sequence.
     pub sequence: u64,
     /// When it was published, for display.
     pub published_at_ms: u64,
@@ -67,7 +63,6 @@ pub struct PeekedMessage {
     pub record: Record,
     /// The key; empty for none.
     pub key: Bytes,
-    /// The value.
     pub value: Bytes,
     /// Names and values of the headers.
     pub headers: Vec<(Bytes, Bytes)>,

@@ -13,7 +13,6 @@ pub enum Contract {
 /// Options for a check.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Options {
-    /// The contract.
     pub contract: Contract,
     /// If set, faults explain no findings.
     pub is_strict: bool,

@@ -73,7 +73,6 @@ pub struct Read {
 /// The counts of one rule.
 #[derive(Debug, Clone, Copy)]
 pub struct RuleLine {
-    /// The rule.
     pub rule: Rule,
     /// Number of checks made.
     pub judged: u64,
@@ -88,7 +87,6 @@ pub struct RuleLine {
 /// A violation, or an apparent one with an explanation.
 #[derive(Debug, Clone)]
 pub struct Finding {
-    /// The rule.
     pub rule: Rule,
     /// The consumer group.
     pub path: Option<String>,

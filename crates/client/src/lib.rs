@@ -116,6 +116,8 @@
 //! To read the engine, start with `engine/producer_stream.rs` (sequence numbers and retries), then
 //! `engine/subscription.rs` (group membership) and `engine/dispatch.rs` (per-key ordering).
 
+#![warn(missing_docs)]
+
 mod backoff;
 mod client;
 mod connection;

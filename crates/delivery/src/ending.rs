@@ -15,7 +15,6 @@ use crate::{
 /// A delivery that ended. There is exactly one for each delivery that was leased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// The message's sequence.
     pub seq: Seq,
     /// The delivery's id.
     pub delivery_id: DeliveryId,

@@ -52,7 +52,6 @@ pub struct LeaseLimits {
 /// A lease that was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leased {
-    /// The message's sequence.
     pub seq: Seq,
     /// Identifies this delivery.
     pub delivery_id: DeliveryId,
@@ -85,7 +84,6 @@ impl Leased {
 /// A message that was dropped instead of delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dropped {
-    /// The message's sequence.
     pub seq: Seq,
     /// The reason for the drop.
     pub reason: DropReason,

@@ -30,7 +30,6 @@ impl MessageMeta {
 pub struct DuePosition {
     /// When the message becomes due.
     pub due: TopicTime,
-    /// The message's sequence.
     pub seq: Seq,
 }
 

@@ -127,7 +127,6 @@ pub enum SnapshotError {
     /// A field has an invalid value, or contradicts another field.
     #[error("invalid value {found} in field {field}")]
     Field {
-        /// The field.
         field: &'static str,
         /// The value found.
         found: u64,

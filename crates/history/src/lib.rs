@@ -31,6 +31,8 @@
 //! The lines of one file are returned in file order. Several files are merged by the call time of their next line, which keeps
 //! the output roughly in time order if each file is, and guarantees nothing otherwise.
 
+#![warn(missing_docs)]
+
 mod mark;
 mod parse;
 mod reader;

@@ -15,7 +15,6 @@ pub(crate) struct Handles {
 
 /// An open file or directory.
 pub(crate) struct Handle {
-    /// The inode.
     pub(crate) inode: u64,
     /// The directory's entries when the listing began, so that a reader that deletes as it goes misses none.
     pub(crate) entries: Vec<Entry>,
@@ -27,7 +26,6 @@ pub(crate) struct Entry {
     pub(crate) inode: u64,
     /// Whether the inode is a directory.
     pub(crate) is_directory: bool,
-    /// The name.
     pub(crate) name: OsString,
 }
 

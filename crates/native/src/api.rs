@@ -24,7 +24,6 @@ pub struct Api {
 pub struct Config {
     /// This node.
     pub node_id: NodeId,
-    /// Its cluster.
     pub cluster_id: [u8; 16],
     /// The address of its client listener.
     pub client_address: SocketAddr,

@@ -39,20 +39,11 @@ pub enum Change {
         new: u64,
     },
     /// A learner becomes a voter.
-    Promote {
-        /// Its id.
-        id: u64,
-    },
+    Promote { id: u64 },
     /// Adds a node that is not a member, as a learner.
-    AddLearner {
-        /// Its id.
-        id: u64,
-    },
+    AddLearner { id: u64 },
     /// Removes a voter or a learner.
-    Remove {
-        /// Its id.
-        id: u64,
-    },
+    Remove { id: u64 },
 }
 
 /// A node's role in the Raft group.

@@ -34,7 +34,6 @@ pub enum Output {
     Send {
         /// The receiver's Raft id.
         to: u64,
-        /// The message.
         message: PeerMessage,
     },
     /// A read requested by [`crate::Replica::request_read`] may be served from the current state: everything up to
@@ -54,7 +53,6 @@ pub enum Output {
     Role {
         /// The leader of the epoch, if known.
         leader: Option<u64>,
-        /// The epoch.
         epoch: Epoch,
         /// Whether this replica is that leader.
         is_leader: bool,

@@ -40,7 +40,6 @@ pub enum RefusedMessage {
     Term {
         /// The entry's log index.
         log_index: u64,
-        /// Its term.
         term: u64,
     },
     /// An entry holds a membership change that this build does not know.

@@ -11,14 +11,12 @@ use crate::replica::Replica;
 pub enum Promise {
     /// The sender votes for no other candidate in this epoch.
     Vote {
-        /// The epoch.
         epoch: Epoch,
         /// The candidate's Raft id.
         candidate: u64,
     },
     /// The sender holds the log of this epoch's leader up to an index.
     Log {
-        /// The epoch.
         epoch: Epoch,
         /// The last log index.
         log_index: u64,

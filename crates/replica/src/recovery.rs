@@ -65,7 +65,6 @@ pub enum RecoveryError {
     Term {
         /// The entry's log index.
         log_index: u64,
-        /// Its term.
         term: u64,
     },
     /// The term or commit index decreased, or a second vote was cast in one term (P10).

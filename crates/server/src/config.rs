@@ -79,7 +79,6 @@ pub struct Config {
     pub allow_anonymous: bool,
     /// The limits per identity.
     pub limits: mortarmq_service::Limits,
-    /// The data directory.
     pub data_dir: PathBuf,
     /// The directory that the file names, if only the same path in the working directory holds data.
     pub unused_data_dir: Option<PathBuf>,
@@ -156,7 +155,6 @@ pub struct Config {
 /// Where the value of a key came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The key.
     pub key: &'static str,
     /// Its effective value, as text.
     pub value: String,

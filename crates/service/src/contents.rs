@@ -10,7 +10,6 @@ use mortarmq_wire::RecordBody;
 pub struct Contents<'a> {
     /// The key; empty for none.
     pub key: &'a [u8],
-    /// The value.
     pub value: &'a [u8],
     /// Names and values of the headers.
     pub headers: Vec<Header<'a>>,

@@ -20,7 +20,6 @@ use crate::topics::described;
 /// The topic that a child is to be attached to.
 #[derive(Clone, Debug)]
 pub struct Parent {
-    /// Its name.
     pub name: String,
     /// How long after its commit a message is copied; 0 for at once.
     pub delay_ms: u64,

@@ -42,7 +42,6 @@ pub struct Publish {
 pub struct Message {
     /// The key; empty for none.
     pub key: Bytes,
-    /// The value.
     pub value: Bytes,
     /// Names and values of the headers.
     pub headers: Vec<(Bytes, Bytes)>,

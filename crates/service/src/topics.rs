@@ -20,7 +20,6 @@ use crate::schemas::refused;
 /// A topic to create.
 #[derive(Clone, Debug, Default)]
 pub struct NewTopic {
-    /// Its name.
     pub name: String,
     /// Its settings. Group settings among them also apply to its queue.
     pub settings: Settings,

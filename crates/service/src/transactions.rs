@@ -14,9 +14,7 @@ use crate::queue::{Queue, mismatch};
 /// The leases that a transaction acks.
 #[derive(Clone, Copy, Debug)]
 pub struct Acks<'a> {
-    /// Their topic.
     pub topic: &'a str,
-    /// Their group.
     pub group: &'a str,
     /// At least one lease.
     pub receipts: &'a [Receipt],

@@ -43,7 +43,6 @@ pub struct Listing {
     pub schemas: Vec<Arc<str>>,
     /// Its highest priority; 0 if it has no priorities.
     pub max_priority: u8,
-    /// Its profile.
     pub profile: Arc<Profile>,
     /// Whether it has only the incarnation, because the node has yet to reach the topic's shard. No shard stores such a listing.
     #[serde(skip)]

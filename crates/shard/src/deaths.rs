@@ -11,9 +11,7 @@ pub struct Deaths(Vec<DeathEntry>);
 /// The deaths in one topic for one reason.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct DeathEntry {
-    /// The topic's name.
     pub topic: String,
-    /// The reason.
     pub reason: DeathReason,
     /// The number of such deaths.
     pub count: u64,

@@ -30,9 +30,7 @@ pub enum Effect {
     SegmentBytes(u64),
     /// Delete the files of a partition that hold only messages below a sequence.
     Trim {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// Messages below this sequence are no longer needed.
         below: Seq,
@@ -45,7 +43,6 @@ pub enum Effect {
     MemberEnded {
         /// The group.
         path: PathId,
-        /// The member.
         member: MemberId,
     },
     /// Tell a member of an exclusive group that it gains or loses a partition.
@@ -54,9 +51,7 @@ pub enum Effect {
     PathMoved(PathId),
     /// An idle group was deleted, along with its unsettled messages.
     GroupExpired {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The group's name.
         group: String,
         /// The number of unsettled messages dropped.
         dropped: u64,
@@ -80,11 +75,8 @@ pub enum Effect {
 /// A message to append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendEffect {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
-    /// The message's sequence.
     pub seq: Seq,
     /// The command that stored it.
     pub commit_index: CommitIndex,
@@ -101,9 +93,7 @@ pub struct AppendEffect {
 /// The location of a stored message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageLocation {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The message.
     pub seq: Seq,
@@ -145,9 +135,7 @@ pub struct FeedEffect {
 /// The location of a copy in the child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlacedCopy {
-    /// The partition.
     pub partition: Partition,
-    /// The sequence.
     pub seq: Seq,
     /// The index entry, which is that of the original, with its expiry on the child's clock.
     pub fact: MessageMeta,
@@ -156,7 +144,6 @@ pub struct PlacedCopy {
 /// Leased messages of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeliverEffect {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The group.
     pub path: PathId,
@@ -164,7 +151,6 @@ pub struct DeliverEffect {
     pub member: MemberId,
     /// The terms of the leases.
     pub grant: Grant,
-    /// The partition.
     pub partition: Partition,
     /// The `Deliver` command.
     pub commit_index: CommitIndex,
@@ -177,21 +163,15 @@ pub struct DeliverEffect {
 /// An event for the ledger of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerEffect {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
-    /// The event.
     pub event: LedgerEvent,
 }
 
 /// A link's event for the ledger of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkEffect {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
-    /// The event.
     pub event: LinkEvent,
 }

@@ -43,9 +43,7 @@ impl IdempotencyKey {
 /// The location of the first publish with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FirstUse {
-    /// The partition.
     pub partition: Partition,
-    /// The sequence.
     pub seq: Seq,
     /// The command that stored it.
     pub commit_index: CommitIndex,

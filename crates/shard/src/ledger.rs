@@ -95,7 +95,6 @@ pub enum LedgerError {
     /// A format version or value that this build does not know.
     #[error("invalid value {found} in ledger event field {field}")]
     Field {
-        /// The field.
         field: &'static str,
         /// The value found.
         found: u8,

@@ -34,7 +34,6 @@ pub enum Outcome {
     },
     /// A topic exists.
     TopicDeclared {
-        /// The topic.
         topic: TopicIncarnation,
         /// Its partition count.
         partitions: u16,
@@ -57,7 +56,6 @@ pub enum Outcome {
     Joined {
         /// The group.
         path: PathId,
-        /// The member.
         member: MemberId,
     },
     /// Messages were leased.
@@ -103,9 +101,7 @@ pub enum Outcome {
 /// The location of a published message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct Published {
-    /// The partition.
     pub partition: Partition,
-    /// The sequence.
     pub seq: Seq,
     /// Whether this was a retry of a publish that was stored before.
     pub deduplicated: bool,

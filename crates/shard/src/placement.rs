@@ -72,7 +72,6 @@ pub struct ShardRow {
 pub struct TopicRow {
     /// Its name and incarnations.
     pub permit: Permit,
-    /// Its shard.
     pub shard: ShardId,
     /// The number of the instruction with its permit or its adoption; 0 if it is older than the table.
     pub since: u64,
@@ -81,7 +80,6 @@ pub struct TopicRow {
 /// The place of an exchange outside shard 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ExchangeRow {
-    /// Its shard.
     pub shard: ShardId,
     /// The number of the instruction with its adoption.
     pub since: u64,

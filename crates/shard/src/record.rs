@@ -54,7 +54,6 @@ pub struct RecordSummary {
 /// A stored record that has been verified.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct Record {
-    /// The producer.
     pub producer_id: ProducerId,
     /// The producer's sequence number.
     pub producer_seq: ProducerSeq,

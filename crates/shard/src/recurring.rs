@@ -32,7 +32,6 @@ pub struct RecurringMessages {
 /// A schedule and its progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Recurring {
-    /// The topic's name.
     pub topic: String,
     /// Its name within the topic.
     pub name: String,
@@ -77,9 +76,7 @@ pub struct Validation {
 pub struct LastMessage {
     /// Its occurrence.
     pub at: WallTime,
-    /// Its partition.
     pub partition: Partition,
-    /// Its sequence.
     pub seq: Seq,
 }
 
@@ -90,7 +87,6 @@ pub struct Definition {
     pub timing: Timing,
     /// The message's key; empty for none.
     pub key: Bytes,
-    /// The message's value.
     pub value: Bytes,
     /// The message's own headers.
     pub headers: BTreeMap<String, String>,

@@ -3,7 +3,7 @@
 //!
 //! Run `.ci/run instructions`. See docs/internals/benchmarking.md for the prerequisites and for how to update a limit.
 
-#![allow(missing_docs, clippy::disallowed_types, reason = "the macros make public items and open files")]
+#![allow(clippy::disallowed_types, reason = "the macros open files")]
 
 use std::hint::black_box;
 use std::sync::Arc;

@@ -13,18 +13,14 @@ use crate::verify::Finding;
 pub enum DamagedRange {
     /// Records of a partition, with their index entries.
     Records {
-        /// The topic's incarnation.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The first damaged record.
         seq: Seq,
     },
     /// Entries of a ledger file.
     Ledger {
-        /// The topic's incarnation.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The number of the ledger file.
         number: u64,

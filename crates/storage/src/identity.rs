@@ -34,7 +34,6 @@ pub(crate) use verify::{check, verify};
 pub struct Identity {
     /// The cluster's ID, generated randomly when the cluster was created.
     pub cluster_id: [u8; 16],
-    /// The node.
     pub node_id: NodeId,
     /// Which of the node's data directories it is: a wiped or replaced one gets the next number.
     pub incarnation: u32,
@@ -67,7 +66,6 @@ pub enum IdentityError {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// The file is corrupt. Nothing was changed (failure rule 3, P11).

@@ -52,7 +52,6 @@ pub enum RepairingError {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// The file is corrupt (P11).

@@ -26,7 +26,6 @@ pub enum SealedFileError {
         doing: &'static str,
         /// The file.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// The file is corrupt or truncated (P11).

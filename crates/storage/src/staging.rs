@@ -82,7 +82,6 @@ pub enum StagingError {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// The fetched files could not be installed.

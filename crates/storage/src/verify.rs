@@ -37,9 +37,7 @@ pub struct Finding {
 /// The partition and record that a damage finding affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FindingAt {
-    /// The topic's incarnation.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The record whose own bytes are damaged, so that it cannot be served. `None` if the damage is in the index, the history or
     /// a file as a whole; only reading then shows which records are available.
@@ -67,15 +65,11 @@ pub enum VerifyError {
     Io {
         /// The directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// The directory has never held a node's data.
     #[error("{} contains no MortarMQ data", .data_dir.display())]
-    NoData {
-        /// The data directory.
-        data_dir: PathBuf,
-    },
+    NoData { data_dir: PathBuf },
 }
 
 /// Reads every file of a data directory and calls `on_finding` for each problem, in the order checkpoint, journal,

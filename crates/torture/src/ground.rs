@@ -43,11 +43,9 @@ pub enum Protocol {
 /// The environment of a scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Ground {
-    /// The disks.
     pub disks: Disks,
     /// The links between the nodes.
     pub links: Links,
-    /// The settings.
     pub settings: Settings,
     /// Whether the nodes see a wall clock of their own.
     pub has_own_clock: bool,

@@ -41,9 +41,7 @@ struct Open {
 /// The roles of the nodes at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub struct Cast {
-    /// The leader.
     pub leader: usize,
-    /// The followers.
     pub followers: [usize; 2],
 }
 

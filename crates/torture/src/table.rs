@@ -19,7 +19,6 @@ pub struct Ended {
     pub silence: Duration,
     /// Duration of the run.
     pub took: Duration,
-    /// The verdict.
     pub verdict: Verdict,
 }
 

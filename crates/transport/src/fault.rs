@@ -87,7 +87,6 @@ pub enum FileFault {
     Read {
         /// The file.
         path: PathBuf,
-        /// The I/O error.
         source: io::Error,
     },
     /// The text is not PEM, or lacks the expected item.

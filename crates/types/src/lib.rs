@@ -4,6 +4,8 @@
 //! time; these types let the compiler catch a mix-up. Read [`position`] first (ordering), then [`identity`] (ids), [`time`] and
 //! [`cause`] (why a delivery ended or a message was dropped). `mutants` lists the bugs for mutation testing.
 
+#![warn(missing_docs)]
+
 mod numbers;
 
 pub mod cause;

@@ -2,12 +2,7 @@
 //!
 //! Run `.ci/run instructions`. See docs/internals/benchmarking.md for the prerequisites and for how to update a limit.
 
-#![allow(
-    missing_docs,
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "the macros make public items, and talk to the program that counts"
-)]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "the macros talk to the program that counts")]
 
 use std::hint::black_box;
 

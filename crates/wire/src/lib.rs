@@ -13,6 +13,8 @@
 //! The other modules are `op` (opcodes), `names` (name validation), `list` (repeated fields), `faults` (codec errors), and the
 //! private `decode` and `encode` (field readers and frame writers).
 
+#![warn(missing_docs)]
+
 mod decode;
 mod encode;
 

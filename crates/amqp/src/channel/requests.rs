@@ -35,7 +35,6 @@ pub enum TopologyReply {
 /// A queue that exists.
 #[derive(Clone, Debug, Default)]
 pub struct FoundQueue {
-    /// Its topic.
     pub topic: TopicIncarnation,
     /// The topic's name.
     pub name: String,

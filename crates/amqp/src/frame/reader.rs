@@ -20,13 +20,11 @@ pub struct Frame<'a> {
 pub struct Publish<'a> {
     /// The exchange, as the client names it.
     pub exchange: &'a str,
-    /// The routing key.
     pub routing_key: &'a str,
     /// Whether the client wants the message back if it has no route.
     pub is_mandatory: bool,
     /// The property flags and properties, not validated yet.
     pub properties: &'a [u8],
-    /// The body.
     pub body: &'a [u8],
 }
 
@@ -52,7 +50,6 @@ pub enum FrameError {
     TooLarge {
         /// The announced size.
         bytes: u32,
-        /// The limit.
         limit: u32,
     },
     /// The end marker is wrong.

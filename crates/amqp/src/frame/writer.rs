@@ -18,7 +18,6 @@ pub struct Writer {
 
 /// The arguments of `basic.deliver`.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "the protocol defines the fields")]
 pub struct Deliver<'a> {
     pub consumer_tag: &'a str,
     pub delivery_tag: u64,

@@ -24,18 +24,15 @@ pub struct Publish<'a> {
     pub exchange_name: &'a str,
     /// The routing key as the client sent it.
     pub routing_key: &'a str,
-    /// The properties.
     pub properties: Properties<'a>,
     /// The queue of a direct reply-to, whose name replaces the property `reply_to`.
     pub reply_to: Option<&'a str>,
-    /// The body.
     pub body: &'a [u8],
 }
 
 /// The facts that routing needs in addition to the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded<'a> {
-    /// The priority.
     pub priority: u8,
     /// The TTL; 0 for none.
     pub ttl_ms: u64,

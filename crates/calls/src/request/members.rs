@@ -12,7 +12,6 @@ use crate::Settings;
 /// `BACKPRESSURE` tells the sender to repeat it: it conflicts with a disconnected member, or its deletion is not done yet.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct MemberRequest {
-    /// The topic's name.
     pub topic: String,
     /// The member's handle on its pipeline.
     pub subscription: u16,
@@ -20,7 +19,6 @@ pub struct MemberRequest {
     pub member: MemberId,
     /// Random bits that all members of one connection share. They also open its exclusive queues.
     pub secret: u64,
-    /// The action.
     pub action: MemberAction,
 }
 
@@ -51,7 +49,6 @@ pub enum MemberAction {
 pub struct NewQueue {
     /// Topic settings. Group settings among them also apply to the queue.
     pub settings: Settings,
-    /// The topic's profile.
     pub profile: Option<Profile>,
     /// The name of the creator, which the service fills in.
     pub owner: Option<String>,
@@ -71,7 +68,6 @@ pub enum QueueOperation {
 /// The response to [`QueueOperation::Status`].
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct QueueStatus {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The queue's ready messages.
     pub ready: u64,
@@ -81,7 +77,6 @@ pub struct QueueStatus {
     pub is_locked: bool,
     /// The topic's settings, with the queue's values for those of groups.
     pub settings: Settings,
-    /// The topic's profile.
     pub profile: Profile,
 }
 

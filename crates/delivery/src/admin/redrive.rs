@@ -20,7 +20,6 @@ use crate::rules::PathRules;
 /// A dead-lettered message to be redriven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redriven {
-    /// The message's sequence.
     pub seq: Seq,
     /// The hash of its key.
     pub key_hash: KeyHash,

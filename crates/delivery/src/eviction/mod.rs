@@ -27,7 +27,6 @@ pub enum Front {
     Unknown(Seq),
     /// The first ready message.
     Ready {
-        /// Its sequence.
         seq: Seq,
         /// When its TTL ends; 0 for never, or if it is packed.
         expires_at_ms: u64,

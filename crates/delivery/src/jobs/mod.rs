@@ -30,7 +30,6 @@ pub use deferrals::{Delay, Phase};
 /// The status of one message in one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobStatus {
-    /// Its state.
     pub state: JobState,
     /// When a delayed or retrying message is due, in cluster time.
     pub due: Option<TopicTime>,

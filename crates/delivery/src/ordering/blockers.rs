@@ -26,7 +26,6 @@ pub enum Limit {
 pub struct ReachedLimit {
     /// Which one.
     pub limit: Limit,
-    /// Its value.
     pub value: u64,
     /// The message to settle first.
     pub blocker: Option<Seq>,

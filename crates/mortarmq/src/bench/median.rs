@@ -3,7 +3,6 @@
 /// A median and the spread around it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Spread {
-    /// The median.
     pub(crate) median: f64,
     /// The range of the values as a fraction of the median; 0 for a single value.
     pub(crate) spread: f64,

@@ -68,7 +68,6 @@ pub enum CallFrameError {
     /// A field has a value that this build does not know (P11).
     #[error("call frame has unknown {field} {found}")]
     Unknown {
-        /// The field.
         field: &'static str,
         /// The value found.
         found: u16,

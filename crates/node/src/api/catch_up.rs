@@ -8,7 +8,6 @@ use mortarmq_storage::{DamagedRange, RepairOutcome, StagingStep};
 pub enum CatchUpWork {
     /// Check which parts of a checkpoint are already present, and which to fetch first.
     Begin {
-        /// Its log index.
         log_index: u64,
         /// The size of its file.
         bytes: u64,
@@ -25,10 +24,7 @@ pub enum CatchUpWork {
     /// Install the complete snapshot.
     Install,
     /// The journal has recorded the install: rename the checkpoint to its final name.
-    Finish {
-        /// Its log index.
-        log_index: u64,
-    },
+    Finish { log_index: u64 },
     /// Remove the fetched files.
     Abandon,
     /// Overwrite damaged bytes with a peer's.
@@ -40,7 +36,6 @@ pub enum CatchUpWork {
     },
     /// Append a copy as a peer has written it, because no node has its source.
     AppendCopy {
-        /// The source.
         source: DamagedRange,
         /// The peer's data at the copy's location.
         data: Bytes,
@@ -90,7 +85,6 @@ pub enum CatchUpDone {
     },
     /// A copy from a peer has been processed.
     CopyAppended {
-        /// Its source.
         source: DamagedRange,
         /// The result.
         outcome: RepairOutcome,

@@ -178,7 +178,6 @@ impl NodeConfig {
 /// A node of the shard, with the incarnation of its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// The node.
     pub node_id: NodeId,
     /// The data incarnation that votes, starting at 1. A node with different data is a different voter (failure rule 4).
     pub data_incarnation: u32,
@@ -210,10 +209,7 @@ pub enum PeersError {
     Duplicate,
     /// The starting node is not listed, or is listed with another incarnation.
     #[error("node {node} is not listed in peers with the incarnation of its data")]
-    NotListed {
-        /// The node.
-        node: NodeId,
-    },
+    NotListed { node: NodeId },
     /// There are more voters than are useful: each one must write everything.
     #[error("too many peers ({count}): a shard has at most {PEERS_MAX} voters")]
     TooMany {

@@ -19,7 +19,6 @@ pub enum FromConnection {
 
 /// An output of one of a connection's streams, or of the host.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the fields are those of `Output`")]
 pub enum ToConnection {
     /// Responses, in request order.
     Replies(Vec<Reply>),

@@ -6,7 +6,6 @@ use mortarmq_types::{DeliveryId, Partition, Seq};
 /// One delivery that a client settles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SingleSettle {
-    /// The message's partition.
     pub partition: Partition,
     /// The message's sequence in that partition.
     pub seq: Seq,

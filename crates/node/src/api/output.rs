@@ -81,25 +81,16 @@ pub enum Output {
     },
     /// An unused group was deleted: notify the operator.
     GroupExpired {
-        /// The topic's name.
         topic: String,
-        /// The group's name.
         group: String,
         /// Unsettled messages that were dropped.
         dropped: u64,
     },
     /// Send replies on a connection. They are in request order.
-    Replies {
-        /// The connection.
-        connection: ConnectionId,
-        /// The replies.
-        replies: Vec<Reply>,
-    },
+    Replies { connection: ConnectionId, replies: Vec<Reply> },
     /// Send messages on a connection.
     Deliveries {
-        /// The connection.
         connection: ConnectionId,
-        /// The subscription.
         subscription: u16,
         /// The epoch of their partition's ownership; 0 in a shared group.
         ownership_epoch: u64,
@@ -107,19 +98,10 @@ pub enum Output {
         messages: Vec<Delivery>,
     },
     /// Send a notice on a connection, in order with the subscription's messages.
-    Notice {
-        /// The connection.
-        connection: ConnectionId,
-        /// The subscription.
-        subscription: u16,
-        /// The notice.
-        notice: mortarmq_shard::Notice,
-    },
+    Notice { connection: ConnectionId, subscription: u16, notice: mortarmq_shard::Notice },
     /// Respond to a pull, after all its messages.
     PullEnded {
-        /// The connection.
         connection: ConnectionId,
-        /// The subscription.
         subscription: u16,
         /// The log position that the response reflects.
         position: Position,
@@ -128,7 +110,6 @@ pub enum Output {
     },
     /// A stream has ended. The node drops the connection's inputs until it opens another.
     StreamBroken {
-        /// The connection.
         connection: ConnectionId,
         /// The fate of its requests.
         end: StreamEnd,
@@ -144,42 +125,36 @@ pub enum Output {
     SendPeer {
         /// The node.
         to: NodeId,
-        /// The message.
         message: PeerMessage,
     },
     /// Send to another node immediately; it calls `handle_catch_up`. Lost data is requested again.
     SendCatchUp {
         /// The node.
         to: NodeId,
-        /// The message.
         message: Box<CatchUpMessage>,
     },
     /// Send the responses to its forwarded requests to a 0.2.0 node. Lost messages are resent.
     SendForward {
         /// The node.
         to: NodeId,
-        /// The message.
         message: Bytes,
     },
     /// Send to another node immediately; it calls `handle_peer_frame`. Lost frames are resent.
     SendCalls {
         /// The node.
         to: NodeId,
-        /// The frame.
         frame: CallFrame,
     },
     /// Reply to a call.
     Call {
         /// The call's id.
         id: u64,
-        /// The reply.
         reply: CallReply,
     },
     /// Pass a call on to the node's [`Host`](crate::Host), because the cluster has several shards now.
     Misrouted {
         /// The call's id.
         id: u64,
-        /// The call.
         call: Box<UnfinishedCall>,
     },
     /// Send to the host of every node, including this one.
@@ -268,18 +243,14 @@ pub enum SegmentWork {
     FileBytesMax(u64),
     /// Replace a partition's newest files with empty ones if they contain only sequences below `below`.
     Roll {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The lowest sequence that is still needed.
         below: Seq,
     },
     /// Release a partition's oldest ledger files.
     TrimLedger {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The bytes of newer history that must remain.
         keep_bytes: u64,
@@ -292,9 +263,7 @@ pub enum SegmentWork {
     DropTopic(TopicIncarnation),
     /// Release the files of a partition that contain only sequences below `below`.
     Trim {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The lowest sequence that is still needed.
         below: Seq,
@@ -306,9 +275,7 @@ pub enum SegmentWork {
 pub enum ReadJob {
     /// The written records of `from..to`: at least one, and up to about `max_bytes`.
     Records {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The first sequence.
         from: Seq,
@@ -319,9 +286,7 @@ pub enum ReadJob {
     },
     /// The written index entries, starting at `from`.
     Index {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The first sequence.
         from: Seq,
@@ -330,9 +295,7 @@ pub enum ReadJob {
     },
     /// The record of one message, if it is written, and all of its ledger events.
     Trace {
-        /// The topic.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The message.
         seq: Seq,
@@ -360,7 +323,6 @@ pub enum ReadJob {
     },
     /// The first message of each partition that was published at or after a time.
     Since {
-        /// The topic.
         topic: TopicIncarnation,
         /// The end of each partition, which is returned if the partition has no such message.
         ends: Vec<Seq>,

@@ -28,7 +28,6 @@ pub enum PeerState {
 /// A follower as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerView {
-    /// The node.
     pub node_id: NodeId,
     /// Whether it is a learner, which neither votes nor counts toward the quorum.
     pub is_learner: bool,

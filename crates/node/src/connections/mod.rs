@@ -60,7 +60,6 @@ struct Connection {
     is_evicted: bool,
     /// Deliveries that it did not accept while closing. On eviction they are released; otherwise its members keep them.
     refused: Vec<(PathId, Vec<Unsent>)>,
-    /// Its subscriptions.
     subscriptions: BTreeMap<u16, (PathId, MemberId)>,
 }
 

@@ -52,7 +52,6 @@ pub enum Step {
     PersistBootstrap(Option<[u8; 16]>),
     /// Request readmission with an incarnation higher than `above`.
     RequestAdmission {
-        /// The cluster.
         cluster: [u8; 16],
         /// The latest incarnation that the peers know of.
         above: u32,

@@ -17,7 +17,6 @@ pub enum ForeignData {
     Read {
         /// The data directory.
         path: PathBuf,
-        /// The I/O error.
         source: io::Error,
     },
     /// The directory contains data but no identity file.
@@ -38,7 +37,6 @@ pub enum ForeignData {
     JournalMissing {
         /// The data directory.
         path: PathBuf,
-        /// The node.
         node_id: NodeId,
     },
     /// The data belongs to another node, or to a cluster of other nodes.

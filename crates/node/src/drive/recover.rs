@@ -35,9 +35,7 @@ pub struct DriveOptions {
 pub struct RecoveredNode {
     /// The node. It can lead once the driver has executed its first outputs.
     pub node: Node,
-    /// Its journal.
     pub journal: Journal,
-    /// Its segments.
     pub segments: Segments,
     /// The ticket of segment work that could not be written because the disk is full.
     pub unwritten: Option<u64>,
@@ -83,7 +81,6 @@ pub enum RecoverError {
     DataDir {
         /// The directory.
         path: PathBuf,
-        /// The I/O error.
         source: io::Error,
     },
     /// The disk is full, the reserve is used up, and the pending writes exceed the memory limit.

@@ -44,7 +44,6 @@ use crate::write::open_batch::BATCH_MAX_BYTES;
 /// The result of a restore for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// The shard.
     pub shard: ShardId,
     /// The last command that the source contains.
     pub commit_index: CommitIndex,

@@ -34,10 +34,7 @@ pub enum Flushed {
     /// No work was pending.
     Nothing,
     /// All work up to a ticket is written: call `handle_segments_written`.
-    Written {
-        /// The ticket.
-        ticket: u64,
-    },
+    Written { ticket: u64 },
     /// The disk is full, and the writer's share of the reserve is exhausted. Nothing is lost; flush again later.
     NoSpace(FlushError),
     /// A copy waits until its source is repaired: call `handle_damage`, and flush again later. Nothing is lost.

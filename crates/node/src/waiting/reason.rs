@@ -64,9 +64,7 @@ pub enum WaitReason {
 /// A reason that applies to one partition of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// The reason.
     pub reason: WaitReason,
-    /// The partition.
     pub partition: Partition,
     /// The message that delivery waits for.
     pub seq: Option<Seq>,

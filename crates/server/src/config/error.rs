@@ -13,7 +13,6 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The I/O error.
         source: std::io::Error,
     },
     /// The file is not a JSON object or a TOML table.
@@ -37,7 +36,6 @@ pub enum ConfigError {
     /// A key for a feature that this version lacks.
     #[error("{key} in {origin}: {reason}; remove the key")]
     Unsupported {
-        /// The key.
         key: &'static str,
         /// Where it was given.
         origin: Source,
@@ -47,7 +45,6 @@ pub enum ConfigError {
     /// An invalid value.
     #[error("{key} = {found} in {origin}: {expected}")]
     Value {
-        /// The key.
         key: &'static str,
         /// The value given, unless it may contain a secret.
         found: String,
@@ -87,7 +84,6 @@ pub enum ConfigError {
          init, use 127.0.0.1:{port}, or for a trial in a container pass --allow-anonymous", port = .address.port()
     )]
     NotLoopback {
-        /// The key.
         key: &'static str,
         /// The address given.
         address: SocketAddr,

@@ -62,7 +62,6 @@ impl Lenders {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the open file limit is {limit}, but a node needs at least {LIMIT_MIN}; raise it (ulimit -n {FILES_WANTED})")]
 pub struct TooFewFiles {
-    /// The limit.
     pub limit: u64,
 }
 

@@ -24,7 +24,6 @@ pub enum StartError {
     Reserve {
         /// The data directory.
         path: PathBuf,
-        /// The I/O error.
         source: io::Error,
     },
     /// The disk is full, the reserve is used up, and recovery must write more than it may hold in memory.
@@ -88,9 +87,7 @@ pub enum StartError {
     Bind {
         /// The configuration key of the address.
         key: &'static str,
-        /// The address.
         address: SocketAddr,
-        /// The I/O error.
         source: io::Error,
     },
 }

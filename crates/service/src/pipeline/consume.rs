@@ -28,7 +28,6 @@ pub struct Join<'a> {
 pub struct Credit {
     /// Unsettled messages; 0 disables pushes.
     pub messages: u16,
-    /// Their bytes.
     pub bytes: u32,
 }
 

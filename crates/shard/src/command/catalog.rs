@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 pub struct CreateQueue {
     /// The topic's name.
     pub name: String,
-    /// The topic's settings.
     pub settings: SettingsPatch,
     /// The settings of the queue.
     pub queue: SettingsPatch,
@@ -26,14 +25,12 @@ pub struct CreateQueue {
     pub schema: Option<String>,
     /// The link that makes the topic a child. Unless `settings` says otherwise, a child has as many partitions as its parent.
     pub link: Option<NewLink>,
-    /// The topic's profile.
     pub profile: Option<Box<Profile>>,
 }
 
 /// Changes a topic's settings, its queue, its schema and its profile: all of them or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeQueue {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The topic settings to change.
     pub settings: SettingsPatch,
@@ -59,7 +56,6 @@ pub struct NextSchema {
 pub struct ChangeUser {
     /// The user's name.
     pub name: String,
-    /// The change.
     pub change: UserChange,
 }
 

@@ -52,7 +52,6 @@ pub enum CommandError {
     /// A field has an invalid value.
     #[error("invalid value {found} in field {field}")]
     Field {
-        /// The field.
         field: &'static str,
         /// The value found.
         found: u64,

@@ -12,7 +12,6 @@ use mortarmq_types::{DeliveryId, KeyHash, Partition, PathId, Seq, TopicIncarnati
 pub struct Redrive {
     /// The dead-letter topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The dead letters, at most [`STEPS_MAX`]. Each is validated separately.
     pub letters: Vec<DeadLetter>,
@@ -40,7 +39,6 @@ pub struct DeadLetter {
 pub struct DropDead {
     /// The dead-letter topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The dead letters, at most [`STEPS_MAX`]. Each is validated separately.
     pub seqs: Vec<Seq>,

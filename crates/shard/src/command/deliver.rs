@@ -82,7 +82,6 @@ pub enum LeaseStyle {
 /// Index entries of consecutive messages in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexRange {
-    /// The partition.
     pub partition: Partition,
     /// The sequence of the first entry.
     pub first: Seq,

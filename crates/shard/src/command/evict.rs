@@ -11,7 +11,6 @@ use super::{IndexRange, STEPS_MAX};
 /// follow their publishes in the same batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evict {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// Index entries that the state does not cache, by ascending partition.
     pub ranges: Vec<IndexRange>,

@@ -29,7 +29,6 @@ pub enum ExchangeCommand {
     Bind {
         /// The exchange at which it starts.
         source: String,
-        /// The binding.
         binding: Binding,
         /// If set, the owner that the destination must have.
         owner: Option<String>,
@@ -38,7 +37,6 @@ pub enum ExchangeCommand {
     Unbind {
         /// The exchange at which it starts.
         source: String,
-        /// The binding.
         binding: Binding,
         /// If set, the owner that the destination must have.
         owner: Option<String>,

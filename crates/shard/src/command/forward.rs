@@ -13,7 +13,6 @@ use super::{ITEMS_MAX, Route};
 pub struct Forward {
     /// The dead-letter topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The dead letters. Unless the forwarder is at the first, the command does nothing.
     pub range: Range<Seq>,

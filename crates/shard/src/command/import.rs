@@ -29,9 +29,7 @@ pub struct Import {
 /// The next entries of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The topic's `retention_bytes`, which bounds the size of its files; 0 for none.
     pub retention_bytes: u64,
@@ -47,7 +45,6 @@ pub struct Chunk {
 
 /// A message with its position and its index entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are those that a segment and its index store")]
 pub struct ImportedRecord {
     pub commit_index: CommitIndex,
     pub epoch: Epoch,
@@ -60,7 +57,6 @@ pub struct ImportedRecord {
 
 /// An encoded event, and the sequences that it covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are those that a ledger stores")]
 pub struct ImportedEvent {
     pub first_seq: Seq,
     pub count: u32,

@@ -8,13 +8,10 @@ use super::codec::{CommandError, Fields, put_text};
 /// Cancels or reschedules one message in one group. Needs apply version 3.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeJob {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The group's name. The group `default` is created if it is missing.
     pub group: String,
-    /// The message's partition.
     pub partition: Partition,
-    /// The message's sequence.
     pub seq: Seq,
     /// The change.
     pub action: JobAction,

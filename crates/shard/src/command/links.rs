@@ -22,7 +22,6 @@ pub struct NewLink {
 /// Copies a link's next messages. It names no sequences, so it can follow their publishes in the same batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Feed {
-    /// The link.
     pub link: PathId,
     /// The maximum number of messages.
     pub max_messages: u32,

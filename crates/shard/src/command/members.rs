@@ -12,11 +12,9 @@ use crate::state::{MemberTerms, Role};
 /// Changes a member of a topic's queue. A repeat changes nothing more, and succeeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberCommand {
-    /// The member.
     pub member: MemberId,
     /// Hash of the secret of its connection.
     pub secret_hash: u64,
-    /// The change.
     pub change: MemberChange,
 }
 
@@ -48,9 +46,7 @@ pub enum Departure {
 /// Acts on a topic's queue, if the conditions still hold when it is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueCommand {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The action.
     pub action: QueueAction,
 }
 

@@ -148,10 +148,7 @@ pub enum Command {
     /// Changes a topic, its queue and its schema together. Needs apply version 2.
     ChangeQueue(ChangeQueue),
     /// Deletes one incarnation of a topic, and not a later one with its name. Needs apply version 2.
-    DeleteIncarnation {
-        /// The topic.
-        topic: TopicIncarnation,
-    },
+    DeleteIncarnation { topic: TopicIncarnation },
     /// Creates, changes or deletes a user. Needs apply version 2.
     ChangeUser(ChangeUser),
     /// Creates, deletes or transfers a topic that has an owner. Needs apply version 3.
@@ -164,12 +161,7 @@ pub enum Command {
         link: NewLink,
     },
     /// Ends the link between two topics. Needs apply version 2.
-    Detach {
-        /// The parent.
-        parent: TopicIncarnation,
-        /// The child.
-        child: TopicIncarnation,
-    },
+    Detach { parent: TopicIncarnation, child: TopicIncarnation },
     /// Copies a link's next messages. Needs apply version 2.
     Feed(Feed),
     /// Starts a move task. Needs apply version 2.
@@ -283,9 +275,7 @@ pub enum SeekTarget {
 /// Removes the oldest messages of a partition, as far as the topic's settings allow when the command is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The upper bound of the trim: this message and all later ones are kept.
     pub below: Seq,
@@ -303,7 +293,6 @@ pub struct CreateTopic {
 /// Changes a topic's settings or adds partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeTopic {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The settings to change; the others keep their values.
     pub settings: SettingsPatch,
@@ -321,7 +310,6 @@ pub struct ChangeGroup {
 /// Stores one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The requested partition; [`Partition::ANY`] lets the broker choose.
     pub requested: Partition,
@@ -334,7 +322,6 @@ pub struct Publish {
 /// Atomically stores several messages with consecutive producer sequence numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishBatch {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The requested partition.
     pub requested: Partition,
@@ -416,9 +403,7 @@ pub enum StartPolicy {
 /// Creates a group without a member. An existing group keeps its settings and position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateGroup {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The group's name.
     pub group: String,
     /// The settings that differ from the topic's defaults.
     pub settings: SettingsPatch,
@@ -429,9 +414,7 @@ pub struct CreateGroup {
 /// Adds a member to a group, creating the group if needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinGroup {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The group's name.
     pub group: String,
     /// The settings given; only these are compared.
     pub settings: SettingsPatch,
@@ -447,11 +430,8 @@ pub struct JoinGroup {
 /// but only the log decides whether the session still exists: an earlier command may have just ended it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResumeMember {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The group's name.
     pub group: String,
-    /// The member.
     pub member: MemberId,
     /// Hash of the secret that the client presented.
     pub secret_hash: u64,
@@ -464,7 +444,6 @@ pub struct ResumeMember {
 pub struct EndMember {
     /// The group.
     pub path: PathId,
-    /// The member.
     pub member: MemberId,
     /// Whether it was lost (its leases end as `consumer_lost`) or left (`released`).
     pub lost: bool,

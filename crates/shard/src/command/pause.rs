@@ -8,9 +8,7 @@ use super::codec::{CommandError, Fields, put_text};
 /// Pauses or resumes a group. Pausing a topic's queue creates it if needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetPaused {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The group's name.
     pub group: String,
     /// Whether the group is paused afterward.
     pub is_paused: bool,

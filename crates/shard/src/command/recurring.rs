@@ -14,7 +14,6 @@ use crate::recurring::{Definition, Timing, Turn, Validation};
 /// A command about one schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecurringCommand {
-    /// The topic.
     pub topic: TopicIncarnation,
     /// The schedule's name.
     pub name: String,

@@ -17,7 +17,6 @@ pub struct Settle {
 /// Consecutive deliveries of consecutive messages, all settled in the same way.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct SettleItem {
-    /// The partition.
     pub partition: Partition,
     /// The first message.
     pub first_seq: Seq,

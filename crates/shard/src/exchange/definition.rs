@@ -104,7 +104,6 @@ pub struct ExchangeDefinition {
     pub name: String,
     /// The name of the credential that created it.
     pub owner: Option<String>,
-    /// Its settings.
     pub settings: ExchangeSettings,
     /// The attributes of a protocol adapter, which apply does not read.
     pub attributes: BTreeMap<String, String>,

@@ -5,10 +5,7 @@
 pub enum ExchangeError {
     /// No exchange has the name.
     #[error("exchange {name:?} does not exist; create it: mortarmq exchanges create NAME --type TYPE")]
-    Unknown {
-        /// The name.
-        name: String,
-    },
+    Unknown { name: String },
     /// The exchange exists with different settings.
     #[error("the exchange already exists with different settings: {}; repeat them, or delete it", differences.join("; "))]
     Mismatch {
@@ -31,7 +28,6 @@ pub enum ExchangeError {
         what: &'static str,
         /// The actual length.
         found: usize,
-        /// The limit.
         limit: usize,
     },
     /// An option could have no effect.
@@ -44,7 +40,6 @@ pub enum ExchangeError {
     TooLarge {
         /// The unit of the limit.
         what: &'static str,
-        /// The limit.
         limit: u64,
     },
 }

@@ -124,7 +124,6 @@ pub enum Refusal {
     SchemaQuota {
         /// The resource that would exceed its limit.
         what: &'static str,
-        /// The limit.
         limit: usize,
     },
     /// A profile is based on a version that is not the current one.
@@ -184,7 +183,6 @@ pub enum Refusal {
     /// The topic's queue has reached a limit on its ready messages, and rejects more.
     #[error("the queue of topic {topic:?} is full ({key} = {limit})")]
     QueueFull {
-        /// The topic's name.
         topic: String,
         /// The setting.
         key: &'static str,
@@ -265,7 +263,6 @@ pub enum Refusal {
     /// The partition has reached its limit of delayed messages.
     #[error("partition {partition} has reached its limit of delayed messages (max_delayed_per_partition = {limit})")]
     DelayedFull {
-        /// The partition.
         partition: Partition,
         /// The limit, `max_delayed_per_partition`.
         limit: u64,
@@ -284,16 +281,12 @@ pub enum Refusal {
     },
     /// The group has reached its limit of consumers.
     #[error("the group has reached its limit of {limit} consumers")]
-    MemberLimit {
-        /// The limit.
-        limit: usize,
-    },
+    MemberLimit { limit: usize },
     /// Consumers have created as many groups as they may.
     #[error("a new group would exceed the limit of {limit} {what}")]
     GroupQuota {
         /// The resource that reached its limit.
         what: &'static str,
-        /// The limit.
         limit: usize,
     },
     /// The shard has reached its limit of partitions, groups or users.
@@ -301,7 +294,6 @@ pub enum Refusal {
     CatalogQuota {
         /// The resource that reached its limit.
         what: &'static str,
-        /// The limit.
         limit: usize,
     },
 }

@@ -15,7 +15,6 @@ use crate::family::Key;
 pub struct Plan {
     /// Its number; 0 before the first.
     pub id: u64,
-    /// Its goal.
     pub goal: Goal,
     /// Whether it has yet to end.
     pub is_running: bool,
@@ -48,7 +47,6 @@ pub enum Goal {
 pub enum Step {
     /// Moves a replica to another node.
     Replica {
-        /// Its shard.
         shard: ShardId,
         /// The source.
         from: NodeId,

@@ -93,7 +93,6 @@ pub enum SnapshotError {
     /// The bytes end inside a section, or a section inside a field.
     #[error("the section for {section} at offset {offset} is truncated")]
     TooShort {
-        /// The section.
         section: Section,
         /// Where it begins.
         offset: u64,
@@ -109,7 +108,6 @@ pub enum SnapshotError {
     /// The section's bytes changed since they were written.
     #[error("the section for {section} at offset {offset} fails its checksum")]
     Checksum {
-        /// The section.
         section: Section,
         /// Where it begins.
         offset: u64,
@@ -117,7 +115,6 @@ pub enum SnapshotError {
     /// Bytes follow the last field of a section.
     #[error("the section for {section} at offset {offset} has trailing bytes")]
     TrailingBytes {
-        /// The section.
         section: Section,
         /// Where it begins.
         offset: u64,
@@ -131,11 +128,9 @@ pub enum SnapshotError {
     /// A field has an invalid value, or contradicts another field.
     #[error("the section for {section} at offset {offset} has invalid value {found} in field {field}")]
     Field {
-        /// The section.
         section: Section,
         /// Where it begins.
         offset: u64,
-        /// The field.
         field: &'static str,
         /// The value found, or a number that identifies it.
         found: u64,
@@ -143,7 +138,6 @@ pub enum SnapshotError {
     /// A group's delivery state in a partition is invalid.
     #[error("cannot decode the section for {section} at offset {offset}")]
     Deliveries {
-        /// The section.
         section: Section,
         /// Where it begins.
         offset: u64,
@@ -161,17 +155,13 @@ pub enum SnapshotError {
     /// A dead-letter topic is inconsistent with its source.
     #[error("dead-letter topic {}: invalid {what}", topic.to_hex())]
     DeadLetters {
-        /// The topic.
         topic: TopicIncarnation,
         /// The inconsistent property.
         what: &'static str,
     },
     /// Two live deliveries of a group have the same id.
     #[error("two live deliveries have id {delivery}")]
-    DeliveredTwice {
-        /// The delivery.
-        delivery: DeliveryId,
-    },
+    DeliveredTwice { delivery: DeliveryId },
 }
 
 impl Section {

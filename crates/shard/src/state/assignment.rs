@@ -46,13 +46,10 @@ pub struct Notice {
     pub member: MemberId,
     /// Whether the ownership begins or is about to end.
     pub kind: NoticeKind,
-    /// The partition.
     pub partition: Partition,
     /// Identifies the ownership.
     pub ownership_epoch: u64,
-    /// The group's membership epoch.
     pub membership_epoch: u32,
-    /// The group's assignment epoch.
     pub assignment_epoch: u32,
 }
 

@@ -174,7 +174,6 @@ pub struct State {
 pub struct Topic {
     /// Its name, in the case used at creation.
     pub name: String,
-    /// Its settings.
     pub settings: TopicSettings,
     /// The leader's epoch at creation.
     pub created_epoch: Epoch,
@@ -184,7 +183,6 @@ pub struct Topic {
     pub clock: ClockOffsets,
     /// Its lock, and the times that lead to its automatic deletion.
     pub lifetime: Lifetime,
-    /// Its partitions.
     pub partitions: Vec<Arc<PartitionState>>,
     /// Its groups by name.
     pub paths: BTreeMap<String, PathId>,

@@ -16,15 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The durable state of one consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// The topic.
     pub topic: TopicIncarnation,
-    /// The group's name.
     pub group: String,
-    /// The group's settings.
     pub settings: GroupSettings,
     /// Its deliveries, by partition of the topic.
     pub partitions: PathPartitions,
-    /// Its members.
     pub members: BTreeMap<MemberId, Member>,
     /// The members that count as consumers.
     pub consumers: BTreeSet<Seniority>,

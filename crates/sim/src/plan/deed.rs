@@ -7,7 +7,6 @@ use super::Change;
 pub enum Deed {
     /// A producer publishes.
     Publish {
-        /// The producer.
         producer: u64,
         /// How many messages.
         count: u64,
@@ -21,39 +20,29 @@ pub enum Deed {
         is_batch: bool,
     },
     /// A producer republishes a confirmed message.
-    Repeat {
-        /// The producer.
-        producer: u64,
-    },
+    Repeat { producer: u64 },
     /// The connection of a producer breaks.
     ResetProducer {
-        /// The producer.
         producer: u64,
         /// How it ends.
         end: LinkEnd,
     },
     /// The connection of a consumer breaks; it resumes.
     ResetConsumer {
-        /// The consumer.
         consumer: u64,
         /// How it ends.
         end: LinkEnd,
     },
     /// A consumer crashes and rejoins as a new member.
-    Die {
-        /// The consumer.
-        consumer: u64,
-    },
+    Die { consumer: u64 },
     /// A consumer leaves and joins again.
     Leave {
-        /// The consumer.
         consumer: u64,
         /// Whether it rejoins immediately, before the leave is confirmed.
         is_back_at_once: bool,
     },
     /// A consumer reads nothing for a while.
     Stall {
-        /// The consumer.
         consumer: u64,
         /// The duration.
         ms: u64,
@@ -62,61 +51,36 @@ pub enum Deed {
     Scrape,
     /// An operator redrives dead letters.
     Redrive {
-        /// The topic.
         topic: u64,
         /// The number of dead letters.
         count: u64,
     },
     /// An operator purges dead letters.
     PurgeLetters {
-        /// The topic.
         topic: u64,
         /// The number of dead letters.
         count: u64,
     },
     /// An operator purges a group.
-    Purge {
-        /// The topic.
-        topic: u64,
-        /// The group.
-        group: u64,
-    },
+    Purge { topic: u64, group: u64 },
     /// An operator seeks a group to the beginning.
-    Replay {
-        /// The topic.
-        topic: u64,
-        /// The group.
-        group: u64,
-    },
+    Replay { topic: u64, group: u64 },
     /// An operator seeks a group to the end.
-    Skip {
-        /// The topic.
-        topic: u64,
-        /// The group.
-        group: u64,
-    },
+    Skip { topic: u64, group: u64 },
     /// An operator deletes a topic; its clients re-create it.
-    Delete {
-        /// The topic.
-        topic: u64,
-    },
+    Delete { topic: u64 },
     /// An operator attaches a child to its parent, unless it is attached.
     Attach {
-        /// The child.
         child: u64,
         /// The link's delay.
         delay_ms: u64,
     },
     /// An operator detaches a child, if it is attached.
-    Detach {
-        /// The child.
-        child: u64,
-    },
+    Detach { child: u64 },
     /// An operator changes the configuration.
     Change {
         /// The kind of change.
         change: Change,
-        /// The topic.
         topic: u64,
         /// Seeds the details: the group, the settings and their values.
         seed: u64,

@@ -45,7 +45,6 @@ pub enum DownloadStep {
 pub struct DownloadTotals {
     /// Its files, with the checkpoint.
     pub files: u64,
-    /// Their bytes.
     pub bytes: u64,
     /// The files of which only a part could be saved.
     pub damaged: Vec<DamagedFile>,

@@ -70,7 +70,6 @@ pub struct Manifest {
 /// The checkpoint of one shard in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedShard {
-    /// The shard.
     pub shard: ShardId,
     /// The log index of the checkpoint.
     pub log_index: u64,
@@ -90,31 +89,21 @@ pub enum BackupError {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// The directory holds something that this operation must not overwrite.
     #[error("{} is not empty: it contains {name:?}", .dir.display())]
     NotEmpty {
-        /// The directory.
         dir: PathBuf,
         /// The first unexpected name.
         name: String,
     },
     /// The directory holds a backup with another history.
     #[error("{} holds a backup of another cluster", .dir.display())]
-    OtherCluster {
-        /// The directory.
-        dir: PathBuf,
-    },
+    OtherCluster { dir: PathBuf },
     /// A shard was recovered from older data than the directory has.
     #[error("{} holds a later state of shard {shard} than the cluster has since its recovery", .dir.display())]
-    Ahead {
-        /// The directory.
-        dir: PathBuf,
-        /// The shard.
-        shard: ShardId,
-    },
+    Ahead { dir: PathBuf, shard: ShardId },
     /// No run has finished.
     #[error("{} is missing: the backup is incomplete", .path.display())]
     Incomplete {
@@ -137,10 +126,7 @@ pub enum BackupError {
     },
     /// The disk is full. Downloaded data is kept.
     #[error("the disk that holds {} is full", .dir.display())]
-    NoRoom {
-        /// The directory.
-        dir: PathBuf,
-    },
+    NoRoom { dir: PathBuf },
     /// The manifest cannot be read or written.
     #[error(transparent)]
     Manifest(#[from] SealedFileError),

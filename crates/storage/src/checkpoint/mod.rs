@@ -129,7 +129,6 @@ pub enum CheckpointError {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// A read of the checkpoint failed. Nothing was changed.
@@ -139,7 +138,6 @@ pub enum CheckpointError {
         path: PathBuf,
         /// The offset of the read.
         offset: u64,
-        /// The OS error.
         source: io::Error,
     },
     /// The disk is full. The previous checkpoint is still valid; retry when there is free space (failure rule 8).
@@ -207,7 +205,6 @@ pub enum CheckpointError {
         what: &'static str,
         /// Its size.
         bytes: u64,
-        /// The limit.
         limit: u64,
     },
     /// An earlier write failed.

@@ -24,16 +24,12 @@ pub struct DirectoryLock {
 pub enum LockError {
     /// Another process, or another part of this one, uses the directory.
     #[error("data directory {} is in use by another process", .data_dir.display())]
-    InUse {
-        /// The data directory.
-        data_dir: PathBuf,
-    },
+    InUse { data_dir: PathBuf },
     /// The lock file could not be created or locked.
     #[error("cannot lock {}", .path.display())]
     Io {
         /// The lock file.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
 }

@@ -262,7 +262,6 @@ pub enum JournalError {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// There is no space to create or preallocate a file. Nothing of the batch was written; retry when there is free
@@ -282,7 +281,6 @@ pub enum JournalError {
         path: PathBuf,
         /// The offset of the read.
         offset: u64,
-        /// The OS error.
         source: io::Error,
     },
     /// Durable bytes are corrupt or missing. Nothing was truncated (failure rule 3, P11).
@@ -323,7 +321,6 @@ pub enum JournalError {
         what: &'static str,
         /// Its size.
         bytes: u64,
-        /// The limit.
         limit: u64,
     },
     /// The caller ended the replay at a batch.

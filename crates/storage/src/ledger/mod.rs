@@ -28,9 +28,7 @@ pub(crate) use writer::LedgerTail;
 /// A history record to append to the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerRecord {
-    /// The topic's incarnation.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The first sequence that it covers.
     pub first_seq: Seq,

@@ -9,9 +9,7 @@ use crate::disk::{Disk, DiskFile, refused};
 
 /// A read-only view in which the journal and the checkpoints consist of their quarantined files, under the original names.
 pub struct Quarantined<'a> {
-    /// The disk.
     pub disk: &'a dyn Disk,
-    /// The data directory.
     pub data_dir: &'a Path,
 }
 

@@ -68,9 +68,7 @@ impl Default for SegmentOptions {
 /// A record to append to a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentRecord {
-    /// The topic's incarnation.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// The sequence: one more than the partition's last.
     pub seq: Seq,
@@ -126,9 +124,7 @@ pub enum AppendError {
     /// The sequence is not the partition's next, which is a bug in the caller.
     #[error("cannot append record {found} to topic {topic:?} partition {partition}: expected {expected}")]
     OutOfOrder {
-        /// The topic's incarnation.
         topic: TopicIncarnation,
-        /// The partition.
         partition: Partition,
         /// The expected sequence.
         expected: Seq,
@@ -140,7 +136,6 @@ pub enum AppendError {
     TooLarge {
         /// Its size.
         bytes: u64,
-        /// The limit.
         limit: u64,
     },
     /// An earlier write failed.
@@ -164,7 +159,6 @@ pub enum FlushError {
         doing: &'static str,
         /// The file.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// The file that was being written has changed unexpectedly.
@@ -185,7 +179,6 @@ pub enum DirectoryError {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The OS error.
         source: io::Error,
     },
     /// A checkpoint exists, so its files must be restored, not removed (failure rule 4).
@@ -212,7 +205,6 @@ pub enum ReadError {
         path: PathBuf,
         /// The offset of the read.
         offset: u64,
-        /// The OS error.
         source: io::Error,
     },
     /// The bytes are corrupt and are not served (P11).

@@ -18,9 +18,7 @@ use crate::ledger;
 pub struct DamagedFile {
     /// Its path in the data directory.
     pub path: String,
-    /// The topic's incarnation.
     pub topic: TopicIncarnation,
-    /// The partition.
     pub partition: Partition,
     /// A description of what its copy lacks.
     pub loss: String,

@@ -58,7 +58,6 @@ pub enum PipelineEvent {
     Replies(Vec<Reply>),
     /// Leased messages.
     Deliveries {
-        /// The subscription.
         subscription: u16,
         /// The epoch of their partition's ownership; 0 in a shared group.
         ownership_epoch: u64,
@@ -66,15 +65,9 @@ pub enum PipelineEvent {
         messages: Vec<Delivery>,
     },
     /// A change of a subscription's partitions.
-    Notice {
-        /// The subscription.
-        subscription: u16,
-        /// The notice.
-        notice: Notice,
-    },
+    Notice { subscription: u16, notice: Notice },
     /// The response to a pull, after all its messages.
     PullEnded {
-        /// The subscription.
         subscription: u16,
         /// The log position that the response reflects.
         position: Position,

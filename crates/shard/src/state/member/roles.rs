@@ -25,7 +25,6 @@ pub enum Role {
 /// The properties that a member chooses when it joins. The wire protocol uses the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize)]
 pub struct MemberTerms {
-    /// Its role.
     pub role: Role,
     /// The duration of its leases; 0 for the group's.
     pub lease_ms: u32,

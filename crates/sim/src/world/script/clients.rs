@@ -53,7 +53,6 @@ pub enum Activity {
 pub struct Inbox {
     /// The responses that [`Script::replies`] has not taken.
     pub replies: Vec<Reply>,
-    /// The deliveries.
     pub deliveries: Vec<Delivery>,
     /// The results of pulls.
     pub pulls: Vec<Result<u16, Failure>>,

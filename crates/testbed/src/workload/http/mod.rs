@@ -29,7 +29,6 @@ pub struct HttpWorkload {
 
 /// A kind of HTTP request that the workload sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::EnumIter)]
-#[expect(missing_docs, reason = "the variants are named after their requests")]
 pub enum Operation {
     Produce,
     BatchProduce,
