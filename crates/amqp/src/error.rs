@@ -3,7 +3,8 @@
 use std::fmt::Display;
 
 use amq_protocol::types::ShortString;
-use mortarmq_node::{ErrorCode, Failure, Outcome};
+use mortarmq_calls::Failure;
+use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::message::MessageError;
 

@@ -67,3 +67,6 @@ pub struct NewShards {
     /// The nodes of each; empty for those with the fewest replicas.
     pub nodes: BTreeSet<NodeId>,
 }
+
+/// Maximum number of voters in a shard. Beyond ten, two of them could repeatedly start elections at the same moment.
+pub const PEERS_MAX: usize = 9;

@@ -4,6 +4,7 @@ use mortarmq_admin_api::{
     BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, ExchangeView,
     GroupView, GroupsView, LeaderView, Moved, Objection, StatsView, SummaryView, TopicView, TraceView,
 };
+use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,17 @@ impl Failure {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, outcome: code.outcome(), message: message.into(), retry_after_ms: 0 }
     }
+}
+
+/// The reply to one query.
+#[derive(Clone, Debug)]
+pub struct QueryReply {
+    /// The log position that the reply reflects.
+    pub position: Position,
+    /// Whether the reply may be stale because no quorum was reachable. A stale reply has no ordering guarantee.
+    pub is_stale: bool,
+    /// The result of the query.
+    pub result: Result<QueryResponse, Failure>,
 }
 
 /// The response to a successful query or admin operation.

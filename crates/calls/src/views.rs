@@ -1,7 +1,8 @@
 //! The query results that are not bodies of the admin API, because each protocol presents them in its own way.
 
 use bytes::Bytes;
-use mortarmq_admin_api::{DeadLetterInfo, TopicSummary};
+use mortarmq_admin_api::{self as api, DeadLetterInfo, ExchangeView, TopicSummary};
+use mortarmq_shard::exchange::{ExchangeDefinition, ExchangeSettings, ExchangeType};
 use mortarmq_shard::record::Record;
 #[cfg(doc)]
 use mortarmq_shard::state::queues::QueueCounts;
@@ -85,4 +86,20 @@ pub struct DeadLetterView {
     pub info: DeadLetterInfo,
     /// The message in the dead-letter topic.
     pub message: PeekedMessage,
+}
+
+/// Describes an exchange without bindings or messages.
+#[must_use]
+pub fn exchange_view(definition: &ExchangeDefinition) -> ExchangeView {
+    let ExchangeSettings { kind, alternate, internal, auto_delete, delay_header } = definition.settings.clone();
+    let kind = match kind {
+        ExchangeType::Direct => api::ExchangeType::Direct,
+        ExchangeType::Fanout => api::ExchangeType::Fanout,
+        ExchangeType::Topic => api::ExchangeType::Topic,
+        ExchangeType::Headers => api::ExchangeType::Headers,
+    };
+
+    let name = definition.name.clone();
+    let owner = definition.owner.clone();
+    ExchangeView { name, kind, alternate, internal, auto_delete, delay_header, owner, ..ExchangeView::default() }
 }

@@ -4,8 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use mortarmq_admin_api::{BrokerStatus, Role, SqsConfig};
-use mortarmq_node::NodeAddresses;
 use mortarmq_service::{Queue, QueueEdit};
+use mortarmq_shard::NodeAddresses;
 use mortarmq_types::NodeId;
 
 use crate::body::Budgets;

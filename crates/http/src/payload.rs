@@ -7,8 +7,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use mortarmq_node::views::PeekedMessage;
-use mortarmq_node::{Delivery, JobSummary};
+use mortarmq_calls::{Delivery, JobSummary, PeekedMessage};
 use mortarmq_service::contents::{Contents, PROPERTIES_HEADER};
 use mortarmq_shard::record::Record;
 use mortarmq_types::{Position, Seq};

@@ -5,7 +5,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::{Committed, Moved};
-use mortarmq_node::{AdminOperation, Query, QueryReply, QueryResponse};
+use mortarmq_calls::{AdminOperation, Query, QueryReply, QueryResponse};
 use serde::Serialize;
 
 use crate::intake::Context;

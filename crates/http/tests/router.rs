@@ -5,9 +5,11 @@ mod support;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_admin_api::{DeadLetterAction, Role};
-use mortarmq_node::{AdminOperation, DeadLetterOperation, ErrorCode, Failure, Outcome, Query, SeekTarget};
+use mortarmq_calls::{AdminOperation, DeadLetterOperation, Failure, Query};
 use mortarmq_service::access::{Access, Action, Grant, Token, User, digest_of, hash_password};
+use mortarmq_shard::SeekTarget;
 use mortarmq_types::{NodeId, Partition, Seq, WallTime};
+use mortarmq_wire::{ErrorCode, Outcome};
 use support::{FakeNode, Server, message};
 
 const JSON: &str = "Content-Type: application/json\r\n";

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortarmq_node::NodeAddresses;
 use mortarmq_service::Queue;
+use mortarmq_shard::NodeAddresses;
 use mortarmq_types::NodeId;
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::sync::Semaphore;

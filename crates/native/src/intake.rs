@@ -4,7 +4,7 @@ use std::task::{Poll, ready};
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_wire::ops::{ControlAck, Identify, Transaction};
 use mortarmq_wire::{DecodeError, ErrorCode, Op, Request, Split, split_frame};
 
@@ -136,7 +136,7 @@ fn failure_of(error: DecodeError) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use mortarmq_node::{Response, SingleSettle};
+    use mortarmq_calls::{Response, SingleSettle};
     use mortarmq_service::pipeline::PullTerms;
     use mortarmq_shard::SettleKind;
     use mortarmq_types::{DeliveryId, Partition, Seq, TopicIncarnation};

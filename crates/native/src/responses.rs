@@ -1,8 +1,8 @@
 //! Encodes the node's responses as frames.
 
 use bytes::BytesMut;
-use mortarmq_node::views::MetadataView;
-use mortarmq_node::{Delivery, ErrorCode, Failure, Outcome, Reply, Response, settle_code};
+use mortarmq_calls::refusal::settle_code;
+use mortarmq_calls::{Delivery, Failure, MetadataView, Reply, Response};
 use mortarmq_shard::{Notice, Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::{MAX_BATCH_ITEMS, WIRE_VERSION};
@@ -11,7 +11,7 @@ use mortarmq_wire::ops::{
     MetadataNode, MetadataOk, MetadataTopic, NackOk, NoticeKind, PingOk, PublishBatchOk, PublishOk, PullOk, RecordOk,
     SettleOk, SubscribeOk, TopicState, TransactionOk,
 };
-use mortarmq_wire::{EncodeError, List, Op, RecordBody};
+use mortarmq_wire::{EncodeError, ErrorCode, List, Op, Outcome, RecordBody};
 
 use crate::intake::NO_OP;
 use crate::session::Session;
@@ -327,9 +327,9 @@ fn oversized(error: EncodeError) -> Failure {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use mortarmq_node::{ErrorCode, Failure};
+    use mortarmq_calls::Failure;
     use mortarmq_types::Position;
-    use mortarmq_wire::{Op, ServerFrame, Split, split_frame};
+    use mortarmq_wire::{ErrorCode, Op, ServerFrame, Split, split_frame};
 
     use super::write_failure;
 

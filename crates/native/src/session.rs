@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_service::access::Rights;
 use mortarmq_service::{Caller, Pipeline};
 use mortarmq_types::{MemberId, TopicIncarnation};

@@ -3,11 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mortarmq_node::{Call, FromConnection, NodeAddresses, PipelineEvent, Reply, Response, StreamInput, ToConnection};
+use mortarmq_calls::{Call, FromConnection, Reply, Response, StreamInput, ToConnection};
+use mortarmq_pipeline::PipelineEvent;
 use mortarmq_service::access::Access;
 use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ConnectionSender, connection_channel};
 use mortarmq_service::{Backend, Limits, Queue, Responder};
-use mortarmq_shard::Catalog;
+use mortarmq_shard::{Catalog, NodeAddresses};
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position, ShardId};
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::sync::{Semaphore, watch};

@@ -7,7 +7,6 @@
 //! Each module imports only those listed before it:
 //!
 //! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
-//! - `pipeline`: a client's [`Pipeline`], which resumes its subscriptions when the leader changes.
 //! - `base`: the configuration, the state machine, the Raft replica, the clock, the node's role and the output queue.
 //! - `connections`: the order of responses, and subscriptions.
 //! - `read`: caches of records and index entries, read-ahead, and Raft read indexes.
@@ -45,7 +44,6 @@ mod host;
 mod links;
 mod moves;
 mod node;
-mod pipeline;
 mod read;
 mod schedules;
 mod tasks;
@@ -55,15 +53,11 @@ mod write;
 pub use api::announcement::Announcement;
 pub use api::call_frame::{CallFrame, CallFrameError};
 pub use api::catch_up::{CatchUpDone, CatchUpWork};
-pub use api::config::{NODES_MAX, NodeConfig, Now, OVERLAP_BYTES, PEERS_MAX, Peer, PeersError, TICK_MS};
-pub use api::connection::{Answer, FromConnection, Question, ToConnection};
+pub use api::config::{NODES_MAX, NodeConfig, Now, OVERLAP_BYTES, Peer, PeersError, TICK_MS};
 pub use api::copies::{Copied, CopyWork};
 pub use api::error::NodeError;
-pub use api::fold::{SingleSettle, fold};
-pub use api::needs::Needs;
-pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, StreamEnd, UnfinishedCall};
+pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, UnfinishedCall};
 pub use api::peer_frame::{PeerFrame, PeerFrameError};
-pub use api::refusal::{blame_shard, failure, settle_code, upgrade_required};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::views;
 pub use base::disk::DiskState;
@@ -72,11 +66,15 @@ pub use calls::CallCounts;
 pub use cluster::peers::{PeerState, PeerView};
 pub use cluster::shards::REPLICAS_PER_NODE_MAX;
 pub use host::{Host, HostOutput};
+pub use mortarmq_calls::refusal::{blame_shard, failure, settle_code, upgrade_required};
 pub use mortarmq_calls::{
     AdminOperation, BackupId, BackupOperation, Call, CallReply, CallResponse, CatalogChange, DeadLetterOperation,
     Delivery, Failure, GroupName, JobAddress, JobChange, JobResponse, JobSummary, NewShards, NodeChange, NodeEdit,
     PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, ShardBackup,
     SizeRule, Worker,
+};
+pub use mortarmq_calls::{
+    Answer, FromConnection, Needs, PEERS_MAX, Question, SingleSettle, StreamEnd, ToConnection, fold,
 };
 pub use mortarmq_calls::{FamilyLoad, NewPlan};
 pub use mortarmq_calls::{GroupSettles, Request, Source, StreamInput, Subscribe, Unsent};
@@ -88,5 +86,4 @@ pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::Node;
 pub use node::inspect::Gauges;
 pub use node::recovery::NodeRecovery;
-pub use pipeline::{Pipeline, PipelineEvent, ResendBudget};
 pub use waiting::{Diagnosis, Wait, WaitReason};

@@ -3,12 +3,12 @@
 mod jobs;
 
 use mortarmq_admin_api::{LinkBalance, TraceEvent};
-use mortarmq_node::views::TopicSelection;
-use mortarmq_node::{
-    AdminOperation, Call, CallReply, CallResponse, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryReply,
-    QueryResponse, ScheduleSelection,
+use mortarmq_calls::{
+    AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, Query, QueryReply, QueryResponse,
+    ScheduleSelection, TopicSelection,
 };
 use mortarmq_types::Position;
+use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::access::Action;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortarmq_node::{Call, CallReply, FromConnection, Query};
+use mortarmq_calls::{Call, CallReply, FromConnection, Query};
 use mortarmq_shard::Catalog;
 use mortarmq_types::{ConnectionId, MonotonicTime};
 use tokio::sync::{oneshot, watch};

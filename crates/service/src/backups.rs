@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use mortarmq_node::{AdminOperation, BackupOperation, ErrorCode, Failure, PinnedBackup, QueryResponse, ShardBackup};
+use mortarmq_calls::{AdminOperation, BackupOperation, Failure, PinnedBackup, QueryResponse, ShardBackup};
 use mortarmq_types::ShardId;
+use mortarmq_wire::ErrorCode;
 
 use crate::queue::mismatch;
 use crate::{Caller, Queue};

@@ -1,7 +1,7 @@
 //! The queue service: publish, receive, settle, queries and admin operations, independent of any protocol.
 //!
 //! A protocol adapter, such as the HTTP API, only translates requests and responses. This crate authenticates callers, checks
-//! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_node::Call`], which the node routes
+//! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_calls::Call`], which the node routes
 //! to the leader. A protocol with connections uses a [`Pipeline`] instead, under the same rules.
 //!
 //! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links`,

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use mortarmq_node::{ErrorCode, Failure};
+use mortarmq_calls::Failure;
+use mortarmq_wire::ErrorCode;
 
 use crate::access::login::Caller;
 use crate::queue::lock;

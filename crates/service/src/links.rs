@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use mortarmq_admin_api::TopicView;
-use mortarmq_node::{CatalogChange, ErrorCode, Failure, Outcome, QueryResponse};
+use mortarmq_calls::{CatalogChange, Failure, QueryResponse};
 use mortarmq_schema::is_same_value;
 use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
 use mortarmq_shard::{LinkError, Listing, NewLink, Refusal};
 use mortarmq_types::Position;
+use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 
 use crate::access::audit::Audit;

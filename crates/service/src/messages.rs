@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_node::views::PeekedMessage;
-use mortarmq_node::{
-    Call, CallResponse, ErrorCode, Failure, GroupName, Outcome, Query, QueryResponse, Receipt, Received, Settlement,
-    Worker,
+use mortarmq_calls::{
+    Call, CallResponse, Failure, GroupName, PeekedMessage, Query, QueryResponse, Receipt, Received, Settlement, Worker,
 };
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::names::check_name;
@@ -17,7 +15,7 @@ use mortarmq_shard::{
 };
 use mortarmq_types::priority::partition_for;
 use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
-use mortarmq_wire::{RecordBody, write_body};
+use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
 use crate::access::headers::strip_reserved;
 use crate::access::login::Caller;
@@ -205,7 +203,7 @@ impl Queue {
                     (None, None) => (new_holder()?, LeaseStyle::Plain),
                 };
                 let keeps_order = visibility.is_some_and(|visibility| visibility.is_fifo);
-                let receive = mortarmq_node::Receive {
+                let receive = mortarmq_calls::Receive {
                     group,
                     holder,
                     max_messages,

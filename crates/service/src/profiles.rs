@@ -5,11 +5,10 @@ mod locks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortarmq_node::{
-    AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryResponse, QueueView, Settings,
-};
+use mortarmq_calls::{AdminOperation, CatalogChange, Failure, Query, QueryResponse, QueueView, Settings};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Catalog, EndMove, Listing, MoveStatus, Profile, Setting, StartMove};
+use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 
 use crate::access::audit::Audit;

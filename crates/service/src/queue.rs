@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, Failure, Outcome, ResendBudget};
+use mortarmq_calls::{Call, CallReply, CallResponse, Failure};
+use mortarmq_pipeline::ResendBudget;
 use mortarmq_shard::{Catalog, Listing};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
+use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::access::Access;
 use crate::admin::Slots;

@@ -5,14 +5,15 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use mortarmq_calendar::{Calendar, DEFAULT_ZONE};
-use mortarmq_node::{
-    AdminOperation, Call, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryResponse, ScheduleChange,
-    ScheduleSelection, ScheduleStatus,
+use mortarmq_calls::{
+    AdminOperation, Call, CatalogChange, Failure, Query, QueryResponse, ScheduleChange, ScheduleSelection,
+    ScheduleStatus,
 };
 use mortarmq_shard::Listing;
 use mortarmq_shard::command::Editor;
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::recurring::{Definition, Recurring, Timing, Validation};
+use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 use tokio::task::JoinSet;
 

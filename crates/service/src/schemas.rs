@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mortarmq_node::{ErrorCode, Failure};
+use mortarmq_calls::Failure;
 use mortarmq_schema::Schema;
 use mortarmq_shard::Listing;
 use mortarmq_types::TopicIncarnation;
+use mortarmq_wire::ErrorCode;
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::queue::{Queue, lock, unknown_topic};

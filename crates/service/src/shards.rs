@@ -6,9 +6,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use mortarmq_admin_api::ShardsView;
-use mortarmq_node::{AdminOperation, ErrorCode, Failure, FamilyLoad, NewPlan, Query, QueryResponse};
+use mortarmq_calls::{AdminOperation, Failure, FamilyLoad, NewPlan, Query, QueryResponse};
 use mortarmq_shard::placement::plan::{Goal, SHARDS_WITH_TOPICS_IN_ZERO_MAX, Step};
 use mortarmq_types::{Position, ShardId};
+use mortarmq_wire::ErrorCode;
 
 use self::spread::Spread;
 use crate::{Caller, Queue};

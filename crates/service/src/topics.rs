@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
-use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse, Settings};
+use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, Settings};
 use mortarmq_schema::{Change, compare};
 use mortarmq_shard::{Listing, NextSchema, Profile, Refusal};
 use mortarmq_types::Position;
+use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 
 use crate::access::Action;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use mortarmq_node::{Call, CallResponse, ErrorCode, Failure, GroupName, Outcome, Receipt, Settlement};
+use mortarmq_calls::{Call, CallResponse, Failure, GroupName, Receipt, Settlement};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{Listing, Published};
 use mortarmq_types::Position;
+use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::access::login::Caller;
 use crate::messages::{Publish, check_group, encode_bodies};

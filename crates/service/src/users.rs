@@ -1,10 +1,11 @@
 //! The operations on users. The catalog holds those that the API creates; configured ones are listed, but cannot be changed.
 
 use mortarmq_admin_api::{PasswordRequest, UserRequest, UserView};
-use mortarmq_node::{CatalogChange, ErrorCode, Failure};
+use mortarmq_calls::{CatalogChange, Failure};
 use mortarmq_shard::catalog::GRANTS_BYTES_MAX;
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::{Catalog, ChangeUser, UserChange};
+use mortarmq_wire::ErrorCode;
 use serde_json::json;
 
 use crate::access::audit::Audit;

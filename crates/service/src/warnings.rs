@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
-use mortarmq_node::{Query, QueryResponse, Settings};
+use mortarmq_calls::{Query, QueryResponse, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::{Scope, Source};
 

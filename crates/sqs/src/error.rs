@@ -1,7 +1,8 @@
 //! The errors of the API, and their relation to the broker's own.
 
 use axum::http::StatusCode;
-use mortarmq_node::{ErrorCode, Failure, Outcome};
+use mortarmq_calls::Failure;
+use mortarmq_wire::{ErrorCode, Outcome};
 
 /// An error of a request, or of one entry of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]

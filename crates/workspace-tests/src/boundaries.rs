@@ -19,6 +19,7 @@ pub const ORDER: &[&str] = &[
     "delivery",
     "shard",
     "calls",
+    "pipeline",
     "replica",
     "storage",
     "node",
@@ -53,15 +54,16 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("delivery", &["types"]),
     ("shard", &["types", "delivery"]),
     ("calls", &["types", "admin-api", "wire", "shard"]),
+    ("pipeline", &["types", "wire", "shard", "calls"]),
     ("replica", &["types"]),
     ("storage", &["util", "types"]),
     ("node", &["util", "types", "calendar", "admin-api", "wire", "delivery", "shard", "calls", "replica", "storage"]),
     ("schema", &["text"]),
-    ("service", &["types", "calendar", "admin-api", "wire", "shard", "node", "schema"]),
-    ("http", &["text", "types", "admin-api", "delivery", "shard", "node", "service"]),
-    ("sqs", &["types", "admin-api", "shard", "node", "service", "http"]),
-    ("native", &["types", "transport", "wire", "shard", "node", "service"]),
-    ("amqp", &["types", "admin-api", "transport", "wire", "shard", "node", "service"]),
+    ("service", &["types", "calendar", "admin-api", "wire", "shard", "calls", "pipeline", "schema"]),
+    ("http", &["text", "types", "admin-api", "wire", "delivery", "shard", "calls", "service"]),
+    ("sqs", &["types", "admin-api", "wire", "shard", "calls", "service", "http"]),
+    ("native", &["types", "transport", "wire", "shard", "calls", "pipeline", "service"]),
+    ("amqp", &["types", "admin-api", "transport", "wire", "shard", "calls", "pipeline", "service"]),
     ("console", &[]),
     (
         "server",
@@ -97,6 +99,8 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "shard",
             "replica",
             "storage",
+            "calls",
+            "pipeline",
             "node",
             "amqp",
             "history",
@@ -128,7 +132,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that take inputs and return outputs. They share one `clippy.toml`.
-pub const PURE_CRATES: &[&str] = &["delivery", "shard", "calls", "replica", "node"];
+pub const PURE_CRATES: &[&str] = &["delivery", "shard", "calls", "pipeline", "replica", "node"];
 
 /// Libraries that a pure crate may use only in tests. Clippy can ban an item, but not a whole crate.
 const IMPURE_LIBRARIES: &[&str] =

@@ -24,7 +24,8 @@ use std::sync::Arc;
 use amq_protocol::protocol::{AMQPClass, basic, channel};
 use amq_protocol::types::ShortString;
 use mortarmq_admin_api::WorkerName;
-use mortarmq_node::{PipelineEvent, Reply};
+use mortarmq_calls::Reply;
+use mortarmq_pipeline::PipelineEvent;
 use mortarmq_types::MonotonicTime;
 
 pub use self::close::Ending;

@@ -1,7 +1,7 @@
 //! The work on queues and exchanges that a channel leaves to its driver, because it does not fit a pipeline.
 
 use amq_protocol::protocol::{AMQPClass, exchange, queue};
-use mortarmq_node::NewQueue;
+use mortarmq_calls::NewQueue;
 use mortarmq_types::TopicIncarnation;
 
 /// A request to the driver. Its names are those of the client.

@@ -1,7 +1,8 @@
 //! When a failed request is sent again.
 
-use mortarmq_node::{ErrorCode, Failure, Outcome};
+use mortarmq_calls::Failure;
 use mortarmq_types::MonotonicTime;
+use mortarmq_wire::{ErrorCode, Outcome};
 
 /// The timing of one request's attempts.
 #[derive(Clone, Copy, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::task::{Poll, ready};
 
-use mortarmq_node::{Failure, GroupSettles, MemberRequest, SingleSettle};
+use mortarmq_calls::{Failure, GroupSettles, MemberRequest, SingleSettle};
 use mortarmq_service::Pipeline;
 use mortarmq_service::pipeline::{Credit, PullTerms};
 use mortarmq_shard::NewRoute;

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use mortarmq_node::ErrorCode;
 use mortarmq_service::{Caller, Credentials, Pipeline, Queue};
+use mortarmq_wire::ErrorCode;
 
 use crate::Exception;
 use crate::channel::ChannelConfig;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use mortarmq_node::Delivery;
+use mortarmq_calls::Delivery;
 use mortarmq_service::contents::{
     ATTRIBUTE_BYTES_HEADER, PROPERTIES_HEADER, PROPERTY_BYTES_HEADER, RESERVED_PREFIX, split_value, stored_body,
 };

@@ -1,6 +1,6 @@
 use amq_protocol::types::{AMQPValue, DecimalValue};
 use bytes::BytesMut;
-use mortarmq_node::Delivery;
+use mortarmq_calls::Delivery;
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::record::Record;
 use mortarmq_types::Cause;

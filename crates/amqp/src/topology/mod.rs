@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use amq_protocol::protocol::{AMQPClass, exchange, queue};
-use mortarmq_node::{ErrorCode, Failure};
+use mortarmq_calls::Failure;
 use mortarmq_service::{Caller, Queue};
+use mortarmq_wire::ErrorCode;
 
 pub use self::arguments::Arguments;
 use self::bindings::Destination;

@@ -3,10 +3,11 @@
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::queue::{AMQPMethod, Declare, DeclareOk, Delete, DeleteOk, PurgeOk};
 use amq_protocol::types::ShortString;
-use mortarmq_node::{ErrorCode, Failure, NewQueue, QueueStatus, Settings};
+use mortarmq_calls::{Failure, NewQueue, QueueStatus, Settings};
 use mortarmq_service::{NewTopic, random_id};
 use mortarmq_shard::names::REPLY_QUEUE_PREFIX;
 use mortarmq_shard::{DeleteIf, Profile, Setting};
+use mortarmq_wire::ErrorCode;
 
 use super::Topology;
 use super::arguments::{Arguments, CONSUMER_TIMEOUT, QUEUE_TYPE, invalid};

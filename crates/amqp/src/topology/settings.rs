@@ -1,6 +1,6 @@
 //! The arguments of a queue as the settings of its topic.
 
-use mortarmq_node::Settings;
+use mortarmq_calls::Settings;
 use mortarmq_shard::settings::{Scope, Setting, SettingsPatch};
 use serde_json::Value;
 

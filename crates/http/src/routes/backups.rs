@@ -4,9 +4,10 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{BackupView, ShardBackupView};
-use mortarmq_node::{AdminOperation, BackupId, BackupOperation, ErrorCode, PinnedBackup, QueryResponse};
+use mortarmq_calls::{AdminOperation, BackupId, BackupOperation, PinnedBackup, QueryResponse};
 use mortarmq_service::BackupScope;
 use mortarmq_types::ShardId;
+use mortarmq_wire::ErrorCode;
 
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};

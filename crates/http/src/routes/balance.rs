@@ -1,7 +1,7 @@
 //! `GET /v1/balance[?topic=]`: the balance counters of every consumer group. They add up in every response (P9).
 
 use mortarmq_admin_api::BalanceView;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::intake::Context;
 use crate::parameters::Parameters;

@@ -1,7 +1,7 @@
 //! `PATCH /v1/defaults`: changes the cluster's default settings.
 
 use mortarmq_admin_api::{Committed, DefaultsView, UniqueKeys};
-use mortarmq_node::{AdminOperation, QueryResponse};
+use mortarmq_calls::{AdminOperation, QueryResponse};
 use mortarmq_service::backoff_warning;
 
 use super::topic_fields::parse_units;

@@ -1,7 +1,7 @@
 //! `PATCH /v1/topics/{topic}/groups/{group}`: changes a consumer group's settings.
 
 use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
-use mortarmq_node::{AdminOperation, QueryResponse};
+use mortarmq_calls::{AdminOperation, QueryResponse};
 use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 

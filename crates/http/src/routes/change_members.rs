@@ -2,7 +2,8 @@
 //! the log; the member list shows the progress.
 
 use mortarmq_admin_api::{AddressRequest, ClusterView, Committed, MembersRequest, NewNode, Objection};
-use mortarmq_node::{AdminOperation, NodeAddresses, NodeChange, NodeEdit, QueryResponse, SizeRule};
+use mortarmq_calls::{AdminOperation, NodeChange, NodeEdit, QueryResponse, SizeRule};
+use mortarmq_shard::NodeAddresses;
 use mortarmq_types::NodeId;
 
 use crate::body::JsonBody;
@@ -99,4 +100,4 @@ fn with_addresses(new: NewNode, known: &[(NodeId, NodeAddresses)]) -> Result<(No
 }
 
 /// Enough to replace every node of the largest cluster.
-const NODES_MAX: usize = 2 * mortarmq_node::PEERS_MAX;
+const NODES_MAX: usize = 2 * mortarmq_calls::PEERS_MAX;

@@ -1,7 +1,7 @@
 //! `GET /v1/topics/{topic}/children`: lists a topic's children with their lag.
 
 use mortarmq_admin_api::ChildrenView;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::intake::Context;
 use crate::parameters::Segments;

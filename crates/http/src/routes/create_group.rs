@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
-use mortarmq_node::QueryResponse;
+use mortarmq_calls::QueryResponse;
 use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};

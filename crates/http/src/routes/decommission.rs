@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::Objection;
-use mortarmq_node::{NodeEdit, Query, QueryResponse, SizeRule};
+use mortarmq_calls::{NodeEdit, Query, QueryResponse, SizeRule};
 use mortarmq_types::NodeId;
 use serde::Serialize;
 use utoipa::ToSchema;

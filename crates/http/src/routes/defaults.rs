@@ -1,7 +1,7 @@
 //! `GET /v1/defaults`: the cluster's default settings.
 
 use mortarmq_admin_api::{Committed, DefaultsView};
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::intake::Context;
 use crate::refusal::Refusal;

@@ -1,7 +1,7 @@
 //! `DELETE /v1/topics/{topic}/groups/{group}`: deletes a consumer group and drops its unsettled messages.
 
 use mortarmq_admin_api::{Committed, Dropped};
-use mortarmq_node::AdminOperation;
+use mortarmq_calls::AdminOperation;
 
 use crate::intake::Context;
 use crate::parameters::Segments;

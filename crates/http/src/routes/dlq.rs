@@ -4,7 +4,7 @@
 //! after the last sequence until a response is empty.
 
 use mortarmq_admin_api::DeadLetterInfo;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;

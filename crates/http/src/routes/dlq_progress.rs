@@ -1,7 +1,7 @@
 //! `GET /v1/topics/{topic}/dlq/progress`: reports on the redrive or purge that is running.
 
 use mortarmq_admin_api::DeadLetterProgress;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::intake::Context;
 use crate::parameters::Segments;

@@ -1,7 +1,8 @@
 //! `GET /v1/topics/{topic}/groups/{group}`: describes one consumer group.
 
 use mortarmq_admin_api::GroupView;
-use mortarmq_node::{ErrorCode, Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_wire::ErrorCode;
 
 use crate::intake::Context;
 use crate::parameters::Segments;

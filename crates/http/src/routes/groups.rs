@@ -1,7 +1,7 @@
 //! `GET /v1/topics/{topic}/groups`: lists a topic's consumer groups.
 
 use mortarmq_admin_api::GroupsView;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::intake::Context;
 use crate::parameters::Segments;

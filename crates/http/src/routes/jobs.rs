@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use mortarmq_admin_api::{Committed, JobView};
-use mortarmq_node::{JobAddress, JobResponse, Query, QueryResponse};
+use mortarmq_calls::{JobAddress, JobResponse, Query, QueryResponse};
 use mortarmq_shard::command::JobAction;
 use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_types::{Partition, Position, Seq};

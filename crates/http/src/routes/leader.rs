@@ -1,7 +1,7 @@
 //! `GET /v1/cluster/leader`: the current leader.
 
 use mortarmq_admin_api::LeaderView;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::intake::Context;
 use crate::refusal::Refusal;

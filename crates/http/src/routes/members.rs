@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::http::HeaderMap;
 use axum::http::header::HOST;
 use mortarmq_admin_api::{ListedNode, NodeList, NodeView};
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::api::Listener;
 use crate::intake::Context;

@@ -1,7 +1,7 @@
 //! `POST /v1/topics/{topic}/groups/{group}/pause` and `/resume`: stops and restarts a consumer group's deliveries.
 
 use mortarmq_admin_api::{Committed, GroupView};
-use mortarmq_node::{AdminOperation, QueryResponse};
+use mortarmq_calls::{AdminOperation, QueryResponse};
 use serde::Deserialize;
 
 use crate::body::JsonBody;

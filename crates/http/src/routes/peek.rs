@@ -3,7 +3,7 @@
 //! A response may hold fewer than `max` messages even when more exist; continue after the last sequence until a response
 //! is empty.
 
-use mortarmq_node::{JobAddress, Query, QueryResponse};
+use mortarmq_calls::{JobAddress, Query, QueryResponse};
 use mortarmq_types::Seq;
 use serde::Serialize;
 use serde_json::value::RawValue;

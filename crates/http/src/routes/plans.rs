@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use mortarmq_admin_api::{PlanSteps, RebalanceRequest};
-use mortarmq_node::{AdminOperation, NewPlan, QueryResponse};
+use mortarmq_calls::{AdminOperation, NewPlan, QueryResponse};
 use mortarmq_shard::placement::plan::Goal;
 
 use super::shards::shard_id;

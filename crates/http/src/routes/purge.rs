@@ -1,7 +1,7 @@
 //! `POST /v1/topics/{topic}/purge`: drops the unsettled messages of one or all of the topic's consumer groups.
 
 use mortarmq_admin_api::{Committed, Dropped, PurgeRequest};
-use mortarmq_node::AdminOperation;
+use mortarmq_calls::AdminOperation;
 
 use crate::body::JsonBody;
 use crate::intake::Context;

@@ -2,7 +2,7 @@
 //! Responds once the node is admitted as a learner; the member list shows when it has been promoted.
 
 use mortarmq_admin_api::{ClusterView, Committed, ReadmitRequest};
-use mortarmq_node::{AdminOperation, QueryResponse};
+use mortarmq_calls::{AdminOperation, QueryResponse};
 
 use super::change_members::node_id;
 use crate::body::JsonBody;

@@ -1,7 +1,8 @@
 //! `POST /v1/topics/{topic}/groups/{group}/seek`: moves a consumer group to another position.
 
 use mortarmq_admin_api::{Committed, Moved, SeekRequest};
-use mortarmq_node::{AdminOperation, SeekTarget};
+use mortarmq_calls::AdminOperation;
+use mortarmq_shard::SeekTarget;
 use mortarmq_types::{Partition, Seq, WallTime};
 
 use crate::body::JsonBody;

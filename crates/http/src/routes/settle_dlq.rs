@@ -4,7 +4,7 @@
 //! stops if the client disconnects.
 
 use mortarmq_admin_api::{Committed, DeadLetterCounts, DeadLetterRequest};
-use mortarmq_node::{AdminOperation, DeadLetterOperation, QueryResponse};
+use mortarmq_calls::{AdminOperation, DeadLetterOperation, QueryResponse};
 use mortarmq_types::{Partition, Seq};
 
 use crate::body::JsonBody;

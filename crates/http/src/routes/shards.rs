@@ -5,7 +5,7 @@ use axum::response::IntoResponse;
 use mortarmq_admin_api::{
     AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, RecoverShardRequest, ShardsView, TopicMoveView,
 };
-use mortarmq_node::{AdminOperation, NewShards, Query, QueryResponse};
+use mortarmq_calls::{AdminOperation, NewShards, Query, QueryResponse};
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{MoveTarget, NewMove};
 use mortarmq_types::{MoveId, NodeId, ShardId};

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{SqsConfig, SqsView};
-use mortarmq_node::{Query, QueryResponse, QueueView};
+use mortarmq_calls::{Query, QueryResponse, QueueView};
 use mortarmq_shard::profile::AMQP_ATTRIBUTE;
 
 use crate::body::JsonBody;

@@ -1,7 +1,7 @@
 //! `GET /stats[?topic=]`: counters of topics and groups, from one snapshot.
 
 use mortarmq_admin_api::StatsView;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 
 use crate::intake::Context;
 use crate::parameters::Parameters;

@@ -1,8 +1,7 @@
 //! `GET /v1/summary[?search=&sort=&offset=&limit=]`: totals over the caller's topics, and one page of them.
 
 use mortarmq_admin_api::{Committed, SummaryView, TopicOrder};
-use mortarmq_node::views::TopicSelection;
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse, TopicSelection};
 use mortarmq_shard::names::NAME_MAX_BYTES;
 
 use crate::intake::Context;

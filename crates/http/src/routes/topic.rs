@@ -1,7 +1,8 @@
 //! `GET /v1/topics/{topic}[?partition=]`: one topic with its settings and partitions.
 
 use mortarmq_admin_api::TopicView;
-use mortarmq_node::{ErrorCode, Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_wire::ErrorCode;
 
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};

@@ -1,7 +1,7 @@
 //! `GET /v1/topics[?limit=&page_token=]`: lists topics, sorted by name and paginated.
 
 use mortarmq_admin_api::{TopicPage, TopicSummary};
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 use mortarmq_service::Page;
 
 use crate::intake::Context;

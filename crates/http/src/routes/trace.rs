@@ -1,7 +1,7 @@
 //! `GET /v1/topics/{topic}/trace?partition=&sequence=`: the history of one message (P7).
 
 use mortarmq_admin_api::{Committed, TraceView};
-use mortarmq_node::{Query, QueryResponse};
+use mortarmq_calls::{Query, QueryResponse};
 use mortarmq_types::{Partition, Seq};
 
 use crate::intake::Context;

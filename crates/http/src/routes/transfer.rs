@@ -1,7 +1,7 @@
 //! `POST /v1/cluster/leader/transfer`: transfers leadership to another node. Responds once that node is the leader.
 
 use mortarmq_admin_api::{Committed, LeaderView, TransferRequest};
-use mortarmq_node::{AdminOperation, QueryResponse};
+use mortarmq_calls::{AdminOperation, QueryResponse};
 use mortarmq_types::NodeId;
 
 use crate::body::JsonBody;

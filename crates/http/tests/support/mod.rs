@@ -12,17 +12,18 @@ use mortarmq_admin_api::{
     Origin, PartitionStats, PathBalance, Role, StatsView, TopicPartitionView, TopicStats, TopicSummary, TopicView,
     TopicWithoutGroup, TraceEvent, TraceStanding, TraceView,
 };
-use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
-use mortarmq_node::views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, TopicsView};
-use mortarmq_node::{
-    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, FromConnection, Query, QueryReply, QueryResponse,
+use mortarmq_calls::{
+    AdminOperation, Call, CallReply, CallResponse, DeadLetterView, DeadLettersView, Failure, FromConnection, PeekView,
+    PeekedMessage, Query, QueryReply, QueryResponse, TopicsView,
 };
+use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
 use mortarmq_service::access::Access;
 use mortarmq_service::pipeline::channel::{ConnectionReceiver, ConnectionSender};
 use mortarmq_service::{Backend, Limits, Queue, Responder};
 use mortarmq_shard::Catalog;
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_types::{CommitIndex, ConnectionId, Epoch, MonotonicTime, Position, ProducerId, ProducerSeq};
+use mortarmq_wire::ErrorCode;
 use tokio::sync::watch;
 
 /// A node with canned responses. Topic `orders` exists, `broken` fails as configured, and no others exist.
@@ -168,7 +169,7 @@ impl Process for FakeNode {
         self.readiness.clone()
     }
 
-    fn addresses(&self) -> Vec<(mortarmq_types::NodeId, mortarmq_node::NodeAddresses)> {
+    fn addresses(&self) -> Vec<(mortarmq_types::NodeId, mortarmq_shard::NodeAddresses)> {
         Vec::new()
     }
 
@@ -237,7 +238,7 @@ impl FakeNode {
 
         Ok(match question {
             Query::Stats { .. } => QueryResponse::Stats(stats()),
-            Query::Schedules(_) => QueryResponse::Schedules(mortarmq_node::ScheduleList::default()),
+            Query::Schedules(_) => QueryResponse::Schedules(mortarmq_calls::ScheduleList::default()),
             Query::Exchanges { .. } => QueryResponse::Exchanges(Vec::new()),
             Query::Balance { .. } => QueryResponse::Balance(balance()),
             Query::Topics => {

@@ -45,7 +45,7 @@ These codes are reserved. This version never returns them.
 ";
 
 /// The crates that can produce an error code. The broker's other crates do not depend on the registry.
-const BROKER_CRATES: &[&str] = &["wire", "node", "service", "http", "native", "amqp", "server"];
+const BROKER_CRATES: &[&str] = &["wire", "calls", "pipeline", "node", "service", "http", "native", "amqp", "server"];
 
 /// Functions that list codes without producing them: this one maps every code to an HTTP status.
 const LOOKUP_FUNCTIONS: &[&str] = &["fn status_of_code("];

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_node::{Delivery, ErrorCode, Failure, PipelineEvent, Reply, Unsent};
+use mortarmq_calls::{Delivery, Failure, Reply, Unsent};
+use mortarmq_pipeline::PipelineEvent;
 use mortarmq_shard::Notice;
 use mortarmq_types::{MonotonicTime, Position};
+use mortarmq_wire::ErrorCode;
 
 use super::outbox::Outbox;
 use crate::responses::{self, AfterResponse};

@@ -23,7 +23,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::BytesMut;
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_service::access::WRONG_TOKEN_DELAY;
 use mortarmq_service::connection::{Reservation, WakeFlag};
 use mortarmq_transport::linger;
@@ -387,8 +387,7 @@ async fn sleep_until(moment: Option<tokio::time::Instant>) {
 mod tests {
     use std::time::Duration;
 
-    use mortarmq_node::ToConnection;
-    use mortarmq_node::{Request, StreamEnd, StreamInput, Unsent};
+    use mortarmq_calls::{Request, StreamEnd, StreamInput, ToConnection, Unsent};
     use mortarmq_transport::Stream;
     use mortarmq_types::ShardId;
     use mortarmq_types::{DeliveryId, MonotonicTime, Partition, Seq};

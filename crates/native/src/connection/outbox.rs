@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::{Buf, BytesMut};
-use mortarmq_node::Unsent;
+use mortarmq_calls::Unsent;
 use mortarmq_types::MonotonicTime;
 
 /// A connection's buffered output.
@@ -140,7 +140,7 @@ const KEPT_BYTES: usize = 2 * FULL_BYTES;
 #[cfg(test)]
 mod tests {
     use super::Outbox;
-    use mortarmq_node::Unsent;
+    use mortarmq_calls::Unsent;
     use mortarmq_types::{DeliveryId, MonotonicTime, Partition, Seq};
 
     fn push(outbox: &mut Outbox, number: u64, text: &str, send_before: u64) {

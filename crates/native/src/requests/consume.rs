@@ -1,7 +1,7 @@
 //! SUB, CREDIT, PULL, HEARTBEAT and CONTROL_ACK.
 
 use bytes::BytesMut;
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_service::pipeline::{self, Join, PullTerms};
 use mortarmq_shard::{NoticeKind, StartPolicy};
 use mortarmq_types::MemberId;

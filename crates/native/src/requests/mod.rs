@@ -4,7 +4,7 @@ pub(crate) mod consume;
 pub(crate) mod publish;
 pub(crate) mod settle;
 
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::ops::{Connect, Metadata};
 use mortarmq_wire::{ErrorCode, Op};

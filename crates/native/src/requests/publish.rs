@@ -2,7 +2,7 @@
 
 use std::task::{Poll, ready};
 
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_service::pipeline::{NewMessage, Target};
 use mortarmq_shard::Times;
 use mortarmq_types::ProducerId;

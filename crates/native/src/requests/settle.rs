@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use mortarmq_node::{Failure, SingleSettle};
+use mortarmq_calls::{Failure, SingleSettle};
 use mortarmq_shard::SettleKind;
 use mortarmq_types::WallTime;
 use mortarmq_wire::ErrorCode;

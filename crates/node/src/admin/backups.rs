@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{BackupId, BackupOperation, Failure, PinnedBackup, QueryResponse};
 use mortarmq_storage::backup::PIECE_BYTES;
 use mortarmq_types::{MonotonicTime, Mutant};
@@ -16,7 +17,6 @@ use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::back_pressure;
 use crate::base::Base;
 use crate::engine::Engine;
 use crate::tasks::checkpoint::Checkpoints;

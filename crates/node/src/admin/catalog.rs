@@ -1,5 +1,6 @@
 //! Admin operations on the catalog: builds the commands that create and change queues, links, move tasks and users.
 
+use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{CatalogChange, Failure, QueueOperation, Settings};
 use mortarmq_shard::command::members::{QueueAction, QueueCommand};
 use mortarmq_shard::command::{OwnerAction, OwnerCommand};
@@ -10,7 +11,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::admin::groups::group_creation;
 use crate::api::options;
-use crate::api::refusal::{failure, unknown_topic};
 use crate::base::Base;
 use crate::consume::resume::secret_hash;
 use crate::schedules::admin::schedule_change;

@@ -1,5 +1,6 @@
 //! Settings changes and topic deletion: proposed once a read index is confirmed, and answered with the state after apply.
 
+use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{AdminOperation, Failure, QueryResponse, Settings};
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
@@ -14,7 +15,6 @@ use crate::admin::jobs::job_change;
 use crate::admin::operations::unknown_group;
 use crate::admin::{Admin, group_view};
 use crate::api::options;
-use crate::api::refusal::{failure, unknown_topic};
 use crate::api::views::topics;
 use crate::base::Base;
 use crate::consume::Consumers;

@@ -1,5 +1,6 @@
 //! Creates, pauses and resumes a consumer group for a caller without a connection.
 
+use mortarmq_calls::refusal::{failure, unknown, unknown_topic};
 use mortarmq_calls::{Failure, QueryResponse, Settings};
 use mortarmq_shard::command::SetPaused;
 use mortarmq_shard::queue::QUEUE_GROUP;
@@ -11,7 +12,6 @@ use mortarmq_wire::ErrorCode;
 use crate::admin::Admin;
 use crate::admin::operations::{check_positions, unknown_group};
 use crate::api::options;
-use crate::api::refusal::{failure, unknown, unknown_topic};
 use crate::consume::Consumers;
 use crate::consume::join::compare_group;
 use crate::engine::Engine;

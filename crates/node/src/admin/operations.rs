@@ -1,6 +1,7 @@
 //! Admin operations: each is resolved once a read index is confirmed, then proposed, and answered when it is applied.
 
 use mortarmq_admin_api::Moved;
+use mortarmq_calls::refusal::{failure, not_leader, unknown_topic};
 use mortarmq_calls::{AdminOperation, Failure, QueryResponse};
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget, State};
 use mortarmq_types::{Partition, Position, Seq, WallTime};
@@ -9,7 +10,6 @@ use mortarmq_wire::ErrorCode;
 use crate::admin::Admin;
 use crate::admin::changes::propose_change;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{failure, not_leader, unknown_topic};
 use crate::base::Base;
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;

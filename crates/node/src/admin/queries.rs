@@ -1,6 +1,7 @@
 //! Statistics, peeks, and the responses that wait for a disk read.
 
 use mortarmq_admin_api::StatsView;
+use mortarmq_calls::refusal::check_partition;
 use mortarmq_calls::{Failure, PeekView, PeekedMessage, QueryResponse};
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
@@ -11,7 +12,6 @@ use mortarmq_wire::{ErrorCode, RecordBody};
 use crate::admin::Admin;
 use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::check_partition;
 use crate::api::views::shards;
 use crate::api::views::{dead_letters, exchanges, links, stats};
 use crate::base::Freshness;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mortarmq_calls::PEERS_MAX;
 use mortarmq_replica::{Limits, Membership, ReplicaConfig};
 use mortarmq_shard::forwarding::DELETE_WAIT_MS;
 use mortarmq_shard::{APPLY_VERSION_MAX, DefaultKey, Defaults, NodeTable};
@@ -217,9 +218,6 @@ pub enum PeersError {
         count: usize,
     },
 }
-
-/// Maximum number of voters in a shard. Beyond ten, two of them could repeatedly start elections at the same moment.
-pub const PEERS_MAX: usize = 9;
 
 /// Maximum number of nodes in a cluster, with or without replicas.
 pub const NODES_MAX: usize = 128;

@@ -2,7 +2,7 @@
 
 use super::announcement::Announcement;
 use bytes::Bytes;
-use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamOutput};
+use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamEnd, StreamOutput, ToConnection};
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_shard::command::Chunk;
@@ -213,17 +213,27 @@ impl UnfinishedCall {
     }
 }
 
-/// How a stream ended.
-#[derive(Clone, Debug, Default)]
-pub struct StreamEnd {
-    /// The number of its requests that may have reached a leader. All later ones had no effect.
-    pub admitted: u64,
-    /// The error for those later ones, if they have waited long enough for a leader.
-    pub refusal: Option<Failure>,
-    /// Whether this node has been without a leader for so long that consumers should resume elsewhere.
-    pub is_isolated: bool,
-    /// Whether the leader has cut it, because it needs another shard. Its unanswered requests then had no effect.
-    pub is_cut: bool,
+impl Output {
+    /// Converts an output that is meant for a connection.
+    ///
+    /// # Errors
+    /// Returns any other output.
+    pub fn for_connection(self) -> Result<(ConnectionId, ToConnection), Box<Self>> {
+        Ok(match self {
+            Self::Replies { connection, replies } => (connection, ToConnection::Replies(replies)),
+            Self::Deliveries { connection, subscription, ownership_epoch, messages } => {
+                (connection, ToConnection::Deliveries { subscription, ownership_epoch, messages })
+            }
+            Self::Notice { connection, subscription, notice } => {
+                (connection, ToConnection::Notice { subscription, notice })
+            }
+            Self::PullEnded { connection, subscription, position, result } => {
+                (connection, ToConnection::PullEnded { subscription, position, result })
+            }
+            Self::StreamBroken { connection, end } => (connection, ToConnection::Broken(Box::new(end))),
+            other => return Err(Box::new(other)),
+        })
+    }
 }
 
 /// A work item for the segment writer.

@@ -1,22 +1,9 @@
 //! A node's responses: one [`Reply`] per request, in request order, and one [`QueryReply`] per query.
 
-pub use mortarmq_calls::{CreditGranted, Reply, Response};
-use mortarmq_calls::{Failure, QueryResponse};
+use mortarmq_calls::Failure;
+use mortarmq_calls::refusal::failure;
+pub use mortarmq_calls::{CreditGranted, QueryReply, Reply, Response};
 use mortarmq_shard::{Outcome, State};
-use mortarmq_types::Position;
-
-use crate::api::refusal::failure;
-
-/// The reply to one query.
-#[derive(Clone, Debug)]
-pub struct QueryReply {
-    /// The log position that the reply reflects.
-    pub position: Position,
-    /// Whether the reply may be stale because no quorum was reachable. A stale reply has no ordering guarantee.
-    pub is_stale: bool,
-    /// The result of the query.
-    pub result: Result<QueryResponse, Failure>,
-}
 
 /// The result of an applied command, as far as all protocols agree on it.
 pub(crate) fn common_response(outcome: Outcome, state: &State) -> Result<Response, Failure> {

@@ -1,10 +1,10 @@
 //! Whether this shard may answer for a topic or exchange, or must send the request back to its origin.
 
+use mortarmq_calls::Needs;
 use mortarmq_shard::family::Key;
 use mortarmq_types::{Mutant, ShardId};
 
 use super::Base;
-use crate::api::needs::Needs;
 
 impl Base {
     /// Whether a request names something that may be in another shard. Its origin has found that the `absent` keys are in none.

@@ -1,11 +1,11 @@
 //! Refuses commands that an older node of the cluster could not decode.
 
 use mortarmq_calls::Failure;
+use mortarmq_calls::refusal::upgrade_required;
 use mortarmq_shard::command::OwnerCommand;
 use mortarmq_shard::{Command, Setting, SettingsPatch};
 use mortarmq_wire::ErrorCode;
 
-use crate::api::refusal::upgrade_required;
 use crate::base::Base;
 
 impl Base {

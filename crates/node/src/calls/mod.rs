@@ -12,6 +12,7 @@ pub(crate) mod router;
 pub(crate) mod serve;
 pub(crate) mod streams;
 
+use mortarmq_calls::refusal::overloaded;
 use mortarmq_calls::{Call, StreamInput};
 use mortarmq_types::MonotonicTime;
 
@@ -19,7 +20,6 @@ use crate::api::address::Address;
 use crate::api::call_frame::ChannelId;
 use crate::api::config::{NodeConfig, TICK_MS};
 use crate::api::output::Output;
-use crate::api::refusal::overloaded;
 use crate::calls::followers::Followers;
 use crate::calls::router::Router;
 use crate::calls::serve::{Caller, ServedCalls};

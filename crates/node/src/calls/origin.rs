@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_calls::refusal::{not_leader, unknown, upgrade_required};
 use mortarmq_calls::{
     AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, NodeEdit, Query, Settlement, ToLeader,
 };
@@ -19,7 +20,6 @@ use super::serve::Caller;
 use super::{Effect, overloaded};
 use crate::admin::jobs::is_job_call;
 use crate::api::output::{Output, UnfinishedCall};
-use crate::api::refusal::{not_leader, unknown, upgrade_required};
 
 /// The calls that this node has accepted and not finished.
 #[derive(Debug, Default)]

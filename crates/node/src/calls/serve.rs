@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use mortarmq_calls::refusal::{failure, not_leader};
 use mortarmq_calls::{
-    AdminOperation, Call, CallReply, CallResponse, Failure, GroupName, Query, QueryResponse, Receipt, Receive,
-    Received, Request, Settlement, Source,
+    AdminOperation, Call, CallReply, CallResponse, Failure, GroupName, Needs, Query, QueryResponse, Receipt, Receive,
+    Received, Request, Scope, Settlement, SingleSettle, Source, fold,
 };
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
@@ -20,10 +21,7 @@ use crate::api::address::{ReplySlot, StreamOutput};
 use crate::api::call_frame::ChannelId;
 use crate::api::config::Now;
 use crate::api::config::is_host;
-use crate::api::fold::{SingleSettle, fold};
-use crate::api::needs::{Needs, Scope};
 use crate::api::output::Output;
-use crate::api::refusal::{failure, not_leader};
 use crate::api::reply::{QueryReply, Reply, Response, common_response};
 use crate::base::Base;
 use crate::connections::Connections;

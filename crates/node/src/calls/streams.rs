@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_calls::{Failure, Reply, Request, Response, StreamInput, StreamOutput, ToLeader};
+use mortarmq_calls::refusal::not_leader;
+use mortarmq_calls::{Failure, Reply, Request, Response, StreamEnd, StreamInput, StreamOutput, ToLeader};
 use mortarmq_types::{ConnectionId, MonotonicTime, Mutant};
 
 use super::router::{Leader, Router, View};
 use super::{Effect, overloaded};
 use crate::api::address::Address;
-use crate::api::output::{Output, StreamEnd};
-use crate::api::refusal::not_leader;
+use crate::api::output::Output;
 
 /// The streams of this node's clients.
 #[derive(Debug, Default)]

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use mortarmq_calls::refusal::not_leader;
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_replica::TransferError;
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, node_of};
-use crate::api::refusal::not_leader;
 use crate::base::{Base, NO_MAJORITY_TICKS};
 use crate::cluster::Cluster;
 use crate::cluster::drain::{request_drain, supports_drain};

@@ -11,6 +11,7 @@ mod returning_producers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{CallReply, Failure, Unsent};
 use mortarmq_shard::family::Key;
 use mortarmq_shard::{Outcome, Refusal, SettleCode, State};
@@ -18,7 +19,6 @@ use mortarmq_types::{MemberId, PathId, Position};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, Destination, ReplySlot};
-use crate::api::refusal::back_pressure;
 use crate::api::reply::{Reply, Response, common_response};
 use crate::connections::returning_producers::ReturningProducers;
 

@@ -1,5 +1,6 @@
 //! Joining a group: a subscribe request becomes a command, and its outcome opens a session.
 
+use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, Subscribe};
 use mortarmq_shard::{Command, CreateGroup, JoinGroup, Outcome, Refusal, Setting, SettingsPatch, StartPolicy};
 use mortarmq_types::{MemberId, Mutant, PathId};
@@ -9,7 +10,6 @@ use crate::api::address::ReplySlot;
 use crate::api::config::Now;
 use crate::api::options;
 use crate::api::options::GroupOptions;
-use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::base::Base;
 use crate::consume::Consumers;

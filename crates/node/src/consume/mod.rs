@@ -18,6 +18,7 @@ mod workers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use mortarmq_calls::refusal::unknown;
 use mortarmq_calls::{Failure, Unsent};
 use mortarmq_shard::state::timers::Timers;
 use mortarmq_types::{PathId, TopicIncarnation, mutant};
@@ -25,7 +26,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::address::Address;
 use crate::api::config::Now;
-use crate::api::refusal::unknown;
 use crate::base::Base;
 use crate::consume::members::expiry::Expiries;
 use crate::consume::pulls::Pulls;

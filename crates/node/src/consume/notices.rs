@@ -1,11 +1,11 @@
 //! Notices of exclusive groups: sends them in order with a member's messages, and handles their confirmations.
 
+use mortarmq_calls::refusal::failure;
 use mortarmq_shard::command::EndRevocation;
 use mortarmq_shard::{Command, Notice, NoticeKind, Refusal};
 use mortarmq_types::PathId;
 
 use crate::api::address::{Destination, ReplySlot};
-use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::base::Base;
 use crate::consume::Consumers;

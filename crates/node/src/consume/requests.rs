@@ -1,6 +1,7 @@
 //! Requests of existing members: heartbeats, credit and pulls.
 
 use mortarmq_calls::Failure;
+use mortarmq_calls::refusal::failure;
 use mortarmq_shard::command::EndMember;
 use mortarmq_shard::{Command, Refusal, Setting};
 use mortarmq_types::{Mutant, mutant};
@@ -8,7 +9,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
-use crate::api::refusal::failure;
 use crate::api::reply::{CreditGranted, Response};
 use crate::base::Base;
 use crate::consume::Consumers;

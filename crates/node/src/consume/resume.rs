@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, Resume, Subscribe};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::{ResumeMember, STEPS_MAX};
@@ -16,7 +17,6 @@ use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Partition, mutant};
 use crate::api::address::{Destination, ReplySlot};
 use crate::api::config::Now;
 use crate::api::options;
-use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::consume::Consumers;
 use crate::consume::sends::{Pending, Unread};

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortarmq_calls::refusal::{check_partition, failure};
 use mortarmq_calls::{Failure, Receive};
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::{
@@ -18,7 +19,6 @@ use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Partition, PathId, To
 
 use crate::api::address::Address;
 use crate::api::config::Now;
-use crate::api::refusal::{check_partition, failure};
 use crate::base::Base;
 use crate::consume::deadline::{Confirmation, Deadline};
 use crate::consume::scheduler::limits::allowance;

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::{DeadLetterCounts, DeadLetterProgress};
+use mortarmq_calls::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
 use mortarmq_calls::{DeadLetterOperation, Failure, QueryResponse};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{DeadLetterCode, Outcome, State};
@@ -21,7 +22,6 @@ use mortarmq_wire::ErrorCode;
 use crate::api::config::Now;
 use crate::api::envelope::parse_dead_letter;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
 use crate::base::Base;
 use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Run, SeqRange, count, refuse};
 use crate::engine::Engine;

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use mortarmq_calls::PEERS_MAX;
 use mortarmq_replica::RecoveryError;
 use mortarmq_shard::ledger::LedgerEvent;
 use mortarmq_shard::link_event::LinkEvent;
@@ -27,7 +28,6 @@ use super::identity::{ForeignData, find_as_peer};
 use super::nodes_file::{NODES_FILE, read_nodes};
 use super::recover::{RecoverError, stop};
 use super::replicas::{TABLES_FILE, read_tables, replica_dir, shard_of_dir, stored_replicas};
-use crate::api::config::PEERS_MAX;
 use crate::api::config::{NodeConfig, Now};
 use crate::api::error::NodeError;
 use crate::node::recovery::NodeRecovery;

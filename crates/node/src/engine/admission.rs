@@ -1,12 +1,12 @@
 //! Admission control, and the commands of requests that publish or create topics.
 
+use mortarmq_calls::refusal::{back_pressure, not_leader};
 use mortarmq_calls::{Failure, Request, Source};
 use mortarmq_shard::command::{CreateTopic, Settle};
 use mortarmq_shard::{Command, PublishRun, SettingsPatch, SettleItem};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::ReplySlot;
-use crate::api::refusal::{back_pressure, not_leader};
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
 

@@ -3,6 +3,7 @@
 //! Apply decides where a message goes. The leader matches it beforehand, so that its batch is charged for every copy and also
 //! has the `Deliver` and `Feed` commands of the targets. A binding that changes in between only costs a commit.
 
+use mortarmq_calls::refusal::not_leader;
 use mortarmq_calls::{Failure, GroupSettles, Request};
 use mortarmq_shard::apply::COPY_OVERHEAD_BYTES;
 use mortarmq_shard::command::{Commit, ITEMS_MAX, Route, Settle};
@@ -12,7 +13,6 @@ use mortarmq_types::MonotonicTime;
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::ReplySlot;
-use crate::api::refusal::not_leader;
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
 

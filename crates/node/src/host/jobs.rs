@@ -6,7 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, QueryResponse};
+use mortarmq_calls::refusal::{failure, not_leader, unplaced};
+use mortarmq_calls::{
+    AdminOperation, Answer, Call, CallReply, CallResponse, Failure, Needs, Query, QueryResponse, Question, Scope,
+    ToConnection,
+};
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::family::Key;
 use mortarmq_shard::{ExchangeError, Refusal};
@@ -18,10 +22,7 @@ use super::locate::{Location, locate, locate_key};
 use super::mirrors::Presence;
 use super::surveys::{Survey, SurveyStep};
 use super::{Host, HostOutput, Purpose};
-use crate::api::connection::{Answer, Question, ToConnection};
-use crate::api::needs::{Needs, Scope};
 use crate::api::output::UnfinishedCall;
-use crate::api::refusal::{failure, not_leader, unplaced};
 use crate::calls::origin::after_uncertain_attempt;
 use crate::calls::streams::LEADERLESS_MS;
 

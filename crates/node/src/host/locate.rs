@@ -1,13 +1,12 @@
 //! Finds the shard of a request in the mirrored placement table.
 
-use mortarmq_calls::Failure;
+use mortarmq_calls::refusal::failure;
+use mortarmq_calls::{Failure, Needs};
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::PlacementError;
 use mortarmq_types::ShardId;
 
 use super::mirrors::{Mirrors, Presence};
-use crate::api::needs::Needs;
-use crate::api::refusal::failure;
 
 /// Where a request belongs.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{BalanceView, ShardsView, StatsView, TopicMoveView};
+use mortarmq_calls::refusal::not_leader;
 use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, TopicSelection};
 use mortarmq_shard::Placement;
 use mortarmq_shard::placement::Instruction;
 use mortarmq_types::{NodeId, ShardId};
 
 use crate::admin::summary;
-use crate::api::refusal::not_leader;
 use crate::api::views::plans;
 use crate::api::views::shards::{topic_move, without_leader};
 

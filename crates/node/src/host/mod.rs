@@ -23,7 +23,9 @@ mod ties;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use mortarmq_calls::{AdminOperation, Call, CallReply, Failure, Query, StreamInput};
+use mortarmq_calls::{
+    AdminOperation, Call, CallReply, Failure, FromConnection, Query, Scope, StreamInput, ToConnection,
+};
 use mortarmq_shard::{Catalog, Overview};
 use mortarmq_types::{ConnectionId, MonotonicTime, MoveId, NodeId, ShardId};
 
@@ -35,8 +37,6 @@ use self::mirrors::Mirrors;
 use self::routers::{Routed, Routers};
 use self::ties::Ties;
 use crate::api::config::NodeConfig;
-use crate::api::connection::{FromConnection, ToConnection};
-use crate::api::needs::Scope;
 use crate::api::output::UnfinishedCall;
 use crate::api::peer_frame::PeerFrame;
 use crate::base::fence::PeerFindings;

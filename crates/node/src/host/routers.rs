@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use mortarmq_calls::refusal::blame_shard;
 use mortarmq_calls::{Call, CallReply, Failure, StreamInput};
 use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_shard::placement::SHARDS_MAX;
@@ -13,7 +14,6 @@ use crate::api::call_frame::CallFrame;
 use crate::api::config::{HOST_INCARNATION, NodeConfig, TICK_MS, node_of, peer_of};
 use crate::api::output::{Output, UnfinishedCall};
 use crate::api::peer_frame::PeerFrame;
-use crate::api::refusal::blame_shard;
 use crate::calls::Effect;
 use crate::calls::router::{Leader, Router, View};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_calls::{CallReply, Query};
+use mortarmq_calls::{CallReply, Needs, Query};
 use mortarmq_shard::family::Key;
 use mortarmq_types::ShardId;
 
@@ -13,7 +13,6 @@ use super::locate::locate_key;
 use super::mirrors::Mirrors;
 use super::routers::Routers;
 use super::{Purpose, merge};
-use crate::api::needs::Needs;
 
 /// A query about several shards.
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_calls::refusal::{back_pressure, cannot_move};
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{Decision, MoveTarget, NewMove};
@@ -11,7 +12,6 @@ use super::Purpose;
 use super::locate::locate_key;
 use super::mirrors::Mirrors;
 use super::routers::Routers;
-use crate::api::refusal::{back_pressure, cannot_move};
 
 /// The ties that this node has been asked for lately.
 #[derive(Debug, Default)]

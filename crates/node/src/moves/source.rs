@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_admin_api::{MovePhase, TopicMoveView};
-use mortarmq_calls::{Failure, MoveResponse, QueryResponse, Request};
+use mortarmq_calls::refusal::{back_pressure, cannot_move};
+use mortarmq_calls::{Failure, MoveResponse, Needs, QueryResponse, Request};
 use mortarmq_shard::State;
 use mortarmq_shard::command::{Chunk, Import, MoveStep};
 use mortarmq_shard::family::{Family, Key, Move, Progress};
@@ -15,9 +16,7 @@ use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, MoveId, Partition};
 
 use super::propose;
-use crate::api::needs::Needs;
 use crate::api::output::ReadJob;
-use crate::api::refusal::{back_pressure, cannot_move};
 use crate::base::Base;
 use crate::engine::Engine;
 

@@ -1,13 +1,13 @@
 //! Requests to begin or cancel a move, which the leader of shard 0 serves.
 
 use mortarmq_admin_api::Objection;
+use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::{NewMove, PlacementError};
 use mortarmq_shard::{Command, Outcome, Refusal, State};
 use mortarmq_types::MoveId;
 
-use crate::api::refusal::failure;
 use crate::api::views::shards::topic_move;
 use crate::engine::Engine;
 use crate::write::waiter::{Change, WaiterKind};

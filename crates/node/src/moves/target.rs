@@ -1,6 +1,7 @@
 //! The target of a move: commits the pieces of the copy, and reports how far that has come.
 
 use bytes::Bytes;
+use mortarmq_calls::refusal::{back_pressure, cannot_move, failure};
 use mortarmq_calls::{Failure, MoveResponse, QueryResponse};
 use mortarmq_shard::command::{Import, MoveStep};
 use mortarmq_shard::family::{Move, MoveError};
@@ -8,7 +9,6 @@ use mortarmq_shard::{Outcome, Refusal, State};
 use mortarmq_types::MoveId;
 
 use super::propose;
-use crate::api::refusal::{back_pressure, cannot_move, failure};
 use crate::engine::Engine;
 use crate::links::feeds::may_copy;
 

@@ -1,11 +1,11 @@
 //! Closes the leader's open batch, and fails the requests whose batches do not commit.
 
+use mortarmq_calls::refusal::{back_pressure, unknown};
 use mortarmq_calls::{Failure, Request};
 use mortarmq_types::{Epoch, MonotonicTime, Mutant};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::api::config::Now;
-use crate::api::refusal::{back_pressure, unknown};
 use crate::node::Node;
 use crate::write::proposer::Parked;
 use crate::write::waiter::{Waiter, WaiterKind};

@@ -3,6 +3,7 @@
 //! A request that must wait is answered with `BACKPRESSURE`, and its sender repeats it. Parking it here would hold up the replies
 //! behind it, and would not survive a failover.
 
+use mortarmq_calls::refusal::{back_pressure, failure};
 use mortarmq_calls::{Failure, MemberAction, MemberRequest, NewQueue, QueryResponse, QueueOperation};
 use mortarmq_shard::command::members::{MemberChange, MemberCommand};
 use mortarmq_shard::names::is_reply_queue;
@@ -13,7 +14,6 @@ use mortarmq_wire::ErrorCode;
 use crate::admin::catalog::new_topic_settings;
 use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
-use crate::api::refusal::{back_pressure, failure};
 use crate::api::reply::Response;
 use crate::api::views::queue::queue_status;
 use crate::calls::serve::LEASE_TOO_LONG;

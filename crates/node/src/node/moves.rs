@@ -1,15 +1,14 @@
 //! Joins moves to the other subsystems: dispatches their steps, sends requests for other shards back, and follows the families
 //! that leave or arrive.
 
-use mortarmq_calls::{MoveCall, Request};
+use mortarmq_calls::refusal::back_pressure;
+use mortarmq_calls::{MoveCall, Needs, Request};
 use mortarmq_shard::State;
 use mortarmq_shard::family::Key;
 use mortarmq_types::{MoveId, Mutant};
 
 use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
-use crate::api::needs::Needs;
-use crate::api::refusal::back_pressure;
 use crate::calls::serve::moved;
 use crate::moves::target;
 use crate::node::Node;

@@ -1,6 +1,7 @@
 //! Dispatch of admin operations, and of their outcomes.
 
 use mortarmq_admin_api::Moved;
+use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
 use mortarmq_calls::{AdminOperation, CatalogChange, QueryResponse, ShardBackup};
 use mortarmq_shard::Outcome;
 use mortarmq_shard::command::PlacementCommand;
@@ -11,7 +12,6 @@ use crate::admin::changes::describe_topic;
 use crate::admin::operations::propose_commands;
 use crate::admin::queries::Requester;
 use crate::api::config::Now;
-use crate::api::refusal::{back_pressure, failure, unknown, unknown_topic};
 use crate::api::views::queue::queue_status;
 use crate::api::views::{defaults, plans};
 use crate::base::Freshness;

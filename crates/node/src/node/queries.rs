@@ -1,6 +1,7 @@
 //! Dispatch of queries. They are linearizable: all that are waiting share one Raft read index.
 
 use mortarmq_admin_api::ShardsView;
+use mortarmq_calls::refusal::unknown_topic;
 use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_types::{Mutant, NodeId};
 
@@ -9,7 +10,6 @@ use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::{group_view, summary};
 use crate::api::config::Now;
 use crate::api::output::ReadResult;
-use crate::api::refusal::unknown_topic;
 use crate::api::reply::Response;
 use crate::api::views::{balance, defaults, exchanges, links, metadata, plans, queue, topics};
 use crate::base::Freshness;

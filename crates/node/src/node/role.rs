@@ -1,10 +1,10 @@
 //! Becoming the leader and stepping down. No leader-only state survives from one leadership into the next.
 
+use mortarmq_calls::refusal::not_leader;
 use mortarmq_types::Mutant;
 
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::api::refusal::not_leader;
 use crate::base::{Leadership, Role};
 use crate::cluster::drain::Drain;
 use crate::dead_letters::forwarder::Forwarder;

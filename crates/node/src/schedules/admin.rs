@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mortarmq_admin_api::ScheduleStats;
 use mortarmq_calendar::Occurrences;
+use mortarmq_calls::refusal::{failure, unknown};
 use mortarmq_calls::{Failure, QueryResponse, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 use mortarmq_shard::command::{RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Definition, Recurring, TOPIC_BYTES_MAX};
@@ -13,7 +14,6 @@ use mortarmq_wire::ErrorCode;
 
 use super::publisher::obstacle;
 use super::{calendar, message};
-use crate::api::refusal::{failure, unknown};
 use crate::base::Base;
 use crate::schedules::publisher::Publisher;
 use crate::write::waiter::Change;

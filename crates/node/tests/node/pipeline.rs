@@ -2,10 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_node::{
-    CreditGranted, Delivery, ErrorCode, Failure, FromConnection, MemberAction, MemberRequest, NewQueue, Outcome,
-    Pipeline, PipelineEvent, Reply, Request, ResendBudget, Response, StreamEnd, StreamInput, Subscribe, ToConnection,
-    Unsent,
+    CreditGranted, Delivery, ErrorCode, Failure, FromConnection, MemberAction, MemberRequest, NewQueue, Outcome, Reply,
+    Request, Response, StreamEnd, StreamInput, Subscribe, ToConnection, Unsent,
 };
+use mortarmq_pipeline::{Pipeline, PipelineEvent, ResendBudget};
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_shard::{NoticeKind, PublishRun, StartPolicy};
 use mortarmq_types::{

@@ -1,9 +1,10 @@
 //! Goal: a pipeline uses several shards as one (docs/internals/shards.md). Method: play the parts of the host and the leaders by hand.
 
 use mortarmq_node::{
-    Answer, ErrorCode, Failure, FromConnection, GroupName, GroupSettles, Pipeline, PipelineEvent, Question, Reply,
-    Request, Response, StreamEnd, StreamInput, ToConnection,
+    Answer, ErrorCode, Failure, FromConnection, GroupName, GroupSettles, Question, Reply, Request, Response, StreamEnd,
+    StreamInput, ToConnection,
 };
+use mortarmq_pipeline::{Pipeline, PipelineEvent};
 use mortarmq_shard::PublishRun;
 use mortarmq_types::{CommitIndex, Mutant, Position, ShardId, TopicIncarnation, mutants};
 

@@ -1,8 +1,9 @@
 //! The audit log: one line, with its caller, for each operation that changes access or configuration, or destroys data.
 
 use mortarmq_admin_api::DeadLetterAction;
-use mortarmq_node::{AdminOperation, Failure, JobChange, Outcome};
+use mortarmq_calls::{AdminOperation, Failure, JobChange};
 use mortarmq_shard::command::JobAction;
+use mortarmq_wire::Outcome;
 use serde_json::{Value, json};
 
 use crate::access::{Grant, Rights};

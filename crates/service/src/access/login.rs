@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use mortarmq_node::{ErrorCode, Failure};
+use mortarmq_calls::Failure;
+use mortarmq_wire::ErrorCode;
 
 use crate::access::{Action, Rights, WRONG_TOKEN_DELAY};
 use crate::queue::Queue;

@@ -9,9 +9,10 @@
 use std::sync::Arc;
 
 use mortarmq_admin_api::TopicView;
-use mortarmq_node::{CatalogChange, ErrorCode, Failure};
+use mortarmq_calls::{CatalogChange, Failure};
 use mortarmq_shard::{Catalog, Listing, Refusal};
 use mortarmq_types::Position;
+use mortarmq_wire::ErrorCode;
 use serde_json::json;
 
 use crate::access::audit::Audit;

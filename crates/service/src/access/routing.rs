@@ -3,7 +3,7 @@
 //! # Source
 //! docs/operating/security.md.
 
-use mortarmq_node::{Failure, Query, QueryResponse, Settings};
+use mortarmq_calls::{Failure, Query, QueryResponse, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_shard::names::{prefix_of, qualified};
 use serde_json::Value;

@@ -1,9 +1,10 @@
 //! Cancels and reschedules one job.
 
-use mortarmq_node::{AdminOperation, ErrorCode, Failure, JobAddress, JobChange, JobResponse, QueryResponse};
+use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse, QueryResponse};
 use mortarmq_shard::command::JobAction;
 use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_types::Position;
+use mortarmq_wire::ErrorCode;
 
 use crate::access::Action;
 use crate::access::audit::Audit;

@@ -2,11 +2,12 @@
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use mortarmq_admin_api::{self as api, BindingPage};
-use mortarmq_node::{ErrorCode, Failure};
+use mortarmq_calls::Failure;
 use mortarmq_shard::Catalog;
 use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::exchange::{Binding, Destination, Exchange, HeaderMatch, MatchMode};
 use mortarmq_types::Position;
+use mortarmq_wire::ErrorCode;
 
 use super::{Page, unknown_exchange};
 use crate::access::login::Caller;

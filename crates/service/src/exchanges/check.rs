@@ -1,7 +1,8 @@
 //! The checks that need no broker, for tools that validate a whole topology before they apply any of it.
 
 use mortarmq_admin_api::{Binding, ExchangeRequest};
-use mortarmq_node::{Failure, failure};
+use mortarmq_calls::Failure;
+use mortarmq_calls::refusal::failure;
 use mortarmq_shard::command::ExchangeCommand;
 
 use super::{bindings, definition_of};

@@ -11,8 +11,8 @@ mod route;
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{self as api, ExchangePage, ExchangeRequest, ExchangeView};
-use mortarmq_node::views::exchange_view;
-use mortarmq_node::{AdminOperation, CatalogChange, Failure, Query, QueryResponse, failure};
+use mortarmq_calls::refusal::failure;
+use mortarmq_calls::{AdminOperation, CatalogChange, Failure, Query, QueryResponse, exchange_view};
 use mortarmq_shard::Refusal;
 use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::exchange::{ExchangeDefinition, ExchangeError, ExchangeSettings, ExchangeType};

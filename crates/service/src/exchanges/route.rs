@@ -1,13 +1,13 @@
 //! Publishes one message to an exchange, without a connection.
 
 use bytes::BytesMut;
-use mortarmq_node::{Call, CallResponse, ErrorCode, Failure, Outcome};
+use mortarmq_calls::{Call, CallResponse, Failure};
 use mortarmq_shard::command::NewRoute;
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{PublishRunBuilder, RouteResult, Routed};
 use mortarmq_types::{Position, ProducerId, ProducerSeq, TopicIncarnation};
-use mortarmq_wire::{RecordBody, write_body};
+use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
 use super::{refused, unknown_exchange};
 use crate::access::Action;

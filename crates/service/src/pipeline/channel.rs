@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use mortarmq_node::{Delivery, ToConnection};
+use mortarmq_calls::{Delivery, ToConnection};
 use mortarmq_types::ShardId;
 use tokio::sync::Notify;
 
@@ -280,7 +280,7 @@ mod tests {
         BacklogBudget, ConnectionReceiver, KEPT_MESSAGES, SLOT_BYTES, ShardId, ToConnection, connection_channel, size,
     };
     use bytes::BytesMut;
-    use mortarmq_node::Delivery;
+    use mortarmq_calls::Delivery;
     use mortarmq_shard::record::{NewRecord, open_record, write_record};
     use mortarmq_types::{
         Attempt, Cause, DeliveryId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq, TopicIncarnation,

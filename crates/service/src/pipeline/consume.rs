@@ -1,9 +1,10 @@
 //! The subscriptions of a pipeline. The grant to consume is checked once, when one begins.
 
-use mortarmq_node::{ErrorCode, Failure, MemberAction, MemberRequest, Request, SingleSettle, Subscribe, fold};
+use mortarmq_calls::{Failure, MemberAction, MemberRequest, Request, SingleSettle, Subscribe, fold};
 use mortarmq_shard::names::is_reply_queue;
 use mortarmq_shard::{NoticeKind, SettleKind, StartPolicy};
 use mortarmq_types::{MemberId, TopicIncarnation};
+use mortarmq_wire::ErrorCode;
 
 use super::Pipeline;
 use super::topics::{forbidden, options_text};

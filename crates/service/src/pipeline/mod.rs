@@ -1,6 +1,6 @@
 //! [`Pipeline`]: the ordered requests and the subscriptions of one client connection, for any protocol.
 //!
-//! This module checks grants, ownership, limits and schemas. [`mortarmq_node::Pipeline`] then follows the leader. Both run in the
+//! This module checks grants, ownership, limits and schemas. [`mortarmq_pipeline::Pipeline`] then follows the leader. Both run in the
 //! adapter's task. The requests are in `topics`, `publish`, `route` and `consume`.
 
 pub mod channel;
@@ -14,7 +14,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use mortarmq_node::{Failure, FromConnection, PipelineEvent, Request, ToConnection, Unsent};
+use mortarmq_calls::{Failure, FromConnection, Request, ToConnection, Unsent};
+use mortarmq_pipeline::PipelineEvent;
 use mortarmq_shard::PublishRunBuilder;
 use mortarmq_types::{ConnectionId, ShardId, TopicIncarnation};
 
@@ -36,7 +37,7 @@ pub struct Pipeline {
     queue: Arc<Queue>,
     caller: Caller,
     id: ConnectionId,
-    core: mortarmq_node::Pipeline,
+    core: mortarmq_pipeline::Pipeline,
     receiver: ConnectionReceiver,
     has_joined_host: bool,
     /// The topics that a lookup or a declare has returned.
@@ -69,7 +70,7 @@ impl Queue {
             queue: Arc::clone(self),
             caller,
             id,
-            core: mortarmq_node::Pipeline::new(self.resend_budget.clone()),
+            core: mortarmq_pipeline::Pipeline::new(self.resend_budget.clone()),
             receiver,
             has_joined_host: false,
             topics: HashMap::new(),

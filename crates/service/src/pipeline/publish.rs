@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
-use mortarmq_node::{Failure, Request, SingleSettle, Source, fold};
+use mortarmq_calls::{Failure, Request, SingleSettle, Source, fold};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, Times};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};

@@ -2,11 +2,12 @@
 
 use std::task::{Poll, ready};
 
-use mortarmq_node::{ErrorCode, Failure, GroupSettles, Request};
+use mortarmq_calls::{Failure, GroupSettles, Request};
 use mortarmq_shard::PublishRunBuilder;
 use mortarmq_shard::command::NewRoute;
 use mortarmq_shard::names::is_reply_queue;
 use mortarmq_types::TopicIncarnation;
+use mortarmq_wire::ErrorCode;
 
 use super::Pipeline;
 use super::publish::RECORD_OVERHEAD_BYTES;

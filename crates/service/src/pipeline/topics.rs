@@ -1,8 +1,8 @@
 //! The topics of a pipeline: lookup, declare and delete, and the caller's grants on each.
 
-use mortarmq_node::{ErrorCode, Failure, Reply, Request, Response};
+use mortarmq_calls::{Failure, Reply, Request, Response};
 use mortarmq_types::TopicIncarnation;
-use mortarmq_wire::DecodeError;
+use mortarmq_wire::{DecodeError, ErrorCode};
 
 use super::{OPEN_BYTES_MAX, Pipeline};
 use crate::access::Action;

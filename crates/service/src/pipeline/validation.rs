@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use mortarmq_node::{ErrorCode, Failure, Outcome};
+use mortarmq_calls::Failure;
 use mortarmq_types::TopicIncarnation;
+use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::task::JoinHandle;
 
 use crate::queue::{Queue, stopping};

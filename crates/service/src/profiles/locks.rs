@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortarmq_node::{AdminOperation, CatalogChange, Failure, QueryResponse, QueueOperation, QueueStatus};
+use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, QueueOperation, QueueStatus};
 use mortarmq_shard::DeleteIf;
 use mortarmq_shard::names::is_reply_queue;
 

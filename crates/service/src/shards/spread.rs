@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_node::FamilyLoad;
+use mortarmq_calls::FamilyLoad;
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::plan::{STEPS_MAX, Step};
 use mortarmq_types::ShardId;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use mortarmq_node::{Delivery, FromConnection, Pipeline, PipelineEvent, Request, StreamInput, ToConnection, Unsent};
+use mortarmq_node::{Delivery, FromConnection, Request, StreamInput, ToConnection, Unsent};
+use mortarmq_pipeline::{Pipeline, PipelineEvent};
 use mortarmq_types::{ConnectionId, DeliveryId, ShardId};
 
 use super::World;

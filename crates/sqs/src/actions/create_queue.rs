@@ -1,9 +1,10 @@
 //! `CreateQueue`.
 
-use mortarmq_node::{ErrorCode, Outcome, Settings};
+use mortarmq_calls::Settings;
 use mortarmq_service::access::Action;
 use mortarmq_service::{NewTopic, QueueEdit};
 use mortarmq_shard::Profile;
+use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::Value;
 
 use crate::error::{Code, Error};

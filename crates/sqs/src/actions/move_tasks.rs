@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_shard::{Catalog, MoveFault, MoveStatus, MoveTask};
 use serde::{Deserialize, Serialize};
 

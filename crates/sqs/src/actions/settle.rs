@@ -1,6 +1,6 @@
 //! `DeleteMessage`, `ChangeMessageVisibility` and their batch forms.
 
-use mortarmq_node::{Receipt, Settlement};
+use mortarmq_calls::{Receipt, Settlement};
 use mortarmq_service::access::Action;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::queue::QUEUE_GROUP;

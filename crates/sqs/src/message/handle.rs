@@ -5,7 +5,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf as _, BufMut as _};
-use mortarmq_node::Receipt;
+use mortarmq_calls::Receipt;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use crate::error::{Code, Error};

@@ -2,7 +2,7 @@
 //!
 //! Attributes that the broker enforces are settings of the topic or its group. The others are texts in the topic's profile.
 
-use mortarmq_node::QueueView;
+use mortarmq_calls::QueueView;
 use mortarmq_shard::Profile;
 
 use super::redrive::RedrivePolicy;

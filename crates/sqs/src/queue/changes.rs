@@ -1,6 +1,6 @@
 //! The attributes that a request sets: their validation, and their effect on a queue.
 
-use mortarmq_node::QueueView;
+use mortarmq_calls::QueueView;
 use mortarmq_service::QueueEdit;
 use mortarmq_shard::settings::LEASE_MIN_MS;
 use mortarmq_shard::{Catalog, Profile};

@@ -5,7 +5,7 @@ pub(crate) mod changes;
 pub(crate) mod redrive;
 pub(crate) mod tags;
 
-use mortarmq_node::Failure;
+use mortarmq_calls::Failure;
 use mortarmq_service::QueueEdit;
 use mortarmq_shard::Catalog;
 

@@ -3,7 +3,7 @@
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::basic::{self, AMQPMethod};
 use amq_protocol::types::ShortString;
-use mortarmq_node::MemberAction;
+use mortarmq_calls::MemberAction;
 use mortarmq_shard::Role;
 
 use super::member::{Consumer, Member, Purpose};

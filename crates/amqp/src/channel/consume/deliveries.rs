@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 
-use mortarmq_node::Delivery;
+use mortarmq_calls::Delivery;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_types::{Cause, MonotonicTime};

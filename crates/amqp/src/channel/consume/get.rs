@@ -2,7 +2,7 @@
 
 use amq_protocol::protocol::basic::{self, AMQPMethod};
 use amq_protocol::types::ShortString;
-use mortarmq_node::{Delivery, MemberAction};
+use mortarmq_calls::{Delivery, MemberAction};
 use mortarmq_shard::{Role, SettleKind};
 use mortarmq_types::Cause;
 

@@ -1,7 +1,7 @@
 //! One session of a channel in the group of a queue.
 
 use amq_protocol::types::ShortString;
-use mortarmq_node::{Delivery, SingleSettle};
+use mortarmq_calls::{Delivery, SingleSettle};
 use mortarmq_shard::settings::LEASE_MAX_MS;
 use mortarmq_shard::{MemberTerms, Role, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, MonotonicTime, Partition, Seq};

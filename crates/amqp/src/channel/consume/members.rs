@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::{replace, take};
 
-use mortarmq_node::{
-    ErrorCode, Failure, GroupName, GroupSettles, MemberAction, MemberRequest, Response, SingleSettle, fold, settle_code,
-};
+use mortarmq_calls::refusal::settle_code;
+use mortarmq_calls::{Failure, GroupName, GroupSettles, MemberAction, MemberRequest, Response, SingleSettle, fold};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Departure, SettleCode, SettleKind};
 use mortarmq_types::MonotonicTime;
+use mortarmq_wire::ErrorCode;
 
 use super::member::{Consumer, Lease, Member, Phase, Purpose};
 use crate::Exception;

@@ -8,7 +8,7 @@ mod members;
 
 use amq_protocol::protocol::{AMQPClass, basic, queue};
 use amq_protocol::types::ShortString;
-use mortarmq_node::{Delivery, Failure, MemberAction, Response};
+use mortarmq_calls::{Delivery, Failure, MemberAction, Response};
 use mortarmq_shard::Role;
 
 pub(super) use self::consumers::NewConsumer;

@@ -7,9 +7,10 @@
 
 use std::collections::VecDeque;
 
-use mortarmq_node::{ErrorCode, Failure, GroupSettles, Outcome, Response};
+use mortarmq_calls::{Failure, GroupSettles, Response};
 use mortarmq_shard::{RouteResult, Routed};
 use mortarmq_types::{MonotonicTime, Mutant};
+use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::confirms::Confirms;
 use super::message::Message;

@@ -8,10 +8,11 @@ use std::task::Poll;
 
 use amq_protocol::protocol::basic::AMQPMethod as Basic;
 use bytes::BytesMut;
-use mortarmq_node::{Delivery, ErrorCode, Failure, GroupSettles, MemberAction, MemberRequest, Response, SingleSettle};
+use mortarmq_calls::{Delivery, Failure, GroupSettles, MemberAction, MemberRequest, Response, SingleSettle};
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_shard::{NewRoute, RouteResult, Routed, SettleCode};
 use mortarmq_types::{Attempt, Cause, Position};
+use mortarmq_wire::ErrorCode;
 
 use super::*;
 use crate::frame;

@@ -2,9 +2,10 @@
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use mortarmq_node::{ErrorCode, Failure, Outcome, Settlement};
+use mortarmq_calls::{Failure, Settlement};
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
+use mortarmq_wire::{ErrorCode, Outcome};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

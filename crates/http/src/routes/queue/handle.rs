@@ -1,6 +1,6 @@
 //! The text form of a receipt: `<partition>:<offset>:<nonce>`, in decimal.
 
-use mortarmq_node::Receipt;
+use mortarmq_calls::Receipt;
 use mortarmq_types::{Partition, Seq};
 
 pub(super) fn format(Receipt { partition, seq, nonce }: Receipt) -> String {

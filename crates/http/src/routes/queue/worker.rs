@@ -3,7 +3,7 @@
 use axum::http::HeaderMap;
 use axum::http::header::USER_AGENT;
 use mortarmq_admin_api::WorkerName;
-use mortarmq_node::Worker;
+use mortarmq_calls::Worker;
 use mortarmq_service::Caller;
 
 /// The request extension with which the driver names the client's port.

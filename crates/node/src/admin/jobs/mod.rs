@@ -6,6 +6,7 @@
 mod history;
 mod view;
 
+use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{
     AdminOperation, Call, Failure, JobAddress, JobChange, JobResponse, JobSummary, Query, QueryResponse,
 };
@@ -21,7 +22,6 @@ use crate::admin::operations::unknown_group;
 use crate::admin::queries::{PEEK_MAX, Requester, check_message};
 use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{failure, unknown_topic};
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::engine::Engine;

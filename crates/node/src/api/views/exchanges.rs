@@ -1,24 +1,9 @@
 //! Describes exchanges. Their counters add up in every response (P9).
 
-use mortarmq_admin_api::{self as api, ExchangeBalance, ExchangeCounters, ExchangeView};
+use mortarmq_admin_api::{ExchangeBalance, ExchangeCounters, ExchangeView};
+use mortarmq_calls::exchange_view;
 use mortarmq_shard::State;
-use mortarmq_shard::exchange::{Exchange, ExchangeDefinition, ExchangeSettings, ExchangeType, RouteCounters};
-
-/// Describes an exchange without bindings or messages.
-#[must_use]
-pub fn exchange_view(definition: &ExchangeDefinition) -> ExchangeView {
-    let ExchangeSettings { kind, alternate, internal, auto_delete, delay_header } = definition.settings.clone();
-    let kind = match kind {
-        ExchangeType::Direct => api::ExchangeType::Direct,
-        ExchangeType::Fanout => api::ExchangeType::Fanout,
-        ExchangeType::Topic => api::ExchangeType::Topic,
-        ExchangeType::Headers => api::ExchangeType::Headers,
-    };
-
-    let name = definition.name.clone();
-    let owner = definition.owner.clone();
-    ExchangeView { name, kind, alternate, internal, auto_delete, delay_header, owner, ..ExchangeView::default() }
-}
+use mortarmq_shard::exchange::{Exchange, RouteCounters};
 
 /// Describes those of the named exchanges that exist.
 pub(crate) fn describe(state: &State, names: &[String]) -> Vec<ExchangeView> {

@@ -12,7 +12,6 @@ pub(crate) mod stats;
 pub(crate) mod topics;
 pub(crate) mod trace;
 
-pub use exchanges::exchange_view;
 pub use metadata::{MetadataView, TopicMetadata};
 pub use mortarmq_calls::{
     DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicSelection, TopicsView,

@@ -1,13 +1,12 @@
 //! Describes a topic's queue, the group `default`, from one consistent state.
 
+use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, QueryResponse, QueueStatus, QueueView};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::state::queues::QueueCounts;
 use mortarmq_shard::{Refusal, Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
-
-use crate::api::refusal::failure;
 
 pub(crate) fn view(state: &State, id: TopicIncarnation, topic: &Topic) -> QueueView {
     let queue = state.queue_settings(topic);

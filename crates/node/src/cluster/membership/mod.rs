@@ -18,6 +18,7 @@ pub(crate) mod steps;
 mod view;
 
 use mortarmq_calls::Failure;
+use mortarmq_calls::refusal::{not_leader, unknown};
 use mortarmq_replica::Change;
 use mortarmq_shard::{Command, NodeTable};
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
@@ -25,7 +26,6 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, peer_of};
 use crate::api::output::{Output, SegmentWork};
-use crate::api::refusal::{not_leader, unknown};
 use crate::base::Base;
 use crate::cluster::Cluster;
 use crate::engine::Engine;

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 
 use mortarmq_calls::Failure;
+use mortarmq_calls::refusal::not_leader;
 use mortarmq_replica::{Change, Follower};
 use mortarmq_shard::{NodeStatus, NodeTable, State};
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{NODES_MAX, Now, Peer, node_of};
-use crate::api::refusal::not_leader;
 use crate::base::{Base, NO_MAJORITY_TICKS};
 use crate::cluster::Cluster;
 use crate::engine::Engine;

@@ -1,14 +1,14 @@
 //! An operator's requests to add, remove or move nodes. Each is validated by the leader and becomes a new node table.
 
 use mortarmq_admin_api::{AddressRequest, Objection};
-use mortarmq_calls::{Failure, NodeChange, NodeEdit, QueryResponse, SizeRule};
+use mortarmq_calls::{Failure, NodeChange, NodeEdit, PEERS_MAX, QueryResponse, SizeRule};
 use mortarmq_replica::NodeRole;
 use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
 use mortarmq_shard::{Command, NodeAddresses, NodeRow, NodeStatus, NodeTable, Placement};
 use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
-use crate::api::config::{NODES_MAX, PEERS_MAX, node_of, peer_of};
+use crate::api::config::{NODES_MAX, node_of, peer_of};
 use crate::base::Base;
 use crate::cluster::Cluster;
 use crate::cluster::membership::growth::are_needed_as_voters;

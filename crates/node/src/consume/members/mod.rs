@@ -4,13 +4,13 @@ pub(super) mod expiry;
 
 use std::sync::Arc;
 
+use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, MemberRequest};
 use mortarmq_shard::{Outcome, Refusal, Setting};
 use mortarmq_types::PathId;
 
 use crate::api::address::{Address, ReplySlot, StreamOutput};
 use crate::api::config::Now;
-use crate::api::refusal::failure;
 use crate::api::reply::Response;
 use crate::consume::Consumers;
 use crate::consume::sends::Pending;

@@ -15,7 +15,8 @@ use mortarmq_amqp::channel::{
     ChannelConfig, ExclusiveQueue, FoundQueue, TopologyReply, TopologyRequest, Upstream as _,
 };
 use mortarmq_amqp::connection::{Connection, Request};
-use mortarmq_node::{CatalogChange, FromConnection, NewQueue, PipelineEvent, Settings, StreamInput, ToConnection};
+use mortarmq_node::{CatalogChange, FromConnection, NewQueue, Settings, StreamInput, ToConnection};
+use mortarmq_pipeline::PipelineEvent;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Path, Setting, State};
 use mortarmq_types::{CommitIndex, ConnectionId, Seq, ShardId, TopicIncarnation};

@@ -7,9 +7,8 @@ use std::task::Poll;
 use mortarmq_amqp::Vhost;
 use mortarmq_amqp::channel::Upstream;
 use mortarmq_amqp::connection::Account;
-use mortarmq_node::{
-    Failure, FromConnection, GroupSettles, MemberRequest, Pipeline, Request, SingleSettle, StreamInput, fold,
-};
+use mortarmq_node::{Failure, FromConnection, GroupSettles, MemberRequest, Request, SingleSettle, StreamInput, fold};
+use mortarmq_pipeline::Pipeline;
 use mortarmq_shard::{NewRoute, PublishRunBuilder};
 use mortarmq_types::{ConnectionId, ShardId};
 use mortarmq_util::Rng;

@@ -1,25 +1,13 @@
-//! One client's requests and subscriptions, which outlive the streams that carry them (docs/internals/pipelines.md).
-//!
-//! A `lane` follows the leader of one shard. In a cluster with several shards, `routing` sends each request down the right lane,
-//! by the `routes` that it has learned, and `reorder` puts their replies back in order.
-
-mod budget;
-mod lane;
-mod reorder;
-mod routes;
-mod routing;
+//! The interface of a pipeline, and its lanes.
 
 use std::collections::BTreeMap;
 
-use mortarmq_calls::{Request, Unsent};
+use mortarmq_calls::{FromConnection, Request, StreamEnd, ToConnection, Unsent};
 use mortarmq_types::ShardId;
 
-pub use self::budget::ResendBudget;
-use self::lane::Lane;
-pub use self::lane::PipelineEvent;
-use self::routing::Routing;
-use crate::api::connection::{FromConnection, ToConnection};
-use crate::api::output::StreamEnd;
+use crate::budget::ResendBudget;
+use crate::lane::{Lane, PipelineEvent};
+use crate::routing::Routing;
 
 /// The path from one connection or channel to whichever nodes lead.
 ///
@@ -35,9 +23,9 @@ pub struct Pipeline {
 
 /// The lanes to shard 0, and to each other shard that a request has needed.
 #[derive(Debug, Default)]
-struct Lanes {
-    first: Lane,
-    others: BTreeMap<ShardId, Lane>,
+pub(crate) struct Lanes {
+    pub(crate) first: Lane,
+    pub(crate) others: BTreeMap<ShardId, Lane>,
 }
 
 impl Pipeline {
@@ -169,18 +157,18 @@ impl Pipeline {
 
 impl Lanes {
     /// The lane to a shard, which is opened if necessary.
-    fn get(&mut self, shard: ShardId) -> &mut Lane {
+    pub(crate) fn get(&mut self, shard: ShardId) -> &mut Lane {
         if shard == ShardId::ZERO {
             return &mut self.first;
         }
         self.others.entry(shard).or_insert_with(|| self.first.sibling())
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Lane> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Lane> {
         std::iter::once(&self.first).chain(self.others.values())
     }
 
-    fn iter_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Lane)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Lane)> {
         let others = self.others.iter_mut().map(|(shard, lane)| (*shard, lane));
         std::iter::once((ShardId::ZERO, &mut self.first)).chain(others)
     }

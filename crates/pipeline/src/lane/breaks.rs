@@ -3,19 +3,18 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use mortarmq_calls::{Failure, MemberAction, Reply, Request, Response, StreamInput};
+use mortarmq_calls::refusal::{isolated, unknown};
+use mortarmq_calls::{Failure, MemberAction, Reply, Request, Response, StreamEnd, StreamInput};
 use mortarmq_shard::NoticeKind;
 use mortarmq_types::mutant;
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::{Lane, Pending, PipelineEvent, Pull};
-use crate::api::output::StreamEnd;
-use crate::api::refusal::{isolated, unknown};
 
 impl Lane {
-    /// Handles [`Output::StreamBroken`](crate::Output::StreamBroken), and opens the next stream. The caller then
+    /// Handles [`ToConnection::Broken`](mortarmq_calls::ToConnection::Broken), and opens the next stream. The caller then
     /// continues with [`Self::resume`] or [`Self::evacuate`].
-    pub(in crate::pipeline) fn handle_break(&mut self, end: StreamEnd) {
+    pub(crate) fn handle_break(&mut self, end: StreamEnd) {
         self.requeue(&end);
         self.sent = 0;
         self.resumes = 0;
@@ -33,7 +32,7 @@ impl Lane {
     }
 
     /// Resumes all subscriptions, and then sends the requests that wait.
-    pub(in crate::pipeline) fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         self.send_resumes(self.subscriptions.keys().copied().collect());
         self.send_queued();
     }

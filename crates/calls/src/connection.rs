@@ -1,12 +1,10 @@
 //! What a connection's pipeline exchanges with the replicas and the host of its node.
 
-use mortarmq_calls::{Delivery, Failure, MetadataView, Reply, StreamInput};
 use mortarmq_shard::Notice;
 use mortarmq_shard::family::Key;
-use mortarmq_types::{ConnectionId, Position, ShardId};
+use mortarmq_types::{Position, ShardId};
 
-use super::needs::Needs;
-use super::output::{Output, StreamEnd};
+use crate::{Delivery, Failure, MetadataView, Needs, Reply, StreamInput};
 
 /// An input for the node.
 #[derive(Debug)]
@@ -34,6 +32,19 @@ pub enum ToConnection {
     Answer(Box<Result<Answer, Failure>>),
 }
 
+/// How a stream ended.
+#[derive(Clone, Debug, Default)]
+pub struct StreamEnd {
+    /// The number of its requests that may have reached a leader. All later ones had no effect.
+    pub admitted: u64,
+    /// The error for those later ones, if they have waited long enough for a leader.
+    pub refusal: Option<Failure>,
+    /// Whether this node has been without a leader for so long that consumers should resume elsewhere.
+    pub is_isolated: bool,
+    /// Whether the leader has cut it, because it needs another shard. Its unanswered requests then had no effect.
+    pub is_cut: bool,
+}
+
 /// Something that a pipeline cannot learn from a single shard.
 #[derive(Debug)]
 pub enum Question {
@@ -57,27 +68,4 @@ pub enum Answer {
     Shard(ShardId, Vec<Key>),
     /// The topics.
     Metadata(MetadataView),
-}
-
-impl Output {
-    /// Converts an output that is meant for a connection.
-    ///
-    /// # Errors
-    /// Returns any other output.
-    pub fn for_connection(self) -> Result<(ConnectionId, ToConnection), Box<Self>> {
-        Ok(match self {
-            Self::Replies { connection, replies } => (connection, ToConnection::Replies(replies)),
-            Self::Deliveries { connection, subscription, ownership_epoch, messages } => {
-                (connection, ToConnection::Deliveries { subscription, ownership_epoch, messages })
-            }
-            Self::Notice { connection, subscription, notice } => {
-                (connection, ToConnection::Notice { subscription, notice })
-            }
-            Self::PullEnded { connection, subscription, position, result } => {
-                (connection, ToConnection::PullEnded { subscription, position, result })
-            }
-            Self::StreamBroken { connection, end } => (connection, ToConnection::Broken(Box::new(end))),
-            other => return Err(Box::new(other)),
-        })
-    }
 }

@@ -11,17 +11,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use mortarmq_calls::{Failure, Reply, Request, Response, Unsent};
+use mortarmq_calls::refusal::{isolated, unplaced};
+use mortarmq_calls::{Answer, Failure, Needs, Question, Reply, Request, Response, Unsent};
 use mortarmq_shard::family::Key;
 use mortarmq_types::{Position, ShardId, mutant};
 
-use super::lane::Displaced;
+use super::lane::{Displaced, Lane, PipelineEvent};
+use super::pipeline::Lanes;
 use super::reorder::Reorder;
 use super::routes::Routes;
-use super::{Lane, Lanes, PipelineEvent};
-use crate::api::connection::{Answer, Question};
-use crate::api::needs::Needs;
-use crate::api::refusal::{isolated, unplaced};
 
 /// The requests of a pipeline that are not in a lane, and the routes that it knows.
 #[derive(Debug, Default)]

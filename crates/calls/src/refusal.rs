@@ -1,11 +1,12 @@
 //! Maps state machine refusals to client errors: a code from the error registry and a message that says what to do.
 
-use mortarmq_calls::Failure;
 use mortarmq_shard::placement::PlacementError;
 use mortarmq_shard::recurring::RecurringError;
 use mortarmq_shard::{ExchangeError, LinkError, Refusal, SettleCode, Topic};
 use mortarmq_types::{NodeId, Partition, ShardId};
 use mortarmq_wire::{ErrorCode, Outcome};
+
+use crate::Failure;
 
 /// Rewrites the refusal of a node that reaches other shards. `READ_ONLY_DEGRADED` would make its clients leave it, and those shards.
 #[must_use]
@@ -141,12 +142,14 @@ pub fn upgrade_required(needed: u32, active: u32) -> Failure {
 }
 
 /// The failure of a request whose command was proposed and whose result is not known (failure rule 6).
-pub(crate) fn unknown(code: ErrorCode, message: &str) -> Failure {
+#[must_use]
+pub fn unknown(code: ErrorCode, message: &str) -> Failure {
     Failure { outcome: Outcome::Unknown, ..Failure::new(code, message) }
 }
 
 /// The error of a node that is not the leader; nothing was proposed.
-pub(crate) fn not_leader(leader: Option<NodeId>) -> Failure {
+#[must_use]
+pub fn not_leader(leader: Option<NodeId>) -> Failure {
     let text = leader.map_or_else(
         || "this node knows of no leader; nothing was stored: retry shortly".to_owned(),
         |leader| format!("this node is not the leader; nothing was stored: send the request to node {leader}"),
@@ -155,36 +158,42 @@ pub(crate) fn not_leader(leader: Option<NodeId>) -> Failure {
 }
 
 /// Back-pressure: nothing was stored, and a retry is likely to succeed soon.
-pub(crate) fn back_pressure(message: &str) -> Failure {
+#[must_use]
+pub fn back_pressure(message: &str) -> Failure {
     Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::Backpressure, message) }
 }
 
-pub(crate) fn overloaded() -> Failure {
+#[must_use]
+pub fn overloaded() -> Failure {
     back_pressure("too many writes are waiting for the leader; nothing was stored: retry")
 }
 
-pub(crate) fn unplaced() -> Failure {
+#[must_use]
+pub fn unplaced() -> Failure {
     back_pressure("the topic is moving, or its shard is not ready for it; nothing was stored: retry")
 }
 
 /// The error for a move that cannot succeed. Clients would repeat their request after `QUOTA_EXCEEDED`.
-pub(crate) fn cannot_move(reason: impl Into<String>) -> Failure {
+#[must_use]
+pub fn cannot_move(reason: impl Into<String>) -> Failure {
     Failure::new(ErrorCode::LinkConflict, reason)
 }
 
-pub(crate) fn isolated() -> Failure {
+#[must_use]
+pub fn isolated() -> Failure {
     let text = "this node has lost its connection to the leader; nothing was stored: reconnect and resume";
     Failure::new(ErrorCode::ReadOnlyDegraded, text)
 }
 
-pub(crate) fn unknown_topic(name: &str) -> Failure {
+#[must_use]
+pub fn unknown_topic(name: &str) -> Failure {
     Failure::new(
         ErrorCode::UnknownTopic,
         format!("topic {name:?} does not exist; create it: mortarmq topics create {name}"),
     )
 }
 
-pub(crate) fn check_partition(topic: &Topic, partition: Partition) -> Result<(), Failure> {
+pub fn check_partition(topic: &Topic, partition: Partition) -> Result<(), Failure> {
     let count = topic.partitions.len();
     if partition.index() < count {
         return Ok(());

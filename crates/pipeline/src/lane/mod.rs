@@ -13,6 +13,7 @@ mod subscription;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use mortarmq_calls::refusal::overloaded;
 use mortarmq_calls::{Delivery, Failure, Reply, Request, Response, StreamInput, Unsent};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::family::Key;
@@ -21,7 +22,6 @@ use mortarmq_types::{MemberId, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use super::budget::{ResendBudget, Reservation};
-use crate::api::refusal::overloaded;
 pub(super) use displaced::Displaced;
 use subscription::Subscription;
 
@@ -193,7 +193,7 @@ impl Lane {
         self.events.shrink_to_fit();
     }
 
-    /// Handles [`Output::Replies`](crate::Output::Replies).
+    /// Handles [`ToConnection::Replies`](mortarmq_calls::ToConnection::Replies).
     ///
     /// # Panics
     /// If there are more replies than the requests need.
@@ -213,7 +213,7 @@ impl Lane {
         }
     }
 
-    /// Handles [`Output::Deliveries`](crate::Output::Deliveries).
+    /// Handles [`ToConnection::Deliveries`](mortarmq_calls::ToConnection::Deliveries).
     pub(super) fn handle_deliveries(&mut self, subscription: u16, ownership_epoch: u64, mut messages: Vec<Delivery>) {
         if let Some(found) = self.subscriptions.get_mut(&subscription) {
             found.note_deliveries(&mut messages);
@@ -224,14 +224,14 @@ impl Lane {
         self.events.push_back(PipelineEvent::Deliveries { subscription, ownership_epoch, messages });
     }
 
-    /// Handles [`Output::Notice`](crate::Output::Notice).
+    /// Handles [`ToConnection::Notice`](mortarmq_calls::ToConnection::Notice).
     pub(super) fn handle_notice(&mut self, subscription: u16, notice: Notice) {
         if self.subscriptions.get_mut(&subscription).is_none_or(|found| found.note_notice(&notice)) {
             self.events.push_back(PipelineEvent::Notice { subscription, notice });
         }
     }
 
-    /// Handles [`Output::PullEnded`](crate::Output::PullEnded).
+    /// Handles [`ToConnection::PullEnded`](mortarmq_calls::ToConnection::PullEnded).
     pub(super) fn handle_pull_end(&mut self, subscription: u16, position: Position, mut result: Result<u16, Failure>) {
         if has_code(&result, ErrorCode::UnknownTopic) {
             return self.handle_deletion(subscription);

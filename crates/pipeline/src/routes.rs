@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_calls::entries_of;
 use mortarmq_shard::PublishRun;
 use mortarmq_shard::family::Key;
 use mortarmq_types::ShardId;
-
-use crate::api::needs::entries_of;
 
 /// The shard that answers for each key.
 #[derive(Debug, Default)]

@@ -1,14 +1,15 @@
 //! Which shard a call or request belongs to. The origin routes by this, and the leader checks it.
 
-use mortarmq_calls::{AdminOperation, Call, CatalogChange, MemberAction, Query, QueueOperation, Request, Settings};
 use mortarmq_shard::exchange::Destination;
 use mortarmq_shard::family::Key;
 use mortarmq_shard::{ExchangeCommand, Profile, PublishRun, Route, Setting};
 use mortarmq_types::{ShardId, TopicIncarnation};
 
+use crate::{AdminOperation, Call, CatalogChange, MemberAction, Query, QueueOperation, Request, Settings};
+
 /// The shards that a call concerns.
 #[derive(Debug)]
-pub(crate) enum Scope {
+pub enum Scope {
     /// The cluster's own state, which shard 0 holds: its nodes, users and defaults.
     Cluster,
     /// Every shard.
@@ -21,17 +22,18 @@ pub(crate) enum Scope {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
     /// The topic that it creates, unless that exists.
-    pub(crate) new_topic: Option<String>,
+    pub new_topic: Option<String>,
     /// The topics and exchanges that it uses. If none exists, shard 0 says so.
-    pub(crate) keys: Vec<Key>,
+    pub keys: Vec<Key>,
     /// Those that its settings name. They need not exist.
-    pub(crate) related: Vec<Key>,
+    pub related: Vec<Key>,
     /// The shard, if no key decides it.
-    pub(crate) shard: Option<ShardId>,
+    pub shard: Option<ShardId>,
 }
 
 impl Scope {
-    pub(crate) fn of(call: &Call) -> Self {
+    #[must_use]
+    pub fn of(call: &Call) -> Self {
         match call {
             Call::Publish(run) => Self::One(Needs::default().with_run(run)),
             Call::Receive(receive) => Self::One(Needs::id(receive.group.topic)),
@@ -72,7 +74,8 @@ impl Scope {
 
 impl Needs {
     /// What a stream's request names, apart from its subscription.
-    pub(crate) fn of_request(request: &Request) -> Self {
+    #[must_use]
+    pub fn of_request(request: &Request) -> Self {
         match request {
             Request::Declare { name, options, .. } | Request::DeclareOwned { name, options, .. } => {
                 Self::creation(name).with_settings(&serde_json::from_str(options).unwrap_or_default())
@@ -103,7 +106,8 @@ impl Needs {
     }
 
     /// What a query about several shards names. Each shard is asked for its own part.
-    pub(crate) fn of_lookup(query: &Query) -> Self {
+    #[must_use]
+    pub fn of_lookup(query: &Query) -> Self {
         let keys = match query {
             Query::Metadata { names } => names.iter().cloned().map(Key::Name).collect(),
             Query::Exchanges { names } => names.iter().cloned().map(Key::Exchange).collect(),
@@ -112,7 +116,8 @@ impl Needs {
         Self { keys, ..Self::default() }
     }
 
-    pub(crate) fn id(topic: TopicIncarnation) -> Self {
+    #[must_use]
+    pub fn id(topic: TopicIncarnation) -> Self {
         Self::default().with(Some(Key::Id(topic)))
     }
 
@@ -164,7 +169,8 @@ impl Needs {
         Self { new_topic: Some(topic.to_owned()), ..Self::default() }
     }
 
-    pub(crate) fn with(mut self, key: Option<Key>) -> Self {
+    #[must_use]
+    pub fn with(mut self, key: Option<Key>) -> Self {
         self.keys.extend(key);
         self
     }
@@ -200,7 +206,8 @@ impl Needs {
 }
 
 /// The exchange at which a route enters, or else the topics that it names.
-pub(crate) fn entries_of(route: &Route) -> Vec<Key> {
+#[must_use]
+pub fn entries_of(route: &Route) -> Vec<Key> {
     match route.exchange() {
         "" => route.keys().map(|key| Key::Name(String::from_utf8_lossy(key).into_owned())).collect(),
         name => vec![Key::Exchange(name.to_owned())],

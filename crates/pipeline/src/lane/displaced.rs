@@ -11,7 +11,7 @@ use super::{Lane, Pending, Pull, releases};
 
 /// A subscription that is in no lane.
 #[derive(Debug)]
-pub(in crate::pipeline) struct Displaced {
+pub(crate) struct Displaced {
     subscription: Subscription,
     /// The pull that its resume ends, if any.
     pulls: Option<VecDeque<Pull>>,
@@ -20,23 +20,23 @@ pub(in crate::pipeline) struct Displaced {
 }
 
 impl Displaced {
-    pub(in crate::pipeline) const fn topic(&self) -> TopicIncarnation {
+    pub(crate) const fn topic(&self) -> TopicIncarnation {
         self.subscription.topic()
     }
 
-    pub(in crate::pipeline) const fn has_pull(&self) -> bool {
+    pub(crate) const fn has_pull(&self) -> bool {
         self.pulls.is_some()
     }
 
     /// See [`Lane::release`].
-    pub(in crate::pipeline) fn release(&mut self, id: u16, unsent: &[Unsent]) {
+    pub(crate) fn release(&mut self, id: u16, unsent: &[Unsent]) {
         self.queued.extend(releases(id, unsent));
     }
 }
 
 impl Lane {
     /// Adds its subscriptions to `displaced`, and returns the client's unanswered requests in order.
-    pub(in crate::pipeline) fn evacuate(&mut self, displaced: &mut BTreeMap<u16, Displaced>) -> Vec<Request> {
+    pub(crate) fn evacuate(&mut self, displaced: &mut BTreeMap<u16, Displaced>) -> Vec<Request> {
         for (id, subscription) in take(&mut self.subscriptions) {
             displaced.insert(id, Displaced { subscription, pulls: self.pulls.remove(&id), queued: Vec::new() });
         }
@@ -53,7 +53,7 @@ impl Lane {
     }
 
     /// Resumes a subscription here.
-    pub(in crate::pipeline) fn adopt(&mut self, id: u16, displaced: Displaced) {
+    pub(crate) fn adopt(&mut self, id: u16, displaced: Displaced) {
         self.subscriptions.insert(id, displaced.subscription);
         self.pulls.extend(displaced.pulls.map(|pulls| (id, pulls)));
         self.queued.extend(displaced.queued);

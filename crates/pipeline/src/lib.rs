@@ -1,0 +1,17 @@
+//! One client's requests and subscriptions, which outlive the streams that carry them (docs/internals/pipelines.md).
+//!
+//! A `lane` follows the leader of one shard. In a cluster with several shards, `routing` sends each request down the right lane,
+//! by the `routes` that it has learned, and `reorder` puts their replies back in order.
+
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+mod budget;
+mod lane;
+mod pipeline;
+mod reorder;
+mod routes;
+mod routing;
+
+pub use budget::ResendBudget;
+pub use lane::PipelineEvent;
+pub use pipeline::Pipeline;
