@@ -161,6 +161,25 @@ impl Call {
         matches!(self, Self::Publish(_) | Self::Receive(_) | Self::Settle { .. } | Self::Transaction { .. })
     }
 
+    /// The apply version from which every leader can decode this call. The origin refuses it until then.
+    #[must_use]
+    pub fn apply_version(&self) -> u32 {
+        match self {
+            Self::Query(query) => query.apply_version(),
+            Self::Admin(operation) => operation.apply_version(),
+            Self::Publish(run) if run.is_routes() => 3,
+            Self::Settle { items, .. } if items.iter().any(|(_, kind)| matches!(kind, SettleKind::Postpone { .. })) => {
+                3
+            }
+            Self::Publish(_)
+            | Self::Receive(_)
+            | Self::Settle { .. }
+            | Self::Transaction { .. }
+            | Self::Sync
+            | Self::SyncTopic(_) => 1,
+        }
+    }
+
     /// Its approximate memory footprint in bytes.
     #[must_use]
     pub fn held_bytes(&self) -> usize {

@@ -5,7 +5,8 @@ use mortarmq_shard::family::Key;
 use mortarmq_shard::{ExchangeCommand, Profile, PublishRun, Route, Setting};
 use mortarmq_types::{ShardId, TopicIncarnation};
 
-use crate::{AdminOperation, Call, CatalogChange, MemberAction, Query, QueueOperation, Request, Settings};
+use crate::admin::table::Target;
+use crate::{Call, CatalogChange, MemberAction, Query, QueueOperation, Request, Settings};
 
 /// The shards that a call concerns.
 #[derive(Debug)]
@@ -39,35 +40,20 @@ impl Scope {
             Call::Receive(receive) => Self::One(Needs::id(receive.group.topic)),
             Call::Settle { group, .. } => Self::One(Needs::id(group.topic)),
             Call::Transaction { group, run, .. } => Self::One(Needs::id(group.topic).with_run(run)),
-            Call::Query(query) => Self::of_query(query),
-            Call::Admin(operation) => Self::of_operation(operation),
+            Call::Query(query) => Self::of_target(query.target()),
+            Call::Admin(operation) => Self::of_target(operation.target()),
             Call::Sync | Call::SyncTopic(_) => Self::Everywhere,
         }
     }
 
-    fn of_query(query: &Query) -> Self {
-        match query {
-            _ if let Some(name) = query.topic() => Self::One(Needs::name(name)),
-            Query::FamilySize(_)
-            | Query::LooseTies
-            | Query::Defaults
-            | Query::Leader
-            | Query::Nodes
-            | Query::Overview { .. } => Self::Cluster,
-            _ => Self::Everywhere,
-        }
-    }
-
-    fn of_operation(operation: &AdminOperation) -> Self {
-        match operation {
-            AdminOperation::ChangeTopic { topic, settings } => Self::One(Needs::name(topic).with_settings(settings)),
-            AdminOperation::Catalog(change) => Needs::of_change(change).map_or(Self::Cluster, Self::One),
-            AdminOperation::TransferShard { shard, .. } | AdminOperation::ShardBackup(shard, _) => {
-                Self::One(Needs { shard: Some(*shard), ..Needs::default() })
-            }
-            // Only a host knows whether the shard has a leader.
-            AdminOperation::RecoverShard { .. } => Self::One(Needs { shard: Some(ShardId::ZERO), ..Needs::default() }),
-            _ => operation.topic().map_or(Self::Cluster, |name| Self::One(Needs::name(name))),
+    fn of_target(target: Target<'_>) -> Self {
+        match target {
+            Target::Topic(name) => Self::One(Needs::name(name)),
+            Target::TopicSettings(name, settings) => Self::One(Needs::name(name).with_settings(settings)),
+            Target::Catalog(change) => Needs::of_change(change).map_or(Self::Cluster, Self::One),
+            Target::Shard(shard) => Self::One(Needs { shard: Some(shard), ..Needs::default() }),
+            Target::Cluster => Self::Cluster,
+            Target::AllShards => Self::Everywhere,
         }
     }
 }

@@ -147,6 +147,12 @@ pub fn unknown(code: ErrorCode, message: &str) -> Failure {
     Failure { outcome: Outcome::Unknown, ..Failure::new(code, message) }
 }
 
+/// The error for a response of the wrong type, which is a bug.
+#[must_use]
+pub fn unexpected_response() -> Failure {
+    unknown(ErrorCode::Internal, "internal error: the response does not match the call; please report it")
+}
+
 /// The error of a node that is not the leader; nothing was proposed.
 #[must_use]
 pub fn not_leader(leader: Option<NodeId>) -> Failure {

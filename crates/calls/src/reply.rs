@@ -1,14 +1,12 @@
 //! Failures, and the responses to queries and admin operations.
 
-use mortarmq_admin_api::{
-    BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, ExchangeView,
-    GroupView, GroupsView, LeaderView, Moved, Objection, StatsView, SummaryView, TopicView, TraceView,
-};
+use mortarmq_admin_api as api;
 use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde::{Deserialize, Serialize};
 
-use crate::{DeadLettersView, JobResponse, JobSummary, PeekView, PinnedBackup, QueueView, TopicsView, numbered};
+use crate::refusal::unexpected_response;
+use crate::{OrObjections, numbered};
 
 /// A request that was rejected, or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -34,104 +32,121 @@ impl Failure {
 
 /// The reply to one query.
 #[derive(Clone, Debug)]
-pub struct QueryReply {
+pub struct QueryReply<R = QueryResponse> {
     /// The log position that the reply reflects.
     pub position: Position,
     /// Whether the reply may be stale because no quorum was reachable. A stale reply has no ordering guarantee.
     pub is_stale: bool,
     /// The result of the query.
-    pub result: Result<QueryResponse, Failure>,
+    pub result: Result<R, Failure>,
 }
 
-/// The response to a successful query or admin operation.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub enum QueryResponse {
-    /// For [`crate::Query::Stats`].
-    Stats(StatsView),
-    /// For [`crate::Query::Balance`].
-    Balance(BalanceView),
-    /// For [`crate::Query::Summary`].
-    Summary(SummaryView),
-    /// For [`crate::Query::Schedules`].
-    Schedules(crate::ScheduleList),
-    /// For [`crate::ScheduleChange::Set`].
-    ScheduleSet {
-        /// The schedule after the change.
-        status: crate::ScheduleStatus,
-        /// Whether it existed before.
-        existed: bool,
-    },
-    /// For [`crate::Query::Exchanges`].
-    Exchanges(Vec<ExchangeView>),
-    /// For [`crate::CatalogChange::Exchange`].
-    ExchangeChanged {
-        /// Whether the exchange or binding existed before.
-        existed: bool,
-    },
-    /// For [`crate::Query::Topics`].
-    Topics(TopicsView),
-    /// For [`crate::Query::Topic`].
-    Topic(TopicView),
-    /// For [`crate::Query::Groups`].
-    Groups(GroupsView),
-    /// For [`crate::Query::Children`].
-    Children(ChildrenView),
-    /// For [`crate::Query::Peek`].
-    Peek(PeekView),
-    /// For [`crate::Query::DeadLetters`].
-    DeadLetters(DeadLettersView),
-    /// For [`crate::Query::DeadLetterProgress`].
-    DeadLetterProgress(DeadLetterProgress),
-    /// For [`crate::Query::Trace`].
-    Trace(TraceView),
-    /// For [`crate::Query::Job`] and [`crate::AdminOperation::Job`].
-    Job(Box<JobResponse>),
-    /// For [`crate::Query::Jobs`].
-    Jobs(Vec<JobSummary>),
-    /// For [`crate::Query::Leader`] and [`crate::AdminOperation::Transfer`].
-    Leader(LeaderView),
-    /// For [`crate::Query::Nodes`], [`crate::AdminOperation::Readmit`] and [`crate::AdminOperation::Nodes`].
-    #[serde(rename = "Members")]
-    Nodes(ClusterView),
-    /// For every [`crate::AdminOperation`] that seeks, purges or deletes a group, or detaches a child.
-    Moved(Moved),
-    /// For [`crate::AdminOperation::DeadLetters`].
-    #[serde(rename = "Letters")]
-    DeadLetterCounts(DeadLetterCounts),
-    /// For [`crate::AdminOperation::ChangeGroup`]. [`crate::AdminOperation::ChangeTopic`] returns the topic.
-    Group(GroupView),
-    /// For [`crate::CatalogChange::CreateGroup`], unless the group existed.
-    NewGroup(GroupView),
-    /// For the deletion of a topic and every change of a user.
-    Done,
-    /// For [`crate::Query::Defaults`] and [`crate::AdminOperation::ChangeDefaults`].
-    Defaults(DefaultsView),
-    /// For [`crate::Query::Queue`].
-    Queue(QueueView),
-    /// For [`crate::QueueOperation::Status`].
-    QueueStatus(crate::QueueStatus),
-    /// For [`crate::AdminOperation::Nodes`], if it is rejected or a dry run.
-    Objections(Vec<Objection>),
-    /// For [`crate::AdminOperation::BeginBackup`].
-    Backup(PinnedBackup),
-    /// For [`crate::BackupOperation::Read`].
-    BackupPiece(bytes::Bytes),
-    /// For [`crate::Query::Metadata`].
-    Metadata(crate::MetadataView),
-    /// For [`crate::Query::Shards`] and [`crate::AdminOperation::AddShards`].
-    Shards(mortarmq_admin_api::ShardsView),
-    /// For [`crate::Query::Overview`].
-    Overview(Box<mortarmq_shard::overview::Changes>),
-    /// For [`crate::AdminOperation::Move`], [`crate::Query::FamilySize`] and [`crate::Query::LooseTies`].
-    Move(crate::MoveResponse),
-    /// For [`crate::AdminOperation::MoveTopic`] and [`crate::AdminOperation::CancelMove`].
-    TopicMove(mortarmq_admin_api::TopicMoveView),
-    /// For [`crate::Query::Loads`].
-    Loads(Vec<crate::FamilyLoad>),
-    /// For [`crate::Query::Family`].
-    Family(Vec<String>),
-    /// For [`crate::AdminOperation::StartPlan`] and [`crate::AdminOperation::StopPlan`].
-    Plan(mortarmq_admin_api::PlanSteps),
-    /// The topic has left the shard since the call arrived. The caller gets [`crate::CallResponse::Moved`] instead.
-    Misrouted,
+impl QueryReply {
+    /// Converts the response to the type that the query's row declares.
+    #[must_use]
+    pub fn typed<R: FromResponse>(self) -> QueryReply<R> {
+        QueryReply { position: self.position, is_stale: self.is_stale, result: self.result.and_then(R::from_response) }
+    }
+}
+
+/// The type of a response in the tables of [`queries`](crate::queries) and [`operations`](crate::operations).
+pub trait FromResponse: Sized {
+    /// Takes the value out of its variant.
+    ///
+    /// # Errors
+    /// `INTERNAL`, if the leader sent another variant.
+    fn from_response(response: QueryResponse) -> Result<Self, Failure>;
+}
+
+/// Declares [`QueryResponse`], and implements [`FromResponse`] for the type in each variant of the first list.
+macro_rules! responses {
+    (typed { $($(#[$meta:meta])* $name:ident($type:ty),)+ } other { $($other:tt)+ }) => {
+        /// The response to a successful query or admin operation, as it travels. The row of each call says which one it gets.
+        #[derive(Clone, Debug, Deserialize, Serialize)]
+        pub enum QueryResponse {
+            $($(#[$meta])* $name($type),)+
+            $($other)+
+        }
+
+        $(impl FromResponse for $type {
+            fn from_response(response: QueryResponse) -> Result<Self, Failure> {
+                if let QueryResponse::$name(value) = response { Ok(value) } else { Err(unexpected_response()) }
+            }
+        })+
+    };
+}
+
+responses! {
+    typed {
+        Stats(api::StatsView),
+        Balance(api::BalanceView),
+        Summary(api::SummaryView),
+        Schedules(crate::ScheduleList),
+        Exchanges(Vec<api::ExchangeView>),
+        Topics(crate::TopicsView),
+        Topic(api::TopicView),
+        Groups(api::GroupsView),
+        Group(api::GroupView),
+        Children(api::ChildrenView),
+        Peek(crate::PeekView),
+        DeadLetters(crate::DeadLettersView),
+        DeadLetterProgress(api::DeadLetterProgress),
+        #[serde(rename = "Letters")]
+        DeadLetterCounts(api::DeadLetterCounts),
+        Trace(api::TraceView),
+        Job(Box<crate::JobResponse>),
+        Jobs(Vec<crate::JobSummary>),
+        Leader(api::LeaderView),
+        #[serde(rename = "Members")]
+        Nodes(api::ClusterView),
+        Moved(api::Moved),
+        Defaults(api::DefaultsView),
+        Queue(crate::QueueView),
+        QueueStatus(crate::QueueStatus),
+        Backup(crate::PinnedBackup),
+        BackupPiece(bytes::Bytes),
+        Metadata(crate::MetadataView),
+        Shards(api::ShardsView),
+        Overview(Box<mortarmq_shard::overview::Changes>),
+        Move(crate::MoveResponse),
+        TopicMove(api::TopicMoveView),
+        Loads(Vec<crate::FamilyLoad>),
+        Family(Vec<String>),
+        Plan(api::PlanSteps),
+    }
+    other {
+        /// The operation has no result to describe.
+        Done,
+        /// The reasons why an operation on the cluster's layout changed nothing.
+        Objections(Vec<api::Objection>),
+        /// For [`crate::CatalogChange::CreateGroup`], unless the group existed.
+        NewGroup(api::GroupView),
+        /// For [`crate::ScheduleChange::Set`]: the schedule after the change, and whether it existed before.
+        ScheduleSet { status: crate::ScheduleStatus, existed: bool },
+        /// For [`crate::CatalogChange::Exchange`]: whether the exchange or binding existed before.
+        ExchangeChanged { existed: bool },
+        /// The topic has left the shard since the call arrived. The caller gets [`crate::CallResponse::Moved`] instead.
+        Misrouted,
+    }
+}
+
+impl FromResponse for QueryResponse {
+    fn from_response(response: QueryResponse) -> Result<Self, Failure> {
+        Ok(response)
+    }
+}
+
+impl FromResponse for () {
+    fn from_response(response: QueryResponse) -> Result<Self, Failure> {
+        if let QueryResponse::Done = response { Ok(()) } else { Err(unexpected_response()) }
+    }
+}
+
+impl<T: FromResponse> FromResponse for OrObjections<T> {
+    fn from_response(response: QueryResponse) -> Result<Self, Failure> {
+        match response {
+            QueryResponse::Objections(reasons) => Ok(Err(reasons)),
+            other => T::from_response(other).map(Ok),
+        }
+    }
 }

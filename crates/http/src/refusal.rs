@@ -133,11 +133,6 @@ impl Refusal {
         self.is_stale = true;
         self
     }
-
-    /// The node's response has the wrong type for the query.
-    pub(crate) fn other_answer() -> Self {
-        Self::internal("the response does not match the query")
-    }
 }
 
 impl From<Failure> for Refusal {

@@ -3,9 +3,10 @@
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
-use axum::response::{IntoResponse, Response};
-use mortarmq_admin_api::{Committed, Moved};
-use mortarmq_calls::{AdminOperation, Query, QueryReply, QueryResponse};
+use axum::response::{IntoResponse as _, Response};
+use mortarmq_admin_api::Committed;
+use mortarmq_calls::{Operation, QueryReply, TypedQuery};
+use mortarmq_types::Position;
 use serde::Serialize;
 
 use crate::intake::Context;
@@ -16,35 +17,16 @@ use crate::refusal::Refusal;
 pub(crate) type RouteResult = Result<Response, Refusal>;
 
 /// Runs a query on the node.
-pub(crate) async fn ask(node: &Context, question: Query) -> Result<(Mark, QueryResponse), Refusal> {
-    let (mark, _, answer) = ask_with_position(node, question).await?;
-    Ok((mark, answer))
-}
-
-/// Runs a query on the node, and also returns the log position that the response reflects.
-pub(crate) async fn ask_with_position(
-    node: &Context,
-    question: Query,
-) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
-    marked(node.queue().query(&node.caller, question).await)
+pub(crate) async fn ask<Q: TypedQuery>(node: &Context, query: Q) -> Result<(Mark, Q::Response), Refusal> {
+    marked(node.queue().query(&node.caller, query).await)
 }
 
 /// Runs a query about all topics. With the parameter `partial`, it leaves out the shards without a leader instead of failing.
-pub(crate) async fn survey(
+pub(crate) async fn survey<Q: TypedQuery>(
     node: &Context,
     parameters: &Parameters,
-    query: Query,
-) -> Result<(Mark, QueryResponse), Refusal> {
-    let (mark, _, response) = survey_with_position(node, parameters, query).await?;
-    Ok((mark, response))
-}
-
-/// As [`survey`], and also returns the log position that the response reflects.
-pub(crate) async fn survey_with_position(
-    node: &Context,
-    parameters: &Parameters,
-    query: Query,
-) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
+    query: Q,
+) -> Result<(Mark, Q::Response), Refusal> {
     marked(node.queue().survey(&node.caller, query, parameters.flag("partial")?).await)
 }
 
@@ -57,16 +39,17 @@ pub(crate) struct Partial {
     partial: Option<bool>,
 }
 
-fn marked(reply: QueryReply) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
-    let mark = Mark { is_stale: reply.is_stale };
-    let answer = reply.result.map_err(|failure| mark.refuse(failure.into()))?;
-    Ok((mark, reply.position, answer))
+fn marked<R>(reply: QueryReply<R>) -> Result<(Mark, R), Refusal> {
+    let mark = Mark { position: reply.position, is_stale: reply.is_stale };
+    let response = reply.result.map_err(|failure| mark.refuse(failure.into()))?;
+    Ok((mark, response))
 }
 
-/// Whether a query's response may be stale because no quorum was reachable. Such a response is flagged, even if it is an
+/// The state that a query's response reflects. If no quorum was reachable, the response is flagged as stale, even if it is an
 /// error: something that this node does not know of may still exist.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mark {
+    pub(crate) position: Position,
     is_stale: bool,
 }
 
@@ -84,7 +67,7 @@ impl Mark {
 
     /// The mark of a response that combines two queries.
     pub(crate) const fn or(self, other: Self) -> Self {
-        Self { is_stale: self.is_stale || other.is_stale }
+        Self { is_stale: self.is_stale || other.is_stale, ..self }
     }
 
     /// Applies the same staleness to an error derived from the response.
@@ -93,22 +76,13 @@ impl Mark {
     }
 }
 
-/// Runs an admin operation that moves or empties groups. Returns its log position and the affected message counts.
-pub(crate) async fn act(node: &Context, act: AdminOperation) -> Result<(mortarmq_types::Position, Moved), Refusal> {
-    let (position, QueryResponse::Moved(view)) = change(node, act).await? else { return Err(Refusal::other_answer()) };
-    Ok((position, view))
-}
-
 /// Runs an admin operation. Returns its log position and the node's response.
-pub(crate) async fn change(
-    node: &Context,
-    act: AdminOperation,
-) -> Result<(mortarmq_types::Position, QueryResponse), Refusal> {
-    Ok(node.queue().admin(&node.caller, act).await?)
+pub(crate) async fn change<O: Operation>(node: &Context, operation: O) -> Result<(Position, O::Response), Refusal> {
+    Ok(node.queue().admin(&node.caller, operation).await?)
 }
 
 /// Adds the log position to a response.
-pub(crate) fn committed<T>(position: mortarmq_types::Position, view: T) -> Committed<T> {
+pub(crate) fn committed<T>(position: Position, view: T) -> Committed<T> {
     Committed { commit_index: position.commit_index.get(), epoch: position.epoch.get(), view, warnings: Vec::new() }
 }
 

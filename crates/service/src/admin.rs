@@ -3,9 +3,10 @@
 mod jobs;
 
 use mortarmq_admin_api::{LinkBalance, TraceEvent};
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
-    AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, Query, QueryReply, QueryResponse,
-    ScheduleSelection, TopicSelection,
+    AdminOperation, Audience, Call, CallReply, CallResponse, CatalogChange, Failure, FromResponse, Operation, Query,
+    QueryReply, QueryResponse, ScheduleSelection, TopicSelection, TypedQuery,
 };
 use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -14,7 +15,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
-use crate::queue::{Queue, mismatch};
+use crate::queue::Queue;
 use crate::schedules::hide_messages;
 
 /// Limits on concurrent queries and operations. They are separate, so that one slow kind does not block the others.
@@ -42,12 +43,16 @@ impl Slots {
 impl Queue {
     /// Runs a query. Counters of topics that the caller may not see are left out, and so is consumers' error text unless the
     /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it filters it.
-    pub async fn query(&self, caller: &Caller, query: Query) -> QueryReply {
+    pub async fn query<Q: TypedQuery>(&self, caller: &Caller, query: Q) -> QueryReply<Q::Response> {
         self.survey(caller, query, false).await
     }
 
     /// As [`Self::query`]. With `is_partial`, a query about all topics leaves out the shards that have no leader, and is then stale.
-    pub async fn survey(&self, caller: &Caller, mut query: Query, is_partial: bool) -> QueryReply {
+    pub async fn survey<Q: TypedQuery>(&self, caller: &Caller, query: Q, is_partial: bool) -> QueryReply<Q::Response> {
+        self.checked_query(caller, query.into(), is_partial).await.typed()
+    }
+
+    async fn checked_query(&self, caller: &Caller, mut query: Query, is_partial: bool) -> QueryReply {
         // Sums and page tokens cannot be filtered afterwards.
         if let Query::Summary(TopicSelection { visible: selected, .. })
         | Query::Schedules(ScheduleSelection { topic: None, visible: selected, .. }) = &mut query
@@ -57,11 +62,11 @@ impl Queue {
             let visible = catalog.topics().filter(|(name, _)| caller.rights.may_see(name));
             *selected = Some(visible.map(|(_, listing)| listing.id).collect());
         }
-        let allowed = match (&query, query.topic()) {
-            (Query::Peek { topic, .. } | Query::DeadLetters { topic, .. }, _) => caller.require(Action::Consume, topic),
-            (Query::Defaults | Query::Loads, _) => caller.require_admin(),
-            (_, Some(topic)) => caller.require_visible(topic),
-            (_, None) => Ok(()),
+        let allowed = match (query.audience(), query.topic()) {
+            (Audience::AnyGrant, None) => Ok(()),
+            (Audience::AnyGrant, Some(topic)) => caller.require_visible(topic),
+            (Audience::Consumers, Some(topic)) => caller.require(Action::Consume, topic),
+            (Audience::Consumers, None) | (Audience::Admins, _) => caller.require_admin(),
         };
         let may_consume = query.topic().is_some_and(|topic| caller.rights.may(Action::Consume, topic));
         let hides_workers = matches!(&query, Query::Groups { topic } if !caller.manages(&self.catalog(), topic));
@@ -104,7 +109,11 @@ impl Queue {
     ///
     /// # Errors
     /// With the outcome `unknown`, it may have been applied.
-    pub async fn admin(
+    pub async fn admin<O: Operation>(&self, caller: &Caller, operation: O) -> Result<(Position, O::Response), Failure> {
+        typed(self.checked_operation(caller, operation.into()).await?)
+    }
+
+    async fn checked_operation(
         &self,
         caller: &Caller,
         mut operation: AdminOperation,
@@ -136,8 +145,8 @@ impl Queue {
         }
     }
 
-    pub(crate) async fn run_query(&self, query: Query) -> QueryReply {
-        self.run_survey(query, false).await
+    pub(crate) async fn run_query<Q: TypedQuery>(&self, query: Q) -> QueryReply<Q::Response> {
+        self.run_survey(query.into(), false).await.typed()
     }
 
     pub(crate) async fn run_survey(&self, query: Query, is_partial: bool) -> QueryReply {
@@ -177,6 +186,13 @@ impl Queue {
     }
 }
 
+/// Converts the response to an operation to the type that its caller expects.
+pub(crate) fn typed<R: FromResponse>(
+    (position, response): (Position, QueryResponse),
+) -> Result<(Position, R), Failure> {
+    Ok((position, R::from_response(response)?))
+}
+
 fn has_changed(response: &QueryResponse) -> bool {
     match response {
         QueryResponse::Objections(_) => false,
@@ -199,7 +215,7 @@ fn remove_error_text(event: &mut TraceEvent) {
 fn as_query_reply(CallReply { position, is_stale, result }: CallReply) -> QueryReply {
     let result = result.and_then(|response| match response {
         CallResponse::Query(response) => Ok(*response),
-        _ => Err(mismatch()),
+        _ => Err(unexpected_response()),
     });
     QueryReply { position, is_stale, result }
 }

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use mortarmq_calls::{AdminOperation, BackupOperation, Failure, PinnedBackup, QueryResponse, ShardBackup};
+use mortarmq_calls::{AdminOperation, BackupOperation, Failure, FromResponse as _, PinnedBackup, ShardBackup};
 use mortarmq_types::ShardId;
 use mortarmq_wire::ErrorCode;
 
-use crate::queue::mismatch;
 use crate::{Caller, Queue};
 
 /// The shards that a client can download.
@@ -95,8 +94,8 @@ impl Queue {
     }
 
     async fn pin(&self, caller: &Caller, operation: AdminOperation) -> Result<PinnedBackup, Failure> {
-        let (_, QueryResponse::Backup(pinned)) = self.admin(caller, operation).await? else { return Err(mismatch()) };
-        Ok(pinned)
+        let (_, response) = self.admin(caller, operation).await?;
+        PinnedBackup::from_response(response)
     }
 }
 

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use mortarmq_admin_api::TopicView;
-use mortarmq_calls::{CatalogChange, Failure, QueryResponse};
+use mortarmq_admin_api::{Moved, TopicView};
+use mortarmq_calls::{CatalogChange, Failure, FromResponse as _};
 use mortarmq_schema::is_same_value;
 use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
 use mortarmq_shard::{LinkError, Listing, NewLink, Refusal};
 use mortarmq_types::Position;
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_wire::ErrorCode;
 use serde_json::json;
 
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
 use crate::access::ownership::not_owner;
-use crate::queue::{Queue, mismatch, unknown_topic};
+use crate::admin::typed;
+use crate::queue::{Queue, unknown_topic};
 use crate::schemas::refused;
-use crate::topics::described;
 
 /// The topic that a child is to be attached to.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl Queue {
 
         let link = self.new_link(source, parent.delay_ms, target.schemas.clone()).await?;
         let audit = Audit::new(&caller.rights, "attach", &parent.name).with(&json!({"child": child}));
-        described(self.change_catalog(CatalogChange::Attach { child: target.id, link }, audit).await?)
+        typed(self.change_catalog(CatalogChange::Attach { child: target.id, link }, audit).await?)
     }
 
     /// Detaches a child, and returns the number of messages that were not copied yet. The caller must own one of the topics or be
@@ -66,10 +66,8 @@ impl Queue {
         };
 
         let audit = Audit::new(&caller.rights, "detach", names[0]).with(&json!({"child": names[1]}));
-        match self.change_catalog(CatalogChange::Detach { parent, child }, audit).await? {
-            (_, QueryResponse::Moved(moved)) => Ok(moved.dropped),
-            _ => Err(Failure { outcome: Outcome::Unknown, ..mismatch() }),
-        }
+        let (_, response) = self.change_catalog(CatalogChange::Detach { parent, child }, audit).await?;
+        Ok(Moved::from_response(response)?.dropped)
     }
 
     /// Checks the parts of a link that depend on no state, then looks up a parent that the caller may change.

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
-    Call, CallResponse, Failure, GroupName, PeekedMessage, Query, QueryResponse, Receipt, Received, Settlement, Worker,
+    Call, CallResponse, Failure, GroupName, PeekedMessage, Receipt, Received, Settlement, Worker, queries,
 };
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::names::check_name;
@@ -21,7 +22,7 @@ use crate::access::headers::strip_reserved;
 use crate::access::login::Caller;
 use crate::access::{Action, digest_of};
 use crate::limits::Permit;
-use crate::queue::{Queue, mismatch, stopping};
+use crate::queue::{Queue, stopping};
 use crate::schemas::in_message;
 
 /// A publish: its messages are stored atomically.
@@ -127,7 +128,7 @@ impl Queue {
         let attempt = |listing: Arc<Listing>| async move {
             let call = Call::Publish(self.validated_run(topic, &listing, publish, bodies).await?);
             let reply = self.call(call, Outcome::Unknown).await;
-            let CallResponse::Published(published) = reply.result? else { return Err(mismatch()) };
+            let CallResponse::Published(published) = reply.result? else { return Err(unexpected_response()) };
             Ok((reply.position, published))
         };
         match self.with_listing(topic, attempt).await {
@@ -161,8 +162,7 @@ impl Queue {
         if !matches!(failure.code, ErrorCode::UnknownPartition | ErrorCode::TooLarge) {
             return failure;
         }
-        let described = self.run_query(Query::Topic { name: topic.to_owned() }).await;
-        let Ok(QueryResponse::Topic(view)) = described.result else { return failure };
+        let Ok(view) = self.run_query(queries::Topic { name: topic.to_owned() }).await.result else { return failure };
         let limit = view.settings.get("max_message_bytes").and_then(serde_json::Value::as_u64).unwrap_or(u64::MAX);
         let is_guilty = |message: &Message| {
             message.partition.is_some_and(|partition| partition.get() >= view.summary.partitions)
@@ -225,7 +225,7 @@ impl Queue {
                     uses += 1;
                     continue;
                 }
-                let CallResponse::Received(received) = reply.result? else { return Err(mismatch()) };
+                let CallResponse::Received(received) = reply.result? else { return Err(unexpected_response()) };
                 // The credential may have been revoked during the wait.
                 let unsent = Unsent { queue: self, received: Some(received) };
                 self.refresh(caller).await?.require(Action::Consume, topic)?;
@@ -263,7 +263,7 @@ impl Queue {
         self.with_listing(topic, |listing| async move {
             let group = GroupName { topic: listing.id, name: group.to_owned() };
             let reply = self.call(Call::Settle { group, items: items.to_vec() }, Outcome::Unknown).await;
-            let CallResponse::Settled(results) = reply.result? else { return Err(mismatch()) };
+            let CallResponse::Settled(results) = reply.result? else { return Err(unexpected_response()) };
             Ok((reply.position, results))
         })
         .await
@@ -282,22 +282,20 @@ impl Queue {
     ) -> Result<Option<PeekedMessage>, Failure> {
         caller.require(Action::Consume, topic)?;
         // The bounds come first: a message that they include and that the peek then misses is gone, not in the future.
-        let QueryResponse::Topic(view) = self.run_query(Query::Topic { name: topic.to_owned() }).await.result? else {
-            return Err(mismatch());
-        };
+        let view = self.run_query(queries::Topic { name: topic.to_owned() }).await.result?;
         let stats = view.partition_stats.get(partition.index());
         if stats.is_some_and(|stats| seq.get() > stats.last_seq) {
             return Ok(None);
         }
-        let found =
-            match self.run_query(Query::Peek { topic: topic.to_owned(), partition, from: seq, max: 1 }).await.result {
-                Ok(QueryResponse::Peek(view)) => {
-                    view.messages.into_iter().find(|message| message.sequence == seq.get())
-                }
-                Ok(_) => return Err(mismatch()),
-                Err(failure) if failure.code == ErrorCode::Internal => None,
-                Err(failure) => return Err(failure),
-            };
+        let found = match self
+            .run_query(queries::Peek { topic: topic.to_owned(), partition, from: seq, max: 1 })
+            .await
+            .result
+        {
+            Ok(view) => view.messages.into_iter().find(|message| message.sequence == seq.get()),
+            Err(failure) if failure.code == ErrorCode::Internal => None,
+            Err(failure) => return Err(failure),
+        };
         let (offset, oldest) = (seq.get() - 1, stats.map_or(0, |stats| stats.oldest_offset));
         let text =
             || format!("offset {offset} is not retained or cannot be read; the oldest retained offset is {oldest}");

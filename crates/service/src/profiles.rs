@@ -5,7 +5,8 @@ mod locks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortarmq_calls::{AdminOperation, CatalogChange, Failure, Query, QueryResponse, QueueView, Settings};
+use mortarmq_admin_api::Moved;
+use mortarmq_calls::{CatalogChange, Failure, FromResponse as _, QueueView, Settings, operations, queries};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::{Catalog, EndMove, Listing, MoveStatus, Profile, Setting, StartMove};
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -13,7 +14,7 @@ use serde_json::json;
 
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
-use crate::queue::{Queue, SYNC_TURN_MAX, mismatch};
+use crate::queue::{Queue, SYNC_TURN_MAX};
 
 /// A change of a topic, its queue and its profile, which is applied entirely or not at all.
 #[derive(Clone, Debug)]
@@ -32,12 +33,11 @@ impl Queue {
     /// # Errors
     /// `UNKNOWN_TOPIC` if it does not exist. Without a majority it fails, instead of reporting counts that may be old.
     pub async fn describe_queue(&self, caller: &Caller, name: &str) -> Result<QueueView, Failure> {
-        let reply = self.query(caller, Query::Queue { topic: name.to_owned() }).await;
+        let reply = self.query(caller, queries::Queue { topic: name.to_owned() }).await;
         if reply.is_stale {
             return Err(Failure::new(ErrorCode::QuorumLost, "no majority of the nodes is reachable; retry"));
         }
-        let QueryResponse::Queue(view) = reply.result? else { return Err(mismatch()) };
-        Ok(view)
+        reply.result
     }
 
     /// Looks up a topic in order to act on its profile. It checks no grant.
@@ -107,9 +107,8 @@ impl Queue {
     /// # Errors
     /// `UNKNOWN_TOPIC` if it does not exist.
     pub async fn purge_queue(&self, caller: &Caller, name: &str) -> Result<(), Failure> {
-        let purge = || {
-            self.admin(caller, AdminOperation::Purge { topic: name.to_owned(), group: Some(QUEUE_GROUP.to_owned()) })
-        };
+        let purge =
+            || self.admin(caller, operations::Purge { topic: name.to_owned(), group: Some(QUEUE_GROUP.to_owned()) });
         match purge().await {
             Err(failure) if failure.code == ErrorCode::UnknownGroup => {}
             result => return result.map(drop),
@@ -163,8 +162,7 @@ impl Queue {
         let audit = Audit::new(&caller.rights, "cancel move task", source).with(&json!({"task": id}));
         let end = EndMove { topic, task: id, status: MoveStatus::Canceled };
         match self.change_catalog(CatalogChange::EndMove(end), audit).await {
-            Ok((_, QueryResponse::Moved(moved))) => Ok(Some(moved.dropped)),
-            Ok(_) => Err(mismatch()),
+            Ok((_, response)) => Ok(Some(Moved::from_response(response)?.dropped)),
             Err(failure) if failure.code == ErrorCode::UnknownGroup => Ok(None),
             Err(failure) => Err(failure),
         }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallReply, CallResponse, Failure};
 use mortarmq_pipeline::ResendBudget;
 use mortarmq_shard::{Catalog, Listing};
@@ -109,7 +110,7 @@ impl Queue {
     pub(crate) async fn sync(&self) -> Result<Position, Failure> {
         let began_at = Instant::now();
         let reply = self.call(Call::Sync, Outcome::Refused).await;
-        let CallResponse::Synced = reply.result? else { return Err(mismatch()) };
+        let CallResponse::Synced = reply.result? else { return Err(unexpected_response()) };
 
         let mut synced_at = lock(&self.synced_at);
         *synced_at = (*synced_at).max(Some(began_at));
@@ -236,11 +237,6 @@ pub(crate) fn stopping(outcome: Outcome) -> Failure {
         Outcome::Unknown => "shutting down; the change may or may not have been applied: check when the node is back",
     };
     Failure { outcome, ..Failure::new(ErrorCode::ReadOnlyDegraded, text) }
-}
-
-/// The node's response has the wrong type for the call.
-pub(crate) fn mismatch() -> Failure {
-    Failure::new(ErrorCode::Internal, "internal error: the response does not match the call; please report it")
 }
 
 /// Locks a mutex. A panic ends the process, so poisoning can be ignored.

@@ -5,9 +5,10 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use mortarmq_calendar::{Calendar, DEFAULT_ZONE};
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
-    AdminOperation, Call, CatalogChange, Failure, Query, QueryResponse, ScheduleChange, ScheduleSelection,
-    ScheduleStatus,
+    AdminOperation, Call, CatalogChange, Failure, FromResponse as _, Query, QueryResponse, ScheduleChange,
+    ScheduleList, ScheduleSelection, ScheduleStatus,
 };
 use mortarmq_shard::Listing;
 use mortarmq_shard::command::Editor;
@@ -22,7 +23,7 @@ use crate::access::audit::Audit;
 use crate::access::headers::strip_reserved;
 use crate::access::login::Caller;
 use crate::messages::Message;
-use crate::queue::{Queue, mismatch};
+use crate::queue::Queue;
 
 impl Queue {
     /// Creates or replaces a schedule, and returns it and whether it existed. The caller needs `produce`. To change the schedule of
@@ -57,7 +58,7 @@ impl Queue {
                 .await
         };
         let (_, QueryResponse::ScheduleSet { mut status, existed }) = self.with_listing(topic, attempt).await? else {
-            return Err(Failure { outcome: Outcome::Unknown, ..mismatch() });
+            return Err(unexpected_response());
         };
 
         hide_messages(caller, std::slice::from_mut(&mut status));
@@ -111,7 +112,7 @@ impl Queue {
             let selection =
                 ScheduleSelection { only_unvalidated: true, start, limit: REVALIDATE_PAGE, ..Default::default() };
             let reply = self.run_survey(Query::Schedules(selection), true).await;
-            let QueryResponse::Schedules(page) = reply.result? else { return Err(mismatch()) };
+            let page = ScheduleList::from_response(reply.result?)?;
             is_complete &= !reply.is_stale;
 
             // The results of one page share their commits.

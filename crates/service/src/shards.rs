@@ -5,10 +5,10 @@ mod spread;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use mortarmq_admin_api::ShardsView;
-use mortarmq_calls::{AdminOperation, Failure, FamilyLoad, NewPlan, Query, QueryResponse};
+use mortarmq_admin_api::{PlanSteps, ShardsView};
+use mortarmq_calls::{Failure, FamilyLoad, NewPlan, OrObjections, operations, queries};
 use mortarmq_shard::placement::plan::{Goal, SHARDS_WITH_TOPICS_IN_ZERO_MAX, Step};
-use mortarmq_types::{Position, ShardId};
+use mortarmq_types::ShardId;
 use mortarmq_wire::ErrorCode;
 
 use self::spread::Spread;
@@ -19,16 +19,15 @@ impl Queue {
     ///
     /// # Errors
     /// If the caller is no admin, or a shard has no leader.
-    pub async fn plan(&self, caller: &Caller, mut plan: NewPlan) -> Result<(Position, QueryResponse), Failure> {
+    pub async fn plan(&self, caller: &Caller, mut plan: NewPlan) -> Result<OrObjections<PlanSteps>, Failure> {
         caller.require_admin()?;
         plan.steps = self.family_steps(caller, plan.goal).await?;
-        self.admin(caller, AdminOperation::StartPlan(plan)).await
+        let (_, response) = self.admin(caller, operations::StartPlan { plan }).await?;
+        Ok(response)
     }
 
     async fn family_steps(&self, caller: &Caller, goal: Goal) -> Result<Vec<Step>, Failure> {
-        let QueryResponse::Shards(view) = self.query(caller, Query::Shards).await.result? else {
-            return Err(unmeasured());
-        };
+        let view = self.query(caller, queries::Shards {}).await.result?;
         let open = view.shards.iter().filter(|shard| shard.open);
         let mut targets: BTreeSet<ShardId> = open.map(|shard| ShardId::new(shard.id)).collect();
 
@@ -74,11 +73,9 @@ impl Queue {
     }
 
     async fn loads(&self, caller: &Caller) -> Result<Vec<FamilyLoad>, Failure> {
-        let reply = self.query(caller, Query::Loads).await;
-        match reply.result? {
-            QueryResponse::Loads(loads) if !reply.is_stale => Ok(loads),
-            _ => Err(unmeasured()),
-        }
+        let reply = self.query(caller, queries::Loads {}).await;
+        let loads = reply.result?;
+        if reply.is_stale { Err(unmeasured()) } else { Ok(loads) }
     }
 }
 

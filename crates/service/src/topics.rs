@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
-use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, Settings};
+use mortarmq_calls::{CatalogChange, Failure, QueryResponse, Settings, operations};
 use mortarmq_schema::{Change, compare};
 use mortarmq_shard::{Listing, NextSchema, Profile, Refusal};
 use mortarmq_types::Position;
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_wire::ErrorCode;
 use serde_json::json;
 
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
+use crate::admin::typed;
 use crate::links::Parent;
 use crate::messages::check_group;
-use crate::queue::{Queue, mismatch, unknown_topic};
+use crate::queue::{Queue, unknown_topic};
 use crate::schemas::refused;
 
 /// A topic to create.
@@ -92,7 +93,7 @@ impl Queue {
             link,
             profile: profile.map(Box::new),
         };
-        described(self.change_catalog(create, audit).await?)
+        typed(self.change_catalog(create, audit).await?)
     }
 
     /// Changes a topic. The caller must be its owner or an admin.
@@ -111,9 +112,7 @@ impl Queue {
         }
         if caller.rights.is_admin() && queue.is_empty() && schema.is_none() {
             // This form also works while a cluster is being upgraded.
-            return described(
-                self.admin(caller, AdminOperation::ChangeTopic { topic: name.to_owned(), settings }).await?,
-            );
+            return self.admin(caller, operations::ChangeTopic { topic: name.to_owned(), settings }).await;
         }
         let listing = self.managed_listing(caller, name).await?;
         self.authorize_dead_letter_change(caller, name, &mut settings).await?;
@@ -139,7 +138,7 @@ impl Queue {
         });
         let audit = Audit::new(&caller.rights, "change topic", name).with(&details);
         let change = CatalogChange::ChangeTopic { topic, settings, queue, schema, profile: None };
-        described(self.change_catalog(change, audit).await?)
+        typed(self.change_catalog(change, audit).await?)
     }
 
     /// Deletes a topic with its groups and dead letters. The caller must be its owner or an admin.
@@ -148,7 +147,7 @@ impl Queue {
     /// `UNKNOWN_TOPIC` if it does not exist.
     pub async fn delete_topic(&self, caller: &Caller, name: String) -> Result<(), Failure> {
         if caller.rights.is_admin() {
-            return self.admin(caller, AdminOperation::DeleteTopic { name }).await.map(drop);
+            return self.admin(caller, operations::DeleteTopic { name }).await.map(drop);
         }
 
         let topic = self.managed_listing(caller, &name).await?.id;
@@ -209,11 +208,4 @@ fn next_schema(listing: &Listing, document: String, is_forced: bool) -> Result<O
         result => result.map_err(refused)?,
     };
     Ok((!matches!(change, Some(Change::Same))).then(|| NextSchema { base_version: listing.schema_version(), document }))
-}
-
-pub(crate) fn described((position, response): (Position, QueryResponse)) -> Result<(Position, TopicView), Failure> {
-    match response {
-        QueryResponse::Topic(view) => Ok((position, view)),
-        _ => Err(Failure { outcome: Outcome::Unknown, ..mismatch() }),
-    }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallResponse, Failure, GroupName, Receipt, Settlement};
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::{Listing, Published};
@@ -10,7 +11,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::access::login::Caller;
 use crate::messages::{Publish, check_group, encode_bodies};
-use crate::queue::{Queue, mismatch};
+use crate::queue::Queue;
 
 /// The leases that a transaction acks.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +73,7 @@ impl Queue {
                     let text = "the messages are acked, probably by this request: the leader changed before it reported the result";
                     Err(Failure::new(ErrorCode::QuorumLost, text))
                 }
-                _ => Err(mismatch()),
+                _ => Err(unexpected_response()),
             }
         };
         let with_source =

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
-use mortarmq_calls::{Query, QueryResponse, Settings};
+use mortarmq_calls::{Settings, queries};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::{Scope, Source};
 
@@ -28,8 +28,8 @@ impl Queue {
             return Vec::new();
         }
 
-        let reply = self.run_query(Query::Groups { topic: topic.summary.name.clone() }).await;
-        let Ok(QueryResponse::Groups(view)) = reply.result else {
+        let reply = self.run_query(queries::Groups { topic: topic.summary.name.clone() }).await;
+        let Ok(view) = reply.result else {
             return vec!["could not list the groups; those that set their own value keep it".to_owned()];
         };
         view.groups.iter().filter_map(|group| override_warning(topic, group, &changed)).collect()
@@ -39,8 +39,8 @@ impl Queue {
     ///
     /// Creating the queue instead would leave an unread backlog on a topic that only links or other groups will read.
     pub async fn purge_warning(&self, topic: &str) -> Option<String> {
-        match self.run_query(Query::Groups { topic: topic.to_owned() }).await.result {
-            Ok(QueryResponse::Groups(view)) if view.groups.is_empty() => Some(format!(
+        match self.run_query(queries::Groups { topic: topic.to_owned() }).await.result {
+            Ok(view) if view.groups.is_empty() => Some(format!(
                 "topic {topic} has no group, so nothing was purged and a new group will receive its messages; to skip \
                  them: mortarmq groups create {topic}/GROUP --tail"
             )),

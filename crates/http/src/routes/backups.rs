@@ -1,10 +1,11 @@
 //! `/v1/backups`: pins a checkpoint on the leader, reads its files by byte range, and releases it.
 
+use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{BackupView, ShardBackupView};
-use mortarmq_calls::{AdminOperation, BackupId, BackupOperation, PinnedBackup, QueryResponse};
+use mortarmq_calls::{AdminOperation, BackupId, BackupOperation, FromResponse as _, PinnedBackup};
 use mortarmq_service::BackupScope;
 use mortarmq_types::ShardId;
 use mortarmq_wire::ErrorCode;
@@ -55,7 +56,8 @@ pub(crate) async fn read(node: Context, Segments(id): Segments<String>, paramete
     let bytes = parameters.required("bytes", 0..=u32::MAX.into())?.try_into().unwrap_or(u32::MAX);
     let read =
         AdminOperation::backup(shard(&parameters)?, backup_id(&id)?, BackupOperation::Read { file, offset, bytes });
-    let (_, QueryResponse::BackupPiece(data)) = change(&node, read).await? else { return Err(Refusal::other_answer()) };
+    let (_, response) = change(&node, read).await?;
+    let data = Bytes::from_response(response)?;
     Ok(([(CONTENT_TYPE, "application/octet-stream")], data).into_response())
 }
 

@@ -1,11 +1,10 @@
 //! `GET /v1/balance[?topic=]`: the balance counters of every consumer group. They add up in every response (P9).
 
 use mortarmq_admin_api::BalanceView;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 
 use crate::intake::Context;
 use crate::parameters::Parameters;
-use crate::refusal::Refusal;
 use crate::response::{Partial, RouteResult, survey};
 
 /// Show the balance
@@ -18,8 +17,6 @@ use crate::response::{Partial, RouteResult, survey};
 )]
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
     let topic = parameters.text("topic")?;
-    let (mark, QueryResponse::Balance(view)) = survey(&node, &parameters, Query::Balance { topic }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = survey(&node, &parameters, queries::Balance { topic }).await?;
     mark.json(&view)
 }

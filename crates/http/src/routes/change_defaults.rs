@@ -1,13 +1,12 @@
 //! `PATCH /v1/defaults`: changes the cluster's default settings.
 
 use mortarmq_admin_api::{Committed, DefaultsView, UniqueKeys};
-use mortarmq_calls::{AdminOperation, QueryResponse};
+use mortarmq_calls::operations;
 use mortarmq_service::backoff_warning;
 
 use super::topic_fields::parse_units;
 use crate::body::JsonBody;
 use crate::intake::Context;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
 /// Change the defaults
@@ -17,10 +16,8 @@ use crate::response::{RouteResult, change, committed, json};
 )]
 pub(crate) async fn answer(node: Context, JsonBody(values): JsonBody<UniqueKeys>) -> RouteResult {
     let values = parse_units(values)?;
-    let operation = AdminOperation::ChangeDefaults { values: values.clone() };
-    let (position, QueryResponse::Defaults(view)) = change(&node, operation).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let operation = operations::ChangeDefaults { values: values.clone() };
+    let (position, view) = change(&node, operation).await?;
     let warnings = Vec::from_iter(backoff_warning(&values, &view.defaults));
     json(&Committed { warnings, ..committed(position, view) })
 }

@@ -1,7 +1,7 @@
 //! `PATCH /v1/topics/{topic}/groups/{group}`: changes a consumer group's settings.
 
 use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
-use mortarmq_calls::{AdminOperation, QueryResponse};
+use mortarmq_calls::operations;
 use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 
@@ -9,7 +9,6 @@ use super::topic_fields::{documented_body, parse_units, settings_schema};
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
 documented_body!(GroupSettings, settings_schema(Scope::Group));
@@ -27,8 +26,7 @@ pub(crate) async fn answer(
     JsonBody(settings): JsonBody<UniqueKeys>,
 ) -> RouteResult {
     let settings = parse_units(settings)?;
-    let changed = change(&node, AdminOperation::ChangeGroup { topic, group, settings: settings.clone() }).await?;
-    let (position, QueryResponse::Group(view)) = changed else { return Err(Refusal::other_answer()) };
+    let (position, view) = change(&node, operations::ChangeGroup { topic, group, settings: settings.clone() }).await?;
     let mut warnings = Vec::from_iter(backoff_warning(&settings, &view.settings));
     warnings.extend(attempts_warning(&settings, &view.settings, &view.sources));
     json(&Committed { warnings, ..committed(position, view) })

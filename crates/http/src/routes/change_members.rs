@@ -2,7 +2,8 @@
 //! the log; the member list shows the progress.
 
 use mortarmq_admin_api::{AddressRequest, ClusterView, Committed, MembersRequest, NewNode, Objection};
-use mortarmq_calls::{AdminOperation, NodeChange, NodeEdit, QueryResponse, SizeRule};
+use mortarmq_calls::refusal::unexpected_response;
+use mortarmq_calls::{NodeChange, NodeEdit, SizeRule, operations};
 use mortarmq_shard::NodeAddresses;
 use mortarmq_types::NodeId;
 
@@ -69,23 +70,18 @@ pub(super) fn node_id(text: &str) -> Result<NodeId, Refusal> {
 
 /// Changes the node table.
 pub(super) async fn edit(node: &Context, edit: NodeEdit) -> Result<Committed<ClusterView>, Refusal> {
-    match change(node, operation(node, edit, false)).await? {
-        (position, QueryResponse::Nodes(view)) => Ok(committed(position, view)),
-        (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
-        _ => Err(Refusal::other_answer()),
-    }
+    let (position, response) = change(node, operation(node, edit, false)).await?;
+    Ok(committed(position, response.map_err(Refusal::objections)?))
 }
 
 /// The reasons for which [`edit`] would fail.
 pub(super) async fn objections(node: &Context, edit: NodeEdit) -> Result<Vec<Objection>, Refusal> {
-    match change(node, operation(node, edit, true)).await? {
-        (_, QueryResponse::Objections(reasons)) => Ok(reasons),
-        _ => Err(Refusal::other_answer()),
-    }
+    let (_, response) = change(node, operation(node, edit, true)).await?;
+    response.err().ok_or_else(|| unexpected_response().into())
 }
 
-fn operation(node: &Context, edit: NodeEdit, dry_run: bool) -> AdminOperation {
-    AdminOperation::Nodes(NodeChange { edit, configured: node.api.process.addresses(), dry_run })
+fn operation(node: &Context, edit: NodeEdit, dry_run: bool) -> operations::Nodes {
+    operations::Nodes { change: NodeChange { edit, configured: node.api.process.addresses(), dry_run } }
 }
 
 /// Fills in the addresses that a request omits.

@@ -1,11 +1,10 @@
 //! `GET /v1/topics/{topic}/children`: lists a topic's children with their lag.
 
 use mortarmq_admin_api::ChildrenView;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
 /// List children
@@ -13,8 +12,6 @@ use crate::response::{RouteResult, ask};
     responses((status = 200, description = "The topic's children, in attach order.", body = ChildrenView)),
 )]
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>) -> RouteResult {
-    let (mark, QueryResponse::Children(view)) = ask(&node, Query::Children { topic }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = ask(&node, queries::Children { topic }).await?;
     mark.json(&view)
 }

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use mortarmq_admin_api::{Committed, GroupView, UniqueKeys};
-use mortarmq_calls::QueryResponse;
+use mortarmq_calls::{FromResponse as _, QueryResponse};
 use mortarmq_service::{attempts_warning, backoff_warning};
 use mortarmq_shard::settings::Scope;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
@@ -11,7 +11,6 @@ use super::topic_fields::{documented_body, parse_units, settings_schema};
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, committed, json_with_status};
 
 documented_body!(CreateGroup, settings_schema(Scope::Group).property("start", start_schema()));
@@ -41,8 +40,7 @@ pub(crate) async fn answer(
     let (position, response) = node.queue().create_group(&node.caller, &topic, group, options.clone()).await?;
     let (status, view) = match response {
         QueryResponse::NewGroup(view) => (StatusCode::CREATED, view),
-        QueryResponse::Group(view) => (StatusCode::OK, view),
-        _ => return Err(Refusal::other_answer()),
+        existing => (StatusCode::OK, GroupView::from_response(existing)?),
     };
 
     let mut warnings = Vec::from_iter(backoff_warning(&options, &view.settings));

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::Objection;
-use mortarmq_calls::{NodeEdit, Query, QueryResponse, SizeRule};
+use mortarmq_calls::{NodeEdit, SizeRule, queries};
 use mortarmq_types::NodeId;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -99,9 +99,7 @@ fn sizes(parameters: &Parameters) -> Result<SizeRule, Refusal> {
 
 /// Whether a node is a voter, and the number of partitions that it leads.
 async fn role(node: &Context, id: NodeId) -> Result<(bool, u64), Refusal> {
-    let (_, QueryResponse::Nodes(cluster)) = ask(node, Query::Nodes).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (_, cluster) = ask(node, queries::Nodes {}).await?;
     let member = cluster.members.iter().find(|member| member.id == id.get());
     Ok(member.map_or((false, 0), |it| (it.is_voter(), if it.leads { cluster.partitions } else { 0 })))
 }

@@ -4,7 +4,7 @@
 //! after the last sequence until a response is empty.
 
 use mortarmq_admin_api::DeadLetterInfo;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -13,7 +13,6 @@ use crate::intake::Context;
 use crate::page::{Page, within_limit};
 use crate::parameters::{Parameters, Segments};
 use crate::payload::{Encoding, Message, Preview};
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
 /// A page of dead letters.
@@ -48,11 +47,7 @@ struct DeadLetter<'a> {
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
     let (encoding, preview) = (Encoding::of(&parameters)?, Preview::of(&parameters)?);
-    let (mark, QueryResponse::DeadLetters(view)) =
-        ask(&node, Query::DeadLetters { topic: topic.clone(), partition, from, max }).await?
-    else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = ask(&node, queries::DeadLetters { topic: topic.clone(), partition, from, max }).await?;
     let has_priorities = node.queue().catalog().has_priorities(&view.topic);
     let letters = view.dead_letters.iter().map(|letter| DeadLetter {
         info: letter.info.clone(),

@@ -1,11 +1,10 @@
 //! `GET /v1/topics/{topic}/dlq/progress`: reports on the redrive or purge that is running.
 
 use mortarmq_admin_api::DeadLetterProgress;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
 /// Show the progress of a redrive or purge
@@ -13,8 +12,6 @@ use crate::response::{RouteResult, ask};
     responses((status = 200, description = "The running operation, if any.", body = DeadLetterProgress)),
 )]
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>) -> RouteResult {
-    let (mark, QueryResponse::DeadLetterProgress(view)) = ask(&node, Query::DeadLetterProgress { topic }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = ask(&node, queries::DeadLetterProgress { topic }).await?;
     mark.json(&view)
 }

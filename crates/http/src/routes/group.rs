@@ -1,7 +1,7 @@
 //! `GET /v1/topics/{topic}/groups/{group}`: describes one consumer group.
 
 use mortarmq_admin_api::GroupView;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 use mortarmq_wire::ErrorCode;
 
 use crate::intake::Context;
@@ -14,9 +14,7 @@ use crate::response::{RouteResult, ask};
     responses((status = 200, description = "The group.", body = GroupView)),
 )]
 pub(crate) async fn answer(node: Context, Segments((topic, group)): Segments<(String, String)>) -> RouteResult {
-    let (mark, QueryResponse::Groups(view)) = ask(&node, Query::Groups { topic: topic.clone() }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = ask(&node, queries::Groups { topic: topic.clone() }).await?;
     let Some(found) = view.groups.iter().find(|found| found.stats.group == group) else {
         let text = format!("group \"{group}\" does not exist on topic \"{topic}\"");
         return Err(mark.refuse(Refusal::new(ErrorCode::UnknownGroup, text)));

@@ -1,11 +1,10 @@
 //! `GET /v1/topics/{topic}/groups`: lists a topic's consumer groups.
 
 use mortarmq_admin_api::GroupsView;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
 /// List groups
@@ -13,8 +12,6 @@ use crate::response::{RouteResult, ask};
     responses((status = 200, description = "The topic's groups.", body = GroupsView)),
 )]
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>) -> RouteResult {
-    let (mark, QueryResponse::Groups(view)) = ask(&node, Query::Groups { topic }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = ask(&node, queries::Groups { topic }).await?;
     mark.json(&view)
 }

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use mortarmq_admin_api::{Committed, JobView};
-use mortarmq_calls::{JobAddress, JobResponse, Query, QueryResponse};
+use mortarmq_calls::{JobAddress, JobResponse, queries};
 use mortarmq_shard::command::JobAction;
 use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_types::{Partition, Position, Seq};
@@ -16,7 +16,7 @@ use crate::body::{self, JsonBody, RawBody};
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, ask_with_position, committed, json};
+use crate::response::{RouteResult, ask, committed, json};
 
 /// The topic, partition and offset.
 type JobPath = Segments<(String, String, String)>;
@@ -43,12 +43,10 @@ struct RescheduleRequest {
     responses((status = 200, description = "The job's state, and why it waits.", body = Committed<JobView>)),
 )]
 pub(crate) async fn status(node: Context, path: JobPath, parameters: Parameters) -> RouteResult {
-    let query = Query::Job(address(path, &parameters, None)?);
-    let (mark, position, QueryResponse::Job(response)) = ask_with_position(&node, query).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let query = queries::Job { job: address(path, &parameters, None)? };
+    let (mark, response) = ask(&node, query).await?;
 
-    mark.json(&response_body(position, *response))
+    mark.json(&response_body(mark.position, *response))
 }
 
 /// Cancel a job

@@ -1,10 +1,9 @@
 //! `GET /v1/cluster/leader`: the current leader.
 
 use mortarmq_admin_api::LeaderView;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 
 use crate::intake::Context;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
 /// Show the leader
@@ -12,8 +11,6 @@ use crate::response::{RouteResult, ask};
     responses((status = 200, description = "The current leader.", body = LeaderView)),
 )]
 pub(crate) async fn answer(node: Context) -> RouteResult {
-    let (mark, QueryResponse::Leader(view)) = ask(&node, Query::Leader).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = ask(&node, queries::Leader {}).await?;
     mark.json(&view)
 }

@@ -4,12 +4,11 @@ use axum::Extension;
 use axum::http::HeaderMap;
 use axum::http::header::HOST;
 use mortarmq_admin_api::{ListedNode, NodeList, NodeView};
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 
 use crate::api::Listener;
 use crate::intake::Context;
 use crate::parameters::Parameters;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
 /// List nodes
@@ -26,9 +25,7 @@ pub(crate) async fn answer(
     parameters: Parameters,
 ) -> RouteResult {
     let detail = parameters.flag("detail")?;
-    let (mark, QueryResponse::Nodes(cluster)) = ask(&node, Query::Nodes).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, cluster) = ask(&node, queries::Nodes {}).await?;
     let (broker, addresses) = (node.api.process.broker(), node.api.process.addresses());
     let here = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let member = |view: NodeView| {

@@ -1,13 +1,12 @@
 //! `POST /v1/topics/{topic}/groups/{group}/pause` and `/resume`: stops and restarts a consumer group's deliveries.
 
 use mortarmq_admin_api::{Committed, GroupView};
-use mortarmq_calls::{AdminOperation, QueryResponse};
+use mortarmq_calls::operations;
 use serde::Deserialize;
 
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
 /// A field such as a duration would show that the caller expects something else.
@@ -27,7 +26,7 @@ pub(crate) async fn pause(
     Segments((topic, group)): Segments<(String, String)>,
     _: JsonBody<NoFields>,
 ) -> RouteResult {
-    respond(&node, AdminOperation::SetPaused { topic, group, is_paused: true }).await
+    respond(&node, operations::SetPaused { topic, group, is_paused: true }).await
 }
 
 /// Resume a group
@@ -39,12 +38,10 @@ pub(crate) async fn resume(
     Segments((topic, group)): Segments<(String, String)>,
     _: JsonBody<NoFields>,
 ) -> RouteResult {
-    respond(&node, AdminOperation::SetPaused { topic, group, is_paused: false }).await
+    respond(&node, operations::SetPaused { topic, group, is_paused: false }).await
 }
 
-async fn respond(node: &Context, operation: AdminOperation) -> RouteResult {
-    let (position, QueryResponse::Group(view)) = change(node, operation).await? else {
-        return Err(Refusal::other_answer());
-    };
+async fn respond(node: &Context, operation: operations::SetPaused) -> RouteResult {
+    let (position, view) = change(node, operation).await?;
     json(&committed(position, view))
 }

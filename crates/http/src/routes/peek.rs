@@ -3,7 +3,7 @@
 //! A response may hold fewer than `max` messages even when more exist; continue after the last sequence until a response
 //! is empty.
 
-use mortarmq_calls::{JobAddress, Query, QueryResponse};
+use mortarmq_calls::{JobAddress, queries};
 use mortarmq_types::Seq;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -13,7 +13,6 @@ use crate::intake::Context;
 use crate::page::{Page, within_limit};
 use crate::parameters::{Parameters, Segments};
 use crate::payload::{Encoding, Message, Preview};
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
 /// A page of messages.
@@ -40,17 +39,13 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
     let (encoding, preview) = (Encoding::of(&parameters)?, Preview::of(&parameters)?);
     let group = parameters.text("group")?.filter(|group| !group.is_empty());
 
-    let (mut mark, QueryResponse::Peek(view)) = ask(&node, Query::Peek { topic, partition, from, max }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mut mark, view) = ask(&node, queries::Peek { topic, partition, from, max }).await?;
 
     let start = view.messages.first().map_or(from.get(), |message| message.sequence);
     let mut jobs = Vec::new();
     if group.is_some() {
         let first = JobAddress { topic: view.topic.clone(), group, partition, seq: Seq::new(start) };
-        let (later, QueryResponse::Jobs(found)) = ask(&node, Query::Jobs { first, count: max }).await? else {
-            return Err(Refusal::other_answer());
-        };
+        let (later, found) = ask(&node, queries::Jobs { first, count: max }).await?;
         mark = mark.or(later);
         jobs = found;
     }

@@ -1,9 +1,9 @@
 //! The routes under `/v1/cluster/shards` that rebalance the shards or remove one.
 
 use axum::http::StatusCode;
-use axum::response::IntoResponse;
+use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{PlanSteps, RebalanceRequest};
-use mortarmq_calls::{AdminOperation, NewPlan, QueryResponse};
+use mortarmq_calls::{NewPlan, operations};
 use mortarmq_shard::placement::plan::Goal;
 
 use super::shards::shard_id;
@@ -38,19 +38,15 @@ pub(crate) async fn remove(node: Context, Segments(id): Segments<String>) -> Rou
     responses((status = 202, description = "No further step begins. A move that has begun continues.")),
 )]
 pub(crate) async fn stop(node: Context) -> RouteResult {
-    match change(&node, AdminOperation::StopPlan).await? {
-        (_, QueryResponse::Plan(_)) => Ok(StatusCode::ACCEPTED.into_response()),
-        (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
-        _ => Err(Refusal::other_answer()),
-    }
+    let (_, response) = change(&node, operations::StopPlan {}).await?;
+    response.map_err(Refusal::objections)?;
+    Ok(StatusCode::ACCEPTED.into_response())
 }
 
 async fn start(node: &Context, request: NewPlan) -> RouteResult {
     let is_dry_run = request.dry_run;
-    match node.queue().plan(&node.caller, request).await? {
-        (_, QueryResponse::Plan(plan)) if is_dry_run || plan.id.is_none() => json_with_status(StatusCode::OK, &plan),
-        (_, QueryResponse::Plan(plan)) => json_with_status(StatusCode::ACCEPTED, &plan),
-        (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
-        _ => Err(Refusal::other_answer()),
-    }
+    let plan = node.queue().plan(&node.caller, request).await?.map_err(Refusal::objections)?;
+
+    let status = if is_dry_run || plan.id.is_none() { StatusCode::OK } else { StatusCode::ACCEPTED };
+    json_with_status(status, &plan)
 }

@@ -1,12 +1,12 @@
 //! `POST /v1/topics/{topic}/purge`: drops the unsettled messages of one or all of the topic's consumer groups.
 
 use mortarmq_admin_api::{Committed, Dropped, PurgeRequest};
-use mortarmq_calls::AdminOperation;
+use mortarmq_calls::operations;
 
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::response::{RouteResult, act, committed, json};
+use crate::response::{RouteResult, change, committed, json};
 
 /// Drop unsettled messages
 #[utoipa::path(post, path = "/v1/topics/{topic}/purge", operation_id = "purge", tag = "groups",
@@ -18,7 +18,7 @@ pub(crate) async fn answer(
     Segments(topic): Segments<String>,
     JsonBody(request): JsonBody<PurgeRequest>,
 ) -> RouteResult {
-    let (position, view) = act(&node, AdminOperation::Purge { topic: topic.clone(), group: request.group }).await?;
+    let (position, view) = change(&node, operations::Purge { topic: topic.clone(), group: request.group }).await?;
 
     let mut response = committed(position, Dropped { dropped: view.dropped });
     if view.dropped == 0 {

@@ -2,13 +2,12 @@
 //! Responds once the node is admitted as a learner; the member list shows when it has been promoted.
 
 use mortarmq_admin_api::{ClusterView, Committed, ReadmitRequest};
-use mortarmq_calls::{AdminOperation, QueryResponse};
+use mortarmq_calls::operations;
 
 use super::change_members::node_id;
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
 /// Readmit a node that lost its data
@@ -21,9 +20,6 @@ pub(crate) async fn answer(
     Segments(id): Segments<String>,
     JsonBody(ReadmitRequest {}): JsonBody<ReadmitRequest>,
 ) -> RouteResult {
-    let (position, QueryResponse::Nodes(view)) = change(&node, AdminOperation::Readmit { node: node_id(&id)? }).await?
-    else {
-        return Err(Refusal::other_answer());
-    };
+    let (position, view) = change(&node, operations::Readmit { node: node_id(&id)? }).await?;
     json(&committed(position, view))
 }

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{ScheduleMessage, SchedulePage, ScheduleView};
-use mortarmq_calls::{Query, QueryResponse, ScheduleList, ScheduleSelection, ScheduleStatus};
+use mortarmq_calls::{ScheduleList, ScheduleSelection, ScheduleStatus, queries};
 use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timing};
 use mortarmq_types::Partition;
 use mortarmq_wire::ErrorCode;
@@ -126,9 +126,7 @@ async fn list(node: &Context, topic: Option<String>, parameters: &Parameters) ->
         selection.start = (topic.to_owned(), name.to_owned());
     }
 
-    let (mark, QueryResponse::Schedules(list)) = survey(node, parameters, Query::Schedules(selection)).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, list) = survey(node, parameters, queries::Schedules { selection }).await?;
     mark.json(&SchedulePage {
         schedules: list.schedules.into_iter().map(|status| view(status, encoding)).collect(),
         next_page_token: list.next.map(|(topic, name)| format!("{topic}/{name}")).unwrap_or_default(),
@@ -136,10 +134,7 @@ async fn list(node: &Context, topic: Option<String>, parameters: &Parameters) ->
 }
 
 async fn select(node: &Context, selection: ScheduleSelection) -> Result<(Mark, ScheduleList), Refusal> {
-    match ask(node, Query::Schedules(selection)).await? {
-        (mark, QueryResponse::Schedules(list)) => Ok((mark, list)),
-        _ => Err(Refusal::other_answer()),
-    }
+    ask(node, queries::Schedules { selection }).await
 }
 
 fn parse_interval(json: &RawValue) -> Result<u64, Refusal> {

@@ -1,15 +1,15 @@
 //! `POST /v1/topics/{topic}/groups/{group}/seek`: moves a consumer group to another position.
 
 use mortarmq_admin_api::{Committed, Moved, SeekRequest};
-use mortarmq_calls::AdminOperation;
+use mortarmq_calls::operations;
 use mortarmq_shard::SeekTarget;
-use mortarmq_types::{Partition, Seq, WallTime};
+use mortarmq_types::{Partition, Position, Seq, WallTime};
 
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, act, committed, json};
+use crate::response::{RouteResult, change, committed, json};
 
 /// Move a group
 #[utoipa::path(post, path = "/v1/topics/{topic}/groups/{group}/seek", operation_id = "seek", tag = "groups",
@@ -21,11 +21,16 @@ pub(crate) async fn answer(
     Segments((topic, group)): Segments<(String, String)>,
     JsonBody(request): JsonBody<SeekRequest>,
 ) -> RouteResult {
-    let (position, view) = act(&node, operation(&request, topic, group)?).await?;
+    let (position, view) = seek(&node, &request, topic, group).await?;
     json(&committed(position, view))
 }
 
-fn operation(request: &SeekRequest, topic: String, group: String) -> Result<AdminOperation, Refusal> {
+async fn seek(
+    node: &Context,
+    request: &SeekRequest,
+    topic: String,
+    group: String,
+) -> Result<(Position, Moved), Refusal> {
     let to = match (request.to.as_deref(), request.partition, request.sequence, request.time_ms) {
         (Some("earliest"), None, None, None) => SeekTarget::Earliest,
         (Some("latest"), None, None, None) => SeekTarget::Latest,
@@ -39,11 +44,11 @@ fn operation(request: &SeekRequest, topic: String, group: String) -> Result<Admi
             SeekTarget::At(vec![(Partition::new(partition), Seq::new(sequence))])
         }
         (None, None, None, Some(time_ms)) => {
-            return Ok(AdminOperation::SeekTime { topic, group, time: WallTime::new(time_ms) });
+            return change(node, operations::SeekTime { topic, group, time: WallTime::new(time_ms) }).await;
         }
         _ => return Err(Refusal::parameter(ONE_PLACE)),
     };
-    Ok(AdminOperation::Seek { topic, group, to })
+    change(node, operations::Seek { topic, group, to }).await
 }
 
 const ONE_PLACE: &str =

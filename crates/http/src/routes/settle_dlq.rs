@@ -4,7 +4,7 @@
 //! stops if the client disconnects.
 
 use mortarmq_admin_api::{Committed, DeadLetterCounts, DeadLetterRequest};
-use mortarmq_calls::{AdminOperation, DeadLetterOperation, QueryResponse};
+use mortarmq_calls::{DeadLetterOperation, operations};
 use mortarmq_types::{Partition, Seq};
 
 use crate::body::JsonBody;
@@ -23,13 +23,11 @@ pub(crate) async fn answer(
     Segments(topic): Segments<String>,
     JsonBody(request): JsonBody<DeadLetterRequest>,
 ) -> RouteResult {
-    let (position, QueryResponse::DeadLetterCounts(view)) = change(&node, operation(request, topic)?).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (position, view) = change(&node, operations::DeadLetters { selection: selection(request, topic)? }).await?;
     json(&committed(position, view))
 }
 
-fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation, Refusal> {
+fn selection(request: DeadLetterRequest, topic: String) -> Result<DeadLetterOperation, Refusal> {
     let sequences = match request.sequences {
         None => Vec::new(),
         // Reject an empty list: passed on, it would select every dead letter.
@@ -45,7 +43,7 @@ fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation
     if request.rate == Some(0) {
         return Err(Refusal::parameter("rate=0 is out of range: omit it for no limit"));
     }
-    Ok(AdminOperation::DeadLetters(DeadLetterOperation {
+    Ok(DeadLetterOperation {
         topic,
         action: request.action,
         partition: request.partition.map(Partition::new),
@@ -60,7 +58,7 @@ fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation
         rate: request.rate,
         wait_ms: request.wait_ms,
         dry_run: request.dry_run,
-    }))
+    })
 }
 
 /// The maximum number of sequences in one command.

@@ -1,11 +1,11 @@
 //! `/v1/cluster/shards`: list the shards, add or recover some, and move their replicas and topics.
 
 use axum::http::StatusCode;
-use axum::response::IntoResponse;
+use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{
     AddShardsRequest, Committed, MoveReplicaRequest, MoveTopicRequest, RecoverShardRequest, ShardsView, TopicMoveView,
 };
-use mortarmq_calls::{AdminOperation, NewShards, Query, QueryResponse};
+use mortarmq_calls::{NewShards, Operation, OrObjections, operations, queries};
 use mortarmq_shard::family::Key;
 use mortarmq_shard::placement::{MoveTarget, NewMove};
 use mortarmq_types::{MoveId, NodeId, ShardId};
@@ -14,16 +14,14 @@ use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, ask, change, committed, json, json_with_status};
+use crate::response::{RouteResult, ask, change, committed, json_with_status};
 
 /// List shards
 #[utoipa::path(get, path = "/v1/cluster/shards", operation_id = "list_shards", tag = "cluster",
     responses((status = 200, description = "The cluster's shards.", body = ShardsView)),
 )]
 pub(crate) async fn list(node: Context) -> RouteResult {
-    let (mark, QueryResponse::Shards(view)) = ask(&node, Query::Shards).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = ask(&node, queries::Shards {}).await?;
     mark.json(&view)
 }
 
@@ -35,14 +33,8 @@ pub(crate) async fn list(node: Context) -> RouteResult {
 pub(crate) async fn add(node: Context, JsonBody(request): JsonBody<AddShardsRequest>) -> RouteResult {
     let nodes = request.nodes.into_iter().map(NodeId::new).collect();
     let shards = NewShards { count: request.count.unwrap_or(1), nodes };
-    let mut response = match change(&node, AdminOperation::AddShards(shards)).await? {
-        (position, QueryResponse::Shards(view)) => json(&committed(position, view))?,
-        (_, QueryResponse::Objections(reasons)) => return Err(Refusal::objections(reasons)),
-        _ => return Err(Refusal::other_answer()),
-    };
-
-    *response.status_mut() = StatusCode::ACCEPTED;
-    Ok(response)
+    let (position, response) = change(&node, operations::AddShards { shards }).await?;
+    json_with_status(StatusCode::ACCEPTED, &committed(position, response.map_err(Refusal::objections)?))
 }
 
 /// Move a replica of a shard to another node
@@ -56,7 +48,7 @@ pub(crate) async fn move_replica(
     JsonBody(MoveReplicaRequest { from, to }): JsonBody<MoveReplicaRequest>,
 ) -> RouteResult {
     let shard = shard_id(&id)?;
-    change_replicas(&node, AdminOperation::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to) }).await
+    change_replicas(&node, operations::MoveReplica { shard, from: NodeId::new(from), to: NodeId::new(to) }).await
 }
 
 /// Abandon the replicas of a shard that has lost its majority for good
@@ -69,16 +61,13 @@ pub(crate) async fn recover(
     Segments(id): Segments<String>,
     JsonBody(request): JsonBody<RecoverShardRequest>,
 ) -> RouteResult {
-    change_replicas(&node, AdminOperation::RecoverShard { shard: shard_id(&id)?, node: NodeId::new(request.node) })
-        .await
+    change_replicas(&node, operations::RecoverShard { shard: shard_id(&id)?, node: NodeId::new(request.node) }).await
 }
 
-async fn change_replicas(node: &Context, operation: AdminOperation) -> RouteResult {
-    match change(node, operation).await? {
-        (_, QueryResponse::Done) => Ok(StatusCode::ACCEPTED.into_response()),
-        (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
-        _ => Err(Refusal::other_answer()),
-    }
+async fn change_replicas(node: &Context, operation: impl Operation<Response = OrObjections<()>>) -> RouteResult {
+    let (_, response) = change(node, operation).await?;
+    response.map_err(Refusal::objections)?;
+    Ok(StatusCode::ACCEPTED.into_response())
 }
 
 /// Move a topic and its family to another shard
@@ -95,7 +84,7 @@ pub(crate) async fn move_topic(node: Context, JsonBody(request): JsonBody<MoveTo
     };
 
     let key = topic_key(&node, request.topic).await?;
-    change_move(&node, AdminOperation::MoveTopic(NewMove { key, to, unties: request.untie })).await
+    change_move(&node, operations::MoveTopic { request: NewMove { key, to, unties: request.untie } }).await
 }
 
 /// Abort the move of a topic
@@ -104,7 +93,7 @@ pub(crate) async fn move_topic(node: Context, JsonBody(request): JsonBody<MoveTo
 )]
 pub(crate) async fn cancel_move(node: Context, Segments(id): Segments<String>) -> RouteResult {
     let id = id.parse().map(MoveId::new).map_err(|_| Refusal::parameter(format!("{id} is not a valid move id")))?;
-    change_move(&node, AdminOperation::CancelMove(id)).await
+    change_move(&node, operations::CancelMove { id }).await
 }
 
 pub(super) fn shard_id(text: &str) -> Result<ShardId, Refusal> {
@@ -117,12 +106,7 @@ async fn topic_key(node: &Context, name: String) -> Result<Key, Refusal> {
     Ok(Key::Name(name))
 }
 
-async fn change_move(node: &Context, operation: AdminOperation) -> RouteResult {
-    match change(node, operation).await? {
-        (position, QueryResponse::TopicMove(view)) => {
-            json_with_status(StatusCode::ACCEPTED, &committed(position, view))
-        }
-        (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
-        _ => Err(Refusal::other_answer()),
-    }
+async fn change_move(node: &Context, operation: impl Operation<Response = OrObjections<TopicMoveView>>) -> RouteResult {
+    let (position, response) = change(node, operation).await?;
+    json_with_status(StatusCode::ACCEPTED, &committed(position, response.map_err(Refusal::objections)?))
 }

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{SqsConfig, SqsView};
-use mortarmq_calls::{Query, QueryResponse, QueueView};
+use mortarmq_calls::{QueueView, queries};
 use mortarmq_shard::profile::AMQP_ATTRIBUTE;
 
 use crate::body::JsonBody;
@@ -17,9 +17,7 @@ use crate::response::{RouteResult, ask};
     responses((status = 200, description = "The stored attributes, tags and redrive target.", body = SqsView)),
 )]
 pub(crate) async fn describe(node: Context, Segments(topic): Segments<String>) -> RouteResult {
-    let (mark, QueryResponse::Queue(QueueView { mut profile, .. })) = ask(&node, Query::Queue { topic }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, QueueView { mut profile, .. }) = ask(&node, queries::Queue { topic }).await?;
 
     // An AMQP declare stores the first version, and only SQS stores later ones.
     let amqp_versions = u64::from(profile.attributes.remove(AMQP_ATTRIBUTE).is_some());

@@ -1,11 +1,10 @@
 //! `GET /stats[?topic=]`: counters of topics and groups, from one snapshot.
 
 use mortarmq_admin_api::StatsView;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 
 use crate::intake::Context;
 use crate::parameters::Parameters;
-use crate::refusal::Refusal;
 use crate::response::{Partial, RouteResult, json, survey};
 
 /// Show counters
@@ -18,8 +17,6 @@ use crate::response::{Partial, RouteResult, json, survey};
 )]
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
     let topic = parameters.text("topic")?;
-    let (_, QueryResponse::Stats(view)) = survey(&node, &parameters, Query::Stats { topic }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (_, view) = survey(&node, &parameters, queries::Stats { topic }).await?;
     json(&view)
 }

@@ -1,13 +1,13 @@
 //! `GET /v1/summary[?search=&sort=&offset=&limit=]`: totals over the caller's topics, and one page of them.
 
 use mortarmq_admin_api::{Committed, SummaryView, TopicOrder};
-use mortarmq_calls::{Query, QueryResponse, TopicSelection};
+use mortarmq_calls::{TopicSelection, queries};
 use mortarmq_shard::names::NAME_MAX_BYTES;
 
 use crate::intake::Context;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-use crate::response::{Partial, RouteResult, committed, survey_with_position};
+use crate::response::{Partial, RouteResult, committed, survey};
 
 /// Summarize topics
 #[utoipa::path(get, path = "/v1/summary", operation_id = "summary", tag = "monitoring",
@@ -35,12 +35,8 @@ pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult
         offset: parameters.number("offset", 0..=u64::from(u32::MAX))?.map_or(0, count),
         limit: parameters.number("limit", 0..=LIMIT_MAX)?.map_or(LIMIT_DEFAULT, count),
     };
-    let (mark, position, QueryResponse::Summary(view)) =
-        survey_with_position(&node, &parameters, Query::Summary(selection)).await?
-    else {
-        return Err(Refusal::other_answer());
-    };
-    mark.json(&committed(position, view))
+    let (mark, view) = survey(&node, &parameters, queries::Summary { selection }).await?;
+    mark.json(&committed(mark.position, view))
 }
 
 const LIMIT_DEFAULT: usize = 100;

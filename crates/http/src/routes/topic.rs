@@ -1,7 +1,7 @@
 //! `GET /v1/topics/{topic}[?partition=]`: one topic with its settings and partitions.
 
 use mortarmq_admin_api::TopicView;
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 use mortarmq_wire::ErrorCode;
 
 use crate::intake::Context;
@@ -18,9 +18,7 @@ use crate::response::{RouteResult, ask};
 )]
 pub(crate) async fn answer(node: Context, Segments(name): Segments<String>, parameters: Parameters) -> RouteResult {
     let partition = parameters.number("partition", 0..=u64::from(u16::MAX))?;
-    let (mark, QueryResponse::Topic(mut view)) = ask(&node, Query::Topic { name }).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, mut view) = ask(&node, queries::Topic { name }).await?;
     if let Some(wanted) = partition {
         view.partition_stats.retain(|found| u64::from(found.index) == wanted);
         if view.partition_stats.is_empty() {
@@ -28,10 +26,8 @@ pub(crate) async fn answer(node: Context, Segments(name): Segments<String>, para
             let message = format!("invalid partition {wanted}: {} has partitions 0 to {last}", view.summary.name);
             return Err(mark.refuse(Refusal::new(ErrorCode::UnknownPartition, message)));
         }
-    } else if view.summary.shard.is_some()
-        && let (_, QueryResponse::Family(names)) = ask(&node, Query::Family(view.summary.name.clone())).await?
-    {
-        view.family = names;
+    } else if view.summary.shard.is_some() {
+        (_, view.family) = ask(&node, queries::Family { topic: view.summary.name.clone() }).await?;
     }
     mark.json(&view)
 }

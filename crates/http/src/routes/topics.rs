@@ -1,13 +1,12 @@
 //! `GET /v1/topics[?limit=&page_token=]`: lists topics, sorted by name and paginated.
 
 use mortarmq_admin_api::{TopicPage, TopicSummary};
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 use mortarmq_service::Page;
 
 use crate::intake::Context;
 use crate::page::Paging;
 use crate::parameters::Parameters;
-use crate::refusal::Refusal;
 use crate::response::{Partial, RouteResult, survey};
 
 /// List topics
@@ -17,9 +16,7 @@ use crate::response::{Partial, RouteResult, survey};
 )]
 pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
     let Page { token, size } = Paging::of(&parameters)?.into();
-    let (mark, QueryResponse::Topics(view)) = survey(&node, &parameters, Query::Topics).await? else {
-        return Err(Refusal::other_answer());
-    };
+    let (mark, view) = survey(&node, &parameters, queries::Topics {}).await?;
     mark.json(&page(view.topics, &token, size, |name| node.caller.rights.may_see(name)))
 }
 

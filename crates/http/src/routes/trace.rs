@@ -1,13 +1,12 @@
 //! `GET /v1/topics/{topic}/trace?partition=&sequence=`: the history of one message (P7).
 
 use mortarmq_admin_api::{Committed, TraceView};
-use mortarmq_calls::{Query, QueryResponse};
+use mortarmq_calls::queries;
 use mortarmq_types::{Partition, Seq};
 
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};
-use crate::refusal::Refusal;
-use crate::response::{RouteResult, ask_with_position, committed};
+use crate::response::{RouteResult, ask, committed};
 
 /// Show a message's history
 #[utoipa::path(get, path = "/v1/topics/{topic}/trace", operation_id = "trace", tag = "messages",
@@ -20,13 +19,11 @@ use crate::response::{RouteResult, ask_with_position, committed};
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let partition = parameters.required("partition", 0..=u64::from(u16::MAX))?;
     let sequence = parameters.required("sequence", 1..=u64::MAX)?;
-    let question = Query::Trace {
+    let question = queries::Trace {
         topic,
         partition: Partition::new(u16::try_from(partition).expect("the range fits in 16 bits")),
         seq: Seq::new(sequence),
     };
-    let (mark, position, QueryResponse::Trace(view)) = ask_with_position(&node, question).await? else {
-        return Err(Refusal::other_answer());
-    };
-    mark.json(&committed(position, view))
+    let (mark, view) = ask(&node, question).await?;
+    mark.json(&committed(mark.position, view))
 }

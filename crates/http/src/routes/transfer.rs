@@ -1,12 +1,11 @@
 //! `POST /v1/cluster/leader/transfer`: transfers leadership to another node. Responds once that node is the leader.
 
 use mortarmq_admin_api::{Committed, LeaderView, TransferRequest};
-use mortarmq_calls::{AdminOperation, QueryResponse};
+use mortarmq_calls::operations;
 use mortarmq_types::NodeId;
 
 use crate::body::JsonBody;
 use crate::intake::Context;
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
 /// Transfer leadership
@@ -16,13 +15,9 @@ use crate::response::{RouteResult, change, committed, json};
 )]
 pub(crate) async fn answer(node: Context, JsonBody(request): JsonBody<TransferRequest>) -> RouteResult {
     let to = NodeId::new(request.to);
-    let operation = match request.shard {
-        None | Some(0) => AdminOperation::Transfer { to },
-        Some(shard) => AdminOperation::TransferShard { shard: shard.into(), to },
-    };
-
-    let (position, QueryResponse::Leader(view)) = change(&node, operation).await? else {
-        return Err(Refusal::other_answer());
+    let (position, view) = match request.shard {
+        None | Some(0) => change(&node, operations::Transfer { to }).await?,
+        Some(shard) => change(&node, operations::TransferShard { shard: shard.into(), to }).await?,
     };
     json(&committed(position, view))
 }

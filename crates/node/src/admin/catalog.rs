@@ -16,7 +16,7 @@ use crate::consume::resume::secret_hash;
 use crate::schedules::admin::schedule_change;
 use crate::write::waiter::Change;
 
-pub(super) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Command, Change), Failure> {
+pub(crate) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Command, Change), Failure> {
     if let Some(failure) = base.refusal_for_version() {
         return Err(failure);
     }

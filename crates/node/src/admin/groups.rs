@@ -1,23 +1,36 @@
-//! Creates, pauses and resumes a consumer group for a caller without a connection.
+//! Creates, changes, pauses and resumes a consumer group for a caller without a connection.
 
 use mortarmq_calls::refusal::{failure, unknown, unknown_topic};
 use mortarmq_calls::{Failure, QueryResponse, Settings};
-use mortarmq_shard::command::SetPaused;
+use mortarmq_shard::command::{ChangeGroup, SetPaused};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Command, CreateGroup, Outcome, Refusal, SettingsPatch, StartPolicy, State};
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{PathId, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::Admin;
-use crate::admin::operations::{check_positions, unknown_group};
+use crate::admin::operations::{check_positions, find_group, unknown_group};
+use crate::admin::{Admin, group_view};
 use crate::api::options;
 use crate::consume::Consumers;
 use crate::consume::join::compare_group;
 use crate::engine::Engine;
+use crate::waiting::Diagnosis;
 use crate::write::waiter::Change;
 
 impl Admin {
+    pub(crate) fn describe_group(
+        &self,
+        engine: &Engine,
+        consumers: &Consumers,
+        path: PathId,
+    ) -> Result<QueryResponse, Failure> {
+        let state = engine.base.state();
+        let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
+        let diagnosis = Diagnosis::for_topic(engine, consumers, &state.topics[&found.topic]);
+        Ok(QueryResponse::Group(group_view::group(path, &self.ages, &diagnosis)))
+    }
+
     /// The response to a creation that apply has accepted.
     pub(crate) fn group_created(
         &self,
@@ -62,7 +75,18 @@ pub(super) fn group_creation(
     Ok((Command::CreateGroup(CreateGroup { topic, group, settings, start }), change))
 }
 
-pub(super) fn pause_change(
+pub(crate) fn group_change(
+    state: &State,
+    topic: &str,
+    group: &str,
+    settings: &Settings,
+) -> Result<(Command, Change), Failure> {
+    let settings = options::change(settings, Scope::Group)?;
+    let path = find_group(state, topic, group)?;
+    Ok((Command::ChangeGroup(ChangeGroup { path, settings }), Change::Group { path }))
+}
+
+pub(crate) fn pause_change(
     state: &State,
     name: &str,
     group: &str,

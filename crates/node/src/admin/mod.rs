@@ -5,7 +5,7 @@ pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod changes;
 pub(crate) mod group_view;
-mod groups;
+pub(crate) mod groups;
 pub(crate) mod jobs;
 pub(crate) mod operations;
 pub(crate) mod overviews;

@@ -1,14 +1,13 @@
-//! Admin operations: each is resolved once a read index is confirmed, then proposed, and answered when it is applied.
+//! Seeks, purges and deletions of groups. Each responds with the number of messages that it replayed or dropped.
 
 use mortarmq_admin_api::Moved;
 use mortarmq_calls::refusal::{failure, not_leader, unknown_topic};
-use mortarmq_calls::{AdminOperation, Failure, QueryResponse};
+use mortarmq_calls::{Failure, QueryResponse};
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget, State};
-use mortarmq_types::{Partition, Position, Seq, WallTime};
+use mortarmq_types::{Partition, PathId, Position, Seq, WallTime};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::Admin;
-use crate::admin::changes::propose_change;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::base::Base;
 use crate::engine::Engine;
@@ -57,66 +56,39 @@ impl Admin {
     }
 }
 
-/// Proposes an operation that needs only the state.
-pub(crate) fn propose_commands(engine: &mut Engine, query_id: u64, operation: &AdminOperation) {
-    if propose_change(engine, query_id, operation) {
-        return;
-    }
-
-    match commands_of(engine.base.state(), operation) {
-        Err(failure) => engine.base.reply(query_id, Err(failure)),
-        // A topic without groups has nothing to purge.
-        Ok(commands) if commands.is_empty() => engine.base.reply(query_id, Ok(QueryResponse::Moved(Moved::default()))),
-        Ok(commands) => engine.writes.add_commands(&commands, WaiterKind::Admin { query: query_id }),
+/// Proposes one command for each group that an operation affects.
+pub(crate) fn propose_for_groups(engine: &mut Engine, query_id: u64, commands: Vec<Command>) {
+    if commands.is_empty() {
+        engine.base.reply(query_id, Ok(QueryResponse::Moved(Moved::default())));
+    } else {
+        engine.writes.add_commands(&commands, WaiterKind::Admin { query: query_id });
     }
 }
 
-/// Builds the commands of an operation, one per group.
-fn commands_of(state: &State, operation: &AdminOperation) -> Result<Vec<Command>, Failure> {
-    let name = operation.topic().unwrap_or_default();
-    let (_, topic) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-    let path = |group: &str| topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group));
-    match operation {
-        AdminOperation::Purge { group: None, .. } => {
-            Ok(topic.paths.values().map(|path| Command::PurgePath { path: *path }).collect())
-        }
-        AdminOperation::Purge { group: Some(group), .. } => Ok(vec![Command::PurgePath { path: path(group)? }]),
-        AdminOperation::Seek { group, to, .. } => {
-            let id = path(group)?;
-            if let SeekTarget::At(positions) = to {
-                check_positions(positions, topic.partitions.len())?;
-            }
-            Ok(vec![Command::SeekPath { path: id, target: to.clone() }])
-        }
-        AdminOperation::SeekTime { .. }
-        | AdminOperation::DeadLetters(_)
-        | AdminOperation::ChangeTopic { .. }
-        | AdminOperation::ChangeGroup { .. }
-        | AdminOperation::SetPaused { .. }
-        | AdminOperation::DeleteTopic { .. }
-        | AdminOperation::Job(_)
-        | AdminOperation::Catalog(_)
-        | AdminOperation::ChangeDefaults { .. }
-        | AdminOperation::Transfer { .. }
-        | AdminOperation::Readmit { .. }
-        | AdminOperation::Nodes(_)
-        | AdminOperation::AddShards(_)
-        | AdminOperation::MoveReplica { .. }
-        | AdminOperation::RecoverShard { .. }
-        | AdminOperation::StartPlan(_)
-        | AdminOperation::StopPlan
-        | AdminOperation::TransferShard { .. }
-        | AdminOperation::MoveTopic(_)
-        | AdminOperation::CancelMove(_)
-        | AdminOperation::Move(..)
-        | AdminOperation::Placement(_)
-        | AdminOperation::BeginBackup
-        | AdminOperation::ShardBackup(..)
-        | AdminOperation::Backup(..) => {
-            unreachable!("the callers handle this operation")
-        }
-        AdminOperation::DeleteGroup { group, .. } => Ok(vec![Command::DeleteGroup { path: path(group)? }]),
+pub(crate) fn purge(state: &State, topic: &str, group: Option<&str>) -> Result<Vec<Command>, Failure> {
+    if let Some(group) = group {
+        return Ok(vec![Command::PurgePath { path: find_group(state, topic, group)? }]);
     }
+
+    let (_, found) = state.topic_by_name(topic).ok_or_else(|| unknown_topic(topic))?;
+    Ok(found.paths.values().map(|&path| Command::PurgePath { path }).collect())
+}
+
+pub(crate) fn seek(state: &State, topic: &str, group: &str, target: SeekTarget) -> Result<Vec<Command>, Failure> {
+    let path = find_group(state, topic, group)?;
+    if let SeekTarget::At(positions) = &target {
+        check_positions(positions, state.topics[&state.paths[&path].topic].partitions.len())?;
+    }
+    Ok(vec![Command::SeekPath { path, target }])
+}
+
+pub(crate) fn group_deletion(state: &State, topic: &str, group: &str) -> Result<Vec<Command>, Failure> {
+    Ok(vec![Command::DeleteGroup { path: find_group(state, topic, group)? }])
+}
+
+pub(super) fn find_group(state: &State, topic: &str, group: &str) -> Result<PathId, Failure> {
+    let (_, found) = state.topic_by_name(topic).ok_or_else(|| unknown_topic(topic))?;
+    found.paths.get(group).copied().ok_or_else(|| unknown_group(topic, group))
 }
 
 /// Responds to an operation whose commands have been applied; `position` is that of the last command.

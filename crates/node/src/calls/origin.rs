@@ -9,16 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::refusal::{not_leader, unknown, upgrade_required};
-use mortarmq_calls::{
-    AdminOperation, Call, CallReply, CallResponse, CatalogChange, Failure, NodeEdit, Query, Settlement, ToLeader,
-};
+use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Failure, Query, Settlement, ToLeader};
 use mortarmq_types::{CommitIndex, MemberId, MonotonicTime, Mutant, Position};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::router::{Leader, Router, View};
 use super::serve::Caller;
 use super::{Effect, overloaded};
-use crate::admin::jobs::is_job_call;
 use crate::api::output::{Output, UnfinishedCall};
 
 /// The calls that this node has accepted and not finished.
@@ -123,9 +120,10 @@ impl Router {
     /// Accepts a call of the driver.
     pub(crate) fn handle_call(&mut self, view: &View, id: u64, unfinished: UnfinishedCall) {
         let call = &unfinished.call;
+        let needed = call.apply_version();
         let pending = self.origin.bytes.max(self.backlog()) + call.held_bytes();
         let failure = match call {
-            _ if view.apply_version < 3 && needs_version_3(call) => upgrade_required(3, view.apply_version),
+            _ if view.apply_version < needed => upgrade_required(needed, view.apply_version),
             // Other calls are small, and refusing a settle would only keep memory in use for longer.
             Call::Publish(_) | Call::Transaction { .. } if pending as u64 > self.max_pending_bytes => overloaded(),
             _ => return self.open_call(view, id, unfinished, true),
@@ -403,43 +401,6 @@ impl Router {
 pub(crate) fn after_uncertain_attempt(failure: &Failure) -> Failure {
     let code = if is_transient(failure) { ErrorCode::QuorumLost } else { failure.code };
     unknown(code, &format!("{INTERRUPTED} (a retry failed with {})", failure.code))
-}
-
-/// Whether an older leader could not decode a call.
-fn needs_version_3(call: &Call) -> bool {
-    use CatalogChange::{CreateGroup, CreateTopic, Exchange, Schedule, SetOwner};
-
-    match call {
-        Call::Admin(AdminOperation::Catalog(change)) => {
-            matches!(
-                change,
-                CatalogChange::Queue { .. }
-                    | SetOwner { .. }
-                    | CreateGroup { .. }
-                    | Exchange(_)
-                    | Schedule { .. }
-                    | CreateTopic { omits_queue: true, .. }
-            )
-        }
-        Call::Admin(AdminOperation::SetPaused { .. }) | Call::Query(Query::Schedules(_) | Query::Exchanges { .. }) => {
-            true
-        }
-        Call::Admin(
-            AdminOperation::AddShards(_)
-            | AdminOperation::MoveReplica { .. }
-            | AdminOperation::RecoverShard { .. }
-            | AdminOperation::StartPlan(_)
-            | AdminOperation::StopPlan
-            | AdminOperation::TransferShard { .. }
-            | AdminOperation::ShardBackup(..)
-            | AdminOperation::MoveTopic(_)
-            | AdminOperation::CancelMove(_),
-        )
-        | Call::Query(Query::Shards) => true,
-        Call::Admin(AdminOperation::Nodes(change)) => matches!(change.edit, NodeEdit::Invite(_)),
-        Call::Publish(run) => run.is_routes(),
-        _ => is_job_call(call),
-    }
 }
 
 /// Whether a failure comes from a change of leader or a missing quorum, so that another attempt may succeed.

@@ -230,7 +230,7 @@ impl Node {
             ReplicaOutput::ReadReady { token, log_index } => {
                 let applied = self.engine.base.replica.applied_log_index();
                 assert!(log_index <= applied, "invariant 1: read index {log_index} is not applied, only {applied}");
-                self.serve_queries(token);
+                self.serve_queries(now, token);
             }
             ReplicaOutput::Role { leader, epoch, is_leader } => {
                 self.handle_role(now, Leadership { leader: leader.map(node_of), epoch, is_leader });

@@ -2,14 +2,19 @@
 
 use mortarmq_admin_api::Moved;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
-use mortarmq_calls::{AdminOperation, CatalogChange, QueryResponse, ShardBackup};
+use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, ShardBackup};
 use mortarmq_shard::Outcome;
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::placement::PlacementError;
 use mortarmq_types::Position;
 
-use crate::admin::changes::describe_topic;
-use crate::admin::operations::propose_commands;
+use crate::admin::catalog::catalog_change;
+use crate::admin::changes::{
+    defaults_change, describe_topic, placement_change, propose_change, topic_change, topic_deletion,
+};
+use crate::admin::groups::{group_change, pause_change};
+use crate::admin::jobs::job_change;
+use crate::admin::operations::{group_deletion, propose_for_groups, purge, seek};
 use crate::admin::queries::Requester;
 use crate::api::config::Now;
 use crate::api::views::queue::queue_status;
@@ -29,20 +34,8 @@ impl Node {
     /// `unknown` if the change was proposed and this node does not know the result (failure rule 6).
     pub fn handle_admin(&mut self, now: Now, id: u64, operation: AdminOperation) {
         self.turn(now);
-        if let AdminOperation::Transfer { to } | AdminOperation::TransferShard { to, .. } = operation {
-            return self.cluster.begin_transfer(&mut self.engine, now, id, to);
-        }
-        if let AdminOperation::Readmit { node } = operation {
-            return self.cluster.begin_readmission(&mut self.engine, now, id, node);
-        }
-        if let AdminOperation::Backup(backup, step) = operation {
-            return self.backups.handle_operation(&mut self.engine, &mut self.tasks.checkpoints, id, backup, step);
-        }
-        if let AdminOperation::ShardBackup(shard, ShardBackup::Use(backup, step)) = &operation
-            && *shard == self.engine.base.config.shard
-        {
-            let checkpoints = &mut self.tasks.checkpoints;
-            return self.backups.handle_operation(&mut self.engine, checkpoints, id, *backup, step.clone());
+        if !self.needs_read_index(&operation) {
+            return self.run_operation(now, id, operation);
         }
 
         // Under version 1 a follower cannot pass these on, and the leader would only reject them.
@@ -59,55 +52,101 @@ impl Node {
         }
     }
 
-    /// Resolves an operation against the current state and proposes it.
-    pub(super) fn propose_operation(&mut self, query_id: u64, operation: &AdminOperation) {
-        match operation {
-            _ if self.calls.served.is_query_misplaced(&self.engine.base, query_id) => {
-                self.engine.base.reply(query_id, Ok(QueryResponse::Misrouted))
-            }
-            AdminOperation::Move(id, call) => self.take_move_step(query_id, *id, call.clone()),
-            AdminOperation::StartPlan(request) => self.cluster.start_plan(&mut self.engine, query_id, request),
-            AdminOperation::StopPlan => shards::plans::stop_plan(&mut self.engine, query_id),
-            AdminOperation::MoveTopic(request) => table::begin(&mut self.engine, query_id, request.clone()),
-            AdminOperation::CancelMove(id) => {
-                shards::plans::stop_plan_of(&mut self.engine, *id);
-                table::cancel(&mut self.engine, query_id, *id);
-            }
-            AdminOperation::SeekTime { topic, group, time } => {
-                if let Err(failure) = self.admin.begin_seek(&mut self.engine, query_id, topic, group, *time) {
-                    self.engine.base.reply(query_id, Err(failure));
-                }
-            }
-            AdminOperation::DeadLetters(asked) => self.redrives.begin_run(&mut self.engine.base, query_id, asked),
-            AdminOperation::Nodes(change) => self.cluster.change_nodes(&mut self.engine, query_id, change),
-            AdminOperation::Catalog(CatalogChange::Queue { secret, operation: wanted })
-                if let Some(result) = self.answer_without_command(*secret, wanted).transpose() =>
-            {
-                self.engine.base.reply(query_id, result);
-            }
-            AdminOperation::AddShards(request) => {
-                if let Err(failure) = shards::add_shards(&mut self.engine, query_id, request) {
-                    self.engine.base.reply(query_id, Err(failure));
-                }
-            }
-            &AdminOperation::MoveReplica { shard, from, to } => {
-                shards::move_replica(&mut self.engine, query_id, shard, from, to)
-            }
-            &AdminOperation::RecoverShard { shard, node } => {
-                self.cluster.recover_shard(&mut self.engine, query_id, shard, node)
-            }
-            AdminOperation::ShardBackup(shard, _) if *shard != self.engine.base.config.shard => {
-                self.engine.base.reply(query_id, Err(failure(&PlacementError::UnknownShard(*shard).into())));
-            }
-            AdminOperation::BeginBackup | AdminOperation::ShardBackup(_, ShardBackup::Begin) => {
-                self.backups.begin(&mut self.engine.base, query_id)
-            }
-            AdminOperation::ShardBackup(_, ShardBackup::Hold) => self.backups.hold(&mut self.engine.base, query_id),
-            AdminOperation::Placement(PlacementCommand::Follow(..)) if self.backups.is_holding(&self.engine.base) => {
-                self.engine.base.reply(query_id, Err(back_pressure("a backup is starting: retry shortly")));
-            }
-            _ => propose_commands(&mut self.engine, query_id, operation),
+    /// Runs an operation whose read index is confirmed, unless its topic has left the shard meanwhile.
+    pub(super) fn operation_confirmed(&mut self, now: Now, id: u64, operation: AdminOperation) {
+        if self.calls.served.is_query_misplaced(&self.engine.base, id) {
+            return self.engine.base.reply(id, Ok(QueryResponse::Misrouted));
         }
+        self.run_operation(now, id, operation);
+    }
+
+    /// Whether an operation is resolved against the replicated state. The others depend only on this leadership, and check it.
+    fn needs_read_index(&self, operation: &AdminOperation) -> bool {
+        match operation {
+            AdminOperation::Transfer { .. }
+            | AdminOperation::TransferShard { .. }
+            | AdminOperation::Readmit { .. }
+            | AdminOperation::Backup(..) => false,
+            AdminOperation::ShardBackup(shard, ShardBackup::Use(..)) => *shard != self.engine.base.config.shard,
+            _ => true,
+        }
+    }
+
+    fn run_operation(&mut self, now: Now, id: u64, operation: AdminOperation) {
+        if let Err(failure) = self.dispatch_operation(now, id, operation) {
+            self.engine.base.reply(id, Err(failure));
+        }
+    }
+
+    /// Passes an operation to its subsystem, which then owes the response unless this returns an error.
+    fn dispatch_operation(&mut self, now: Now, id: u64, operation: AdminOperation) -> Result<(), Failure> {
+        use AdminOperation as Op;
+
+        let engine = &mut self.engine;
+        let base = &engine.base;
+        let state = base.state();
+
+        match operation {
+            Op::Purge { topic, group } => propose_for_groups(engine, id, purge(state, &topic, group.as_deref())?),
+            Op::Seek { topic, group, to } => propose_for_groups(engine, id, seek(state, &topic, &group, to)?),
+            Op::SeekTime { topic, group, time } => self.admin.begin_seek(engine, id, &topic, &group, time)?,
+            Op::DeleteGroup { topic, group } => propose_for_groups(engine, id, group_deletion(state, &topic, &group)?),
+            Op::ChangeGroup { topic, group, settings } => {
+                propose_change(engine, id, group_change(state, &topic, &group, &settings)?)?;
+            }
+            Op::SetPaused { topic, group, is_paused } => {
+                propose_change(engine, id, pause_change(state, &topic, &group, is_paused)?)?;
+            }
+            Op::DeadLetters(selection) => self.redrives.begin_run(&mut engine.base, id, &selection),
+            Op::Job(change) => propose_change(engine, id, job_change(base, &change)?)?,
+
+            Op::ChangeTopic { topic, settings } => propose_change(engine, id, topic_change(state, &topic, &settings)?)?,
+            Op::DeleteTopic { name } => propose_change(engine, id, topic_deletion(name))?,
+            Op::ChangeDefaults { values } => propose_change(engine, id, defaults_change(&values)?)?,
+            Op::Catalog(change) => self.change_catalog(id, change)?,
+
+            Op::Transfer { to } | Op::TransferShard { to, .. } => self.cluster.begin_transfer(engine, now, id, to),
+            Op::Readmit { node } => self.cluster.begin_readmission(engine, now, id, node),
+            Op::Nodes(change) => self.cluster.change_nodes(engine, id, &change),
+
+            Op::ShardBackup(shard, _) if shard != base.config.shard => {
+                return Err(failure(&PlacementError::UnknownShard(shard).into()));
+            }
+            Op::ShardBackup(_, ShardBackup::Hold) => self.backups.hold(&mut engine.base, id),
+            Op::BeginBackup | Op::ShardBackup(_, ShardBackup::Begin) => self.backups.begin(&mut engine.base, id),
+            Op::Backup(backup, step) | Op::ShardBackup(_, ShardBackup::Use(backup, step)) => {
+                self.backups.handle_operation(engine, &mut self.tasks.checkpoints, id, backup, step);
+            }
+
+            Op::AddShards(request) => shards::add_shards(engine, id, &request)?,
+            Op::MoveReplica { shard, from, to } => shards::move_replica(engine, id, shard, from, to),
+            Op::RecoverShard { shard, node } => self.cluster.recover_shard(engine, id, shard, node),
+            Op::StartPlan(request) => self.cluster.start_plan(engine, id, &request),
+            Op::StopPlan => shards::plans::stop_plan(engine, id),
+            Op::MoveTopic(request) => table::begin(engine, id, request),
+            Op::CancelMove(canceled) => {
+                shards::plans::stop_plan_of(engine, canceled);
+                table::cancel(engine, id, canceled);
+            }
+            Op::Move(moving, step) => self.take_move_step(id, moving, step),
+            Op::Placement(PlacementCommand::Follow(..)) if self.backups.is_holding(base) => {
+                return Err(back_pressure("a backup is starting: retry shortly"));
+            }
+            Op::Placement(command) => propose_change(engine, id, placement_change(command)?)?,
+        }
+        Ok(())
+    }
+
+    fn change_catalog(&mut self, id: u64, change: CatalogChange) -> Result<(), Failure> {
+        if let CatalogChange::Queue { secret, operation } = &change
+            && let Some(response) = self.answer_without_command(*secret, operation)?
+        {
+            self.engine.base.reply(id, Ok(response));
+            return Ok(());
+        }
+
+        let change = catalog_change(&self.engine.base, change)?;
+        propose_change(&mut self.engine, id, change)
     }
 
     /// Responds to a change whose command has been applied.
@@ -141,7 +180,7 @@ impl Node {
             (Outcome::GroupDeclared { path, .. }, Change::Pause) | (_, Change::Group { path }) => {
                 self.admin.describe_group(&self.engine, &self.consumers, path)
             }
-            (outcome, Change::Pause) => unreachable!("SetPaused ends in GroupDeclared or Refused, not {outcome:?}"),
+            (outcome, Change::Pause) => unreachable!("a pause ends in GroupDeclared or Refused, not {outcome:?}"),
         };
         self.engine.base.reply_at(query, position, response);
     }

@@ -60,7 +60,7 @@ impl Node {
     }
 
     /// Serves the queries whose read index is confirmed from the current state.
-    pub(super) fn serve_queries(&mut self, token: u64) {
+    pub(super) fn serve_queries(&mut self, now: Now, token: u64) {
         for asked in self.engine.reads.take_confirmed(token) {
             match asked {
                 PendingQuery::Metadata { to, names } => {
@@ -71,7 +71,7 @@ impl Node {
                 PendingQuery::Query { query_id, query } => {
                     self.respond_to_query(query_id, &query, Freshness::Confirmed);
                 }
-                PendingQuery::Operation { query_id, operation } => self.propose_operation(query_id, &operation),
+                PendingQuery::Operation { query_id, operation } => self.operation_confirmed(now, query_id, operation),
                 PendingQuery::EmptyPull { pull_id } => self.consumers.empty_pull_confirmed(&mut self.engine, pull_id),
                 PendingQuery::EmptyTake { slot } => self.consumers.empty_take_confirmed(slot),
                 PendingQuery::Heartbeat(to) => self.engine.respond(to, Ok(Response::Heartbeat)),

@@ -1,8 +1,6 @@
 //! The audit log: one line, with its caller, for each operation that changes access or configuration, or destroys data.
 
-use mortarmq_admin_api::DeadLetterAction;
-use mortarmq_calls::{AdminOperation, Failure, JobChange};
-use mortarmq_shard::command::JobAction;
+use mortarmq_calls::{AdminOperation, Failure};
 use mortarmq_wire::Outcome;
 use serde_json::{Value, json};
 
@@ -38,59 +36,8 @@ impl Audit {
 
     /// Describes an admin operation; `None` if it changes nothing. The other modules describe their catalog changes.
     pub(crate) fn from_operation(rights: &Rights, operation: &AdminOperation) -> Option<Self> {
-        let (name, details) = match operation {
-            AdminOperation::Purge { group, .. } => ("purge", json!({"group": group})),
-            AdminOperation::Seek { group, to, .. } => ("seek", json!({"group": group, "to": to})),
-            AdminOperation::SeekTime { group, time, .. } => ("seek", json!({"group": group, "time_ms": time})),
-            AdminOperation::DeleteGroup { group, .. } => ("delete group", json!({"group": group})),
-            AdminOperation::ChangeGroup { group, settings, .. } => {
-                ("change group", json!({"group": group, "settings": settings}))
-            }
-            AdminOperation::SetPaused { group, is_paused: true, .. } => ("pause group", json!({"group": group})),
-            AdminOperation::SetPaused { group, is_paused: false, .. } => ("resume group", json!({"group": group})),
-            AdminOperation::DeadLetters(selection) if selection.dry_run => return None,
-            AdminOperation::DeadLetters(selection) => match selection.action {
-                DeadLetterAction::Redrive => ("redrive", json!(selection)),
-                DeadLetterAction::Purge => ("purge dead letters", json!(selection)),
-            },
-            AdminOperation::Job(JobChange { job, action, .. }) => {
-                let mut details = json!({"group": job.group, "partition": job.partition, "sequence": job.seq});
-                match action {
-                    JobAction::Cancel => ("cancel job", details),
-                    JobAction::Reschedule { delay_ms } => {
-                        details["delay_ms"] = json!(delay_ms);
-                        ("reschedule job", details)
-                    }
-                }
-            }
-            AdminOperation::ChangeTopic { settings, .. } => ("change topic", json!({"settings": settings})),
-            AdminOperation::DeleteTopic { .. } => ("delete topic", json!({})),
-            AdminOperation::ChangeDefaults { values } => ("change defaults", json!({"settings": values})),
-            AdminOperation::Transfer { to } => ("transfer leadership", json!({"to": to})),
-            AdminOperation::TransferShard { shard, to } => ("transfer leadership", json!({"to": to, "shard": shard})),
-            AdminOperation::MoveReplica { shard, from, to } => {
-                ("move replica", json!({"shard": shard, "from": from, "to": to}))
-            }
-            AdminOperation::RecoverShard { shard, node } => ("recover shard", json!({"shard": shard, "node": node})),
-            AdminOperation::StartPlan(plan) if plan.dry_run => return None,
-            AdminOperation::StartPlan(plan) => ("start plan", json!({"goal": plan.goal})),
-            AdminOperation::StopPlan => ("stop plan", json!({})),
-            AdminOperation::MoveTopic(request) => ("move topic", json!(request)),
-            AdminOperation::CancelMove(id) => ("cancel move", json!({"move": id})),
-            AdminOperation::AddShards(shards) => ("add shards", json!(shards)),
-            AdminOperation::Readmit { node } => ("readmit node", json!({"node": node})),
-            AdminOperation::Nodes(change) if change.dry_run => return None,
-            AdminOperation::Nodes(change) => ("change nodes", json!(change.edit)),
-            // The start of a backup is logged once, for shard 0.
-            AdminOperation::ShardBackup(..) => return None,
-            AdminOperation::BeginBackup => ("start backup", json!({})),
-            AdminOperation::Backup(..)
-            | AdminOperation::Catalog(_)
-            | AdminOperation::Placement(_)
-            | AdminOperation::Move(..) => return None,
-        };
-
-        Some(Self::new(rights, name, operation.topic().unwrap_or("(cluster)")).with(&details))
+        let entry = operation.audit()?;
+        Some(Self::new(rights, entry.action, operation.topic().unwrap_or("(cluster)")).with(&entry.details))
     }
 
     /// Logs the operation, unless it was refused or `has_changed` rejects its response.

@@ -18,8 +18,8 @@ use serde_json::json;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
 use crate::access::{Action, Rights};
+use crate::admin::typed;
 use crate::queue::{Queue, out_of_reach, unknown_topic};
-use crate::topics::described;
 
 impl Rights {
     /// The owner that a topic must have for these rights to manage it; `None` if any will do.
@@ -94,7 +94,7 @@ impl Queue {
         }
 
         let audit = Audit::new(&caller.rights, "transfer topic", name).with(&json!({"owner": owner}));
-        described(self.change_catalog(CatalogChange::SetOwner { topic, owner }, audit).await?)
+        typed(self.change_catalog(CatalogChange::SetOwner { topic, owner }, audit).await?)
     }
 
     /// A current catalog, to decide who may change a topic. Topics have no owners until the cluster is upgraded.

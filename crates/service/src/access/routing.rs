@@ -3,14 +3,14 @@
 //! # Source
 //! docs/operating/security.md.
 
-use mortarmq_calls::{Failure, Query, QueryResponse, Settings};
+use mortarmq_calls::{Failure, Settings, queries};
 use mortarmq_shard::Setting;
 use mortarmq_shard::names::{prefix_of, qualified};
 use serde_json::Value;
 
 use crate::access::Action;
 use crate::access::login::{Caller, forbidden};
-use crate::queue::{Queue, mismatch, no_majority};
+use crate::queue::{Queue, no_majority};
 
 impl Caller {
     /// Checks that a grant allows an action on an exchange.
@@ -81,11 +81,11 @@ impl Queue {
             _ => return caller.require_dead_letter_route(topic, settings),
         };
 
-        let reply = self.run_query(Query::Topic { name: topic.to_owned() }).await;
+        let reply = self.run_query(queries::Topic { name: topic.to_owned() }).await;
         if reply.is_stale {
             return Err(no_majority());
         }
-        let QueryResponse::Topic(view) = reply.result? else { return Err(mismatch()) };
+        let view = reply.result?;
 
         settings.insert(missing.to_owned(), view.settings.get(missing).cloned().unwrap_or(Value::Null));
         caller.require_dead_letter_route(topic, settings)

@@ -1,16 +1,17 @@
 //! Cancels and reschedules one job.
 
-use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse, QueryResponse};
+use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse};
 use mortarmq_shard::command::JobAction;
 use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_types::Position;
 use mortarmq_wire::ErrorCode;
 
+use super::typed;
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
 use crate::messages::random_id;
-use crate::queue::{Queue, mismatch};
+use crate::queue::Queue;
 
 impl Queue {
     /// Changes a job, unless the response reports a conflict. The caller must be able to consume the topic, or manage it.
@@ -42,9 +43,7 @@ impl Queue {
 
         let operation = AdminOperation::Job(JobChange { job, action, request_id: random_id()? });
         let audit = Audit::from_operation(&caller.rights, &operation);
-        let (position, QueryResponse::Job(mut response)) = self.run_operation(operation, audit).await? else {
-            return Err(mismatch());
-        };
+        let (position, mut response) = typed::<Box<JobResponse>>(self.run_operation(operation, audit).await?)?;
 
         if !may_consume {
             response.view.last_error = None;

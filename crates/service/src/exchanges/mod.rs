@@ -11,8 +11,8 @@ mod route;
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{self as api, ExchangePage, ExchangeRequest, ExchangeView};
-use mortarmq_calls::refusal::failure;
-use mortarmq_calls::{AdminOperation, CatalogChange, Failure, Query, QueryResponse, exchange_view};
+use mortarmq_calls::refusal::{failure, unexpected_response};
+use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, exchange_view, queries};
 use mortarmq_shard::Refusal;
 use mortarmq_shard::command::ExchangeCommand;
 use mortarmq_shard::exchange::{ExchangeDefinition, ExchangeError, ExchangeSettings, ExchangeType};
@@ -24,7 +24,7 @@ pub use self::route::Copies;
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
-use crate::queue::{Queue, mismatch, no_majority};
+use crate::queue::{Queue, no_majority};
 
 /// The result of creating an exchange.
 #[derive(Clone, Debug)]
@@ -183,13 +183,12 @@ impl Queue {
     }
 
     async fn find_exchanges(&self, names: Vec<String>) -> Result<(Position, Vec<ExchangeView>), Failure> {
-        let reply = self.run_query(Query::Exchanges { names }).await;
+        let reply = self.run_query(queries::Exchanges { names }).await;
         if reply.is_stale {
             return Err(no_majority());
         }
 
-        let QueryResponse::Exchanges(views) = reply.result? else { return Err(mismatch()) };
-        Ok((reply.position, views))
+        Ok((reply.position, reply.result?))
     }
 
     /// Commits and audits a change. Returns whether its exchange or binding existed before.
@@ -210,7 +209,7 @@ impl Queue {
         let operation = AdminOperation::Catalog(CatalogChange::Exchange(Box::new(command)));
         let result = self.run_operation(operation, None).await.and_then(|(position, response)| match response {
             QueryResponse::ExchangeChanged { existed } => Ok((position, existed)),
-            _ => Err(mismatch()),
+            _ => Err(unexpected_response()),
         });
 
         audit.finish(&result, |(_, existed)| *existed == removes);

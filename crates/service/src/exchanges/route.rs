@@ -1,6 +1,7 @@
 //! Publishes one message to an exchange, without a connection.
 
 use bytes::BytesMut;
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{Call, CallResponse, Failure};
 use mortarmq_shard::command::NewRoute;
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
@@ -14,7 +15,7 @@ use crate::access::Action;
 use crate::access::headers::strip_reserved;
 use crate::access::login::Caller;
 use crate::messages::{Message, check_times, sizes};
-use crate::queue::{Queue, mismatch};
+use crate::queue::Queue;
 
 /// The result of a publish to an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +63,9 @@ impl Queue {
         run.add_route(&route).map_err(refused)?;
 
         let reply = self.call(Call::Publish(run.take().expect("one route was added")), Outcome::Unknown).await;
-        let CallResponse::Routed(Routed { result, deduplicated }) = reply.result? else { return Err(mismatch()) };
+        let CallResponse::Routed(Routed { result, deduplicated }) = reply.result? else {
+            return Err(unexpected_response());
+        };
         let copies = match result {
             RouteResult::Stored { copies } => copies,
             RouteResult::Unroutable => 0,

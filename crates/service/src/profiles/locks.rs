@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
-use mortarmq_calls::{AdminOperation, CatalogChange, Failure, QueryResponse, QueueOperation, QueueStatus};
+use mortarmq_admin_api::Moved;
+use mortarmq_calls::{
+    AdminOperation, CatalogChange, Failure, FromResponse as _, QueryResponse, QueueOperation, QueueStatus,
+};
 use mortarmq_shard::DeleteIf;
 use mortarmq_shard::names::is_reply_queue;
 
 use super::is_conflict;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
-use crate::queue::{Queue, mismatch};
+use crate::queue::Queue;
 
 impl Queue {
     /// Describes a queue, which restarts its `delete_idle_ms`. It needs any grant, or none for a direct reply-to queue.
@@ -21,9 +24,7 @@ impl Queue {
             caller.require_visible(name)?;
         }
 
-        let response = self.use_queue(secret, QueueOperation::Status(name.to_owned()), || None).await?;
-        let QueryResponse::QueueStatus(status) = response else { return Err(mismatch()) };
-        Ok(status)
+        QueueStatus::from_response(self.use_queue(secret, QueueOperation::Status(name.to_owned()), || None).await?)
     }
 
     /// Deletes a topic that the caller manages, and returns the number of messages that were ready.
@@ -39,7 +40,8 @@ impl Queue {
     ) -> Result<u64, Failure> {
         let topic = self.managed_listing(caller, name).await?.id;
         let audit = || Some(Audit::new(&caller.rights, "delete topic", name));
-        dropped(&self.use_queue(secret, QueueOperation::Delete(topic, conditions), audit).await?)
+        Ok(Moved::from_response(self.use_queue(secret, QueueOperation::Delete(topic, conditions), audit).await?)?
+            .dropped)
     }
 
     /// Drops a queue's messages, except leased ones, and returns the number that were ready. The caller must manage the topic.
@@ -49,7 +51,7 @@ impl Queue {
     pub async fn purge_ready(&self, caller: &Caller, name: &str, secret: u64) -> Result<u64, Failure> {
         let topic = self.managed_listing(caller, name).await?.id;
         let audit = || Some(Audit::new(&caller.rights, "purge", name));
-        dropped(&self.use_queue(secret, QueueOperation::Purge(topic), audit).await?)
+        Ok(Moved::from_response(self.use_queue(secret, QueueOperation::Purge(topic), audit).await?)?.dropped)
     }
 
     /// Repeats an operation while the leader defers it, as it does until a disconnected holder of the lock resumes or ends.
@@ -68,9 +70,4 @@ impl Queue {
             tokio::time::sleep(Duration::from_millis(failure.retry_after_ms.into())).await;
         }
     }
-}
-
-fn dropped(response: &QueryResponse) -> Result<u64, Failure> {
-    let QueryResponse::Moved(moved) = response else { return Err(mismatch()) };
-    Ok(moved.dropped)
 }

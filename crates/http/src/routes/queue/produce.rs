@@ -2,6 +2,7 @@
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::IntoResponse as _;
+use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_service::{Message, Publish};
 use mortarmq_shard::IdempotencyKey;
 
@@ -39,7 +40,7 @@ pub(crate) async fn answer(
     let (message, options) = read_message(&parameters, &body, &headers)?;
     let one = Publish { messages: vec![message], producer: options.producer()?, is_batch: false };
     let (position, published) = publish(&node, &topic, one).await?;
-    let [stored] = published[..] else { return Err(Refusal::other_answer()) };
+    let [stored] = published[..] else { return Err(unexpected_response().into()) };
 
     let mut response = with_position(StatusCode::ACCEPTED.into_response(), position);
     let headers = response.headers_mut();

@@ -7,12 +7,10 @@ mod history;
 mod view;
 
 use mortarmq_calls::refusal::{failure, unknown_topic};
-use mortarmq_calls::{
-    AdminOperation, Call, Failure, JobAddress, JobChange, JobResponse, JobSummary, Query, QueryResponse,
-};
+use mortarmq_calls::{Failure, JobAddress, JobChange, JobResponse, JobSummary, QueryResponse};
 use mortarmq_delivery::{DropReason, JobState, JobStatus};
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, SettleKind, State};
+use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
 use mortarmq_types::{ClusterTime, KeyHash, PathId, Seq};
 use mortarmq_wire::ErrorCode;
 
@@ -212,7 +210,7 @@ pub(crate) fn job_summaries(base: &Base, first: &JobAddress, count: u32) -> Resu
 }
 
 /// Builds the command of a change.
-pub(super) fn job_change(base: &Base, change: &JobChange) -> Result<(Command, Change), Failure> {
+pub(crate) fn job_change(base: &Base, change: &JobChange) -> Result<(Command, Change), Failure> {
     let JobChange { action, request_id, .. } = *change;
     let state = base.state();
     let job = Job::resolve(state, &change.job)?;
@@ -222,14 +220,6 @@ pub(super) fn job_change(base: &Base, change: &JobChange) -> Result<(Command, Ch
     let Job { topic, partition, seq, .. } = job;
     let command = ChangeJob { topic, group: job.group.clone(), partition, seq, action, request_id };
     Ok((Command::ChangeJob(command), Change::Job(ProposedChange { job, action, attempts: status.attempts })))
-}
-
-/// Whether a call is about jobs, which a node before apply version 3 cannot decode.
-pub(crate) fn is_job_call(call: &Call) -> bool {
-    if let Call::Settle { items, .. } = call {
-        return items.iter().any(|(_, kind)| matches!(kind, SettleKind::Postpone { .. }));
-    }
-    matches!(call, Call::Query(Query::Job(_) | Query::Jobs { .. }) | Call::Admin(AdminOperation::Job(_)))
 }
 
 /// Whether a job is settled or has failed, so that the ledger knows more than the state.

@@ -1,0 +1,292 @@
+//! Every operation of an operator. `node/src/node/operations.rs` runs them.
+
+use mortarmq_admin_api::{
+    ClusterView, DeadLetterAction, DeadLetterCounts, DefaultsView, GroupView, LeaderView, Moved, Objection, PlanSteps,
+    ShardsView, TopicMoveView, TopicView,
+};
+use mortarmq_shard::SeekTarget;
+use mortarmq_shard::command::{JobAction, PlacementCommand};
+use mortarmq_shard::placement::NewMove;
+use mortarmq_types::{MoveId, NodeId, Partition, Seq, ShardId, WallTime};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::table::{Target, table};
+use crate::{
+    BackupId, BackupOperation, CatalogChange, JobChange, JobResponse, MoveCall, MoveResponse, NewPlan, NewShards,
+    NodeChange, NodeEdit, PinnedBackup, QueryResponse, Settings,
+};
+
+table! {
+    /// A change requested by an operator. The response is sent once it is applied.
+    pub enum AdminOperation;
+    /// An operation whose type determines that of its response.
+    pub trait Operation;
+    /// The line for the audit log, unless the operation changes nothing or its caller writes one.
+    pub fn audit(&self) -> Option<AuditEntry>;
+
+    /// Drops the unsettled messages of one group, or of all groups of a topic.
+    Purge { topic: String, group: Option<String> } -> Moved {
+        apply_version: 1,
+        target: Target::Topic(topic),
+        audit: logged("purge", json!({"group": group})),
+    }
+
+    /// Moves a group to another position.
+    Seek { topic: String, group: String, to: SeekTarget } -> Moved {
+        apply_version: 1,
+        target: Target::Topic(topic),
+        audit: logged("seek", json!({"group": group, "to": to})),
+    }
+
+    /// Moves a group to the first messages published at or after a time, by the leader's wall clock.
+    SeekTime { topic: String, group: String, time: WallTime } -> Moved {
+        apply_version: 1,
+        target: Target::Topic(topic),
+        audit: logged("seek", json!({"group": group, "time_ms": time})),
+    }
+
+    /// Deletes a group and drops its unsettled messages.
+    DeleteGroup { topic: String, group: String } -> Moved {
+        apply_version: 1,
+        target: Target::Topic(topic),
+        audit: logged("delete group", json!({"group": group})),
+    }
+
+    /// Redrives or purges dead letters. The response is sent once all are processed, however long that takes.
+    DeadLetters(selection: DeadLetterOperation) -> DeadLetterCounts {
+        apply_version: 1,
+        target: Target::Topic(&selection.topic),
+        audit: selection.audit(),
+    }
+
+    /// Cancels or reschedules one job.
+    Job(change: JobChange) -> Box<JobResponse> {
+        apply_version: 3,
+        target: Target::Topic(&change.job.topic),
+        audit: change.audit(),
+    }
+
+    /// Changes a topic's settings or adds partitions. The settings are those in the options of a DECLARE.
+    ChangeTopic { topic: String, settings: Settings } -> TopicView {
+        apply_version: 1,
+        target: Target::TopicSettings(topic, settings),
+        audit: logged("change topic", json!({"settings": settings})),
+    }
+
+    /// Changes a group's settings. They are those in the options of a SUB.
+    ChangeGroup { topic: String, group: String, settings: Settings } -> GroupView {
+        apply_version: 1,
+        target: Target::Topic(topic),
+        audit: logged("change group", json!({"group": group, "settings": settings})),
+    }
+
+    /// Pauses or resumes a group.
+    SetPaused { topic: String, group: String, is_paused: bool } -> GroupView {
+        apply_version: 3,
+        target: Target::Topic(topic),
+        audit: logged(if *is_paused { "pause group" } else { "resume group" }, json!({"group": group})),
+    }
+
+    /// Deletes a topic, with its groups and dead letters.
+    DeleteTopic { name: String } -> () {
+        apply_version: 1,
+        target: Target::Topic(name),
+        audit: logged("delete topic", json!({})),
+    }
+
+    /// Changes the cluster's default settings.
+    ChangeDefaults { values: Settings } -> DefaultsView {
+        apply_version: 1,
+        target: Target::Cluster,
+        audit: logged("change defaults", json!({"settings": values})),
+    }
+
+    /// Changes the catalog. The response depends on the change, and the service describes it for the audit log.
+    Catalog(change: CatalogChange) -> QueryResponse {
+        apply_version: change.apply_version(),
+        target: Target::Catalog(change),
+        audit: None,
+    }
+
+    /// Transfers the leadership of shard 0. The response is sent once the transferee is the leader or the transfer has failed.
+    Transfer { to: NodeId } -> LeaderView {
+        apply_version: 1,
+        target: Target::Cluster,
+        audit: logged("transfer leadership", json!({"to": to})),
+    }
+
+    /// Readmits a node that lost its data, under the incarnation that it requested. The response is sent once it is admitted
+    /// as a learner. It is promoted when it has caught up.
+    Readmit { node: NodeId } -> ClusterView {
+        apply_version: 1,
+        target: Target::Cluster,
+        audit: logged("readmit node", json!({"node": node})),
+    }
+
+    /// Changes the node table. The response is sent once the table is applied; the membership follows it later. A dry run
+    /// returns only objections.
+    Nodes(change: NodeChange) -> OrObjections<ClusterView> {
+        apply_version: if matches!(change.edit, NodeEdit::Invite(_)) { 3 } else { 1 },
+        target: Target::Cluster,
+        audit: if change.dry_run { None } else { logged("change nodes", json!(change.edit)) },
+    }
+
+    /// Starts a backup of shard 0. The response is sent once its checkpoint is written and pinned.
+    BeginBackup -> PinnedBackup {
+        apply_version: 1,
+        target: Target::Cluster,
+        audit: logged("start backup", json!({})),
+    }
+
+    /// Reads from a backup of shard 0 or ends it. The response depends on the step.
+    Backup(id: BackupId, step: BackupOperation) -> QueryResponse {
+        apply_version: 1,
+        target: Target::Cluster,
+        audit: None,
+    }
+
+    /// Backs up a shard other than 0. The response depends on the step. The start of a backup is logged once, for shard 0.
+    ShardBackup(shard: ShardId, step: crate::ShardBackup) -> QueryResponse {
+        apply_version: 3,
+        target: Target::Shard(*shard),
+        audit: None,
+    }
+
+    /// Adds shards. The response is sent once the placement table has them.
+    AddShards(shards: NewShards) -> OrObjections<ShardsView> {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: logged("add shards", json!(shards)),
+    }
+
+    /// Moves a replica of a shard other than 0 between nodes. The response is sent once the placement table says so.
+    MoveReplica { shard: ShardId, from: NodeId, to: NodeId } -> OrObjections<()> {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: logged("move replica", json!({"shard": shard, "from": from, "to": to})),
+    }
+
+    /// Abandons the replicas of a leaderless shard other than 0, so that it can be restored on `node`. The response is sent once
+    /// the placement table says so.
+    RecoverShard { shard: ShardId, node: NodeId } -> OrObjections<()> {
+        apply_version: 3,
+        // Only a host knows whether the shard has a leader.
+        target: Target::Shard(ShardId::ZERO),
+        audit: logged("recover shard", json!({"shard": shard, "node": node})),
+    }
+
+    /// Transfers the leadership of any shard. The response is as for [`Transfer`].
+    TransferShard { shard: ShardId, to: NodeId } -> LeaderView {
+        apply_version: 3,
+        target: Target::Shard(*shard),
+        audit: logged("transfer leadership", json!({"to": to, "shard": shard})),
+    }
+
+    /// Commits a command of a node's host.
+    Placement(command: PlacementCommand) -> QueryResponse {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: None,
+    }
+
+    /// Starts to move a family. The response is sent once the placement table has the move.
+    MoveTopic(request: NewMove) -> OrObjections<TopicMoveView> {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: logged("move topic", json!(request)),
+    }
+
+    /// Aborts the move of a family, unless it is done.
+    CancelMove(id: MoveId) -> OrObjections<TopicMoveView> {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: logged("cancel move", json!({"move": id})),
+    }
+
+    /// Starts a rebalance or the removal of a shard.
+    StartPlan(plan: NewPlan) -> OrObjections<PlanSteps> {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: if plan.dry_run { None } else { logged("start plan", json!({"goal": plan.goal})) },
+    }
+
+    /// Stops the running rebalance or removal.
+    StopPlan -> OrObjections<PlanSteps> {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: logged("stop plan", json!({})),
+    }
+
+    /// Takes a step of a move for a node's host.
+    Move(id: MoveId, step: MoveCall) -> MoveResponse {
+        apply_version: 3,
+        target: Target::Cluster,
+        audit: None,
+    }
+}
+
+/// The response to an operation on the cluster's layout, or the reasons why it changed nothing.
+pub type OrObjections<T> = Result<T, Vec<Objection>>;
+
+/// An operation as the audit log describes it. The service adds the caller, the subject and the outcome.
+#[derive(Debug)]
+pub struct AuditEntry {
+    /// The message of the log line, such as `pause group`.
+    pub action: &'static str,
+    /// The operation's parameters, which must hold no secret.
+    pub details: Value,
+}
+
+/// A selection of dead letters, and the action to take on them.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct DeadLetterOperation {
+    /// The name of the source topic.
+    pub topic: String,
+    /// The action to take.
+    pub action: DeadLetterAction,
+    /// Their partition; `None` for all partitions.
+    pub partition: Option<Partition>,
+    /// Their sequences; empty for all unsettled dead letters.
+    pub sequences: Vec<Seq>,
+    /// Only dead letters with this reason, as it is named in their envelope.
+    pub reason: Option<String>,
+    /// Maximum number of dead letters.
+    pub limit: Option<u64>,
+    /// Maximum number per second; never 0.
+    pub rate: Option<u32>,
+    /// The longest wait for capacity in a group, in milliseconds; `None` for no limit.
+    pub wait_ms: Option<u64>,
+    /// Whether to only count them.
+    pub dry_run: bool,
+}
+
+impl DeadLetterOperation {
+    fn audit(&self) -> Option<AuditEntry> {
+        if self.dry_run {
+            return None;
+        }
+
+        match self.action {
+            DeadLetterAction::Redrive => logged("redrive", json!(self)),
+            DeadLetterAction::Purge => logged("purge dead letters", json!(self)),
+        }
+    }
+}
+
+impl JobChange {
+    fn audit(&self) -> Option<AuditEntry> {
+        let mut details = json!({"group": self.job.group, "partition": self.job.partition, "sequence": self.job.seq});
+        match self.action {
+            JobAction::Cancel => logged("cancel job", details),
+            JobAction::Reschedule { delay_ms } => {
+                details["delay_ms"] = json!(delay_ms);
+                logged("reschedule job", details)
+            }
+        }
+    }
+}
+
+const fn logged(action: &'static str, details: Value) -> Option<AuditEntry> {
+    Some(AuditEntry { action, details })
+}

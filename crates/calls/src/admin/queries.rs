@@ -1,0 +1,188 @@
+//! Every query of an operator. `node/src/node/queries.rs` serves them.
+
+use std::collections::BTreeSet;
+
+use mortarmq_admin_api::{
+    self as api, BalanceView, ChildrenView, ClusterView, DefaultsView, ExchangeView, GroupsView, LeaderView,
+    ShardsView, StatsView, SummaryView, TopicOrder, TopicView, TraceView,
+};
+use mortarmq_shard::family::Key;
+use mortarmq_shard::overview::Changes;
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+use super::table::{Target, table};
+use crate::{
+    DeadLettersView, FamilyLoad, JobAddress, JobResponse, JobSummary, MetadataView, MoveResponse, PeekView, QueueView,
+    ScheduleList, ScheduleSelection, TopicsView,
+};
+
+table! {
+    /// An operator's query. The response is based on a read index of the current epoch.
+    pub enum Query;
+    /// A query whose type determines that of its response.
+    pub trait TypedQuery;
+    /// The callers that may run this query.
+    pub fn audience(&self) -> Audience;
+
+    /// Counters of all topics, or of one.
+    Stats { topic: Option<String> } -> StatsView {
+        apply_version: 1, target: Target::topic_or_all(topic.as_deref()), audience: Audience::AnyGrant
+    }
+
+    /// The balance of all groups, or of one topic's groups.
+    Balance { topic: Option<String> } -> BalanceView {
+        apply_version: 1, target: Target::topic_or_all(topic.as_deref()), audience: Audience::AnyGrant
+    }
+
+    /// Totals over the selected topics, and one page of them.
+    Summary(selection: TopicSelection) -> SummaryView {
+        apply_version: 1, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
+    /// A page of schedules.
+    Schedules(selection: ScheduleSelection) -> ScheduleList {
+        apply_version: 3, target: Target::topic_or_all(selection.topic.as_deref()), audience: Audience::AnyGrant
+    }
+
+    /// Exchanges with their counters. Those that do not exist are left out.
+    Exchanges { names: Vec<String> } -> Vec<ExchangeView> {
+        apply_version: 3, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
+    /// All topics.
+    Topics -> TopicsView {
+        apply_version: 1, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
+    /// One topic with its settings and partitions.
+    Topic { name: String } -> TopicView {
+        apply_version: 1, target: Target::Topic(name), audience: Audience::AnyGrant
+    }
+
+    /// The groups of one topic.
+    Groups { topic: String } -> GroupsView {
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+    }
+
+    /// The children of one topic.
+    Children { topic: String } -> ChildrenView {
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+    }
+
+    /// At most `max` messages from the sequence `from` on, without leasing any.
+    Peek { topic: String, partition: Partition, from: Seq, max: u32 } -> PeekView {
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::Consumers
+    }
+
+    /// A peek at the dead letters of the source topic `topic`. The sequence is that in the dead-letter topic.
+    DeadLetters { topic: String, partition: Partition, from: Seq, max: u32 } -> DeadLettersView {
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::Consumers
+    }
+
+    /// The progress of a redrive or purge of the dead letters of the source topic `topic`.
+    DeadLetterProgress { topic: String } -> api::DeadLetterProgress {
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+    }
+
+    /// The history of one message.
+    Trace { topic: String, partition: Partition, seq: Seq } -> TraceView {
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+    }
+
+    /// The status of one job.
+    Job(job: JobAddress) -> Box<JobResponse> {
+        apply_version: 3, target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+    }
+
+    /// The states of consecutive jobs. Their number is capped as in a peek.
+    Jobs { first: JobAddress, count: u32 } -> Vec<JobSummary> {
+        apply_version: 3, target: Target::Topic(&first.topic), audience: Audience::AnyGrant
+    }
+
+    /// The cluster's default settings.
+    Defaults -> DefaultsView {
+        apply_version: 1, target: Target::Cluster, audience: Audience::Admins
+    }
+
+    /// The current leader. Any node that knows it responds; a follower reports the last leader that it heard from.
+    Leader -> LeaderView {
+        apply_version: 1, target: Target::Cluster, audience: Audience::AnyGrant
+    }
+
+    /// The nodes of the cluster and their status.
+    Nodes as "Members" -> ClusterView {
+        apply_version: 1, target: Target::Cluster, audience: Audience::AnyGrant
+    }
+
+    /// A topic's queue with its profile, counts and move tasks.
+    Queue { topic: String } -> QueueView {
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
+    }
+
+    /// Topics as a pipeline looks them up: those with these names, or all if there are none.
+    Metadata { names: Vec<String> } -> MetadataView {
+        apply_version: 3, target: Target::AllShards, audience: Audience::Admins
+    }
+
+    /// The shards, their replicas and the moves between them.
+    Shards -> ShardsView {
+        apply_version: 3, target: Target::AllShards, audience: Audience::AnyGrant
+    }
+
+    /// The changes of a shard's overview, for a node that mirrors it.
+    Overview {
+        /// The version that the node has; 0 for none.
+        since: u64,
+        /// Whether to respond only once there is a later version.
+        waits: bool,
+    } -> Box<Changes> {
+        apply_version: 3, target: Target::Cluster, audience: Audience::Admins
+    }
+
+    /// The size of a family, for a host that is about to tie it.
+    FamilySize(key: Key) -> MoveResponse {
+        apply_version: 3, target: Target::Cluster, audience: Audience::Admins
+    }
+
+    /// The ties that may lead to another shard, for the controller.
+    LooseTies -> MoveResponse {
+        apply_version: 3, target: Target::Cluster, audience: Audience::Admins
+    }
+
+    /// The size and traffic of every family.
+    Loads -> Vec<FamilyLoad> {
+        apply_version: 3, target: Target::AllShards, audience: Audience::Admins
+    }
+
+    /// The names of the topics in the family of one topic.
+    Family(topic: String) -> Vec<String> {
+        apply_version: 3, target: Target::Topic(topic), audience: Audience::AnyGrant
+    }
+}
+
+/// The callers that may run a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// Those with any grant on the query's topic. A query without a topic is open to all, and the service filters its response.
+    AnyGrant,
+    /// Those who may consume the query's topic.
+    Consumers,
+    /// Those with the `admin` grant.
+    Admins,
+}
+
+/// The topics that a summary covers, and the page that it lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TopicSelection {
+    /// The topics that the caller may see; `None` for all.
+    pub visible: Option<BTreeSet<TopicIncarnation>>,
+    /// Text that a name must contain, in any case.
+    pub search: String,
+    /// The order of the list.
+    pub order: TopicOrder,
+    /// The number of topics before the page.
+    pub offset: usize,
+    /// The most topics on the page.
+    pub limit: usize,
+}
