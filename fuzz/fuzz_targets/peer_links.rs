@@ -1,4 +1,4 @@
-//! Fuzzes the layers of a peer link around the messages of `peers`: the handshake, MAC-protected frames and streams, the stream
+//! Fuzzes the layers of a peer link around the messages of `peers`: the handshake, MAC-protected frames, the stream
 //! of calls, heartbeat cards, bootstrap reports and memberships.
 #![no_main]
 #![allow(dead_code, reason = "the server and the node use more of the included modules")]
@@ -21,9 +21,6 @@ mod parsers;
 #[path = "../../crates/server/src/cluster/peers/report.rs"]
 mod report;
 
-use std::io::{ErrorKind, Write};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::sync::LazyLock;
 
 use api::call_frame::Segment;
@@ -33,14 +30,13 @@ use handshake::{Hello, Lane, LocalNode, Secret, Welcome, verify_proof, verify_we
 use mortarmq_calls::{Item, ToFollower, ToLeader};
 use mortarmq_replica::{Change, Membership};
 use mortarmq_server::config;
-use mortarmq_transport::Stream;
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::NodeId;
 use tokio::runtime::{Builder, Runtime};
 
 parsers::fuzz_parsers!(
     (hello, hellos),
-    (sealed, || vec![b"\x03\0\0\0\0first\nsecond\nthird".to_vec()]),
+    (sealed, || vec![b"\0\0\0\0first\nsecond\nthird".to_vec()]),
     (items::<ToLeader>, || streams(include_str!("../../crates/calls/tests/golden/to_leader.txt"))),
     (items::<ToFollower>, || streams(include_str!("../../crates/calls/tests/golden/to_follower.txt"))),
     (card, || vec![[&[7; 24][..], b"0.1.0"].concat()]),
@@ -119,7 +115,7 @@ fn hellos() -> Vec<Vec<u8>> {
 
 /// Seals each line as a frame, then flips, removes or repeats bytes. Only the frames before the change may be read.
 fn sealed(input: &[u8]) -> bool {
-    let Some((&[piece_bytes, kind, high, low, amount], text)) = input.split_first_chunk() else { return false };
+    let Some((&[kind, high, low, amount], text)) = input.split_first_chunk() else { return false };
     let lines: Vec<&[u8]> = text[..text.len().min(4096)].split(|byte| *byte == b'\n').take(16).collect();
     let (mut writer, mut original, mut ends) = (MacWriter::new(&KEY), BytesMut::new(), Vec::new());
     for line in &lines {
@@ -135,10 +131,6 @@ fn sealed(input: &[u8]) -> bool {
     }
     let intact = &lines[..ends.iter().take_while(|end| bytes.starts_with(&original[..**end])).count()];
     assert_eq!(RUNTIME.block_on(read_frames(&bytes)), intact);
-    // In a stream, an empty frame marks the end.
-    let expected = intact.split(|line| line.is_empty()).next().unwrap_or_default().concat();
-    let (read, is_valid) = RUNTIME.block_on(read_stream(&bytes, usize::from(piece_bytes).max(bytes.len() / 32 + 1)));
-    assert!(if is_valid { read == expected } else { bytes != original && expected.starts_with(&read) });
     intact.len() == lines.len()
 }
 
@@ -150,30 +142,6 @@ async fn read_frames(mut bytes: &[u8]) -> Vec<Bytes> {
         frames.push(frame);
     }
     frames
-}
-
-/// The bytes that a stream yields, and whether it ended without an error. A socket pair stands in for TCP and uses no port.
-async fn read_stream(bytes: &[u8], piece_bytes: usize) -> (BytesMut, bool) {
-    let (mut sender, receiver) = UnixStream::pair().expect("a socket pair");
-    receiver.set_nonblocking(true).expect("an open socket");
-    let receiver = tokio::net::TcpStream::from_std(OwnedFd::from(receiver).into()).expect("inside a runtime");
-    let mut stream = Stream::sealed(receiver, MacReader::new(&KEY), MacWriter::new(&KEY));
-    let (mut pieces, mut read) = (bytes.chunks(piece_bytes), BytesMut::new());
-    loop {
-        match pieces.next() {
-            Some(piece) => sender.write_all(piece).expect("the socket has room"),
-            None => sender.shutdown(std::net::Shutdown::Write).expect("an open socket"),
-        }
-        stream.readable().await.expect("an open socket");
-        loop {
-            match stream.try_read_buf(&mut read) {
-                Ok(0) => return (read, true),
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(_) => return (read, false),
-            }
-        }
-    }
 }
 
 /// A stream of calls or replies gives the same items in any chunks, also if they are reordered, and the items round-trip.

@@ -9,7 +9,7 @@ use mortarmq_node::PeerFrame;
 fuzz_target!(|input: &[u8]| {
     read(Bytes::copy_from_slice(input));
     if input.len() >= 16 {
-        for magic in [b"MMQP\0\x01", b"MMQF\0\x01", b"MMQU\0\x01", b"MMQK\0\x01"] {
+        for magic in [b"MMQP\0\x01", b"MMQU\0\x01", b"MMQK\0\x01"] {
             let mut forged = input.to_vec();
             let length = u32::try_from(forged.len()).expect("inputs are small");
             forged[..6].copy_from_slice(magic);

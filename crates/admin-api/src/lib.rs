@@ -69,6 +69,6 @@ pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use unique_keys::UniqueKeys;
-pub use upgrade::release;
+pub use upgrade::{TOO_OLD_RELEASE, release};
 pub use users::{Action, Grant, GrantsRequest, Identity, PasswordRequest, UserRequest, UserView};
 pub use waiting::WaitView;

@@ -2,6 +2,9 @@
 
 use crate::{BrokerStatus, NodeHealth};
 
+/// The version that a node reports for a peer whose release is too old to share a cluster with it.
+pub const TOO_OLD_RELEASE: &str = "<0.3.0";
+
 /// The release of a node. Release 0.2.0 calls itself 0.1.0, but is the first to report its health.
 #[must_use]
 pub fn release(version: &str, health: Option<NodeHealth>) -> &str {
@@ -50,7 +53,7 @@ impl BrokerStatus {
                 continue;
             }
 
-            if link.version.as_deref() == Some("0.1.0")
+            if matches!(link.version.as_deref(), Some("0.1.0" | TOO_OLD_RELEASE))
                 && let Some(error) = &link.error
             {
                 blockers.push(format!("cannot connect to node {node}: {error}"));

@@ -23,7 +23,6 @@
 //! - `moves`: the leaders' part in moving topics between shards.
 //! - `calls`: routing to the leader, for single [`Call`]s and for the streams of connections.
 //! - `host`: the [`Host`], through which a node reaches the shards that it has no replica of.
-//! - `compat`: sharing a cluster with nodes of release 0.2.0.
 //! - `node`: [`Node`], which owns all subsystems and passes results between them.
 //! - [`drive`]: the steps that a driver uses to execute the disk outputs.
 
@@ -34,7 +33,6 @@ mod api;
 mod base;
 mod calls;
 mod cluster;
-mod compat;
 mod connections;
 mod consume;
 mod dead_letters;

@@ -17,7 +17,6 @@
 
 mod admin;
 mod cluster;
-mod compat;
 pub mod config;
 mod disk;
 mod host;

@@ -162,11 +162,6 @@ impl Metrics {
         self.meters.connections_closed.inc();
     }
 
-    /// Counts a client rejected at the limit on proxied connections.
-    pub fn count_connection_refused(&self) {
-        self.meters.connections_refused.inc();
-    }
-
     /// Client connections that are open now.
     #[must_use]
     pub fn connections(&self) -> u64 {

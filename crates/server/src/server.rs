@@ -166,7 +166,7 @@ impl Server {
         let listeners =
             Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits };
         let waited = if has_peers { Ok(()) } else { process.await_leadership(&config, &mut recovery) };
-        let mut addresses = match waited.and_then(|()| listeners.open(alive, peer.as_ref())) {
+        let mut addresses = match waited.and_then(|()| listeners.open(alive)) {
             Ok(addresses) => addresses,
             Err(error) => return Err(process.end_with(error)),
         };

@@ -241,7 +241,7 @@ impl Cluster {
         })
     }
 
-    /// Makes `node` the leader of a healthy cluster. A node of an old release may lose leadership again at once.
+    /// Makes `node` the leader of a healthy cluster.
     pub(crate) fn transfer_to(&mut self, node: usize) -> Outcome {
         wait_for(&format!("node {node} is leader"), PATIENCE, || {
             let (leader, _) = self.until_whole()?;

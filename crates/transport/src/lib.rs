@@ -1,9 +1,9 @@
-//! A TCP stream that is plain, TLS or MAC-protected, and the certificates and keys that TLS needs.
+//! A TCP stream with or without TLS, the certificates and keys that TLS needs, and MAC-protected frames.
 //!
 //! This crate knows tokio sockets and nothing of the wire protocol, HTTP, brokers or clients. A [`Stream`] is driven like a
 //! `tokio::net::TcpStream`: wait for readiness, then try. A plain stream passes each call straight to the socket. With TLS,
-//! `session.rs` moves bytes between the socket and a `rustls::Connection`, with no task or lock of its own; `mac_stream.rs` does
-//! the same for MAC-protected frames between nodes (`mac.rs`). An [`Acceptor`] creates server streams from a certificate and key,
+//! `session.rs` moves bytes between the socket and a `rustls::Connection`, with no task or lock of its own. [`mac`]
+//! protects the frames between nodes. An [`Acceptor`] creates server streams from a certificate and key,
 //! a [`Connector`] client streams from trusted CAs ([`Roots`]), and [`Mutual`] mutual TLS streams between nodes.
 //!
 //! Start with `stream.rs`, then `session.rs`, which handles back-pressure and connection shutdown.
@@ -11,9 +11,7 @@
 mod acceptor;
 mod connector;
 mod fault;
-mod layer;
 mod linger;
-mod mac_stream;
 mod mutual;
 mod pem;
 mod session;

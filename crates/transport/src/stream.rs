@@ -15,44 +15,35 @@ use tokio::net::TcpStream;
 
 use crate::connector::server_name;
 use crate::fault::TlsFault;
-use crate::layer::Layer;
-use crate::mac::{MacReader, MacWriter};
-use crate::mac_stream::MacStream;
 use crate::session::{BINDING_BYTES, Session};
 
-/// A plain, TLS or MAC-protected TCP stream. Waiting for readiness is cancel-safe, because it moves no bytes.
+/// A TCP stream, with or without TLS. Waiting for readiness is cancel-safe, because it moves no bytes.
 ///
 /// # Invariants
 /// 1. A plain stream passes every call straight to the socket, with no copy or allocation.
-/// 2. Other streams buffer at most 64 KiB of outgoing plaintext, and accept no more until it is written.
-/// 3. Decrypted or verified bytes that are still unread make the stream readable immediately.
+/// 2. A TLS stream buffers at most 64 KiB of outgoing plaintext, and accepts no more until it is written.
+/// 3. Decrypted bytes that are still unread make the stream readable immediately.
 #[derive(Debug)]
 pub struct Stream {
     socket: TcpStream,
-    layer: Option<Layer>,
+    session: Option<Box<Session>>,
 }
 
 impl Stream {
     /// A stream without TLS.
     #[must_use]
     pub const fn plain(socket: TcpStream) -> Self {
-        Self { socket, layer: None }
-    }
-
-    /// A stream of MAC-protected frames. Each side's `opener` must have the key of the other side's `sealer`.
-    #[must_use]
-    pub fn sealed(socket: TcpStream, opener: MacReader, sealer: MacWriter) -> Self {
-        Self { socket, layer: Some(Layer::Sealed(Box::new(MacStream::new(opener, sealer)))) }
+        Self { socket, session: None }
     }
 
     pub(crate) fn with_tls(socket: TcpStream, connection: rustls::Connection) -> Self {
-        Self { socket, layer: Some(Layer::Tls(Box::new(Session::new(connection)))) }
+        Self { socket, session: Some(Box::new(Session::new(connection))) }
     }
 
     /// Whether the stream uses TLS.
     #[must_use]
     pub fn is_tls(&self) -> bool {
-        matches!(self.layer, Some(Layer::Tls(_)))
+        self.session.is_some()
     }
 
     /// Turns on TCP keepalive, so that an idle stream fails about two minutes after its peer has vanished.
@@ -70,10 +61,7 @@ impl Stream {
     /// # Errors
     /// [`TlsFault::Certificate`](crate::TlsFault) if it does not match or the peer presented none.
     pub fn check_peer_name(&self, host: &str) -> io::Result<()> {
-        let shown = match &self.layer {
-            Some(Layer::Tls(session)) => session.peer_certificate(),
-            _ => None,
-        };
+        let shown = self.session.as_ref().and_then(|session| session.peer_certificate());
         let Some(shown) = shown else {
             return Err(TlsFault::Certificate { reason: "no certificate was presented".to_owned() }.into_io());
         };
@@ -90,7 +78,7 @@ impl Stream {
     /// # Source
     /// RFC 9266.
     pub fn binding(&self) -> io::Result<Option<[u8; BINDING_BYTES]>> {
-        let Some(Layer::Tls(session)) = &self.layer else { return Ok(None) };
+        let Some(session) = &self.session else { return Ok(None) };
         session.binding().map(Some).map_err(|error| TlsFault::from(error).into_io())
     }
 
@@ -117,9 +105,9 @@ impl Stream {
     /// `WouldBlock` if no data is available, an I/O error, or a [`TlsFault`](crate::TlsFault).
     #[inline]
     pub fn try_read_buf(&mut self, into: &mut BytesMut) -> io::Result<usize> {
-        match &mut self.layer {
+        match &mut self.session {
             None => self.socket.try_read_buf(into),
-            Some(layer) => layer.read(&self.socket, into),
+            Some(session) => session.read(&self.socket, into),
         }
     }
 
@@ -156,7 +144,7 @@ impl Stream {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_readable(context))?;
         into.reserve(room_bytes);
-        match &mut self.layer {
+        match &mut self.session {
             None => {
                 let read = pin!(self.socket.read_buf(into)).poll(context);
                 if read.is_pending() && into.is_empty() {
@@ -165,7 +153,7 @@ impl Stream {
                 }
                 read
             }
-            Some(layer) => Poll::Ready(layer.read(&self.socket, into)),
+            Some(session) => Poll::Ready(session.read(&self.socket, into)),
         }
     }
 
@@ -176,9 +164,9 @@ impl Stream {
     /// `WouldBlock` if the socket accepts nothing now, or an I/O error.
     #[inline]
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match &mut self.layer {
+        match &mut self.session {
             None => self.socket.try_write(bytes),
-            Some(layer) => layer.write(&self.socket, bytes),
+            Some(session) => session.write(&self.socket, bytes),
         }
     }
 
@@ -187,9 +175,9 @@ impl Stream {
     /// # Errors
     /// `WouldBlock` if bytes are buffered and the socket accepts nothing now, or an I/O error.
     pub fn try_flush(&mut self) -> io::Result<usize> {
-        match &mut self.layer {
+        match &mut self.session {
             None => Ok(0),
-            Some(layer) => layer.flush(&self.socket),
+            Some(session) => session.flush(&self.socket),
         }
     }
 
@@ -197,7 +185,7 @@ impl Stream {
     #[inline]
     #[must_use]
     pub fn wants_write(&self) -> bool {
-        self.layer.as_ref().is_some_and(|layer| layer.wants_write())
+        self.session.as_ref().is_some_and(|session| session.wants_write())
     }
 
     /// Completes the handshake, so that its failure can be told apart from others. Optional: reading also drives it.
@@ -205,7 +193,7 @@ impl Stream {
     /// # Errors
     /// A [`TlsFault`](crate::TlsFault), `UnexpectedEof` if the peer disconnects first, or an I/O error.
     pub async fn handshake(&mut self) -> io::Result<()> {
-        let Some(Layer::Tls(session)) = &mut self.layer else { return Ok(()) };
+        let Some(session) = &mut self.session else { return Ok(()) };
         while session.is_handshaking() {
             would_block(session.flush(&self.socket))?;
             let both = Interest::READABLE | Interest::WRITABLE;
@@ -222,17 +210,17 @@ impl Stream {
     /// Queues the close notification, if any, flushes as much as the socket accepts, and returns the socket.
     #[must_use]
     pub fn finish(mut self) -> TcpStream {
-        if let Some(layer) = &mut self.layer {
-            layer.announce_end();
+        if let Some(session) = &mut self.session {
+            session.announce_end();
             // The caller has already flushed or does not care, so only the close notification is at stake.
-            let _ = layer.flush(&self.socket);
+            let _ = session.flush(&self.socket);
         }
         self.socket
     }
 
     /// Continues without TLS, to tell a non-TLS peer ([`TlsFault::NotTls`](crate::TlsFault)) which protocol to use.
     pub fn drop_tls(&mut self) {
-        self.layer = None;
+        self.session = None;
     }
 
     /// Sends the close notification, flushes, and shuts down the write side.
@@ -244,7 +232,7 @@ impl Stream {
     }
 
     fn can_read_now(&self) -> bool {
-        self.layer.as_ref().is_some_and(|layer| layer.is_readable())
+        self.session.as_ref().is_some_and(|session| session.is_readable())
     }
 
     /// Polls until the socket is readable, or writable while outgoing bytes are buffered.
@@ -263,8 +251,8 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         loop {
-            let Some(layer) = &mut this.layer else { return Pin::new(&mut this.socket).poll_read(context, into) };
-            if would_block(layer.read(&this.socket, into))?.is_some() {
+            let Some(session) = &mut this.session else { return Pin::new(&mut this.socket).poll_read(context, into) };
+            if would_block(session.read(&this.socket, into))?.is_some() {
                 return Poll::Ready(Ok(()));
             }
             ready!(this.poll_moved(context))?;
@@ -277,8 +265,8 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         loop {
-            let Some(layer) = &mut this.layer else { return Pin::new(&mut this.socket).poll_write(context, bytes) };
-            if let Some(written) = would_block(layer.write(&this.socket, bytes))? {
+            let Some(session) = &mut this.session else { return Pin::new(&mut this.socket).poll_write(context, bytes) };
+            if let Some(written) = would_block(session.write(&this.socket, bytes))? {
                 return Poll::Ready(Ok(written));
             }
             ready!(this.socket.poll_write_ready(context))?;
@@ -291,7 +279,7 @@ impl AsyncWrite for Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        match &this.layer {
+        match &this.session {
             None => Pin::new(&mut this.socket).poll_write_vectored(context, slices),
             Some(_) => {
                 let first = slices.iter().find(|slice| !slice.is_empty()).map_or(&[][..], |slice| slice);
@@ -301,16 +289,16 @@ impl AsyncWrite for Stream {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.layer.is_none()
+        self.session.is_none()
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        while let Some(layer) = &mut this.layer {
-            if !layer.wants_write() {
+        while let Some(session) = &mut this.session {
+            if !session.wants_write() {
                 break;
             }
-            if would_block(layer.flush(&this.socket))?.is_none() {
+            if would_block(session.flush(&this.socket))?.is_none() {
                 ready!(this.socket.poll_write_ready(context))?;
             }
         }
@@ -318,8 +306,8 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(layer) = &mut self.layer {
-            layer.announce_end();
+        if let Some(session) = &mut self.session {
+            session.announce_end();
         }
         ready!(self.as_mut().poll_flush(context))?;
         Pin::new(&mut self.socket).poll_shutdown(context)

@@ -45,4 +45,4 @@ fn first_name(path: &str) -> &str {
 
 /// From the lowest layer to the highest.
 const ORDER: &str = "api base connections read write engine consume links dead_letters moves schedules waiting tasks \
-                     cluster admin calls host compat node drive";
+                     cluster admin calls host node drive";

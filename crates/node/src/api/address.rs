@@ -12,8 +12,6 @@ pub(crate) enum Address {
     Call(u64),
     /// A client's stream from another node.
     Stream(u64),
-    /// A 0.2.0 node, which forwards the requests of many clients.
-    Forwarder(u64),
 }
 
 /// An address and one of its subscriptions.

@@ -133,12 +133,6 @@ pub enum Output {
         to: NodeId,
         message: Box<CatchUpMessage>,
     },
-    /// Send the responses to its forwarded requests to a 0.2.0 node. Lost messages are resent.
-    SendForward {
-        /// The node.
-        to: NodeId,
-        message: Bytes,
-    },
     /// Send to another node immediately; it calls `handle_peer_frame`. Lost frames are resent.
     SendCalls {
         /// The node.

@@ -1,4 +1,4 @@
-//! Messages between nodes: log replication, catch-up, forwarded requests and calls. The driver transports the bytes.
+//! Messages between nodes: log replication, catch-up and calls. The driver transports the bytes.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerBytesError, PeerMessage};
@@ -16,8 +16,6 @@ pub enum PeerFrame {
     Log(PeerMessage),
     /// File transfer: a snapshot for a follower that cannot catch up from the log, or repair data.
     CatchUp(Box<CatchUpMessage>),
-    /// Requests that a 0.2.0 node forwards, or their responses. The node decodes and validates them.
-    Forward(Bytes),
     /// Calls and streams.
     Calls(CallFrame),
     /// The leader of a shard.
@@ -41,7 +39,7 @@ impl PeerFrame {
     pub fn is_bulk(&self) -> bool {
         match self {
             Self::Log(message) => message.is_of_log(),
-            Self::CatchUp(_) | Self::Forward(_) | Self::Calls(_) => true,
+            Self::CatchUp(_) | Self::Calls(_) => true,
             Self::Leads(_) => false,
         }
     }
@@ -52,7 +50,7 @@ impl PeerFrame {
         match self {
             Self::Calls(frame) => is_host(frame.to),
             Self::Leads(_) => true,
-            Self::Log(_) | Self::CatchUp(_) | Self::Forward(_) => false,
+            Self::Log(_) | Self::CatchUp(_) => false,
         }
     }
 
@@ -84,7 +82,6 @@ impl PeerFrame {
                     }
             }
             Self::Calls(frame) => frame.held_bytes(),
-            Self::Forward(message) => message.len(),
             Self::Leads(_) => size_of::<Announcement>(),
         }
     }
@@ -94,7 +91,6 @@ impl PeerFrame {
         match self {
             Self::Log(message) => message.encode(shard, out),
             Self::CatchUp(message) => message.encode(shard, out),
-            Self::Forward(message) => out.extend_from_slice(message),
             Self::Calls(frame) => frame.encode(shard, out),
             Self::Leads(announcement) => announcement.encode(shard, out),
         }
@@ -107,9 +103,6 @@ impl PeerFrame {
     /// # Source
     /// P11.
     pub fn decode(bytes: Bytes) -> Result<(ShardId, Self), PeerFrameError> {
-        if bytes.starts_with(b"MMQF") {
-            return Ok((ShardId::ZERO, Self::Forward(bytes)));
-        }
         if let Some((shard, announcement)) = Announcement::decode(&bytes) {
             return Ok((shard, Self::Leads(announcement)));
         }

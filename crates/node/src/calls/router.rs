@@ -54,7 +54,7 @@ pub(crate) struct View {
 pub(crate) enum Leader {
     Unknown,
     Local { is_ready: bool },
-    Remote { raft_id: u64, epoch: Epoch, has_streams: bool },
+    Remote { raft_id: u64, epoch: Epoch },
 }
 
 #[derive(Debug)]

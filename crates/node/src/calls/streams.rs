@@ -118,10 +118,6 @@ impl Router {
         self.streams.all.contains_key(&connection)
     }
 
-    pub(crate) fn has_waiting_streams(&self) -> bool {
-        !self.streams.waiting.is_empty()
-    }
-
     /// Whether a stream expects a reply from another node.
     pub(crate) fn awaits_replies(&self) -> bool {
         self.streams.remote.iter().any(|connection| self.streams.all[connection].awaited > 0)
@@ -168,7 +164,7 @@ impl Router {
     fn bind(&mut self, view: &View, connection: ConnectionId) -> bool {
         let route = match view.leader {
             Leader::Local { .. } => Route::Local,
-            Leader::Remote { has_streams: true, .. } if view.fence.is_none() => {
+            Leader::Remote { .. } if view.fence.is_none() => {
                 let is_usable =
                     self.link.as_ref().is_some_and(|link| link.is_confirmed && link.paused_until <= view.now);
                 // The leader answers this at once, and needs it for the first delivery.
@@ -310,7 +306,7 @@ impl Router {
     }
 
     /// Ends the streams that have waited for a leader for at least `waited_ms`.
-    pub(crate) fn refuse_waiting(&mut self, view: &View, waited_ms: u64, failure: &Failure) {
+    fn refuse_waiting(&mut self, view: &View, waited_ms: u64, failure: &Failure) {
         let leaderless_ms = self.streams.leaderless_since.map_or(0, |since| view.now.since_ms(since));
         let is_isolated = leaderless_ms >= ISOLATED_MS || view.fence.is_some();
 
@@ -331,9 +327,7 @@ impl Router {
         let oldest = self.streams.waiting.values().min().copied();
         let is_reached = match view.leader {
             Leader::Local { .. } => true,
-            Leader::Remote { has_streams, .. } => {
-                has_streams && self.link.as_ref().map_or(oldest.is_none(), |link| link.is_confirmed)
-            }
+            Leader::Remote { .. } => self.link.as_ref().map_or(oldest.is_none(), |link| link.is_confirmed),
             Leader::Unknown => false,
         };
         self.streams.leaderless_since = if is_reached { None } else { self.streams.leaderless_since.or(oldest) };
@@ -354,7 +348,7 @@ impl Router {
 
     /// Sends this node's clock while streams need the link, and closes a link on which nothing comes back.
     fn probe_link(&mut self, view: &View) {
-        let is_wanted = self.has_waiting_streams() && matches!(view.leader, Leader::Remote { has_streams: true, .. });
+        let is_wanted = !self.streams.waiting.is_empty() && matches!(view.leader, Leader::Remote { .. });
         let is_used = !self.streams.remote.is_empty();
         let Some(link) = &mut self.link else { return };
         if !is_used && !is_wanted {
@@ -408,7 +402,7 @@ mod tests {
             now: MonotonicTime::ZERO,
             position: Position::default(),
             apply_version: 3,
-            leader: Leader::Remote { raft_id: 9, epoch: Epoch::new(1), has_streams: true },
+            leader: Leader::Remote { raft_id: 9, epoch: Epoch::new(1) },
             has_replica: true,
             holds_writes: false,
             awaits_transferee: false,

@@ -2,9 +2,8 @@
 //!
 //! # Invariants
 //! 1. Responses are sent in request order, regardless of the order in which they complete.
-//! 2. Positions reported to a connection never decrease (P10), with two exceptions. A command's result carries its
-//!    exact position even after a slower response, or it would appear later than a delivery that it caused. A relay
-//!    connection, which carries many clients of another node, gets every position unchanged.
+//! 2. Positions reported to a connection never decrease (P10), with one exception. A command's result carries its
+//!    exact position even after a slower response, or it would appear later than a delivery that it caused.
 
 mod cuts;
 mod returning_producers;
@@ -52,8 +51,6 @@ struct Connection {
     acked_round: u64,
     /// The highest position reported so far.
     reported: Position,
-    /// Whether it carries requests forwarded by another node.
-    is_relay: bool,
     /// Whether it reads too slowly. Meanwhile it gets no new leases, and no records are read for it.
     is_congested: bool,
     /// Whether it is being evicted for reading too slowly.
@@ -73,8 +70,7 @@ struct CompletedReply {
 
 impl Connections {
     pub(crate) fn open(&mut self, address: Address) {
-        let is_relay = matches!(address, Address::Forwarder(_));
-        self.open.insert(address, Connection { is_relay, ..Connection::default() });
+        self.open.insert(address, Connection::default());
     }
 
     /// Closes a connection and returns the members that were subscribed on it; `None` if it was not open.
@@ -243,7 +239,7 @@ impl Connections {
     }
 
     pub(crate) fn are_clients_answered(&self) -> bool {
-        self.open.values().all(|open| open.is_relay || open.head == open.next_slot)
+        self.open.values().all(|open| open.head == open.next_slot)
     }
 
     /// Takes the responses that are ready for one connection.
@@ -285,13 +281,10 @@ impl Connection {
         self.head += 1;
         let before = self.reported;
         self.reported = before.max(reply.position);
-        if !self.is_relay && !is_exact {
+        if !is_exact {
             reply.position = self.reported;
         }
-        assert!(
-            self.is_relay || is_exact || reply.position >= before,
-            "invariant 2, P10: a position went back from {before:?}"
-        );
+        assert!(is_exact || reply.position >= before, "invariant 2, P10: a position went back from {before:?}");
         self.replies.push(reply);
     }
 }
@@ -334,17 +327,6 @@ mod tests {
             numbers.extend(replies.iter().map(|reply| reply.position.commit_index.get()));
         }
         numbers
-    }
-
-    #[test]
-    fn relay_gets_exact_positions() {
-        let mut connections = Connections::default();
-        let id = Address::Forwarder(1);
-        connections.open(id);
-        connections.take_slots(id, 2, false);
-        connections.respond(ReplySlot { address: id, slot: 1 }, reply(1));
-        connections.respond(ReplySlot { address: id, slot: 0 }, reply(2));
-        assert_eq!(sent(&mut connections), [2, 1]);
     }
 
     #[test]

@@ -171,7 +171,7 @@ impl Host {
         match frame {
             PeerFrame::Leads(announcement) => self.has_news |= self.routers.note_leader(shard, *announcement),
             PeerFrame::Calls(frame) => self.routers.handle_frame(shard, frame),
-            PeerFrame::Log(_) | PeerFrame::CatchUp(_) | PeerFrame::Forward(_) => {}
+            PeerFrame::Log(_) | PeerFrame::CatchUp(_) => {}
         }
     }
 

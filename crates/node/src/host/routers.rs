@@ -249,7 +249,7 @@ impl<P> Routers<P> {
     }
 
     fn with_router(&mut self, shard: ShardId, input: impl FnOnce(&mut Router, &View)) {
-        let remote = |Announcement { raft_id, epoch }| Leader::Remote { raft_id, epoch, has_streams: true };
+        let remote = |Announcement { raft_id, epoch }| Leader::Remote { raft_id, epoch };
         let view = View {
             leader: self.way(shard).current_leader().map_or(Leader::Unknown, remote),
             now: self.now,

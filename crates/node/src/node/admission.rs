@@ -53,14 +53,10 @@ impl Node {
         }
     }
 
-    /// Moves parked requests into the new open batch.
+    /// Moves parked requests into the new open batch, even during a transfer: streams admit nothing then, so these came before it.
     pub(crate) fn admit_overflow(&mut self, now: Now) {
-        // Streams admit nothing during a transfer, so their parked requests came before it and must be answered.
-        let is_transferring = self.cluster.transfers.is_transferring();
-        let is_due = |address| !is_transferring || !matches!(address, Address::Forwarder(_));
-
         while !self.engine.writes.batch().is_full() && !self.lacks_placement() {
-            let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|parked| is_due(parked.to.address)) else {
+            let Some(parked) = self.engine.writes.proposer_mut().unpark_if(|_| true) else {
                 return;
             };
             self.add_request(now, parked.to, parked.request);

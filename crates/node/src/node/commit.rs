@@ -232,6 +232,6 @@ impl Positions {
 fn to_response(address: Address, outcome: Outcome, state: &State) -> Result<Response, Failure> {
     match address {
         Address::Call(_) => calls::serve::to_response(outcome, state),
-        Address::Client(_) | Address::Stream(_) | Address::Forwarder(_) => connections::to_response(outcome, state),
+        Address::Client(_) | Address::Stream(_) => connections::to_response(outcome, state),
     }
 }

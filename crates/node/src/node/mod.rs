@@ -34,7 +34,6 @@ use crate::calls::Calls;
 use crate::calls::serve::divert;
 use crate::cluster::Cluster;
 use crate::cluster::peers::note_timestamps;
-use crate::compat::Compat;
 use crate::consume::Consumers;
 use crate::dead_letters::forwarder::Forwarder;
 use crate::dead_letters::moves::Movers;
@@ -55,7 +54,6 @@ pub struct Node {
     engine: Engine,
     consumers: Consumers,
     calls: Calls,
-    compat: Compat,
     admin: Admin,
     cluster: Cluster,
     tasks: Tasks,
@@ -74,7 +72,6 @@ impl Node {
     fn new(base: Base, checkpoints: Checkpoints) -> Self {
         Self {
             calls: Calls::new(&base.config),
-            compat: Compat::default(),
             engine: Engine::new(base),
             consumers: Consumers::default(),
             admin: Admin::default(),
@@ -189,7 +186,6 @@ impl Node {
                 self.calls.followers.send(now.monotonic, number, output);
                 self.execute_routed(now);
             }
-            Address::Forwarder(index) => self.compat.forwarders.collect(index, output),
         }
         None
     }

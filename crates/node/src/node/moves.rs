@@ -42,7 +42,7 @@ impl Node {
             _ if !is_misrouted => {}
             Address::Call(_) if Mutant::MovedMeansGone.is_on() => return false,
             Address::Call(slot) => self.engine.connections.finish_call(slot, moved()),
-            Address::Client(_) | Address::Stream(_) | Address::Forwarder(_) => self.engine.connections.cut(to),
+            Address::Client(_) | Address::Stream(_) => self.engine.connections.cut(to),
         }
         is_misrouted
     }
@@ -75,7 +75,7 @@ impl Node {
         match address {
             Address::Client(connection) => self.calls.router.cut_local(connection),
             Address::Stream(number) => self.calls.followers.cut(number),
-            Address::Call(_) | Address::Forwarder(_) => {}
+            Address::Call(_) => {}
         }
         self.execute_routed(now);
         true

@@ -32,7 +32,6 @@ impl Node {
         match frame {
             PeerFrame::Log(message) => self.handle_peer(now, message),
             PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
-            PeerFrame::Forward(message) => self.handle_forward(now, message),
             PeerFrame::Calls(calls) => self.handle_call_frame(now, &calls),
             PeerFrame::Leads(_) => {}
         }

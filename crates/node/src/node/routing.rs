@@ -1,8 +1,7 @@
 //! Connects calls and streams to the subsystems that serve them.
 
-use bytes::Bytes;
 use mortarmq_calls::{Call, StreamOutput};
-use mortarmq_types::{NodeId, ShardId};
+use mortarmq_types::ShardId;
 
 use crate::api::announcement::Announcement;
 use crate::api::call_frame::{CallFrame, FrameKind};
@@ -35,11 +34,6 @@ impl Node {
     pub fn handle_call_abandoned(&mut self, now: Now, id: u64) {
         self.turn(now);
         self.with_router(now, |router, view| router.handle_call_abandoned(view, id));
-    }
-
-    /// Records the version of a peer's latest handshake, before any frame of that link.
-    pub fn handle_peer_version(&mut self, node: NodeId, handshake_version: u16) {
-        self.compat.handle_peer_version(node, handshake_version);
     }
 
     /// Returns the counters of calls.
@@ -83,15 +77,6 @@ impl Node {
         }
     }
 
-    /// Admits the requests that a 0.2.0 node forwards.
-    pub(super) fn handle_forward(&mut self, now: Now, message: Bytes) {
-        self.turn(now);
-        let Some((address, requests)) = self.compat.forwarders.receive(&mut self.engine, message) else { return };
-        for request in requests {
-            self.admit(now, address, request);
-        }
-    }
-
     pub(super) fn tick_calls(&mut self, now: Now) {
         if !self.calls.begin_tick(now.monotonic) {
             return;
@@ -102,10 +87,8 @@ impl Node {
         }
 
         let view = self.view(now);
-        let is_catching_up = self.is_catching_up() || self.is_rejoining();
         self.calls.followers.tick();
         self.calls.router.tick(&view);
-        self.compat.tick(&self.engine.base, &mut self.calls.router, &view, is_catching_up);
         self.execute_routed(now);
     }
 
@@ -144,7 +127,7 @@ impl Node {
 
         let raft_id = self.engine.base.replica.id();
         let frame = self.calls.router.poll_frame().or_else(|| self.calls.followers.poll_frame(raft_id));
-        frame.map(Output::from).or_else(|| self.compat.forwarders.poll())
+        frame.map(Output::from)
     }
 
     /// Advances a planned transfer, which waits for the streams whose requests would otherwise have an unknown outcome.
@@ -162,7 +145,6 @@ impl Node {
         }
 
         self.calls.followers.end_leadership();
-        self.compat.forwarders.end_leadership(&mut self.engine.connections);
         self.with_router(now, Router::handle_role);
     }
 
@@ -177,8 +159,7 @@ impl Node {
         let leader = match base.replica.leader() {
             _ if base.is_leader() => Leader::Local { is_ready: base.is_ready() },
             Some(raft_id) if base.leader() == Some(node_of(raft_id)) && raft_id != base.replica.id() => {
-                let has_streams = self.compat.has_streams(node_of(raft_id));
-                Leader::Remote { raft_id, epoch: base.replica.epoch(), has_streams }
+                Leader::Remote { raft_id, epoch: base.replica.epoch() }
             }
             Some(_) | None => Leader::Unknown,
         };

@@ -65,14 +65,6 @@ impl Replica {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Whether this replica may ask for the leadership: it votes, is not stopping, and has had no write unsynced for half an
-    /// election timeout.
-    #[must_use]
-    pub fn can_lead(&self) -> bool {
-        let is_syncing = self.ready_queue.oldest_tick().is_none_or(|tick| self.tick - tick < ELECTION_TICKS as u64 / 2);
-        is_syncing && !self.stands_aside && self.members.voters().contains(&self.id())
-    }
-
     /// Makes this replica avoid leadership from now on. It campaigns only if no other node could be elected, declines transfers,
     /// and, if it leads, retries transferring leadership until that succeeds. It still votes and acknowledges. A single voter
     /// keeps leading.

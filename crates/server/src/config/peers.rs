@@ -7,7 +7,7 @@ use mortarmq_transport::MutualFiles;
 use mortarmq_types::NodeId;
 use serde::Deserialize;
 
-use super::{Config, ConfigError, Source};
+use super::{ConfigError, Source};
 use crate::cluster::peers::Secret;
 
 /// An entry of `peers`.
@@ -64,15 +64,6 @@ impl Cluster {
     #[must_use]
     pub fn tls_of(&self, node: NodeId) -> Option<(&MutualFiles, &str)> {
         Some((self.tls.as_ref()?, self.host(node)))
-    }
-}
-
-impl Config {
-    /// The number of pools of up to `max_connections` descriptors: one per client listener and, in a cluster, one for the
-    /// connections that followers of release 0.2.0 proxy.
-    #[must_use]
-    pub fn connection_pools(&self) -> u32 {
-        self.client_listeners() + u32::from(self.cluster.is_some())
     }
 }
 

@@ -68,7 +68,7 @@ pub struct TooFewFiles {
 /// Raises the soft open file limit to the hard limit, and divides the descriptors that storage does not need among the
 /// listeners.
 pub(crate) fn permits(config: &Config, other_replicas: usize) -> Result<Permits, TooFewFiles> {
-    let (max_connections, pools) = (config.max_connections, config.connection_pools());
+    let (max_connections, pools) = (config.max_connections, config.client_listeners());
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.or(OPEN_FILES_MAX);
     let is_lower = current.is_some_and(|current| current < wanted.unwrap_or(u64::MAX));

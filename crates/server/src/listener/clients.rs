@@ -55,7 +55,7 @@ impl ClientHandler {
     }
 
     /// Serves a connection until it ends.
-    pub(crate) async fn serve(&self, stream: FrameStream, remote_ip: IpAddr, local_ip: Option<IpAddr>) {
+    async fn serve(&self, stream: FrameStream, remote_ip: IpAddr, local_ip: Option<IpAddr>) {
         // The upgrade fails once the listener has shut down; drop the late connection.
         let Some(_alive) = self.alive.upgrade() else { return };
 

@@ -254,7 +254,7 @@ fn thread_counters_appear_in_scrape() {
     metrics.count_connection_opened();
     metrics.count_connection_opened();
     metrics.count_connection_closed();
-    metrics.count_connection_refused();
+    metrics.meters.connections_refused.inc();
     let text = render(&metrics, None, true);
     let rows = [
         ("mortarmq_requests_total{op=\"PUB\",code=\"OK\"}", 2),

@@ -8,7 +8,7 @@ use mortarmq_node::{
 use mortarmq_service::Responder;
 use mortarmq_service::pipeline::channel::ConnectionSender;
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{ConnectionId, NodeId};
+use mortarmq_types::ConnectionId;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// An input to the shard loop.
@@ -29,8 +29,6 @@ pub(crate) enum Event {
     Gauges { responder: oneshot::Sender<Gauges> },
     /// A message from a peer. The permit is released once the message is handled.
     Peer { frame: Box<PeerFrame>, permit: Option<OwnedSemaphorePermit> },
-    /// A peer has opened a link with this version of the handshake.
-    PeerVersion { node: NodeId, version: u16 },
     /// A node that has lost its data requests readmission.
     AdmissionRequest { peer: Peer, apply_version_max: u32 },
     /// A batch is durable. `took` is the duration of the write, and `may_prepare` whether its file has space left to prepare.
@@ -99,7 +97,6 @@ impl Event {
             | Self::DetachedCall { .. }
             | Self::Gauges { .. }
             | Self::Peer { .. }
-            | Self::PeerVersion { .. }
             | Self::BeginShutdown
             | Self::JournalWritten { .. }
             | Self::JournalPrepared

@@ -233,7 +233,6 @@ impl ShardLoop {
                 self.node.handle_peer_frame(now, *frame);
                 drop(permit);
             }
-            Event::PeerVersion { node, version } => self.node.handle_peer_version(node, version),
             Event::AdmissionRequest { peer, apply_version_max } => {
                 self.node.handle_admission_request(now, peer, apply_version_max);
             }
@@ -336,7 +335,6 @@ impl ShardLoop {
                 }
                 Output::SendPeer { to, message } => self.channels.peers.send(to, shard, PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.channels.peers.send(to, shard, PeerFrame::CatchUp(message)),
-                Output::SendForward { to, message } => self.channels.peers.send(to, shard, PeerFrame::Forward(message)),
                 Output::SendCalls { to, frame } => self.channels.peers.send(to, shard, PeerFrame::Calls(frame)),
                 Output::Announce(announcement) => self.channels.peers.announce(shard, announcement),
                 Output::Misrouted { id, call } => self.pass_to_host(id, call),

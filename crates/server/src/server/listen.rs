@@ -14,8 +14,6 @@ use crate::admin::listener::AdminListener;
 use crate::admin::serve::{self, HttpServer};
 use crate::admin::sqs::SqsHandle;
 use crate::cluster::certificates::Certificates;
-use crate::cluster::peers::PeerEndpoint;
-use crate::compat::ProxiedClients;
 use crate::config::Config;
 use crate::host::open_files::Permits;
 use crate::listener::clients::{ClientHandler, ClientProcess};
@@ -35,7 +33,7 @@ type Bound = (TcpListener, SocketAddr);
 impl Listeners<'_> {
     /// Binds every listener before it serves any, so that all accept connections once `/readyz` succeeds. Each client
     /// connection holds a clone of `alive`.
-    pub(super) fn open(&self, alive: mpsc::Sender<()>, entry: Option<&PeerEndpoint>) -> Result<Addresses, StartError> {
+    pub(super) fn open(&self, alive: mpsc::Sender<()>) -> Result<Addresses, StartError> {
         let Self { process: Process { runtime, .. }, config, .. } = self;
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
@@ -57,13 +55,10 @@ impl Listeners<'_> {
             let listener = self.listener(listener, ListenerKind::WebSocket);
             runtime.spawn(handler.clone().listen(listener, Some(Arc::new(config.ws_origins.clone())), alive.clone()));
         }
-        runtime.spawn(handler.clone().listen(self.listener(listener, ListenerKind::Client), None, alive));
+        runtime.spawn(handler.listen(self.listener(listener, ListenerKind::Client), None, alive));
 
         if let Some(listener) = sqs_listener {
             self.serve_sqs(listener);
-        }
-        if let Some(entry) = entry {
-            entry.serve_proxied(ProxiedClients::new(handler, self.permits.clients));
         }
         self.serve_http(admin_listener, http_listener);
 

@@ -210,7 +210,6 @@ impl World {
                 }
                 Output::SendPeer { to, message } => self.send_frame(node, to, &PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.send_frame(node, to, &PeerFrame::CatchUp(message)),
-                Output::SendForward { to, message } => self.send_frame(node, to, &PeerFrame::Forward(message)),
                 Output::SendCalls { to, frame } => self.send_frame(node, to, &PeerFrame::Calls(frame)),
                 Output::Announce(announcement) => self.announce(node, announcement),
                 Output::Misrouted { id, call } => self.pass_call_on(node, id, call),
@@ -317,7 +316,6 @@ impl World {
             Input::Peer { frame } => match &**frame {
                 PeerFrame::Log(message) => ("in peer", message.from() >> 32),
                 PeerFrame::CatchUp(message) => ("in catch-up", message.from >> 32),
-                PeerFrame::Forward(_) => ("in forwarded", 0),
                 PeerFrame::Calls(frame) => ("in calls", frame.from >> 32),
                 PeerFrame::Leads(_) => ("in announcement", 0),
             },

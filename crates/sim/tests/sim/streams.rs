@@ -1,12 +1,11 @@
-//! Streams from a follower to the leader: order, breaks, flow control, and peers of release 0.2.0.
+//! Streams from a follower to the leader: order, breaks and flow control.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-use bytes::{BufMut as _, BytesMut};
 use mortarmq_node::{
-    AdminOperation, Call, CatalogChange, ErrorCode, Node, Outcome, Output, PeerFrame, Request, Response,
-    ScheduleChange, Source, Subscribe,
+    AdminOperation, Call, CatalogChange, ErrorCode, Node, Outcome, Output, Request, Response, ScheduleChange, Source,
+    Subscribe,
 };
 use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_sim::plan::{Settings, Shape};
@@ -14,7 +13,7 @@ use mortarmq_sim::script::{Load, Script};
 use mortarmq_types::{ConnectionId, DeliveryId, Partition, PathId, Seq, TopicIncarnation};
 use mortarmq_util::testing::Sample;
 
-use crate::support::{followers, idle, message, message_with, node_id, set_disk_low, subscribe};
+use crate::support::{followers, idle, message, message_with, node_id, subscribe};
 
 const UNKNOWN: Option<(ErrorCode, Outcome)> = Some((ErrorCode::QuorumLost, Outcome::Unknown));
 const LEADERLESS: Option<(ErrorCode, Outcome)> = Some((ErrorCode::ReadOnlyDegraded, Outcome::Refused));
@@ -42,12 +41,6 @@ impl Cluster {
         let mut cluster = Self::new(settings);
         cluster.send(Request::Metadata { names: Vec::new() });
         assert_eq!(cluster.errors(1), [None]);
-        cluster
-    }
-
-    fn with_old_leader(seed: u64) -> Self {
-        let mut cluster = Self::new(Settings { apply_version: 2, ..Script::settings(seed) });
-        cluster.sim.with_node(cluster.origin, |node, _| node.handle_peer_version(node_id(cluster.leader), 1));
         cluster
     }
 
@@ -299,57 +292,6 @@ fn owners_wait_for_version_3() {
     });
     cluster.send(Request::DeleteOwned { name: "t".into(), owner: "ada".into() });
     assert_eq!(cluster.errors(2), [None, Some((ErrorCode::Forbidden, Outcome::Refused))]);
-}
-
-#[test]
-fn origin_takes_over_from_old_leader() {
-    let mut cluster = Cluster::with_old_leader(62);
-    cluster.sim.run_for(2000);
-    assert_eq!(cluster.sim.leader(), Some(cluster.leader), "an idle connection needs no leader");
-
-    cluster.publish(1);
-    assert_eq!(cluster.errors(1), [None]);
-    assert_eq!(cluster.sim.leader(), Some(cluster.origin));
-}
-
-#[test]
-fn unfit_origin_leaves_old_leader_alone() {
-    for is_stopping in [true, false] {
-        let mut cluster = Cluster::with_old_leader(63);
-        let frames = cluster.sim.count(|_, output| matches!(output, Output::SendCalls { .. }));
-        if is_stopping {
-            cluster.sim.with_node(cluster.origin, Node::handle_begin_shutdown);
-        } else {
-            set_disk_low(&mut cluster.sim, cluster.origin, true);
-        }
-
-        cluster.publish(1);
-        assert_eq!(cluster.errors(1), [LEADERLESS]);
-        assert_eq!(frames.get(), 0);
-    }
-}
-
-#[test]
-fn old_follower_gets_its_response_again() {
-    let Cluster { mut sim, leader, origin, .. } = Cluster::new(Script::settings(64));
-    let raft_id = |node: usize| (node as u64) << 32 | 1;
-    let before = sim.node(leader).position();
-
-    // Request 1 deletes the topic `t`.
-    let mut frame = BytesMut::from(&b"MMQF\0\x01\x01\0\0\0\0\x4e\0\0\0\0"[..]);
-    for number in [raft_id(origin), raft_id(leader), 9, before.epoch.get(), 1, 0] {
-        frame.put_u64(number);
-    }
-    frame.put_slice(b"\0\0\0\x01\x03\0\0\0\x01t");
-    frame.put_u32(crc32c::crc32c(&frame));
-
-    let responses = sim.count(|_, output| matches!(output, Output::SendForward { message, .. } if message.len() > 72));
-    for count in 1..=2 {
-        sim.with_node(leader, |node, now| node.handle_peer_frame(now, PeerFrame::Forward(frame.clone().freeze())));
-        sim.run_for(20);
-        assert_eq!(responses.get(), count);
-        assert_eq!(sim.node(leader).position().commit_index.get(), before.commit_index.get() + 1);
-    }
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn peer_tls(config: &Config) -> Option<Row> {
 fn open_files(config: &Config) -> Row {
     // A node raises its soft limit to the hard limit.
     let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    limits::open_files(most, config.max_connections, config.connection_pools())
+    limits::open_files(most, config.max_connections, config.client_listeners())
 }
 
 /// The first start creates the data directory. A missing parent is a mistyped path, or a disk that is not mounted.

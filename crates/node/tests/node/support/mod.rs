@@ -325,7 +325,6 @@ impl Rig {
                 Output::GroupExpired { topic, group, dropped } => self.expired.push((topic, group, dropped)),
                 Output::SendPeer { .. }
                 | Output::Notice { .. }
-                | Output::SendForward { .. }
                 | Output::SendCalls { .. }
                 | Output::Misrouted { .. }
                 | Output::Announce(_)

@@ -22,7 +22,6 @@ use super::outgoing::{PeerSender, Queues, probe};
 use super::startup_admin::WaitReason;
 use super::status::PeerStatuses;
 use super::tls::TlsGuard;
-use crate::compat::ProxiedClients;
 use crate::config::Cluster;
 use crate::host::open_files::Permits;
 use crate::runtime::inboxes::Inboxes;
@@ -129,11 +128,6 @@ impl PeerEndpoint {
                 queues.update(&own, &statuses);
             }
         });
-    }
-
-    /// Starts serving connections proxied by other nodes. Called once this node serves.
-    pub(crate) fn serve_proxied(&self, proxied: ProxiedClients) {
-        self.inbound.serve_proxied(proxied);
     }
 
     /// Returns the pending bootstrap, if any, to complete once the first batch is durable.

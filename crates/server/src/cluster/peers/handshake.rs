@@ -13,8 +13,8 @@
 //! | nonce 32 bytes | nonce 32 bytes |
 //! | count u8, the founders' ids u16 each, ascending | proof 32 bytes |
 //!
-//! Version 2 adds streams. Releases 0.1.0 and 0.2.0 both speak version 1, but only 0.1.0 rejects a hello without founders. Links
-//! need no founders, because they compare the cluster id, so no link to a 0.1.0 node comes up.
+//! Links need version 2, which came with release 0.3.0. Queries also accept version 1, so that an older node of another cluster is
+//! still recognized.
 
 use bytes::{Buf, BufMut};
 use hmac::{Hmac, KeyInit, Mac};
@@ -63,12 +63,10 @@ pub(crate) enum Lane {
     Control,
     /// Log entries.
     Log,
-    /// A client connection that a follower of release 0.2.0 proxies to the leader.
-    Clients,
 }
 
 impl Lane {
-    const ALL: [Self; 4] = [Self::Query, Self::Control, Self::Log, Self::Clients];
+    const ALL: [Self; 3] = [Self::Query, Self::Control, Self::Log];
 
     fn number(self) -> u8 {
         self as u8
@@ -86,7 +84,6 @@ impl std::fmt::Debug for Lane {
             Self::Query => "Ask",
             Self::Control => "Words",
             Self::Log => "Log",
-            Self::Clients => "Clients",
         })
     }
 }
@@ -110,6 +107,12 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
+    /// The lowest and highest version that this node accepts on a lane.
+    fn versions_on(&self, lane: Lane) -> (u16, u16) {
+        let (lowest, highest) = self.versions;
+        if lane == Lane::Query { (lowest, highest) } else { (lowest.max(LINK_VERSION_MIN), highest) }
+    }
+
     /// Checks that an incarnation of another node was neither removed nor replaced.
     pub(super) fn check_incarnation(&self, node: NodeId, incarnation: u32) -> Result<(), Refusal> {
         if self.directory.is_removed(node, incarnation) {
@@ -183,9 +186,10 @@ pub(crate) enum Refusal {
     /// The listening node has not learned of the connecting node yet.
     #[error("the other node does not know yet that this node was added")]
     Unknown,
-    /// The listening node runs release 0.1.0. The dialer infers this; it is never sent.
+    /// The listening node runs release 0.1.0 or 0.2.0. The dialer infers this; it is never sent.
     #[error(
-        "the other node runs release 0.1.0; upgrade every node to 0.2.0 first, or stop all nodes and upgrade them at once"
+        "the other node runs a release before 0.3.0; upgrade every node to 0.3.0 first (from 0.1.0, by way of 0.2.0), or stop \
+         all nodes and upgrade them at once"
     )]
     TooOld,
 }
@@ -219,7 +223,7 @@ impl Hello {
     pub(crate) fn new(own: &LocalNode, to: NodeId, lane: Lane, nonce: Nonce) -> Self {
         let cluster = if lane == Lane::Query { None } else { own.cluster };
         Self {
-            versions: own.versions,
+            versions: own.versions_on(lane),
             lane,
             from: own.node,
             to,
@@ -266,13 +270,13 @@ impl Hello {
     }
 
     /// The version of the link, if the listener `own` accepts it.
-    pub(crate) fn version(&self, own: &LocalNode) -> u16 {
+    fn version(&self, own: &LocalNode) -> u16 {
         self.versions.1.min(own.versions.1)
     }
 
     /// Checks whether this node accepts the hello. `is_open` is whether its shard loop is running.
     fn validate(&self, own: &LocalNode, is_open: bool) -> Result<(), Refusal> {
-        if self.version(own) < self.versions.0.max(own.versions.0) {
+        if self.version(own) < self.versions.0.max(own.versions_on(self.lane).0) {
             return Err(Refusal::Version);
         }
         if self.to != own.node || self.from == own.node {
@@ -333,14 +337,18 @@ pub(crate) fn verify_welcome(
         return Err(Refusal::Garbage);
     };
     own.secret.mac(LISTENER_PROOF_LABEL, &[hello_bytes, fields]).verify_slice(proof).map_err(|_| Refusal::Secret)?;
-    match Refusal::from_number(fields[2]) {
+
+    let mut fields = fields;
+    let version = fields.get_u16();
+    match Refusal::from_number(fields.get_u8()) {
+        Some(Refusal::Version) if version < LINK_VERSION_MIN => return Err(Refusal::TooOld),
+        // Only release 0.1.0 rejects a query without founders.
         Some(Refusal::OtherPeers) if hello.nodes.is_empty() => return Err(Refusal::TooOld),
         Some(refusal) => return Err(refusal),
         None => {}
     }
 
-    let mut fields = fields;
-    let (version, _, node) = (fields.get_u16(), fields.get_u8(), fields.get_u16());
+    let node = fields.get_u16();
     let incarnation = fields.get_u32();
     if !(hello.versions.0..=hello.versions.1).contains(&version) {
         return Err(Refusal::Version);
@@ -381,6 +389,8 @@ const SECRET_BYTES_MAX: usize = 1024;
 const MAGIC: u32 = u32::from_be_bytes(*b"MMQL");
 /// The lowest and highest version of the peer protocol that this build speaks.
 pub(crate) const VERSIONS: (u16, u16) = (1, 2);
+/// The first version with streams.
+const LINK_VERSION_MIN: u16 = 2;
 const HELLO_BYTES: usize = 4 + 2 + 2 + 1 + 2 + 2 + 4 + 16 + 32 + 1;
 const PROOF_BYTES: usize = 32;
 const WELCOME_BYTES: usize = 2 + 1 + 2 + 4 + 16 + 32 + PROOF_BYTES;

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Refusal, Welcome, nonce, verify_proof};
+use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Welcome, nonce, verify_proof};
 use super::messages::{read_message, write_message};
 use super::metadata::wall_ms;
 use super::outgoing::query::sender_apply_version;
@@ -25,7 +25,6 @@ use super::report::{REPORT_BYTES_MAX, put_report, read_table};
 use super::status::PeerStatuses;
 use super::tls::{TlsGuard, channel_binding, verify_host};
 use super::{health_report, zone_report};
-use crate::compat::ProxiedClients;
 use crate::runtime::event::Event;
 use crate::runtime::inboxes::Inboxes;
 use crate::runtime::threads::AbortOnPanic;
@@ -41,13 +40,11 @@ struct Published {
     data_state: Option<DataState>,
     /// The destination of peer messages, once the shard loop is running.
     inboxes: Option<Inboxes>,
-    /// The handler of proxied connections, once this node serves.
-    proxied: Option<Arc<ProxiedClients>>,
 }
 
 impl InboundState {
     pub(crate) fn new(own: LocalNode, statuses: Arc<PeerStatuses>) -> Self {
-        Self(Mutex::new(Published { own, statuses, data_state: None, inboxes: None, proxied: None }))
+        Self(Mutex::new(Published { own, statuses, data_state: None, inboxes: None }))
     }
 
     /// Publishes the data directory's new state, which must already be durable.
@@ -59,11 +56,6 @@ impl InboundState {
     pub(crate) fn open(&self, own: LocalNode, inboxes: Inboxes) {
         let mut published = self.published();
         (published.own, published.inboxes) = (own, Some(inboxes));
-    }
-
-    /// Starts serving connections proxied by other nodes. Called once this node serves.
-    pub(crate) fn serve_proxied(&self, proxied: ProxiedClients) {
-        self.published().proxied = Some(Arc::new(proxied));
     }
 
     fn published(&self) -> MutexGuard<'_, Published> {
@@ -93,17 +85,12 @@ impl PeerListener {
                 (Arc::clone(&self.inbound), Arc::clone(&links), Arc::clone(&self.tls_guard));
             tokio::spawn(async move {
                 let _guard = AbortOnPanic;
+                let _permit = permit;
                 let handshake = async {
                     await_first_byte(&stream, &handshakes).await?;
                     accept_handshake(stream, &inbound, &tls_guard).await
                 };
                 match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                    Ok(Ok(Some(connection))) if connection.lane == Lane::Clients => {
-                        let proxied = inbound.published().proxied.clone();
-                        if let Some(proxied) = proxied {
-                            proxied.serve(connection.stream, &connection.keys, permit).await;
-                        }
-                    }
                     Ok(Ok(Some(connection))) => {
                         let key = (connection.from, connection.lane as u8);
                         let task = tokio::spawn(async move {
@@ -148,7 +135,6 @@ pub(super) struct InboundConnection {
     /// The peer's incarnation, or the one that it wants to be readmitted as.
     incarnation: u32,
     lane: Lane,
-    version: u16,
     /// Whether the directory lists the peer, so that its certificate was checked against its address.
     is_known: bool,
 }
@@ -165,12 +151,7 @@ pub(super) async fn accept_handshake(
     let Ok(hello) = Hello::decode(&bytes) else { return Ok(None) };
     let (own, is_open) = {
         let published = inbound.published();
-        let mut own = published.own.clone();
-        // Only this node's own dials can tell 0.1.0 from 0.2.0.
-        if hello.lane != Lane::Query && published.statuses.is_too_old(hello.from) {
-            own.versions.0 = 2;
-        }
-        (own, published.inboxes.is_some())
+        (published.own.clone(), published.inboxes.is_some())
     };
     let dials = own.directory.dials(hello.from);
     let Some(mut stream) = verify_host(stream, &dials).await? else { return Ok(None) };
@@ -184,15 +165,7 @@ pub(super) async fn accept_handshake(
     match verify_proof(&own, &bytes, &welcome.bytes, &proof) {
         Ok(keys) => {
             let Hello { from, incarnation, lane, .. } = hello;
-            Ok(Some(InboundConnection {
-                stream,
-                keys,
-                from,
-                incarnation,
-                lane,
-                version: hello.version(&own),
-                is_known: !dials.is_empty(),
-            }))
+            Ok(Some(InboundConnection { stream, keys, from, incarnation, lane, is_known: !dials.is_empty() }))
         }
         Err(refusal) => {
             tracing::warn!(claims = %hello.from, "peer link rejected: {refusal}");
@@ -218,15 +191,8 @@ impl InboundConnection {
             return timeout(HANDSHAKE_TIMEOUT, self.read_introduction(&own)).await?;
         }
         let Some(inboxes) = inboxes else { return Ok(()) };
-        let Self { stream, keys, from, incarnation, lane, version, .. } = self;
-        let check_peer = || {
-            if version == 1 && statuses.is_too_old(from) {
-                return Err(io::Error::other(Refusal::TooOld));
-            }
-            own.check_incarnation(from, incarnation).map_err(io::Error::other)
-        };
+        let Self { stream, keys, from, incarnation, lane, .. } = self;
 
-        inboxes.send(ShardId::ZERO, Event::PeerVersion { node: from, version });
         statuses.arrived(from);
         let (mut reader, mut writer) = split(stream);
         let (mut opener, mut sealer) = (MacReader::new(&keys.dialer), MacWriter::new(&keys.listener));
@@ -251,7 +217,7 @@ impl InboundConnection {
                         () = sleep_until(report_at), if lane != Lane::Log => {
                             report_at = Instant::now() + health_report::INTERVAL;
                             // A removed node may be silent, and learns of its removal when it reconnects.
-                            check_peer()?;
+                            own.check_incarnation(from, incarnation).map_err(io::Error::other)?;
                             // An idle link, as between two followers, has no heartbeats that would carry the metadata.
                             let metadata = statuses.own();
                             if announced.as_ref() != Some(&metadata) {
@@ -272,7 +238,7 @@ impl InboundConnection {
             let weight = u32::try_from(length.clamp(1, bytes_max)).unwrap_or(u32::MAX);
             let permit = Arc::clone(&permits).acquire_many_owned(weight).await.expect("the semaphore is never closed");
             let payload = read_payload(&mut reader, &mut opener, length).await?;
-            check_peer()?;
+            own.check_incarnation(from, incarnation).map_err(io::Error::other)?;
             heartbeat_at.get_or_insert_with(|| Instant::now() + HEARTBEAT_INTERVAL);
             if let Some(table) = read_table(&payload) {
                 own.directory.adopt(Arc::new(table));

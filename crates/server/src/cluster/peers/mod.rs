@@ -33,7 +33,7 @@ pub(crate) mod zone_report;
 pub use bootstrap::BootstrapError;
 pub(crate) use directory::Directory;
 pub(crate) use endpoint::{PeerEndpoint, Peers};
-pub(crate) use handshake::{Keys, Secret};
+pub(crate) use handshake::Secret;
 pub(crate) use outgoing::PeerSender;
 pub(crate) use startup_admin::{StartupAdmin, WaitReason};
 pub(crate) use status::PeerStatuses;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use mortarmq_admin_api::{LinkStatus, NodeHealth};
+use mortarmq_admin_api::{LinkStatus, NodeHealth, TOO_OLD_RELEASE};
 use mortarmq_node::{ForeignPeer, PeerFindings};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ struct Peer {
     /// Its last health report, and when that arrived.
     health: Option<(NodeHealth, Instant)>,
     clock_ahead_ms: i64,
-    /// Whether it has turned out to run release 0.1.0 since a link was last up.
+    /// Whether it has turned out to run a release before 0.3.0 since a link was last up.
     is_too_old: bool,
     /// Bytes sent to the peer since the process started.
     sent_bytes: u64,
@@ -44,14 +44,8 @@ struct Peer {
 }
 
 impl Peer {
-    /// Its release. Release 0.2.0 sends only health reports on an idle link, and its metadata says 0.1.0.
     fn release(&self) -> Option<&str> {
-        match &self.metadata {
-            _ if self.is_too_old => Some("0.1.0"),
-            Some(metadata) if metadata.version != "0.1.0" => Some(&metadata.version),
-            Some(_) => Some("0.2.0"),
-            None => self.health.map(|_| "0.2.0"),
-        }
+        if self.is_too_old { Some(TOO_OLD_RELEASE) } else { Some(&self.metadata.as_ref()?.version) }
     }
 }
 
@@ -98,10 +92,6 @@ impl PeerStatuses {
 
     pub(super) fn mark_too_old(&self, node: NodeId) {
         self.with(node, |peer| peer.is_too_old = true);
-    }
-
-    pub(super) fn is_too_old(&self, node: NodeId) -> bool {
-        self.lock().get(&node).is_some_and(|peer| peer.is_too_old)
     }
 
     /// Records that the peer has opened a link to this node.
@@ -282,25 +272,18 @@ mod tests {
     }
 
     #[test]
-    fn old_releases_are_told_apart() {
+    fn old_release_is_shown_until_a_link_is_up() {
         let node = NodeId::new(1);
         let statuses = statuses_of(&[node]);
         let version = || statuses.status(node).expect("it is known").version;
-        let health = NodeHealth { disk_free_bytes: 1, disk_total_bytes: 2, disk_low: false, corrupt_ranges: 0 };
-        let old = NodeMetadata { version: "0.1.0".to_owned(), ..node_metadata(1, 2) };
 
-        for is_idle in [false, true] {
-            statuses.mark_too_old(node);
-            assert_eq!(version().as_deref(), Some("0.1.0"));
+        statuses.mark_too_old(node);
+        assert_eq!(version().as_deref(), Some("<0.3.0"));
 
-            statuses.reset_reports(node);
-            if is_idle {
-                statuses.handle_health_report(node, health, Instant::now());
-            } else {
-                statuses.handle_heartbeat(node, &encode_heartbeat(&old, 0), 0);
-            }
-            assert_eq!(version().as_deref(), Some("0.2.0"));
-        }
+        statuses.reset_reports(node);
+        let upgraded = NodeMetadata { version: "0.3.0".to_owned(), ..node_metadata(1, 2) };
+        statuses.handle_heartbeat(node, &encode_heartbeat(&upgraded, 0), 0);
+        assert_eq!(version().as_deref(), Some("0.3.0"));
     }
 
     #[test]

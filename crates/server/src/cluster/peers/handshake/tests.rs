@@ -59,14 +59,9 @@ fn handshake_accepts_only_same_cluster() {
 
 #[test]
 fn highest_common_version_is_used() {
-    for (dialer, listener, expected) in [
-        (VERSIONS, VERSIONS, Ok(2)),
-        (VERSIONS, (1, 1), Ok(1)),
-        ((1, 1), VERSIONS, Ok(1)),
-        ((2, 3), VERSIONS, Ok(2)),
-        ((1, 1), (2, 2), Err(Refusal::Version)),
-        ((3, 3), VERSIONS, Err(Refusal::Version)),
-    ] {
+    for (dialer, listener, expected) in
+        [(VERSIONS, VERSIONS, Ok(2)), ((2, 3), VERSIONS, Ok(2)), ((3, 3), VERSIONS, Err(Refusal::Version))]
+    {
         let dialer = LocalNode { versions: dialer, ..node(0) };
         let listener = LocalNode { versions: listener, ..node(1) };
         let version = Hello::new(&dialer, listener.node, Lane::Log, [1; 32]).version(&listener);
@@ -76,8 +71,26 @@ fn highest_common_version_is_used() {
 }
 
 #[test]
+fn old_release_only_answers_queries() {
+    let old = LocalNode { versions: (1, 1), ..node(1) };
+
+    assert_eq!(handshake(&node(0), 1, &old, Lane::Query, true), Ok(()));
+    assert_eq!(handshake(&old, 0, &node(0), Lane::Query, true), Ok(()));
+
+    for lane in [Lane::Control, Lane::Log] {
+        let hello = Hello::new(&node(0), old.node, lane, [1; 32]);
+        let bytes = hello.encode();
+        let welcome = Welcome::new(&old, &hello, &bytes, true, [2; 32]);
+        assert_eq!(verify_welcome(&node(0), &hello, &bytes, &welcome.bytes).err(), Some(Refusal::TooOld));
+
+        let old_hello = Hello { versions: (1, 1), ..Hello::new(&old, NodeId::new(0), lane, [1; 32]) };
+        assert_eq!(old_hello.validate(&node(0), true), Err(Refusal::Version));
+    }
+}
+
+#[test]
 fn first_release_is_recognized() {
-    let hello = Hello::new(&node(0), NodeId::new(1), Lane::Control, [1; 32]);
+    let hello = Hello::new(&LocalNode { nodes: Vec::new(), ..node(0) }, NodeId::new(1), Lane::Query, [1; 32]);
     let bytes = hello.encode();
 
     // Release 0.1.0 treats missing founders as this build treats different ones.
@@ -94,7 +107,7 @@ fn rule_4_old_incarnation_is_rejected_both_ways() {
         node
     };
     let later = LocalNode { incarnation: 9, ..node(2) };
-    for lane in [Lane::Control, Lane::Log, Lane::Clients] {
+    for lane in [Lane::Control, Lane::Log] {
         assert_eq!(handshake(&node(2), 1, &knows(node(1), 9), lane, true), Err(Refusal::Replaced));
         assert_eq!(handshake(&knows(node(1), 9), 2, &node(2), lane, true), Err(Refusal::ListenerReplaced));
         assert_eq!(handshake(&later, 1, &knows(node(1), 9), lane, true), Ok(()));
