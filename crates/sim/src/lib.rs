@@ -16,6 +16,7 @@
 
 mod clients;
 mod history;
+mod mutants;
 pub mod plan;
 pub mod schedule;
 mod shrink;
@@ -26,6 +27,7 @@ mod trace;
 mod verdict;
 mod world;
 
+pub use mutants::mutant_names;
 pub use plan::Plan;
 pub use shrink::{Shrunk, shrink};
 pub use swarm::draw;

@@ -2,15 +2,23 @@
 //!
 //! Mutants are compiled in only with the `mutants` feature, and at most one is selected, at run time. Without the feature,
 //! [`Mutant::is_on`] is `false` at compile time and the binary contains no mutant code.
+//!
+//! The enum [`Mutant`] is released, and so never changes. A new mutant has only a name, which its hook passes to [`mutant!`](crate::mutant)
+//! or [`is_on`], and which the crate `mortarmq-sim` lists. Adding one then compiles only the crates above its hook.
 
 #[cfg(feature = "mutants")]
 use std::cell::Cell;
 
-/// Runs a statement only if the named [`Mutant`] is selected, which keeps the bug apart from the rule that it breaks.
+/// Runs a statement only if the named mutant is selected, which keeps the bug apart from the rule that it breaks.
 #[macro_export]
 macro_rules! mutant {
     ($name:ident, $statement:expr) => {
         if $crate::Mutant::$name.is_on() {
+            $statement;
+        }
+    };
+    ($name:literal, $statement:expr) => {
+        if $crate::mutants::is_on($name) {
             $statement;
         }
     };
@@ -381,19 +389,32 @@ impl Mutant {
     #[inline]
     #[must_use]
     pub fn is_on(self) -> bool {
-        #[cfg(feature = "mutants")]
-        return CHOSEN.get() == Some(self);
-        #[cfg(not(feature = "mutants"))]
-        false
+        is_on(self.name())
     }
+}
+
+/// Whether the mutant with this name is selected.
+#[inline]
+#[must_use]
+#[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "mutants are not compiled in"))]
+pub fn is_on(name: &str) -> bool {
+    #[cfg(feature = "mutants")]
+    return CHOSEN.get() == Some(name);
+    #[cfg(not(feature = "mutants"))]
+    false
 }
 
 /// Selects a mutant, or none, for the calling thread, so that simulations can run side by side. Returns whether mutants
 /// are compiled in.
-#[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "mutants are not compiled in"))]
 pub fn choose(mutant: Option<Mutant>) -> bool {
+    choose_named(mutant.map(Mutant::name))
+}
+
+/// As [`choose`], by name.
+#[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "mutants are not compiled in"))]
+pub fn choose_named(name: Option<&'static str>) -> bool {
     #[cfg(feature = "mutants")]
-    CHOSEN.set(mutant);
+    CHOSEN.set(name);
     Mutant::ARE_BUILT
 }
 
@@ -416,6 +437,22 @@ pub fn leaked_config() -> u64 {
 
 #[cfg(feature = "mutants")]
 thread_local! {
-    static CHOSEN: Cell<Option<Mutant>> = const { Cell::new(None) };
+    static CHOSEN: Cell<Option<&'static str>> = const { Cell::new(None) };
     static LEAKED: Cell<u64> = const { Cell::new(0) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Mutant, choose_named};
+
+    #[test]
+    fn only_the_chosen_hook_runs() {
+        let mut ran = Vec::new();
+
+        choose_named(Some("second"));
+        mutant!("first", ran.push(1));
+        mutant!("second", ran.push(2));
+
+        assert_eq!(ran, if Mutant::ARE_BUILT { vec![2] } else { vec![] });
+    }
 }

@@ -7,6 +7,7 @@
 //! - [`boundaries`]: a crate depends only on crates below it, and the core on no library for I/O, time or randomness.
 //! - [`layers`]: a module of `node` imports only the modules below it.
 //! - [`limits`]: files stay within the length limit; `lib.rs` holds no logic.
+//! - [`mutants`]: the simulator's list of planted bugs matches their hooks.
 //! - [`deployment`]: deployment files use existing settings and the current ports and versions.
 //! - [`docs`]: links resolve, and no file mentions a path specific to the author's machine.
 //!
@@ -20,6 +21,7 @@ pub mod deployment;
 pub mod docs;
 pub mod layers;
 pub mod limits;
+pub mod mutants;
 
 pub use finding::{Finding, report};
 pub use workspace::Workspace;

@@ -5,3 +5,4 @@ mod deployment;
 mod docs;
 mod layers;
 mod limits;
+mod mutants;
