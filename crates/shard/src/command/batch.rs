@@ -12,65 +12,19 @@
 //! All numbers are big-endian. The journal's checksum covers these bytes.
 
 use super::codec::{self, CommandError, Fields};
+use super::field::Field;
 use super::publish::PublishRun;
-use super::settle::put_settle;
-use super::{Command, Settle};
+use super::{Command, Kind, Settle};
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{ClusterTime, WallTime};
 
 /// The version of the batch layout.
 pub const BATCH_VERSION: u8 = 1;
 
-pub(super) const KIND_SET_DEFAULTS: u8 = 1;
-pub(super) const KIND_CREATE_TOPIC: u8 = 2;
-pub(super) const KIND_DELETE_TOPIC: u8 = 3;
-pub(super) const KIND_PUBLISH: u8 = 4;
-pub(super) const KIND_PUBLISH_BATCH: u8 = 5;
-pub(super) const KIND_JOIN_GROUP: u8 = 6;
-pub(super) const KIND_END_MEMBER: u8 = 7;
-pub(super) const KIND_DELIVER: u8 = 8;
-pub(super) const KIND_SETTLE: u8 = 9;
-pub(super) const KIND_PURGE_PATH: u8 = 10;
-pub(super) const KIND_SEEK_PATH: u8 = 11;
-pub(super) const KIND_DELETE_GROUP: u8 = 12;
-pub(super) const KIND_RESUME_MEMBER: u8 = 13;
-pub(super) const KIND_TRIM: u8 = 14;
-pub(super) const KIND_REDRIVE: u8 = 15;
-pub(super) const KIND_DROP_DEAD: u8 = 16;
-pub(super) const KIND_CHANGE_TOPIC: u8 = 17;
-pub(super) const KIND_CHANGE_GROUP: u8 = 18;
-pub(super) const KIND_CHANGE_DEFAULTS: u8 = 19;
-pub(super) const KIND_RAISE_APPLY_VERSION: u8 = 20;
-pub(super) const KIND_CREATE_GROUP: u8 = 21;
-pub(super) const KIND_CREATE_QUEUE: u8 = 22;
-pub(super) const KIND_CHANGE_QUEUE: u8 = 23;
-pub(super) const KIND_DELETE_INCARNATION: u8 = 24;
-pub(super) const KIND_CHANGE_USER: u8 = 25;
-pub(super) const KIND_ATTACH: u8 = 26;
-pub(super) const KIND_DETACH: u8 = 27;
-pub(super) const KIND_FEED: u8 = 28;
-pub(super) const KIND_START_MOVE: u8 = 29;
-pub(super) const KIND_MOVE_MESSAGES: u8 = 30;
-pub(super) const KIND_END_MOVE: u8 = 31;
-pub(super) const KIND_FORWARD: u8 = 59;
-pub(super) const KIND_SET_NODES: u8 = 32;
-pub(super) const KIND_RESTORED: u8 = 33;
-pub(super) const KIND_TRANSACTION: u8 = 34;
-pub(super) const KIND_END_REVOCATION: u8 = 35;
-pub(super) const KIND_SET_CLUSTER_ID: u8 = 36;
-pub(super) const KIND_OWNER: u8 = 40;
-pub(super) const KIND_CHANGE_JOB: u8 = 41;
-pub(super) const KIND_EVICT: u8 = 57;
-pub(super) const KIND_SET_PAUSED: u8 = 44;
-pub(super) const KIND_RECURRING: u8 = 46;
-pub(super) const KIND_AUTO_RESUME: u8 = 50;
-pub(super) const KIND_EXCHANGE: u8 = 51;
-pub(super) const KIND_ROUTE: u8 = 52;
-pub(super) const KIND_COMMIT: u8 = 55;
-pub(super) const KIND_MEMBER: u8 = 61;
-pub(super) const KIND_QUEUE: u8 = 62;
-pub(super) const KIND_FAMILY: u8 = 63;
-pub(super) const KIND_PLACEMENT: u8 = 64;
+// The kinds that are also written or read outside the table's dispatch.
+pub(super) const KIND_PUBLISH: u8 = Kind::Publish as u8;
+pub(super) const KIND_PUBLISH_BATCH: u8 = Kind::PublishBatch as u8;
+pub(super) const KIND_ROUTE: u8 = Kind::Route as u8;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 
@@ -125,8 +79,8 @@ impl BatchBuilder {
 
     /// Adds a transaction. All items must be acks, and the run must be one batch publish.
     pub fn add_transaction(&mut self, acks: &Settle, run: &PublishRun) {
-        let start = open_command(&mut self.buffer, KIND_TRANSACTION);
-        put_settle(&mut self.buffer, acks);
+        let start = open_command(&mut self.buffer, Kind::Transaction as u8);
+        acks.write(&mut self.buffer);
         self.buffer.extend_from_slice(&run.commands);
         close_command(&mut self.buffer, start);
         self.count += 1;

@@ -1,13 +1,13 @@
 //! The commands that change owners, schemas, profiles and users, and their encoding. All need apply version 2.
 
-use super::codec::{CommandError, Fields, get_settings, put_settings, put_text};
-use super::links::{NewLink, get_new_link, put_new_link};
+use super::NewLink;
+use super::codec::{CommandError, Fields};
+use super::field::{Encoding, Field, Omitted, ZeroIsNone, fields, variants};
 use crate::profile::Profile;
 use crate::settings::SettingsPatch;
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::{TopicIncarnation, WallTime};
+use mortarmq_types::TopicIncarnation;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// Creates a topic with its owner, its first schema and its queue, the group `default`. The name must be free.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,109 +77,69 @@ pub enum UserChange {
     Delete,
 }
 
-pub(super) fn put_create_queue(out: &mut BytesMut, create: &CreateQueue) {
-    put_text(out, &create.name);
-    put_settings(out, &create.settings);
-    put_settings(out, &create.queue);
-    put_text(out, create.owner.as_deref().unwrap_or_default());
-    put_document(out, create.schema.as_deref().unwrap_or_default());
-    out.put_u8(u8::from(create.link.is_some()) | (u8::from(create.omits_queue) << 1));
-    create.link.iter().for_each(|link| put_new_link(out, link));
-    put_profile(out, create.profile.as_deref());
-}
+impl Field for CreateQueue {
+    fn write(&self, out: &mut BytesMut) {
+        self.name.write(out);
+        self.settings.write(out);
+        self.queue.write(out);
+        ZeroIsNone::write(&self.owner, out);
+        put_document(out, self.schema.as_deref().unwrap_or_default());
 
-pub(super) fn get_create_queue(fields: &mut Fields) -> Result<CreateQueue, CommandError> {
-    let name = fields.text()?;
-    let settings = get_settings(fields)?;
-    let queue = get_settings(fields)?;
-    let owner = Some(fields.text()?).filter(|owner| !owner.is_empty());
-    let schema = get_document(fields)?;
-
-    let flags = fields.u8()?;
-    if flags > 0b11 {
-        return Err(CommandError::Field { field: "flags", found: u64::from(flags) });
+        out.put_u8(u8::from(self.link.is_some()) | (u8::from(self.omits_queue) << 1));
+        if let Some(link) = &self.link {
+            link.write(out);
+        }
+        self.profile.write(out);
     }
-    let link = if flags & 0b01 == 0 { None } else { Some(get_new_link(fields)?) };
-    let omits_queue = flags & 0b10 != 0;
 
-    Ok(CreateQueue { name, settings, queue, omits_queue, owner, schema, link, profile: get_profile(fields)? })
-}
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let name = fields.text()?;
+        let settings = fields.read("settings")?;
+        let queue = fields.read("queue")?;
+        let owner = ZeroIsNone::read(fields, "owner")?;
+        let schema = get_document(fields)?;
 
-pub(super) fn put_change_queue(out: &mut BytesMut, change: &ChangeQueue) {
-    out.put_u64(change.topic.get());
-    put_settings(out, &change.settings);
-    put_settings(out, &change.queue);
-    let schema = change.schema.as_ref().filter(|schema| !schema.document.is_empty());
-    put_document(out, schema.map_or("", |schema| &schema.document));
-    schema.into_iter().for_each(|schema| out.put_u32(schema.base_version));
-    put_profile(out, change.profile.as_deref());
-}
+        let flags = fields.u8()?;
+        if flags > 0b11 {
+            return Err(CommandError::Field { field: "flags", found: u64::from(flags) });
+        }
+        let link = if flags & 0b01 == 0 { None } else { Some(fields.read("link")?) };
+        let omits_queue = flags & 0b10 != 0;
 
-pub(super) fn get_change_queue(fields: &mut Fields) -> Result<ChangeQueue, CommandError> {
-    Ok(ChangeQueue {
-        topic: fields.topic()?,
-        settings: get_settings(fields)?,
-        queue: get_settings(fields)?,
-        schema: match get_document(fields)? {
-            Some(document) => Some(NextSchema { base_version: fields.u32()?, document }),
-            None => None,
-        },
-        profile: get_profile(fields)?,
-    })
-}
-
-pub(super) fn put_change_user(out: &mut BytesMut, ChangeUser { name, change }: &ChangeUser) {
-    put_text(out, name);
-    let (kind, texts): (u8, &[&String]) = match change {
-        UserChange::Create { hash, grants } => (0, &[hash, grants]),
-        UserChange::Password(hash) => (1, &[hash]),
-        UserChange::Grants(grants) => (2, &[grants]),
-        UserChange::Delete => (3, &[]),
-    };
-    out.put_u8(kind);
-    texts.iter().for_each(|text| put_text(out, text));
-}
-
-pub(super) fn get_change_user(fields: &mut Fields) -> Result<ChangeUser, CommandError> {
-    let name = fields.text()?;
-    let change = match fields.u8()? {
-        0 => UserChange::Create { hash: fields.text()?, grants: fields.text()? },
-        1 => UserChange::Password(fields.text()?),
-        2 => UserChange::Grants(fields.text()?),
-        3 => UserChange::Delete,
-        found => return Err(CommandError::Field { field: "change", found: u64::from(found) }),
-    };
-    Ok(ChangeUser { name, change })
-}
-
-/// Omits `changed_at`, which apply sets.
-fn put_profile(out: &mut BytesMut, profile: Option<&Profile>) {
-    out.put_u8(u8::from(profile.is_some()));
-    let Some(profile) = profile else { return };
-    out.put_u64(profile.version);
-    for pairs in [&profile.attributes, &profile.tags] {
-        out.put_u16(u16::try_from(pairs.len()).expect("the proposer checked the profile's size"));
-        pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|text| put_text(out, text));
+        Ok(Self { name, settings, queue, omits_queue, owner, schema, link, profile: fields.read("profile")? })
     }
-    put_text(out, profile.dead_letter_topic.as_deref().unwrap_or_default());
-    out.put_u8(u8::from(profile.has_strict_keys));
 }
 
-fn get_profile(fields: &mut Fields) -> Result<Option<Box<Profile>>, CommandError> {
-    if !fields.flag("profile")? {
-        return Ok(None);
+fields!(ChangeQueue { topic, settings, queue, schema as DocumentFirst, profile });
+
+// Apply sets `changed_at`.
+fields!(Profile { version, changed_at as Omitted, attributes, tags, dead_letter_topic as ZeroIsNone, has_strict_keys });
+
+fields!(ChangeUser { name, change });
+
+variants!(UserChange {
+    0 => Create { hash, grants },
+    1 => Password(hash),
+    2 => Grants(grants),
+    3 => Delete,
+});
+
+/// Stores a schema's document, which is empty for none, and then the base version if there is a schema.
+struct DocumentFirst;
+
+impl Encoding<Option<NextSchema>> for DocumentFirst {
+    fn write(schema: &Option<NextSchema>, out: &mut BytesMut) {
+        let Some(schema) = schema.as_ref().filter(|schema| !schema.document.is_empty()) else {
+            return put_document(out, "");
+        };
+        put_document(out, &schema.document);
+        out.put_u32(schema.base_version);
     }
-    let pairs = |fields: &mut Fields| -> Result<BTreeMap<String, String>, CommandError> {
-        (0..fields.u16()?).map(|_| Ok((fields.text()?, fields.text()?))).collect()
-    };
-    Ok(Some(Box::new(Profile {
-        version: fields.u64()?,
-        changed_at: WallTime::ZERO,
-        attributes: pairs(fields)?,
-        tags: pairs(fields)?,
-        dead_letter_topic: Some(fields.text()?).filter(|name| !name.is_empty()),
-        has_strict_keys: fields.flag("has_strict_keys")?,
-    })))
+
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Option<NextSchema>, CommandError> {
+        let Some(document) = get_document(fields)? else { return Ok(None) };
+        Ok(Some(NextSchema { base_version: fields.u32()?, document }))
+    }
 }
 
 /// Writes a schema with a u32 length. An empty one stands for none.

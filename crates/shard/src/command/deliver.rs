@@ -2,6 +2,7 @@
 
 use super::STEPS_MAX;
 use super::codec::{CommandError, Fields};
+use super::field::Field;
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{KeyHash, MemberId, Partition, PathId, Seq};
@@ -89,88 +90,84 @@ pub struct IndexRange {
     pub facts: Vec<MessageMeta>,
 }
 
-pub(super) fn put_deliver(out: &mut BytesMut, deliver: &Deliver) {
-    out.put_u64(deliver.path.get());
-    out.put_u64(deliver.member.get());
-    match deliver.grant {
-        Grant::Push { window_messages, window_bytes } => {
-            out.put_u8(0);
-            out.put_u32(window_messages);
-            out.put_u64(window_bytes);
+impl Field for Deliver {
+    fn write(&self, out: &mut BytesMut) {
+        out.put_u64(self.path.get());
+        out.put_u64(self.member.get());
+        match self.grant {
+            Grant::Push { window_messages, window_bytes } => {
+                out.put_u8(0);
+                out.put_u32(window_messages);
+                out.put_u64(window_bytes);
+            }
+            Grant::Pull { node_incarnation, pull_id, max_bytes } => {
+                out.put_u8(1);
+                out.put_u64(node_incarnation);
+                out.put_u64(pull_id);
+                out.put_u64(max_bytes);
+            }
+            Grant::Take(take) => {
+                out.put_u8(match take.style {
+                    LeaseStyle::Plain => 2,
+                    LeaseStyle::Visibility => 3,
+                    LeaseStyle::Repeatable => 4,
+                });
+                out.put_u64(take.max_bytes);
+                out.put_u16(take.partition.unwrap_or(Partition::ANY).get());
+                out.put_u8(u8::from(take.lease_ms.is_some()));
+                take.lease_ms.into_iter().for_each(|lease_ms| out.put_u32(lease_ms));
+            }
         }
-        Grant::Pull { node_incarnation, pull_id, max_bytes } => {
-            out.put_u8(1);
-            out.put_u64(node_incarnation);
-            out.put_u64(pull_id);
-            out.put_u64(max_bytes);
-        }
-        Grant::Take(take) => {
-            out.put_u8(match take.style {
-                LeaseStyle::Plain => 2,
-                LeaseStyle::Visibility => 3,
-                LeaseStyle::Repeatable => 4,
-            });
-            out.put_u64(take.max_bytes);
-            out.put_u16(take.partition.unwrap_or(Partition::ANY).get());
-            out.put_u8(u8::from(take.lease_ms.is_some()));
-            take.lease_ms.into_iter().for_each(|lease_ms| out.put_u32(lease_ms));
-        }
+        out.put_u32(self.max_messages);
+        self.range.write(out);
     }
-    out.put_u32(deliver.max_messages);
-    put_range(out, deliver.range.as_ref());
+
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let path = PathId::new(fields.u64()?);
+        let member = MemberId::new(fields.u64()?);
+        let grant = match fields.u8()? {
+            0 => Grant::Push { window_messages: fields.u32()?, window_bytes: fields.u64()? },
+            1 => Grant::Pull { node_incarnation: fields.u64()?, pull_id: fields.u64()?, max_bytes: fields.u64()? },
+            kind @ 2..=4 => Grant::Take(Take {
+                style: [LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable][usize::from(kind - 2)],
+                max_bytes: fields.u64()?,
+                partition: Some(Partition::new(fields.u16()?)).filter(|partition| *partition != Partition::ANY),
+                lease_ms: if fields.flag("has lease_ms")? { Some(fields.lease_ms()?) } else { None },
+            }),
+            found => return Err(CommandError::Field { field: "grant", found: u64::from(found) }),
+        };
+        Ok(Self { path, member, grant, max_messages: fields.u32()?, range: fields.read("range")? })
+    }
 }
 
-pub(super) fn put_range(out: &mut BytesMut, range: Option<&IndexRange>) {
-    let Some(range) = range else {
-        out.put_u8(0);
-        return;
-    };
-    out.put_u8(1);
-    out.put_u16(range.partition.get());
-    out.put_u64(range.first.get());
-    out.put_u16(u16::try_from(range.facts.len()).expect("a range has at most STEPS_MAX index entries"));
-    for fact in &range.facts {
-        out.put_u64(fact.key_hash.get());
-        out.put_u32(fact.size_bytes);
-        out.put_u64(fact.expires_at_ms);
+impl Field for IndexRange {
+    fn write(&self, out: &mut BytesMut) {
+        out.put_u16(self.partition.get());
+        out.put_u64(self.first.get());
+        out.put_u16(u16::try_from(self.facts.len()).expect("a range has at most STEPS_MAX index entries"));
+        for fact in &self.facts {
+            out.put_u64(fact.key_hash.get());
+            out.put_u32(fact.size_bytes);
+            out.put_u64(fact.expires_at_ms);
+        }
     }
-}
 
-pub(super) fn get_deliver(fields: &mut Fields) -> Result<Deliver, CommandError> {
-    let path = PathId::new(fields.u64()?);
-    let member = MemberId::new(fields.u64()?);
-    let grant = match fields.u8()? {
-        0 => Grant::Push { window_messages: fields.u32()?, window_bytes: fields.u64()? },
-        1 => Grant::Pull { node_incarnation: fields.u64()?, pull_id: fields.u64()?, max_bytes: fields.u64()? },
-        kind @ 2..=4 => Grant::Take(Take {
-            style: [LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable][usize::from(kind - 2)],
-            max_bytes: fields.u64()?,
-            partition: Some(Partition::new(fields.u16()?)).filter(|partition| *partition != Partition::ANY),
-            lease_ms: if fields.flag("has lease_ms")? { Some(fields.lease_ms()?) } else { None },
-        }),
-        found => return Err(CommandError::Field { field: "grant", found: u64::from(found) }),
-    };
-    Ok(Deliver { path, member, grant, max_messages: fields.u32()?, range: get_range(fields)? })
-}
-
-pub(super) fn get_range(fields: &mut Fields) -> Result<Option<IndexRange>, CommandError> {
-    if !fields.flag("range")? {
-        return Ok(None);
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let partition = Partition::new(fields.u16()?);
+        let first = Seq::new(fields.u64()?);
+        let count = fields.count("index entries", STEPS_MAX as usize)?;
+        // The end of a range is computed from its start, and must not overflow.
+        if first == Seq::ZERO || first.get() > u64::MAX - u64::from(STEPS_MAX) {
+            return Err(CommandError::Field { field: "first", found: first.get() });
+        }
+        let fact = |fields: &mut Fields| {
+            Ok(MessageMeta {
+                key_hash: KeyHash::new(fields.u64()?),
+                size_bytes: fields.u32()?,
+                expires_at_ms: fields.u64()?,
+            })
+        };
+        let facts = (0..count).map(|_| fact(fields)).collect::<Result<_, CommandError>>()?;
+        Ok(Self { partition, first, facts })
     }
-    let partition = Partition::new(fields.u16()?);
-    let first = Seq::new(fields.u64()?);
-    let count = fields.count("index entries", STEPS_MAX as usize)?;
-    // The end of a range is computed from its start, and must not overflow.
-    if first == Seq::ZERO || first.get() > u64::MAX - u64::from(STEPS_MAX) {
-        return Err(CommandError::Field { field: "first", found: first.get() });
-    }
-    let fact = |fields: &mut Fields| {
-        Ok(MessageMeta {
-            key_hash: KeyHash::new(fields.u64()?),
-            size_bytes: fields.u32()?,
-            expires_at_ms: fields.u64()?,
-        })
-    };
-    let facts = (0..count).map(|_| fact(fields)).collect::<Result<_, CommandError>>()?;
-    Ok(Some(IndexRange { partition, first, facts }))
 }

@@ -1,10 +1,10 @@
 //! The command that evicts messages, and its encoding.
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use mortarmq_types::TopicIncarnation;
 
 use super::codec::{CommandError, Fields};
-use super::deliver::{get_range, put_range};
+use super::field::Field;
 use super::{IndexRange, STEPS_MAX};
 
 /// Removes messages from the front of a topic's queue while they are expired or over a limit. It names no sequences, so it can
@@ -16,20 +16,22 @@ pub struct Evict {
     pub ranges: Vec<IndexRange>,
 }
 
-impl Evict {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.topic.get());
+/// Each range is stored as a `Some`, and a `None` ends the list.
+impl Field for Evict {
+    fn write(&self, out: &mut BytesMut) {
+        self.topic.write(out);
         for range in &self.ranges {
-            put_range(out, Some(range));
+            true.write(out);
+            range.write(out);
         }
-        put_range(out, None);
+        false.write(out);
     }
 
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let topic = fields.topic()?;
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let topic = fields.read("topic")?;
 
         let mut ranges: Vec<IndexRange> = Vec::new();
-        while let Some(range) = get_range(fields)? {
+        while let Some(range) = fields.read::<Option<IndexRange>>("range")? {
             if ranges.len() == STEPS_MAX as usize || ranges.last().is_some_and(|last| last.partition >= range.partition)
             {
                 return Err(CommandError::Field { field: "partition", found: range.partition.get().into() });

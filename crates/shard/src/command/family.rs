@@ -4,7 +4,8 @@ use bytes::{BufMut, BytesMut};
 use mortarmq_types::{MoveId, ShardId, TopicIncarnation};
 
 use super::Import;
-use super::codec::{CommandError, Fields, put_text};
+use super::codec::{CommandError, Fields};
+use super::field::{Field, variants};
 use crate::family::{Entity, Family};
 use crate::state::path::ids::SHARD_ID_MAX;
 
@@ -40,108 +41,58 @@ pub enum MoveStep {
     Close,
 }
 
-impl FamilyCommand {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        match self {
-            Self::SetShardId(id) => {
-                out.put_u8(0);
-                out.put_u32(id.get());
-            }
-            Self::Tie(one, other) => {
-                out.put_u8(1);
-                out.put_u64(one.get());
-                out.put_u64(other.get());
-            }
-            Self::Untie(topic) => {
-                out.put_u8(2);
-                out.put_u64(topic.get());
-            }
-            Self::Move(id, step) => {
-                out.put_u8(3);
-                out.put_u64(id.get());
-                step.encode(out);
-            }
-        }
-    }
-
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        match fields.u8()? {
-            0 => match fields.u32()? {
-                id if id <= SHARD_ID_MAX.into() => Ok(Self::SetShardId(id.into())),
-                found => Err(CommandError::Field { field: "shard", found: found.into() }),
-            },
-            1 => Ok(Self::Tie(fields.topic()?, fields.topic()?)),
-            2 => Ok(Self::Untie(fields.topic()?)),
-            3 => Ok(Self::Move(fields.u64()?.into(), MoveStep::decode(fields)?)),
-            found => Err(CommandError::Field { field: "action", found: found.into() }),
-        }
-    }
-}
-
-impl MoveStep {
-    fn encode(&self, out: &mut BytesMut) {
-        match self {
-            Self::Send(entity) => {
-                out.put_u8(0);
-                entity.encode(out);
-            }
-            Self::Receive => out.put_u8(1),
-            Self::Export(family) => {
-                out.put_u8(2);
-                for entity in &family.0 {
-                    entity.encode(out);
-                }
-            }
-            Self::Prepare => out.put_u8(3),
-            Self::Adopt => out.put_u8(4),
-            Self::Close => out.put_u8(5),
-            Self::Import(import) => {
-                out.put_u8(6);
-                import.encode(out);
-            }
-        }
-    }
-
-    fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        match fields.u8()? {
-            0 => Entity::decode(fields).map(Self::Send),
-            1 => Ok(Self::Receive),
-            2 => {
-                let mut family = Family::default();
-                while !fields.is_empty() {
-                    family.0.insert(Entity::decode(fields)?);
-                }
-                Ok(Self::Export(family))
-            }
-            3 => Ok(Self::Prepare),
-            4 => Ok(Self::Adopt),
-            5 => Ok(Self::Close),
-            6 => Import::decode(fields.take_rest()).map(Self::Import),
-            found => Err(CommandError::Field { field: "step", found: found.into() }),
-        }
-    }
-}
-
 impl Entity {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        match self {
-            Self::Topic(id) => {
-                out.put_u8(0);
-                out.put_u64(id.get());
-            }
-            Self::Exchange(name) => {
-                out.put_u8(1);
-                put_text(out, name);
-            }
+        self.write(out);
+    }
+}
+
+variants!(FamilyCommand {
+    0 => SetShardId(shard),
+    1 => Tie(one, other),
+    2 => Untie(topic),
+    3 => Move(id, step),
+});
+
+variants!(MoveStep {
+    0 => Send(entity),
+    1 => Receive,
+    2 => Export(family),
+    3 => Prepare,
+    4 => Adopt,
+    5 => Close,
+    6 => Import(import),
+});
+
+variants!(Entity { 0 => Topic(id), 1 => Exchange(name) });
+
+impl Field for ShardId {
+    fn write(&self, out: &mut BytesMut) {
+        out.put_u32(self.get());
+    }
+
+    fn read(fields: &mut Fields, name: &'static str) -> Result<Self, CommandError> {
+        match fields.u32()? {
+            id if id <= SHARD_ID_MAX.into() => Ok(id.into()),
+            found => Err(CommandError::Field { field: name, found: found.into() }),
+        }
+    }
+}
+
+/// A family takes the rest of its command.
+impl Field for Family {
+    fn write(&self, out: &mut BytesMut) {
+        for entity in &self.0 {
+            entity.write(out);
         }
     }
 
-    fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        match fields.u8()? {
-            0 => fields.topic().map(Self::Topic),
-            1 => Ok(Self::Exchange(fields.text()?.into())),
-            found => Err(CommandError::Field { field: "entity", found: found.into() }),
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let mut family = Self::default();
+        while !fields.is_empty() {
+            family.0.insert(fields.read("entity")?);
         }
+        Ok(family)
     }
 }
 

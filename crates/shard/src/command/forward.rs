@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
-use super::codec::{CommandError, Fields, put_text};
-use super::{ITEMS_MAX, Route};
+use super::Route;
+use super::codec::{CommandError, Fields};
+use super::field::{Field, fields};
 
 /// Moves the forwarder past some dead letters, and routes the first of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,39 +26,21 @@ pub struct Forward {
 pub struct Hop {
     /// The new record and its route, without a producer.
     pub route: Route,
-    /// The topics that get no copy, because that would close a cycle. There are at most [`ITEMS_MAX`].
+    /// The topics that get no copy, because that would close a cycle. There are at most [`ITEMS_MAX`](super::ITEMS_MAX).
     pub skipped: Vec<String>,
 }
 
-pub(super) fn put(out: &mut BytesMut, forward: &Forward) {
-    out.put_u64(forward.topic.get());
-    out.put_u16(forward.partition.get());
-    out.put_u64(forward.range.start.get());
-    out.put_u64(forward.range.end.get());
-    out.put_u8(forward.hop.is_some().into());
+fields!(Forward { topic, partition, range, hop });
 
-    let Some(hop) = &forward.hop else { return };
-    out.put_u16(u16::try_from(hop.skipped.len()).expect("at most ITEMS_MAX topics are skipped"));
-    for topic in &hop.skipped {
-        put_text(out, topic);
+impl Field for Hop {
+    fn write(&self, out: &mut BytesMut) {
+        self.skipped.write(out);
+        self.route.encode(out);
     }
-    hop.route.encode(out);
-}
 
-pub(super) fn get(fields: &mut Fields) -> Result<Forward, CommandError> {
-    let topic = fields.topic()?;
-    let partition = Partition::new(fields.u16()?);
-    let range = Seq::new(fields.u64()?)..Seq::new(fields.u64()?);
-
-    let hop = match fields.u8()? {
-        0 => None,
-        1 => Some(Hop {
-            skipped: (0..fields.count("skipped", ITEMS_MAX)?).map(|_| fields.text()).collect::<Result<_, _>>()?,
-            route: Route::decode_framed(fields)?,
-        }),
-        found => return Err(CommandError::Field { field: "hop", found: found.into() }),
-    };
-    Ok(Forward { topic, partition, range, hop })
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        Ok(Self { skipped: fields.read("skipped")?, route: Route::decode_framed(fields)? })
+    }
 }
 
 #[cfg(test)]
@@ -78,7 +61,7 @@ mod tests {
         for (hop, end) in [(None, "00".to_owned()), (Some(hop), format!("01 0001 000161 {of_route:x}"))] {
             let forward = Forward { topic: 2.into(), partition: 3.into(), range: 4.into()..5.into(), hop };
             let mut bytes = BytesMut::from([59].as_slice());
-            put(&mut bytes, &forward);
+            forward.write(&mut bytes);
 
             let golden = format!("3b 0000000000000002 0003 0000000000000004 0000000000000005 {end}");
             assert_eq!(format!("{bytes:x}"), golden.replace(' ', ""));

@@ -10,6 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, TopicIncarnation, WallTime};
 
 use super::codec::{CommandError, Fields};
+use super::field::{Encoding, Field, fields};
 use crate::family::{Cursor, LedgerOffset};
 use crate::placement::NUMBER_MAX;
 
@@ -68,10 +69,10 @@ impl Import {
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_u64(self.after);
         out.put_u64(self.as_of.get());
-        put_bytes(out, &self.image);
+        self.image.write(out);
 
         for chunk in &self.chunks {
-            chunk.encode(out);
+            chunk.write(out);
         }
     }
 
@@ -81,13 +82,13 @@ impl Import {
     /// If the bytes are truncated, a number is out of range, or the chunks are not in order.
     pub fn decode(bytes: Bytes) -> Result<Self, CommandError> {
         let fields = &mut Fields::new(bytes);
-        let after = number(fields, "after")?;
-        let as_of = number(fields, "as_of")?.into();
+        let after = Bounded::read(fields, "after")?;
+        let as_of = Bounded::read(fields, "as_of")?;
         let image = fields.long_bytes()?;
 
-        let mut chunks = Vec::new();
+        let mut chunks: Vec<Chunk> = Vec::new();
         while !fields.is_empty() {
-            chunks.push(Chunk::decode(fields)?);
+            chunks.push(fields.read("chunk")?);
         }
         if !chunks.is_sorted_by(|one, next| one.key() < next.key()) {
             return Err(CommandError::Field { field: "chunks", found: chunks.len() as u64 });
@@ -116,71 +117,61 @@ impl Chunk {
         let events = self.events.iter().map(|it| EVENT_FIELDS_BYTES + it.payload.len());
         (CHUNK_FIELDS_BYTES + records.chain(events).sum::<usize>()) as u64
     }
+}
 
-    fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.topic.get());
-        out.put_u16(self.partition.get());
-        for field in [self.retention_bytes, self.first_seq.get(), self.ledger_end.file, self.ledger_end.offset] {
-            out.put_u64(field);
-        }
-
-        out.put_u32(self.records.len() as u32);
-        for it in &self.records {
-            for field in [it.commit_index.get(), it.epoch.get(), it.published_at.get(), it.key_hash.get()] {
-                out.put_u64(field);
-            }
-            out.put_u64(it.expires_at_ms);
-            out.put_u32(it.payload_bytes);
-            put_bytes(out, &it.record);
-        }
-
-        out.put_u32(self.events.len() as u32);
-        for event in &self.events {
-            out.put_u64(event.first_seq.get());
-            out.put_u32(event.count);
-            put_bytes(out, &event.payload);
-        }
+/// An import takes the rest of its command.
+impl Field for Import {
+    fn write(&self, out: &mut BytesMut) {
+        self.encode(out);
     }
 
-    fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let mut chunk = Self {
-            topic: fields.topic()?,
-            partition: Partition::new(fields.u16()?),
-            retention_bytes: fields.u64()?,
-            first_seq: number(fields, "first_seq")?.into(),
-            ledger_end: LedgerOffset { file: fields.u64()?, offset: fields.u64()? },
-            ..Self::default()
-        };
-
-        for _ in 0..fields.u32()? {
-            chunk.records.push(ImportedRecord {
-                commit_index: fields.u64()?.into(),
-                epoch: fields.u64()?.into(),
-                published_at: fields.u64()?.into(),
-                key_hash: KeyHash::new(fields.u64()?),
-                expires_at_ms: fields.u64()?,
-                payload_bytes: fields.u32()?,
-                record: fields.long_bytes()?,
-            });
-        }
-
-        for _ in 0..fields.u32()? {
-            let first_seq = fields.u64()?.into();
-            chunk.events.push(ImportedEvent { first_seq, count: fields.u32()?, payload: fields.long_bytes()? });
-        }
-        Ok(chunk)
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        Self::decode(fields.take_rest())
     }
 }
 
-fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32(bytes.len() as u32);
-    out.put_slice(bytes);
+fields!(Chunk {
+    topic,
+    partition,
+    retention_bytes,
+    first_seq as Bounded,
+    ledger_end,
+    records as LongList,
+    events as LongList,
+});
+fields!(LedgerOffset { file, offset });
+fields!(ImportedRecord { commit_index, epoch, published_at, key_hash, expires_at_ms, payload_bytes, record });
+fields!(ImportedEvent { first_seq, count, payload });
+
+/// Stores a u64 that must be below [`NUMBER_MAX`].
+struct Bounded;
+
+impl<T: Field + From<u64>> Encoding<T> for Bounded {
+    fn write(number: &T, out: &mut BytesMut) {
+        number.write(out);
+    }
+
+    fn read(fields: &mut Fields, name: &'static str) -> Result<T, CommandError> {
+        match fields.u64()? {
+            found @ NUMBER_MAX.. => Err(CommandError::Field { field: name, found }),
+            found => Ok(found.into()),
+        }
+    }
 }
 
-fn number(fields: &mut Fields, field: &'static str) -> Result<u64, CommandError> {
-    match fields.u64()? {
-        found @ NUMBER_MAX.. => Err(CommandError::Field { field, found }),
-        found => Ok(found),
+/// Stores a list with a u32 count.
+struct LongList;
+
+impl<T: Field> Encoding<Vec<T>> for LongList {
+    fn write(items: &Vec<T>, out: &mut BytesMut) {
+        out.put_u32(items.len() as u32);
+        for item in items {
+            item.write(out);
+        }
+    }
+
+    fn read(fields: &mut Fields, name: &'static str) -> Result<Vec<T>, CommandError> {
+        (0..fields.u32()?).map(|_| fields.read(name)).collect()
     }
 }
 

@@ -1,9 +1,8 @@
 //! The `ChangeJob` command and its encoding.
 
-use bytes::{BufMut, BytesMut};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
-use super::codec::{CommandError, Fields, put_text};
+use super::field::{fields, variants};
 
 /// Cancels or reschedules one message in one group. Needs apply version 3.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,35 +30,5 @@ pub enum JobAction {
     },
 }
 
-impl ChangeJob {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.topic.get());
-        put_text(out, &self.group);
-        out.put_u16(self.partition.get());
-        out.put_u64(self.seq.get());
-        out.put_u64(self.request_id);
-
-        match self.action {
-            JobAction::Cancel => out.put_u8(0),
-            JobAction::Reschedule { delay_ms } => {
-                out.put_u8(1);
-                out.put_u64(delay_ms);
-            }
-        }
-    }
-
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        Ok(Self {
-            topic: fields.topic()?,
-            group: fields.text()?,
-            partition: Partition::new(fields.u16()?),
-            seq: Seq::new(fields.u64()?),
-            request_id: fields.u64()?,
-            action: match fields.u8()? {
-                0 => JobAction::Cancel,
-                1 => JobAction::Reschedule { delay_ms: fields.u64()? },
-                found => return Err(CommandError::Field { field: "action", found: u64::from(found) }),
-            },
-        })
-    }
-}
+fields!(ChangeJob { topic, group, partition, seq, request_id, action });
+variants!(JobAction { 0 => Cancel, 1 => Reschedule { delay_ms } });

@@ -1,9 +1,7 @@
 //! The commands of links, and their encoding. All need apply version 2.
 
 use super::IndexRange;
-use super::codec::{CommandError, Fields};
-use super::deliver::{get_range, put_range};
-use bytes::{BufMut, BytesMut};
+use super::field::fields;
 use mortarmq_types::{PathId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
@@ -29,22 +27,5 @@ pub struct Feed {
     pub range: Option<IndexRange>,
 }
 
-pub(super) fn put_new_link(out: &mut BytesMut, link: &NewLink) {
-    out.put_u64(link.parent.get());
-    out.put_u64(link.delay_ms);
-    out.put_u32(link.equal_schemas);
-}
-
-pub(super) fn get_new_link(fields: &mut Fields) -> Result<NewLink, CommandError> {
-    Ok(NewLink { parent: fields.topic()?, delay_ms: fields.u64()?, equal_schemas: fields.u32()? })
-}
-
-pub(super) fn put_feed(out: &mut BytesMut, feed: &Feed) {
-    out.put_u64(feed.link.get());
-    out.put_u32(feed.max_messages);
-    put_range(out, feed.range.as_ref());
-}
-
-pub(super) fn get_feed(fields: &mut Fields) -> Result<Feed, CommandError> {
-    Ok(Feed { link: PathId::new(fields.u64()?), max_messages: fields.u32()?, range: get_range(fields)? })
-}
+fields!(NewLink { parent, delay_ms, equal_schemas });
+fields!(Feed { link, max_messages, range });

@@ -1,12 +1,12 @@
 //! The commands of members with roles and of temporary queues, and their encoding. All need apply version 3.
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use mortarmq_types::{MemberId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 use super::CreateQueue;
-use super::catalog::{get_create_queue, put_create_queue};
-use super::codec::{CommandError, Fields, put_text};
+use super::codec::{CommandError, Fields};
+use super::field::{Field, discriminant, fields, variants};
 use crate::state::{MemberTerms, Role};
 
 /// Changes a member of a topic's queue. A repeat changes nothing more, and succeeds.
@@ -80,111 +80,42 @@ pub struct DeleteIf {
     pub empty: bool,
 }
 
-impl MemberCommand {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.member.get());
-        out.put_u64(self.secret_hash);
-
-        match &self.change {
-            MemberChange::Join(topic, terms) => {
-                out.put_u8(JOIN);
-                put_text(out, topic);
-                terms.encode(out);
-            }
-            MemberChange::Lock(create) => {
-                out.put_u8(LOCK);
-                put_create_queue(out, create);
-            }
-            MemberChange::Cancel(topic) => {
-                out.put_u8(CANCEL);
-                put_text(out, topic);
-            }
-            MemberChange::Leave(topic, departure) => {
-                out.put_u8(LEAVE);
-                put_text(out, topic);
-                out.put_u8(*departure as u8);
-            }
-        }
-    }
-
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let member = MemberId::new(fields.u64()?);
-        let secret_hash = fields.u64()?;
-
-        let change = match fields.u8()? {
-            JOIN => MemberChange::Join(fields.text()?, MemberTerms::decode(fields)?),
-            LOCK => MemberChange::Lock(Box::new(get_create_queue(fields)?)),
-            CANCEL => MemberChange::Cancel(fields.text()?),
-            LEAVE => MemberChange::Leave(fields.text()?, variant(fields, "departure", Departure::from_repr)?),
-            found => return Err(CommandError::Field { field: "change", found: found.into() }),
-        };
-        Ok(Self { member, secret_hash, change })
-    }
-}
-
 impl MemberTerms {
     pub(crate) fn encode(self, out: &mut BytesMut) {
-        out.put_u8(self.role as u8);
-        out.put_u32(self.lease_ms);
-        out.put_u8(self.is_exempt.into());
-    }
-
-    fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let role = variant(fields, "role", Role::from_repr)?;
-        Ok(Self { role, lease_ms: fields.lease_ms()?, is_exempt: fields.flag("is_exempt")? })
+        self.write(out);
     }
 }
 
-impl QueueCommand {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.topic.get());
+fields!(MemberCommand { member, secret_hash, change });
+variants!(MemberChange {
+    0 => Join(topic, terms),
+    1 => Lock(create),
+    2 => Cancel(topic),
+    3 => Leave(topic, departure),
+});
+discriminant!(Departure);
+discriminant!(Role);
 
-        match self.action {
-            QueueAction::Touch => out.put_u8(TOUCH),
-            QueueAction::Expire => out.put_u8(EXPIRE),
-            QueueAction::Purge { secret_hash } => {
-                out.put_u8(PURGE);
-                out.put_u64(secret_hash);
-            }
-            QueueAction::Delete { secret_hash, conditions } => {
-                out.put_u8(DELETE);
-                out.put_u64(secret_hash);
-                out.put_u8(conditions.unused.into());
-                out.put_u8(conditions.empty.into());
-            }
-        }
+impl Field for MemberTerms {
+    fn write(&self, out: &mut BytesMut) {
+        self.role.write(out);
+        self.lease_ms.write(out);
+        self.is_exempt.write(out);
     }
 
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let topic = fields.topic()?;
-        let action = match fields.u8()? {
-            TOUCH => QueueAction::Touch,
-            EXPIRE => QueueAction::Expire,
-            PURGE => QueueAction::Purge { secret_hash: fields.u64()? },
-            DELETE => QueueAction::Delete {
-                secret_hash: fields.u64()?,
-                conditions: DeleteIf { unused: fields.flag("unused")?, empty: fields.flag("empty")? },
-            },
-            found => return Err(CommandError::Field { field: "action", found: found.into() }),
-        };
-        Ok(Self { topic, action })
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        Ok(Self { role: fields.read("role")?, lease_ms: fields.lease_ms()?, is_exempt: fields.flag("is_exempt")? })
     }
 }
 
-fn variant<T>(fields: &mut Fields, field: &'static str, parse: fn(u8) -> Option<T>) -> Result<T, CommandError> {
-    let found = fields.u8()?;
-    parse(found).ok_or(CommandError::Field { field, found: found.into() })
-}
-
-const JOIN: u8 = 0;
-const LOCK: u8 = 1;
-const CANCEL: u8 = 2;
-const LEAVE: u8 = 3;
-
-const TOUCH: u8 = 0;
-const EXPIRE: u8 = 1;
-const PURGE: u8 = 2;
-const DELETE: u8 = 3;
+fields!(QueueCommand { topic, action });
+variants!(QueueAction {
+    0 => Touch,
+    1 => Expire,
+    2 => Purge { secret_hash },
+    3 => Delete { secret_hash, conditions },
+});
+fields!(DeleteIf { unused, empty });
 
 #[cfg(test)]
 mod tests {

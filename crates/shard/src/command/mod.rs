@@ -1,8 +1,9 @@
 //! Commands: every operation that can change a shard, and its encoding in the log.
 //!
 //! A batch is one log entry: a [`BatchTime`] and many commands. [`batch`] defines the batch layout, [`publish`] encodes publishes
-//! (once, at the connection; they are then copied once into the batch), and [`codec`] encodes the rest. Any input decodes to a
-//! command or a [`CommandError`]; any command that decodes applies without a panic.
+//! (once, at the connection; they are then copied once into the batch), and [`codec`] encodes the rest, from the table in this
+//! file and the field lists that `field` describes. Any input decodes to a command or a [`CommandError`]; any command that
+//! decodes applies without a panic.
 
 pub mod batch;
 mod catalog;
@@ -12,6 +13,7 @@ mod deliver;
 mod evict;
 mod exchange;
 mod family;
+mod field;
 mod forward;
 mod import;
 mod job;
@@ -19,12 +21,12 @@ mod links;
 pub mod members;
 mod move_tasks;
 mod owner;
-mod pause;
 pub(crate) mod placement;
 pub mod publish;
 mod recurring;
 mod route;
 mod settle;
+mod table;
 mod transaction;
 mod version;
 
@@ -33,9 +35,11 @@ use crate::idempotency::IdempotencyKey;
 use crate::nodes::NodeTable;
 use crate::settings::SettingsPatch;
 use bytes::Bytes;
+use field::{Omitted, Truncated, fields, variants};
 use mortarmq_types::{
     CommitIndex, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
 };
+use table::commands;
 
 pub use batch::{Batch, BatchBuilder, BatchTime};
 pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
@@ -51,7 +55,6 @@ pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
-pub use pause::SetPaused;
 pub use placement::{PlacementCommand, Rejoin};
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
@@ -67,129 +70,128 @@ pub const STEPS_MAX: u32 = 1024;
 /// marker that its partition has index entries, and its share of those entries.
 const OF_A_MESSAGE: usize = 5;
 
-/// An operation that changes the shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+// Each row has a kind number, which is never reused, a variant of `Command`, and the apply version that introduced it.
+commands! {
     /// Writes the cluster defaults to the catalog. Only the first such command has an effect.
-    SetDefaults(Box<Defaults>),
+    1 => SetDefaults(Box<Defaults>), since 1;
     /// Creates a topic, or compares settings if it exists.
-    CreateTopic(CreateTopic),
+    2 => CreateTopic(CreateTopic), since 1;
     /// Deletes a topic by name.
-    DeleteTopic {
+    3 => DeleteTopic {
         /// The topic's name.
         name: String,
-    },
+    }, since 1;
     /// Stores one message.
-    Publish(Publish),
+    4 => Publish(Publish), since 1;
     /// Stores several messages atomically.
-    PublishBatch(PublishBatch),
-    /// Stores one message in the topics that it is routed to. Needs apply version 3.
-    Route(Route),
-    /// Changes an exchange or its bindings. Needs apply version 3.
-    Exchange(Box<ExchangeCommand>),
+    5 => PublishBatch(PublishBatch), since 1;
     /// Adds a member to a group, creating the group if needed.
-    JoinGroup(JoinGroup),
+    6 => JoinGroup(JoinGroup), since 1;
     /// Ends a member's session.
-    EndMember(EndMember),
-    /// Adds, changes or ends a member with a role. Needs apply version 3.
-    Member(members::MemberCommand),
-    /// Keeps, purges or deletes a queue under conditions. Needs apply version 3.
-    Queue(members::QueueCommand),
+    7 => EndMember(EndMember), since 1;
     /// Leases a group's next messages to a consumer.
-    Deliver(Deliver),
+    8 => Deliver(Deliver), since 1;
     /// Ends or extends deliveries.
-    Settle(Settle),
+    9 => Settle(Settle), since 1;
     /// Drops all unsettled messages of a group.
-    PurgePath {
+    10 => PurgePath {
         /// The group.
         path: PathId,
-    },
+    }, since 1;
     /// Moves a group's position.
-    SeekPath {
+    11 => SeekPath {
         /// The group.
         path: PathId,
         /// The new position.
         target: SeekTarget,
-    },
+    }, since 1;
     /// Deletes a group and drops its unsettled messages.
-    DeleteGroup {
+    12 => DeleteGroup {
         /// The group.
         path: PathId,
-    },
-    /// Looks up a member in order to resume its session.
-    ResumeMember(ResumeMember),
+    }, since 1;
+    /// Looks up a member in order to resume its session. An automatic resume is stored as kind 50.
+    13 => ResumeMember(ResumeMember), since 1;
     /// Removes the oldest messages of a partition.
-    Trim(Trim),
-    /// Removes the expired and excess messages from the front of a topic's queue.
-    Evict(Evict),
+    14 => Trim(Trim), since 1;
     /// Returns dead letters to the groups in which they failed.
-    Redrive(Redrive),
+    15 => Redrive(Redrive), since 1;
     /// Drops individual dead letters.
-    DropDead(DropDead),
-    /// Cancels or reschedules one message.
-    ChangeJob(ChangeJob),
+    16 => DropDead(DropDead), since 1;
     /// Changes a topic's settings or adds partitions.
-    ChangeTopic(ChangeTopic),
+    17 => ChangeTopic(ChangeTopic), since 1;
     /// Changes a group's settings.
-    ChangeGroup(ChangeGroup),
-    /// Pauses or resumes a group. Needs apply version 3.
-    SetPaused(SetPaused),
+    18 => ChangeGroup(ChangeGroup), since 1;
     /// Changes the cluster defaults.
-    ChangeDefaults(DefaultsPatch),
+    19 => ChangeDefaults(DefaultsPatch), since 1;
     /// Activates a newer version of the `apply` rules.
-    RaiseApplyVersion {
+    20 => RaiseApplyVersion {
         /// A version that every node supports.
         version: u32,
-    },
-    /// Creates a group without a member, unless it exists. Needs apply version 2.
-    CreateGroup(CreateGroup),
-    /// Creates a topic with its owner, schema and queue. Needs apply version 2.
-    CreateQueue(CreateQueue),
-    /// Changes a topic, its queue and its schema together. Needs apply version 2.
-    ChangeQueue(ChangeQueue),
-    /// Deletes one incarnation of a topic, and not a later one with its name. Needs apply version 2.
-    DeleteIncarnation { topic: TopicIncarnation },
-    /// Creates, changes or deletes a user. Needs apply version 2.
-    ChangeUser(ChangeUser),
-    /// Creates, deletes or transfers a topic that has an owner. Needs apply version 3.
-    Owner(OwnerCommand),
-    /// Links a child to a parent. Needs apply version 2.
-    Attach {
+    }, since 1;
+    /// Creates a group without a member, unless it exists.
+    21 => CreateGroup(CreateGroup), since 2;
+    /// Creates a topic with its owner, schema and queue.
+    22 => CreateQueue(CreateQueue), since 2;
+    /// Changes a topic, its queue and its schema together.
+    23 => ChangeQueue(ChangeQueue), since 2;
+    /// Deletes one incarnation of a topic, and not a later one with its name.
+    24 => DeleteIncarnation { topic: TopicIncarnation }, since 2;
+    /// Creates, changes or deletes a user.
+    25 => ChangeUser(ChangeUser), since 2;
+    /// Links a child to a parent.
+    26 => Attach {
         /// The topic to copy into.
         child: TopicIncarnation,
         /// The parent and the terms.
         link: NewLink,
-    },
-    /// Ends the link between two topics. Needs apply version 2.
-    Detach { parent: TopicIncarnation, child: TopicIncarnation },
-    /// Copies a link's next messages. Needs apply version 2.
-    Feed(Feed),
-    /// Starts a move task. Needs apply version 2.
-    StartMove(StartMove),
-    /// Moves the next messages of a move task. Needs apply version 2.
-    MoveMessages(MoveMessages),
-    /// Cancels a move task, or marks it as failed. Needs apply version 2.
-    EndMove(EndMove),
+    }, since 2;
+    /// Ends the link between two topics.
+    27 => Detach { parent: TopicIncarnation, child: TopicIncarnation }, since 2;
+    /// Copies a link's next messages.
+    28 => Feed(Feed), since 2;
+    /// Starts a move task.
+    29 => StartMove(StartMove), since 2;
+    /// Moves the next messages of a move task.
+    30 => MoveMessages(MoveMessages), since 2;
+    /// Cancels a move task, or marks it as failed.
+    31 => EndMove(EndMove), since 2;
+    /// Replaces the node table. The version is that of the table to be replaced.
+    32 => SetNodes(NodeTable), since 2;
+    /// Marks the start of a cluster that was restored from another one's data.
+    33 => Restored, since 2;
+    /// Acks deliveries and stores messages atomically.
+    34 => Transaction(Box<Transaction>), since 2;
+    /// Ends the revocation of a partition before its deadline.
+    35 => EndRevocation(EndRevocation), since 2;
+    /// Names the cluster that assigns identifiers from here on.
+    36 => SetClusterId([u8; 16]), since 3;
+    /// Creates, deletes or transfers a topic that has an owner.
+    40 => Owner(OwnerCommand), since OwnerCommand::APPLY_VERSION;
+    /// Cancels or reschedules one message.
+    41 => ChangeJob(ChangeJob), since 3;
+    /// Pauses or resumes a group.
+    44 => SetPaused(SetPaused), since 3;
+    /// Sets or deletes a schedule, or publishes its message.
+    46 => Recurring(Box<RecurringCommand>), since 3;
+    /// Changes an exchange or its bindings.
+    51 => Exchange(Box<ExchangeCommand>), since crate::exchange::APPLY_VERSION;
+    /// Stores one message in the topics that it is routed to.
+    52 => Route(Route), since crate::exchange::APPLY_VERSION;
+    /// Settles deliveries and routes messages atomically.
+    55 => Commit(Box<Commit>), since crate::exchange::APPLY_VERSION;
+    /// Removes the expired and excess messages from the front of a topic's queue.
+    57 => Evict(Evict), since 3;
     /// Routes a dead letter to its dead-letter exchange.
-    Forward(Box<Forward>),
-    /// Sets or deletes a schedule, or publishes its message. Needs apply version 3.
-    Recurring(Box<RecurringCommand>),
-    /// Replaces the node table. The version is that of the table to be replaced. Needs apply version 2.
-    SetNodes(NodeTable),
-    /// Marks the start of a cluster that was restored from another one's data. Needs apply version 2.
-    Restored,
-    /// Names the cluster that assigns identifiers from here on. Needs apply version 3.
-    SetClusterId([u8; 16]),
-    /// Acks deliveries and stores messages atomically. Needs apply version 2.
-    Transaction(Box<Transaction>),
-    /// Settles deliveries and routes messages atomically. Needs apply version 3.
-    Commit(Box<Commit>),
-    /// Ends the revocation of a partition before its deadline. Needs apply version 2.
-    EndRevocation(EndRevocation),
-    /// Ties topics, or takes a step in moving a family. Needs apply version 3.
-    Family(Box<FamilyCommand>),
+    59 => Forward(Box<Forward>), since 3;
+    /// Adds, changes or ends a member with a role.
+    61 => Member(members::MemberCommand), since 3;
+    /// Keeps, purges or deletes a queue under conditions.
+    62 => Queue(members::QueueCommand), since 3;
+    /// Ties topics, or takes a step in moving a family.
+    63 => Family(Box<FamilyCommand>), since 3;
     /// Changes the placement table, or applies its instructions.
-    Placement(Box<PlacementCommand>),
+    64 => Placement(Box<PlacementCommand>), since 3;
 }
 
 impl Command {
@@ -272,6 +274,8 @@ pub enum SeekTarget {
     At(Vec<(Partition, Seq)>),
 }
 
+variants!(SeekTarget { 0 => Earliest, 1 => Latest, 2 => At(positions as Truncated) });
+
 /// Removes the oldest messages of a partition, as far as the topic's settings allow when the command is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
@@ -280,6 +284,8 @@ pub struct Trim {
     /// The upper bound of the trim: this message and all later ones are kept.
     pub below: Seq,
 }
+
+fields!(Trim { topic, partition, below });
 
 /// Creates a topic, or compares settings if it exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -290,6 +296,8 @@ pub struct CreateTopic {
     pub settings: SettingsPatch,
 }
 
+fields!(CreateTopic { name, settings });
+
 /// Changes a topic's settings or adds partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeTopic {
@@ -297,6 +305,8 @@ pub struct ChangeTopic {
     /// The settings to change; the others keep their values.
     pub settings: SettingsPatch,
 }
+
+fields!(ChangeTopic { topic, settings });
 
 /// Changes a group's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -306,6 +316,19 @@ pub struct ChangeGroup {
     /// The settings to change; the others keep their values.
     pub settings: SettingsPatch,
 }
+
+fields!(ChangeGroup { path, settings });
+
+/// Pauses or resumes a group. Pausing a topic's queue creates it if needed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetPaused {
+    pub topic: TopicIncarnation,
+    pub group: String,
+    /// Whether the group is paused afterward.
+    pub is_paused: bool,
+}
+
+fields!(SetPaused { topic, group, is_paused });
 
 /// Stores one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -400,6 +423,8 @@ pub enum StartPolicy {
     At(Vec<(Partition, Seq)>),
 }
 
+variants!(StartPolicy { 0 => Earliest, 1 => Latest, 2 => At(positions as Truncated) });
+
 /// Creates a group without a member. An existing group keeps its settings and position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateGroup {
@@ -410,6 +435,8 @@ pub struct CreateGroup {
     /// Where the group starts.
     pub start: StartPolicy,
 }
+
+fields!(CreateGroup { topic, group, settings, start });
 
 /// Adds a member to a group, creating the group if needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -426,6 +453,8 @@ pub struct JoinGroup {
     pub secret_hash: u64,
 }
 
+fields!(JoinGroup { topic, group, settings, start, member, secret_hash });
+
 /// Looks up a member for a client that knows its secret. A session's connection is local to the leader,
 /// but only the log decides whether the session still exists: an earlier command may have just ended it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -439,6 +468,9 @@ pub struct ResumeMember {
     pub subscribed_at: Option<CommitIndex>,
 }
 
+// `codec` appends `subscribed_at`, if there is one, under a kind of its own.
+fields!(ResumeMember { topic, group, member, secret_hash, subscribed_at as Omitted });
+
 /// Ends a member's session because it left or timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndMember {
@@ -448,6 +480,8 @@ pub struct EndMember {
     /// Whether it was lost (its leases end as `consumer_lost`) or left (`released`).
     pub lost: bool,
 }
+
+fields!(EndMember { path, member, lost });
 
 /// Confirms that a member of an exclusive group has stopped using a revoked partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -459,3 +493,5 @@ pub struct EndRevocation {
     /// The ownership, which also identifies the partition.
     pub ownership_epoch: u64,
 }
+
+fields!(EndRevocation { path, member, ownership_epoch });

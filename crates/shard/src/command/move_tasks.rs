@@ -1,7 +1,7 @@
 //! The commands of [move tasks](crate::move_task), and their encoding. All need apply version 2.
 
-use super::ITEMS_MAX;
-use super::codec::{CommandError, Fields, put_text};
+use super::codec::{CommandError, Fields};
+use super::field::{Encoding, ZeroIsNone, fields};
 use crate::move_task::MoveStatus;
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{KeyHash, Partition, Seq, TopicIncarnation};
@@ -29,7 +29,7 @@ pub struct MoveMessages {
     pub partition: Partition,
     /// The task's next position. Messages below it that are not listed stay in the source.
     pub end: Seq,
-    /// At most [`ITEMS_MAX`] messages, by ascending sequence.
+    /// At most [`ITEMS_MAX`](super::ITEMS_MAX) messages, by ascending sequence.
     pub messages: Vec<MovedMessage>,
 }
 
@@ -59,62 +59,22 @@ pub struct EndMove {
     pub status: MoveStatus,
 }
 
-pub(super) fn put_start(out: &mut BytesMut, start: &StartMove) {
-    out.put_u64(start.topic.get());
-    put_text(out, start.destination.as_deref().unwrap_or_default());
-    out.put_u32(start.rate.unwrap_or(0));
-}
+fields!(StartMove { topic, destination as ZeroIsNone, rate as ZeroIsNone });
+fields!(MoveMessages { topic, task, partition, end, messages });
+fields!(MovedMessage { seq, to, key_hash, payload_bytes, record });
+fields!(EndMove { topic, task, status as NotRunning });
 
-pub(super) fn get_start(fields: &mut Fields) -> Result<StartMove, CommandError> {
-    Ok(StartMove {
-        topic: fields.topic()?,
-        destination: Some(fields.text()?).filter(|name| !name.is_empty()),
-        rate: Some(fields.u32()?).filter(|rate| *rate != 0),
-    })
-}
+/// Stores the number of a status that ends a task.
+struct NotRunning;
 
-pub(super) fn put_messages(out: &mut BytesMut, command: &MoveMessages) {
-    out.put_u64(command.topic.get());
-    out.put_u64(command.task);
-    out.put_u16(command.partition.get());
-    out.put_u64(command.end.get());
-    out.put_u16(u16::try_from(command.messages.len()).expect("a command moves at most ITEMS_MAX messages"));
-    for message in &command.messages {
-        [message.seq.get(), message.to.get(), message.key_hash.get()].into_iter().for_each(|field| out.put_u64(field));
-        out.put_u32(message.payload_bytes);
-        out.put_u32(u32::try_from(message.record.len()).expect("a record fits in a frame"));
-        out.put_slice(&message.record);
+impl Encoding<MoveStatus> for NotRunning {
+    fn write(status: &MoveStatus, out: &mut BytesMut) {
+        out.put_u8(status.number());
     }
-}
 
-pub(super) fn get_messages(fields: &mut Fields) -> Result<MoveMessages, CommandError> {
-    let (topic, task) = (fields.topic()?, fields.u64()?);
-    let (partition, end) = (Partition::new(fields.u16()?), Seq::new(fields.u64()?));
-    let message = |fields: &mut Fields| {
-        Ok(MovedMessage {
-            seq: Seq::new(fields.u64()?),
-            to: fields.topic()?,
-            key_hash: KeyHash::new(fields.u64()?),
-            payload_bytes: fields.u32()?,
-            record: fields.long_bytes()?,
-        })
-    };
-    let messages = (0..fields.count("messages", ITEMS_MAX)?).map(|_| message(fields)).collect::<Result<_, _>>()?;
-    Ok(MoveMessages { topic, task, partition, end, messages })
-}
-
-pub(super) fn put_end(out: &mut BytesMut, end: &EndMove) {
-    out.put_u64(end.topic.get());
-    out.put_u64(end.task);
-    out.put_u8(end.status.number());
-}
-
-pub(super) fn get_end(fields: &mut Fields) -> Result<EndMove, CommandError> {
-    let (topic, task, number) = (fields.topic()?, fields.u64()?, fields.u8()?);
-    let status = MoveStatus::from_number(number).filter(|status| *status != MoveStatus::Running);
-    Ok(EndMove {
-        topic,
-        task,
-        status: status.ok_or(CommandError::Field { field: "status", found: u64::from(number) })?,
-    })
+    fn read(fields: &mut Fields, name: &'static str) -> Result<MoveStatus, CommandError> {
+        let number = fields.u8()?;
+        let status = MoveStatus::from_number(number).filter(|status| *status != MoveStatus::Running);
+        status.ok_or(CommandError::Field { field: name, found: number.into() })
+    }
 }

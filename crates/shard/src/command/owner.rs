@@ -1,10 +1,9 @@
 //! The commands that set or check the owner of a topic, and their encoding. All need apply version 3.
 
-use bytes::{BufMut, BytesMut};
 use mortarmq_types::TopicIncarnation;
 
 use super::CreateTopic;
-use super::codec::{CommandError, Fields, get_settings, put_settings, put_text};
+use super::field::{fields, variants};
 
 /// A command that names the owner of a topic. An empty name stands for none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,47 +28,16 @@ pub enum OwnerAction {
 impl OwnerCommand {
     /// The apply version that introduced it.
     pub const APPLY_VERSION: u32 = 3;
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        put_text(out, &self.owner);
-
-        match &self.action {
-            OwnerAction::Create(create) => {
-                out.put_u8(CREATE);
-                put_text(out, &create.name);
-                put_settings(out, &create.settings);
-            }
-            OwnerAction::Delete(name) => {
-                out.put_u8(DELETE);
-                put_text(out, name);
-            }
-            OwnerAction::Transfer(topic) => {
-                out.put_u8(TRANSFER);
-                out.put_u64(topic.get());
-            }
-        }
-    }
-
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let owner = fields.text()?;
-        let action = match fields.u8()? {
-            CREATE => OwnerAction::Create(CreateTopic { name: fields.text()?, settings: get_settings(fields)? }),
-            DELETE => OwnerAction::Delete(fields.text()?),
-            TRANSFER => OwnerAction::Transfer(fields.topic()?),
-            found => return Err(CommandError::Field { field: "action", found: u64::from(found) }),
-        };
-
-        Ok(Self { owner, action })
-    }
 }
 
-const CREATE: u8 = 0;
-const DELETE: u8 = 1;
-const TRANSFER: u8 = 2;
+fields!(OwnerCommand { owner, action });
+variants!(OwnerAction { 0 => Create(create), 1 => Delete(name), 2 => Transfer(topic) });
 
 #[cfg(test)]
 mod tests {
-    use super::{BytesMut, CreateTopic, OwnerAction, OwnerCommand, TopicIncarnation};
+    use bytes::BytesMut;
+
+    use super::{CreateTopic, OwnerAction, OwnerCommand, TopicIncarnation};
     use crate::command::{Command, codec};
     use crate::settings::SettingsPatch;
 

@@ -9,7 +9,7 @@ use mortarmq_types::{MoveId, NodeId, ShardId, TopicIncarnation};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::CommandError;
+use super::field::message_pack;
 use crate::family::Family;
 use crate::lineage::Lineage;
 use crate::placement::plan::PlanCommand;
@@ -108,12 +108,9 @@ impl PlacementCommand {
     pub(super) fn has_adoption(&self) -> bool {
         matches!(self, Self::Follow(_, instructions) if instructions.iter().any(|it| matches!(it, Instruction::Adopt(_))))
     }
-
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
-        let invalid = CommandError::Field { field: "placement", found: bytes.len() as u64 };
-        unpack(bytes).filter(Self::is_valid).ok_or(invalid)
-    }
 }
+
+message_pack!(PlacementCommand, PlacementCommand::is_valid);
 
 /// Appends a value as MessagePack.
 pub(crate) fn pack(out: &mut BytesMut, value: &impl Serialize) {

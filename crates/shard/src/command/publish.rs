@@ -5,6 +5,7 @@
 
 use super::batch::{KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_ROUTE, close_command, open_command};
 use super::codec::{self, CommandError, Fields};
+use super::field::Field;
 use super::{Command, ITEMS_MAX, NewRoute, Publish, PublishBatch, PublishExtras, PublishRecord, Route, Times};
 use crate::exchange::ExchangeError;
 use crate::idempotency::IdempotencyKey;
@@ -327,25 +328,37 @@ const FLAG_PARTITION: u8 = 8;
 const FLAG_SCHEMA: u8 = 16;
 const FLAG_ALTERNATE_KEY: u8 = 32;
 
-pub(super) fn decode_publish(fields: &mut Fields) -> Result<Publish, CommandError> {
-    Ok(Publish {
-        topic: TopicIncarnation::new(fields.u64()?),
-        requested: Partition::new(fields.u16()?),
-        producer_id: ProducerId::new(fields.u64()?),
-        record: decode_record(fields)?,
-    })
+impl Field for Publish {
+    fn write(&self, _: &mut BytesMut) {
+        panic!("a publish is added as a run");
+    }
+
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        Ok(Self {
+            topic: TopicIncarnation::new(fields.u64()?),
+            requested: Partition::new(fields.u16()?),
+            producer_id: ProducerId::new(fields.u64()?),
+            record: decode_record(fields)?,
+        })
+    }
 }
 
-pub(super) fn decode_publish_batch(fields: &mut Fields) -> Result<PublishBatch, CommandError> {
-    let topic = TopicIncarnation::new(fields.u64()?);
-    let requested = Partition::new(fields.u16()?);
-    let producer_id = ProducerId::new(fields.u64()?);
-    let count = usize::from(fields.u16()?);
-    if count == 0 || count > ITEMS_MAX {
-        return Err(CommandError::Field { field: "records", found: count as u64 });
+impl Field for PublishBatch {
+    fn write(&self, _: &mut BytesMut) {
+        panic!("a publish is added as a run");
     }
-    let records = (0..count).map(|_| decode_record(fields)).collect::<Result<_, _>>()?;
-    Ok(PublishBatch { topic, requested, producer_id, records })
+
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let topic = TopicIncarnation::new(fields.u64()?);
+        let requested = Partition::new(fields.u16()?);
+        let producer_id = ProducerId::new(fields.u64()?);
+        let count = usize::from(fields.u16()?);
+        if count == 0 || count > ITEMS_MAX {
+            return Err(CommandError::Field { field: "records", found: count as u64 });
+        }
+        let records = (0..count).map(|_| decode_record(fields)).collect::<Result<_, _>>()?;
+        Ok(Self { topic, requested, producer_id, records })
+    }
 }
 
 #[inline]

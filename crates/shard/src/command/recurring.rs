@@ -7,7 +7,7 @@ use mortarmq_types::{CommitIndex, Partition, ProducerId, TopicIncarnation, WallT
 
 use super::batch::KIND_PUBLISH;
 use super::codec::{CommandError, Fields, put_text};
-use super::publish::decode_publish;
+use super::field::{Field, fields, variants};
 use super::{ITEMS_MAX, Publish};
 use crate::recurring::{Definition, Timing, Turn, Validation};
 
@@ -76,69 +76,7 @@ impl Occurrence {
             return None;
         }
 
-        decode_publish(&mut fields).ok().filter(|publish| publish.producer_id == ProducerId::ZERO)
-    }
-}
-
-impl RecurringCommand {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.topic.get());
-        put_text(out, &self.name);
-
-        match &self.action {
-            RecurringAction::Set { editor, definition, schema_version, first_at } => {
-                out.put_u8(SET);
-                put_editor(out, editor);
-                put_bytes(out, &definition.encode());
-                out.put_u32(*schema_version);
-                out.put_u64(first_at.get());
-            }
-            RecurringAction::Delete(editor) => {
-                out.put_u8(DELETE);
-                put_editor(out, editor);
-            }
-            RecurringAction::Validate(revision, validation) => {
-                out.put_u8(VALIDATE);
-                out.put_u64(revision.get());
-                out.put_u32(validation.schema_version);
-                out.put_u8(validation.is_valid.into());
-            }
-            RecurringAction::Publish(Occurrence { expected, at, missed, next_at, command }) => {
-                out.put_u8(PUBLISH);
-                for number in [expected.at.get(), expected.revision.get(), at.get(), *missed, next_at.get()] {
-                    out.put_u64(number);
-                }
-                put_bytes(out, command);
-            }
-        }
-    }
-
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let topic = fields.topic()?;
-        let name = fields.text()?;
-        let action = match fields.u8()? {
-            SET => RecurringAction::Set {
-                editor: get_editor(fields)?,
-                definition: Definition::decode(&fields.long_bytes()?)?.into(),
-                schema_version: fields.u32()?,
-                first_at: WallTime::new(fields.u64()?),
-            },
-            DELETE => RecurringAction::Delete(get_editor(fields)?),
-            VALIDATE => RecurringAction::Validate(
-                CommitIndex::new(fields.u64()?),
-                Validation { schema_version: fields.u32()?, is_valid: fields.flag("is_valid")? },
-            ),
-            PUBLISH => RecurringAction::Publish(Occurrence {
-                expected: Turn { at: WallTime::new(fields.u64()?), revision: CommitIndex::new(fields.u64()?) },
-                at: WallTime::new(fields.u64()?),
-                missed: fields.u64()?,
-                next_at: WallTime::new(fields.u64()?),
-                command: fields.long_bytes()?,
-            }),
-            found => return Err(CommandError::Field { field: "action", found: u64::from(found) }),
-        };
-
-        Ok(Self { topic, name, action })
+        fields.read::<Publish>("publish").ok().filter(|publish| publish.producer_id == ProducerId::ZERO)
     }
 }
 
@@ -150,8 +88,8 @@ impl Definition {
         put_text(&mut out, self.timing.time_zone.as_deref().unwrap_or_default());
         out.put_u64(self.timing.interval_ms.unwrap_or(0));
 
-        put_bytes(&mut out, &self.key);
-        put_bytes(&mut out, &self.value);
+        self.key.write(&mut out);
+        self.value.write(&mut out);
         out.put_u16(u16::try_from(self.headers.len()).expect("the leader checks the limits of a message"));
         for (name, value) in &self.headers {
             put_text(&mut out, name);
@@ -192,24 +130,27 @@ impl Definition {
     }
 }
 
-fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32(u32::try_from(bytes.len()).expect("the leader checks the limits of a message"));
-    out.put_slice(bytes);
-}
+fields!(RecurringCommand { topic, name, action });
+variants!(RecurringAction {
+    0 => Set { editor, definition, schema_version, first_at },
+    1 => Delete(editor),
+    2 => Validate(revision, validation),
+    3 => Publish(occurrence),
+});
+fields!(Editor { name, is_manager });
+fields!(Validation { schema_version, is_valid });
+fields!(Occurrence { expected, at, missed, next_at, command });
+fields!(Turn { at, revision });
 
-fn put_editor(out: &mut BytesMut, editor: &Editor) {
-    put_text(out, &editor.name);
-    out.put_u8(editor.is_manager.into());
-}
+impl Field for Arc<Definition> {
+    fn write(&self, out: &mut BytesMut) {
+        self.encode().freeze().write(out);
+    }
 
-fn get_editor(fields: &mut Fields) -> Result<Editor, CommandError> {
-    Ok(Editor { name: fields.text()?, is_manager: fields.flag("is_manager")? })
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        Definition::decode(&fields.long_bytes()?).map(Self::new)
+    }
 }
-
-const SET: u8 = 0;
-const DELETE: u8 = 1;
-const VALIDATE: u8 = 2;
-const PUBLISH: u8 = 3;
 
 #[cfg(test)]
 mod tests {

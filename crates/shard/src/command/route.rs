@@ -15,6 +15,7 @@ use mortarmq_types::ProducerId;
 
 use super::batch::{KIND_ROUTE, close_command, open_command};
 use super::codec::{CommandError, Fields};
+use super::field::Field;
 use super::publish::{decode_record, put_record};
 use super::{PublishExtras, PublishRecord, Times};
 use crate::exchange::{ExchangeError, KEY_BYTES_MAX, ROUTING_KEYS_MAX, check_length};
@@ -152,7 +153,7 @@ impl Route {
     /// Appends the command with its length and kind, as it was decoded.
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let start = open_command(out, KIND_ROUTE);
-        out.put_slice(&self.encoded);
+        self.write(out);
         close_command(out, start);
     }
 
@@ -160,13 +161,19 @@ impl Route {
     pub(super) fn decode_framed(fields: &mut Fields) -> Result<Self, CommandError> {
         let mut command = Fields::new(fields.long_bytes()?);
         match command.u8()? {
-            KIND_ROUTE => Self::decode(&mut command),
+            KIND_ROUTE => command.read("route"),
             found => Err(CommandError::UnknownKind { found }),
         }
     }
+}
 
-    /// Reads all remaining fields.
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
+/// A route takes the rest of its command.
+impl Field for Route {
+    fn write(&self, out: &mut BytesMut) {
+        out.put_slice(&self.encoded);
+    }
+
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
         let encoded = fields.take_rest();
         let rest = skip_address(&encoded).ok_or(CommandError::Field { field: "address", found: 0 })?;
 

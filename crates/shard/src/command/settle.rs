@@ -2,6 +2,7 @@
 
 use super::ITEMS_MAX;
 use super::codec::{CommandError, Fields, put_text};
+use super::field::Field;
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{DeliveryId, Partition, PathId, Seq};
 
@@ -83,82 +84,84 @@ impl SettleKind {
     }
 }
 
-pub(super) fn put_settle(out: &mut BytesMut, settle: &Settle) {
-    out.put_u64(settle.path.get());
-    out.put_u16(u16::try_from(settle.items.len()).expect("a settle has at most ITEMS_MAX items"));
-    for item in &settle.items {
-        out.put_u16(item.partition.get());
-        out.put_u64(item.first_seq.get());
-        out.put_u64(item.first_delivery.get());
-        out.put_u16(u16::try_from(item.count).expect("a settle has at most ITEMS_MAX deliveries"));
-        match &item.kind {
-            SettleKind::Ack => out.put_u8(0),
-            SettleKind::Nack { delay_ms, error } => {
-                out.put_u8(1);
-                out.put_u32(*delay_ms);
-                put_text(out, error);
-            }
-            SettleKind::Release => out.put_u8(2),
-            SettleKind::Extend => out.put_u8(3),
-            SettleKind::Hold { error } => {
-                out.put_u8(4);
-                put_text(out, error);
-            }
-            SettleKind::Resume => out.put_u8(5),
-            SettleKind::DeadLetter { error } => {
-                out.put_u8(6);
-                put_text(out, error);
-            }
-            SettleKind::ExtendFor { lease_ms } => {
-                out.put_u8(7);
-                out.put_u32(*lease_ms);
-            }
-            SettleKind::AckMessage => out.put_u8(8),
-            SettleKind::AckHidden => out.put_u8(9),
-            SettleKind::Hide { for_ms } => {
-                out.put_u8(10);
-                out.put_u32(*for_ms);
-            }
-            SettleKind::Postpone { delay_ms } => {
-                out.put_u8(11);
-                out.put_u64(*delay_ms);
+impl Field for Settle {
+    fn write(&self, out: &mut BytesMut) {
+        out.put_u64(self.path.get());
+        out.put_u16(u16::try_from(self.items.len()).expect("a settle has at most ITEMS_MAX items"));
+        for item in &self.items {
+            out.put_u16(item.partition.get());
+            out.put_u64(item.first_seq.get());
+            out.put_u64(item.first_delivery.get());
+            out.put_u16(u16::try_from(item.count).expect("a settle has at most ITEMS_MAX deliveries"));
+            match &item.kind {
+                SettleKind::Ack => out.put_u8(0),
+                SettleKind::Nack { delay_ms, error } => {
+                    out.put_u8(1);
+                    out.put_u32(*delay_ms);
+                    put_text(out, error);
+                }
+                SettleKind::Release => out.put_u8(2),
+                SettleKind::Extend => out.put_u8(3),
+                SettleKind::Hold { error } => {
+                    out.put_u8(4);
+                    put_text(out, error);
+                }
+                SettleKind::Resume => out.put_u8(5),
+                SettleKind::DeadLetter { error } => {
+                    out.put_u8(6);
+                    put_text(out, error);
+                }
+                SettleKind::ExtendFor { lease_ms } => {
+                    out.put_u8(7);
+                    out.put_u32(*lease_ms);
+                }
+                SettleKind::AckMessage => out.put_u8(8),
+                SettleKind::AckHidden => out.put_u8(9),
+                SettleKind::Hide { for_ms } => {
+                    out.put_u8(10);
+                    out.put_u32(*for_ms);
+                }
+                SettleKind::Postpone { delay_ms } => {
+                    out.put_u8(11);
+                    out.put_u64(*delay_ms);
+                }
             }
         }
     }
-}
 
-pub(super) fn get_settle(fields: &mut Fields) -> Result<Settle, CommandError> {
-    let path = PathId::new(fields.u64()?);
-    let count = fields.count("items", ITEMS_MAX)?;
-    let mut items = Vec::with_capacity(count);
-    let mut deliveries = 0_usize;
-    for _ in 0..count {
-        let item = SettleItem {
-            partition: Partition::new(fields.u16()?),
-            first_seq: Seq::new(fields.u64()?),
-            first_delivery: DeliveryId::new(fields.u64()?),
-            count: u32::from(fields.u16()?),
-            kind: match fields.u8()? {
-                0 => SettleKind::Ack,
-                1 => SettleKind::Nack { delay_ms: fields.u32()?, error: fields.text()? },
-                2 => SettleKind::Release,
-                3 => SettleKind::Extend,
-                4 => SettleKind::Hold { error: fields.text()? },
-                5 => SettleKind::Resume,
-                6 => SettleKind::DeadLetter { error: fields.text()? },
-                7 => SettleKind::ExtendFor { lease_ms: fields.lease_ms()? },
-                8 => SettleKind::AckMessage,
-                9 => SettleKind::AckHidden,
-                10 => SettleKind::Hide { for_ms: fields.lease_ms()? },
-                11 => SettleKind::Postpone { delay_ms: fields.u64()? },
-                found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
-            },
-        };
-        deliveries += item.count as usize;
-        if deliveries > ITEMS_MAX {
-            return Err(CommandError::Field { field: "deliveries", found: deliveries as u64 });
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let path = PathId::new(fields.u64()?);
+        let count = fields.count("items", ITEMS_MAX)?;
+        let mut items = Vec::with_capacity(count);
+        let mut deliveries = 0_usize;
+        for _ in 0..count {
+            let item = SettleItem {
+                partition: Partition::new(fields.u16()?),
+                first_seq: Seq::new(fields.u64()?),
+                first_delivery: DeliveryId::new(fields.u64()?),
+                count: u32::from(fields.u16()?),
+                kind: match fields.u8()? {
+                    0 => SettleKind::Ack,
+                    1 => SettleKind::Nack { delay_ms: fields.u32()?, error: fields.text()? },
+                    2 => SettleKind::Release,
+                    3 => SettleKind::Extend,
+                    4 => SettleKind::Hold { error: fields.text()? },
+                    5 => SettleKind::Resume,
+                    6 => SettleKind::DeadLetter { error: fields.text()? },
+                    7 => SettleKind::ExtendFor { lease_ms: fields.lease_ms()? },
+                    8 => SettleKind::AckMessage,
+                    9 => SettleKind::AckHidden,
+                    10 => SettleKind::Hide { for_ms: fields.lease_ms()? },
+                    11 => SettleKind::Postpone { delay_ms: fields.u64()? },
+                    found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
+                },
+            };
+            deliveries += item.count as usize;
+            if deliveries > ITEMS_MAX {
+                return Err(CommandError::Field { field: "deliveries", found: deliveries as u64 });
+            }
+            items.push(item);
         }
-        items.push(item);
+        Ok(Self { path, items })
     }
-    Ok(Settle { path, items })
 }

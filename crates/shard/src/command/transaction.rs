@@ -7,8 +7,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::batch::KIND_PUBLISH_BATCH;
 use super::codec::{CommandError, Fields};
-use super::publish::decode_publish_batch;
-use super::settle::{get_settle, put_settle};
+use super::field::Field;
 use super::{ITEMS_MAX, PublishBatch, Route, Settle, SettleKind};
 
 /// Acks deliveries of one group and stores messages in one topic, or does neither.
@@ -37,12 +36,11 @@ impl Commit {
             |settle: &Settle| settle.items.iter().map(|item| item.count.max(1) as usize).sum::<usize>().max(1);
         self.routes.len() + self.settles.iter().map(deliveries).sum::<usize>()
     }
+}
 
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u16(u16::try_from(self.settles.len()).expect("at most ITEMS_MAX"));
-        for settle in &self.settles {
-            put_settle(out, settle);
-        }
+impl Field for Commit {
+    fn write(&self, out: &mut BytesMut) {
+        self.settles.write(out);
 
         out.put_u16(u16::try_from(self.routes.len()).expect("at most ITEMS_MAX"));
         for route in &self.routes {
@@ -50,8 +48,8 @@ impl Commit {
         }
     }
 
-    pub(super) fn decode(fields: &mut Fields) -> Result<Self, CommandError> {
-        let settles = (0..fields.count("settles", ITEMS_MAX)?).map(|_| get_settle(fields)).collect::<Result<_, _>>()?;
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let settles = fields.read("settles")?;
         let routes =
             (0..fields.count("routes", ITEMS_MAX)?).map(|_| Route::decode_framed(fields)).collect::<Result<_, _>>()?;
 
@@ -63,17 +61,23 @@ impl Commit {
     }
 }
 
-pub(super) fn get_transaction(fields: &mut Fields) -> Result<Transaction, CommandError> {
-    let acks = get_settle(fields)?;
-    if let Some(place) = acks.items.iter().position(|item| item.kind != SettleKind::Ack) {
-        return Err(CommandError::Field { field: "ack", found: place as u64 });
+impl Field for Transaction {
+    fn write(&self, _: &mut BytesMut) {
+        panic!("a publish is added as a run");
     }
-    let mut publish = Fields::new(fields.long_bytes()?);
-    let batch = match publish.u8()? {
-        KIND_PUBLISH_BATCH => decode_publish_batch(&mut publish)?,
-        found => return Err(CommandError::UnknownKind { found }),
-    };
-    if publish.is_empty() { Ok(Transaction { acks, batch }) } else { Err(CommandError::TrailingBytes) }
+
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let acks: Settle = fields.read("acks")?;
+        if let Some(place) = acks.items.iter().position(|item| item.kind != SettleKind::Ack) {
+            return Err(CommandError::Field { field: "ack", found: place as u64 });
+        }
+        let mut publish = Fields::new(fields.long_bytes()?);
+        let batch = match publish.u8()? {
+            KIND_PUBLISH_BATCH => publish.read("batch")?,
+            found => return Err(CommandError::UnknownKind { found }),
+        };
+        if publish.is_empty() { Ok(Self { acks, batch }) } else { Err(CommandError::TrailingBytes) }
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use crate::command::{
     Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
     CreateGroup, CreateQueue, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, EndRevocation, Feed, Grant,
     IndexRange, JoinGroup, NewLink, NextSchema, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget,
-    Settle, SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
+    SetPaused, Settle, SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
 };
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
@@ -409,6 +409,19 @@ fn automatic_resume_keeps_its_encoding() {
     let golden = "32 0000000000000001 000167 0000000000000002 0000000000000003 0000000000000004";
     assert!(format!("{bytes:x}").ends_with(&golden.replace(' ', "")), "{bytes:x}");
     assert_eq!(read_all(bytes), Ok(commands.to_vec()));
+}
+
+#[test]
+fn pause_keeps_its_encoding() {
+    let golden: &[u8] = b"\x2c\0\0\0\0\0\0\0\x07\0\x01g\x01";
+    let command =
+        Command::SetPaused(SetPaused { topic: TopicIncarnation::new(7), group: "g".to_owned(), is_paused: true });
+    let mut encoded = bytes::BytesMut::new();
+    super::encode(&mut encoded, &command);
+
+    assert_eq!(&encoded[4..], golden);
+    assert_eq!(super::decode(golden.into()), Ok(command));
+    assert!((0..golden.len()).all(|end| super::decode(golden[..end].into()).is_err()));
 }
 
 #[test]
