@@ -264,7 +264,25 @@ impl ModelRun {
         compare_words(&before, self.shard.state(), &applied.effects)?;
         compare_files(&needed, &self.model, &applied.effects)?;
         self.shard.check();
+        self.count_unpacking(&commands, &before);
         Ok(())
+    }
+
+    /// Records the command that has removed or unpacked packed messages, if it was alone in its batch.
+    fn count_unpacking(&mut self, commands: &[Command], before: &State) {
+        if packed(self.shard.state()) >= packed(before) {
+            return;
+        }
+
+        self.model.reach(match commands {
+            [Command::PurgePath { .. }] => "purge of packed messages",
+            [Command::SeekPath { .. }] => "seek over packed messages",
+            [Command::Trim(_)] => "trim of packed messages",
+            [Command::ChangeGroup(_)] => "change of order that unpacks",
+            [Command::ChangeJob(_)] => "job change that unpacks",
+            [Command::Settle(_)] => "settle that unpacks",
+            _ => return,
+        });
     }
 
     /// A large move continues over later batches in bounded steps, even after a snapshot restore. The model moves in one step, so
@@ -322,8 +340,16 @@ impl ModelRun {
     fn go_on_from_snapshot(&mut self) -> Result<(), String> {
         self.shard = restart(&self.shard)?;
         self.model.reach("image taken and gone on from");
+        if packed(self.shard.state()) > 0 {
+            self.model.reach("snapshot with packed messages");
+        }
         Ok(())
     }
+}
+
+/// The number of packed messages in all groups.
+fn packed(state: &State) -> u64 {
+    state.paths.values().flat_map(|path| path.partitions.made()).map(|(_, partition)| partition.packed()).sum()
 }
 
 /// Summarizes a state for the report of a failed history.
@@ -813,6 +839,45 @@ fn schedules_agree_with_the_model() {
     }
 }
 
+/// Runs a history in which operations on packed messages come between the other steps.
+fn live_with_packed_messages(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+    let random = &mut Rng::new(seed);
+    let at_once = |op, snapshot| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot, ops: vec![op] };
+    let mut history = vec![at_once(Op::RaiseApplyVersion, false); 2];
+
+    for _ in 0..10 {
+        for op in Op::on_packed_messages(random) {
+            history.push(at_once(op, random.one_in(8)));
+        }
+        history.extend(steps(random.next_u64(), &[random.next_u64()]));
+    }
+
+    // An even seed leaves the shard far below `state_entries_max`.
+    live(seed * 2, &[history])
+}
+
+#[test]
+fn p8_packed_messages_match_the_model() {
+    let first = from_environment("MORTARMQ_SEED", 1);
+    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 100 });
+    let run = |seed| live_with_packed_messages(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
+    let reached: Vec<_> = seeds.map(run).collect();
+
+    for case in [
+        "purge of packed messages",
+        "seek over packed messages",
+        "trim of packed messages",
+        "change of order that unpacks",
+        "job change that unpacks",
+        "settle that unpacks",
+        "snapshot with packed messages",
+    ] {
+        let times: u64 = reached.iter().filter_map(|cases| cases.get(case)).sum();
+        println!("{times:>8}  {case}");
+        assert!(times >= 10, "{case}: reached {times} times");
+    }
+}
+
 #[test]
 fn p8_one_key_with_ten_thousand_waiting_behind_a_lease_goes_on_as_the_model_says_in_bounded_steps() {
     // Goal: a hot key is counted and ordered like any other, and no command examines more than 1,024 of its messages. Method:
@@ -859,4 +924,5 @@ fn p4_p9_a_move_of_thousands_takes_bounded_steps_and_ends_as_the_model_says() {
     }
     let reached = life.model.reached.get("move that goes on with the next batch").copied().unwrap_or(0);
     assert!(reached >= 4, "a test of nothing: {reached}");
+    assert!(life.model.reached.contains_key("delivery that spends its steps"), "{:?}", life.model.reached);
 }

@@ -4,6 +4,7 @@
 mod catalog;
 mod commit;
 mod exclusive;
+mod hot_keys;
 mod jobs;
 mod limits;
 mod links;

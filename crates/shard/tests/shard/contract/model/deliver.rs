@@ -182,6 +182,7 @@ impl Model {
         for (times, what) in [
             (call.due_behind_lease, "delay due while its key is leased"),
             (call.packed, "packed"),
+            (u64::from(call.room.steps == 0), "delivery that spends its steps"),
             (u64::from(self.has_priorities(path.topic) && call.lacks_index), "priority without index entries"),
             (u64::from(self.has_priorities(path.topic) && hand.len() > 1), "several priorities in one delivery"),
             (u64::from(self.has_priorities(path.topic) && call.lone), "isolated message with a priority"),
