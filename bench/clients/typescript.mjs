@@ -1,12 +1,12 @@
 // Compares the client with a bare fetch loop, in alternating runs against one broker.
 // It prints the median rates, and the median ratio of neighboring runs.
 //
-// Usage, after `npm run build`: MORTARMQ_BINARY=target/release/mortarmq node clients/typescript/bench.js
+// Usage: bench/run target/release/mortarmq clients
 
 import assert from "node:assert/strict";
 
-import { Worker } from "mortarmq";
-import { Broker } from "mortarmq/testing";
+import { Worker } from "../../clients/typescript/dist/index.js";
+import { Broker } from "../../clients/typescript/dist/testing.js";
 
 const [RUNS, BATCHES, BATCH] = [25, 100, 100];
 const MESSAGES = BATCHES * BATCH;
@@ -53,7 +53,7 @@ const sides = {
     },
     async () => {
       let [remaining, ended] = [MESSAGES, 0];
-      /** @type {import("mortarmq").Handler} */
+      /** @type {import("../../clients/typescript/dist/index.js").Handler} */
       const handle = (message) => {
         message.json();
         if (--remaining > 0) return;

@@ -2,7 +2,7 @@
 
 It prints the median rates, and the median ratio of neighboring runs.
 
-Usage: MORTARMQ_BINARY=target/release/mortarmq python clients/python/bench.py
+Usage: bench/run target/release/mortarmq clients
 """
 
 import asyncio
