@@ -6,7 +6,7 @@ from harness.nodes import Cluster, Node, running
 
 expect.set_options(timeout=20_000)
 
-# The types of the API's responses are only declared, so a wrong field name would show up as one of these words.
+# The types of the API's responses are not checked at run time, so a missing field would show up as one of these words.
 WATCH = r"""
 addEventListener("securitypolicyviolation", (event) => reportError(event.effectiveDirective));
 new MutationObserver(() => {

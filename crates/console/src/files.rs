@@ -11,7 +11,7 @@ macro_rules! files {
     ($($path:literal,)+) => { &[$(($path, include_str!(concat!("../web/", $path)))),+] };
 }
 
-/// Everything that the page loads. `lib/types.js` is only for the type checker.
+/// Everything that the page loads.
 const FILES: &[(&str, &str)] = files![
     "components/balance.js",
     "components/chart.js",
@@ -82,6 +82,6 @@ mod tests {
         let mut missing = list(&root, &root);
         missing.retain(|path| super::find(path).is_none());
         missing.sort();
-        assert_eq!(missing, ["index.html", "lib/types.js"]);
+        assert_eq!(missing, ["index.html"]);
     }
 }

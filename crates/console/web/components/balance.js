@@ -3,7 +3,9 @@
 import { h, svg } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 
-/** @import { Balance, Totals } from "../lib/types.js" */
+/** @import { TopicTotals } from "#api" */
+
+/** @typedef {Pick<TopicTotals, "produced" | "delivered" | "dropped" | "dlq" | "depth">} Balance */
 
 /** @type {[keyof Balance, string][]} */
 const PARTS = [
@@ -16,7 +18,7 @@ const PARTS = [
 /** One failed message among millions must still be visible. */
 const SHARE_MIN = 0.012;
 
-/** Messages that wait for a topic's first group are in no balance. @type {(totals: Totals) => number} */
+/** Messages that wait for a topic's first group are in no balance. @type {(totals: TopicTotals) => number} */
 export const backlogOf = ({ depth, unread = 0 }) => depth + unread;
 
 /** @type {(parts: { name: string, value: number }[], label: string) => SVGElement} */

@@ -9,16 +9,16 @@ import { waitReasons } from "./waiting.js";
 import { badge, facts, figure, muted } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Group } from "../lib/types.js" */
+/** @import { GroupView } from "#api" */
 
-/** @type {(topic: string, group: Group) => Child} */
+/** @type {(topic: string, group: GroupView) => Child} */
 export function groupFigures(topic, group) {
   const { depth, in_flight, scheduled, settings } = group;
   const figures = facts(
     ["Acked/s", rate(`${topic}/${group.group} acked`, group.delivered)],
-    ["Oldest waiting", age(group.oldest_ready_s, depth > in_flight + scheduled)],
+    ["Oldest waiting", age(group.oldest_ready_s ?? 0, depth > in_flight + scheduled)],
     ["Leased", figure(in_flight)],
-    ["Oldest lease", age(group.oldest_leased_s, in_flight > 0)],
+    ["Oldest lease", age(group.oldest_leased_s ?? 0, in_flight > 0)],
     ["Delayed or backing off", figure(scheduled)],
     ["Consumers", figure(consumerCount(group))],
     Boolean(settings.rate_limit) && [
@@ -35,10 +35,10 @@ export function groupFigures(topic, group) {
   return [balanceBar(group), equation(group), figures, reasons, waitReasons(topic, group.group, group.waiting ?? [])];
 }
 
-/** A leader of release 0.2.0 knows only connected consumers. @type {(group: Group) => number} */
+/** A leader of release 0.2.0 knows only connected consumers. @type {(group: GroupView) => number} */
 export const consumerCount = ({ consumers, members }) => consumers ?? members.length;
 
-/** @type {(group: Group) => HTMLElement} */
+/** @type {(group: GroupView) => HTMLElement} */
 export function groupState(group) {
   if (group.paused) return badge("paused", "warn");
   return consumerCount(group) > 0 || group.in_flight > 0 ? badge("active", "good") : badge("idle");

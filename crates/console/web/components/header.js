@@ -35,7 +35,7 @@ export function header(main) {
   markCurrent();
   addEventListener("hashchange", markCurrent);
   const skip = button("Skip to content", main.focus.bind(main, {}), { class: "skip" });
-  const user = identity.name !== null && [userText(identity.name), button("Sign out", signOut)];
+  const user = identity.name != null && [userText(identity.name), button("Sign out", signOut)];
   const node = live(new AbortController().signal, loadNodes, ({ broker, cluster, shards }) =>
     h(
       "div",

@@ -6,7 +6,8 @@ import { count, dateTime, readable, size } from "../lib/format.js";
 import { badge, button, card, code, copyButton, facts, muted, table, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Message } from "../lib/types.js" */
+/** @import { Header } from "#api" */
+/** @import { MessagePreview } from "../lib/api.js" */
 
 /** The most of a payload that a page shows. */
 export const SHOWN_BYTES = 256 * 1024;
@@ -14,11 +15,11 @@ export const SHOWN_BYTES = 256 * 1024;
 const CHARACTERS_MAX = 300_000;
 const LINES_MAX = 10_000;
 
-/** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string) => Child} */
+/** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string | null) => Child} */
 export const textOrHex = (text, encoding) =>
   encoding ? [badge("hex"), " ", userText(hex(fromBase64(text)))] : userText(text);
 
-/** The beginning of a payload, on one line. @type {(message: Message) => Child} */
+/** The beginning of a payload, on one line. @type {(message: MessagePreview) => Child} */
 export function preview({ payload, payload_bytes }) {
   const bytes = fromBase64(payload);
   const { text, isValid } = decode(bytes, { isCut: bytes.length < payload_bytes });
@@ -26,19 +27,19 @@ export function preview({ payload, payload_bytes }) {
   return isValid ? userText(text) : textOrHex(payload, "base64");
 }
 
-/** @type {(header: { name: string, value: string, value_encoding?: string }) => Child} */
+/** @type {(header: Header) => Child} */
 function headerValue({ name, value, value_encoding }) {
   // The other headers repeat its readable parts.
   if (name === "mortarmq-amqp" && value_encoding) return muted(`AMQP properties, ${size(atob(value).length)}`);
   return textOrHex(value, value_encoding);
 }
 
-/** @type {(message: Message) => Child} */
+/** @type {(message: MessagePreview) => Child} */
 export function messageCards(message) {
   const { key, key_encoding, headers = [] } = message;
   const details = facts(
-    ["Key", key === undefined ? muted("none") : textOrHex(key, key_encoding)],
-    message.priority !== undefined && ["Priority", String(message.priority)],
+    ["Key", key == null ? muted("none") : textOrHex(key, key_encoding)],
+    message.priority != null && ["Priority", String(message.priority)],
     ["Offset", String(message.sequence - 1)],
     ["Size", size(message.payload_bytes)],
     ["Stored", dateTime(message.timestamp * 1000)],
@@ -55,7 +56,7 @@ export function messageCards(message) {
   return [payloadCard(message), card("Details", [details, headers.length > 0 && headerTable])];
 }
 
-/** @type {(message: Message) => HTMLElement} */
+/** @type {(message: MessagePreview) => HTMLElement} */
 function payloadCard({ payload, payload_bytes }) {
   const bytes = fromBase64(payload);
   const isCut = bytes.length < payload_bytes;

@@ -6,22 +6,22 @@ import { bar } from "./balance.js";
 import { badge, muted, table } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Broker, Health, Member } from "../lib/types.js" */
-/** @import { Nodes } from "./shards.js" */
+/** @import { BrokerStatus, NodeHealth, PeerStatus } from "#api" */
+/** @import { Member, Nodes } from "./shards.js" */
 
-/** @type {(broker: Broker, id: number) => Health | undefined} */
+/** @type {(broker: BrokerStatus, id: number) => NodeHealth | null | undefined} */
 export const healthOf = (broker, id) => (id === broker.node_id ? broker.health : linkTo(broker, id)?.health);
 
-/** @type {(broker: Broker, id: number) => NonNullable<Broker["peers"]>[number]["link"]} */
+/** @type {(broker: BrokerStatus, id: number) => PeerStatus["link"]} */
 export const linkTo = (broker, id) => broker.peers?.find((peer) => peer.id === id)?.link;
 
 /**
  * A node that hangs keeps its connection, but stops reporting its health. Release 0.1.0 never reports it.
- * @type {(broker: Broker, id: number) => boolean}
+ * @type {(broker: BrokerStatus, id: number) => boolean}
  */
 export function isUnresponsive(broker, id) {
   const link = linkTo(broker, id);
-  return link !== undefined && (!link.up || (!link.health && link.version !== "0.1.0"));
+  return link != null && (!link.up || (!link.health && link.version !== "0.1.0"));
 }
 
 /** @type {(nodes: Nodes) => HTMLElement} */
@@ -38,7 +38,7 @@ export const nodeTable = ({ broker, cluster, shards }) =>
     ({ id, incarnation }) => String([id, incarnation]),
   );
 
-/** @type {(broker: Broker, member: Member, hasShards: boolean) => Child} */
+/** @type {(broker: BrokerStatus, member: Member, hasShards: boolean) => Child} */
 function state(broker, { id, leader, voter, role, state }, hasShards) {
   if (leader) return badge("leader", "info");
   // The role refers to shard 0, so the node may have replicas of others.
@@ -52,11 +52,11 @@ function state(broker, { id, leader, voter, role, state }, hasShards) {
 
 /** @type {(member: Member) => Child} */
 function lag({ leader, state, lag_bytes, lag_entries }) {
-  if (leader || !state || lag_entries === undefined) return muted("–");
-  return lag_bytes === undefined ? plural(lag_entries, "write") : size(lag_bytes);
+  if (leader || !state || lag_entries == null) return muted("–");
+  return lag_bytes == null ? plural(lag_entries, "write") : size(lag_bytes);
 }
 
-/** @type {(health: Health | undefined) => Child} */
+/** @type {(health: NodeHealth | null | undefined) => Child} */
 export function disk(health) {
   if (!health) return muted("unknown");
   const { disk_free_bytes: free, disk_total_bytes: total, disk_low: isLow } = health;

@@ -7,7 +7,7 @@ import { healthOf, isUnresponsive } from "./nodes.js";
 import { isDown, isWorking } from "./shards.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Summary } from "../lib/types.js" */
+/** @import { Summary } from "./shards.js" */
 /** @import { Nodes } from "./shards.js" */
 
 /** @typedef {{ text: string, tone: "warn" | "bad", runbook: [string, string] }} Problem */

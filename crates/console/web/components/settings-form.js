@@ -8,11 +8,12 @@ import { closeButton, form, openDialog, submitButton } from "./form.js";
 import { badge, button, field, muted } from "./widgets.js";
 
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Configured } from "../lib/types.js" */
+/** @import { TopicView } from "#api" */
 
 /** @typedef {Record<string, { type: string, description: string, enum?: string[] }>} Schema */
 /** @typedef {{ components: { schemas: Record<"ChangeTopic" | "GroupSettings", { properties: Schema }> } }} OpenApi */
 /** @typedef {number | boolean | string | null} Value `null` unsets a setting. */
+/** @typedef {{ settings: Record<string, unknown>, sources?: TopicView["sources"] }} Configured A topic or a group. */
 
 /** The settings that are changed most often come first, and the others follow by name. */
 const FIRST = /^(partitions|retention_.*|lease_ms|max_attempts|order|retry_.*|rate_.*|max_leases)$/;
@@ -142,7 +143,7 @@ class Row {
     this.#showSource(SOURCES[source] ?? source, isOwn ? "info" : "plain");
     this.#unset.hidden = !source || !isOwn || this.control.disabled || this.control.required;
 
-    const value = current.settings[this.key];
+    const value = /** @type {Value} */ (current.settings[this.key]);
     const text = value === "" ? EMPTY : String(value ?? "");
     if (this.control.value !== text) this.control.value = text;
     this.#meaning.textContent = inUnits(this.key, Number(text));

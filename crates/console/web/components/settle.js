@@ -11,7 +11,9 @@ import { badge, button, field, muted, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Counts, Group, Progress } from "../lib/types.js" */
+/** @import { DeadLetterCounts, DeadLetterProgress, GroupView } from "#api" */
+
+/** @typedef {Required<DeadLetterCounts>} Counts */
 
 /** @typedef {"redrive" | "purge"} Action */
 /** @typedef {{ partition: number, sequence: number }} Place */
@@ -182,7 +184,7 @@ function filtersFor(places) {
   );
 }
 
-/** @type {(topic: string) => Promise<Group>} */
+/** @type {(topic: string) => Promise<GroupView>} */
 const deadLetterGroup = (topic) => request("GET", topicPath(`$dlq.${topic}`, "groups", "default"));
 
 /** A request names the topic only by name, and a new topic reuses the sequences. @type {(selection: Selection) => Promise<void>} */
@@ -252,12 +254,12 @@ async function run(operation, filters, rate, onProgress) {
   return sum;
 }
 
-/** @type {(topic: string, signal: AbortSignal, report: (run: NonNullable<Progress["running"]>) => void) => Promise<void>} */
+/** @type {(topic: string, signal: AbortSignal, report: (run: NonNullable<DeadLetterProgress["running"]>) => void) => Promise<void>} */
 async function watch(topic, signal, report) {
   while (!signal.aborted) {
     await sleep(PROGRESS_MS);
     try {
-      /** @type {Progress} */
+      /** @type {DeadLetterProgress} */
       const { running } = await request("GET", topicPath(topic, "dlq", "progress"), { signal });
       if (running) report(running);
     } catch {

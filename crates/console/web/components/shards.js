@@ -7,30 +7,34 @@ import { POLL_MS, Reader } from "../lib/live.js";
 import { badge, empty, figure, muted, table } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Broker, Members, Shard, Summary } from "../lib/types.js" */
+/** @import { BrokerStatus, Committed_SummaryView, ListedNode, NodeList, ShardView } from "#api" */
+
+/** @typedef {ListedNode & { id: number }} Member The OpenAPI document gives the id no type. */
+/** @typedef {{ members: Member[], asking?: NodeList["asking"] }} Members */
+/** @typedef {Committed_SummaryView & { stale?: boolean, missing: number[] }} Summary */
 
 /** Most clusters never get a second shard, so they are asked only this often. */
 const SINGLE_POLL_MS = 30_000;
 /** The time for a node to answer from its own state. */
 const LOCAL_MS = 1000;
 
-/** The last request, which the header and the page share. @type {{ time: number, shards: Promise<Shard[]> } | undefined} */
+/** The last request, which the header and the page share. @type {{ time: number, shards: Promise<ShardView[]> } | undefined} */
 let latest;
 let hasSeveral = false;
 
-/** @type {(ageMaxMs?: number) => Promise<Shard[]>} */
+/** @type {(ageMaxMs?: number) => Promise<ShardView[]>} */
 function loadShards(ageMaxMs = hasSeveral ? POLL_MS : SINGLE_POLL_MS) {
   const time = performance.now();
   if (!latest || time - latest.time >= ageMaxMs) latest = { time, shards: requestShards() };
   return latest.shards;
 }
 
-/** @returns {Promise<Shard[]>} */
+/** @returns {Promise<ShardView[]>} */
 async function requestShards() {
   // The request outlives a page, and its response is marked as stale whenever a shard has no leader.
   const reader = new Reader(new AbortController().signal, () => undefined);
   try {
-    /** @type {{ shards: Shard[] }} */
+    /** @type {{ shards: ShardView[] }} */
     const { shards } = await reader.get("v1/cluster/shards");
     hasSeveral = shards.length > 1;
     return hasSeveral ? shards : [];
@@ -40,13 +44,13 @@ async function requestShards() {
   }
 }
 
-/** A shard that is still opening has no topics to stop. @type {(shard: Shard) => boolean} */
+/** A shard that is still opening has no topics to stop. @type {(shard: ShardView) => boolean} */
 export const isDown = ({ open, leader_id, quorum_state }) => open && (leader_id === null || quorum_state === 2);
 
-/** @type {(shard: Shard) => boolean} */
+/** @type {(shard: ShardView) => boolean} */
 export const isWorking = (shard) => shard.open && !isDown(shard);
 
-/** @typedef {{ broker: Broker, cluster: Members, shards: Shard[] }} Nodes */
+/** @typedef {{ broker: BrokerStatus, cluster: Members, shards: ShardView[] }} Nodes */
 
 /** @type {(reader: Reader) => Promise<Nodes>} */
 export async function loadNodes(reader) {
@@ -56,7 +60,7 @@ export async function loadNodes(reader) {
   const othersWork = others.some(isWorking);
   const members = first && isDown(first) && othersWork ? localMembers() : reader.get("v1/cluster/members");
 
-  /** @type {[Broker, Members]} */
+  /** @type {[BrokerStatus, Members]} */
   const responses = await Promise.all([reader.get("v1/broker"), members]);
   const [broker, cluster] = responses;
   // The broker's leader is that of shard 0.
@@ -101,30 +105,30 @@ export function missingNotice({ missing }) {
 /** @type {() => HTMLElement} */
 export const noWorkingTopics = () => empty("No topics in the working shards");
 
-/** @type {(shards: Shard[]) => HTMLElement} */
+/** @type {(shards: ShardView[]) => HTMLElement} */
 export const shardTable = (shards) =>
   table(
     "Shards",
     [
       { title: "Shard", cell: ({ id }) => String(id) },
       { title: "State", cell: state },
-      { title: "Leader", cell: ({ leader_id }) => (leader_id === null ? muted("–") : String(leader_id)) },
+      { title: "Leader", cell: ({ leader_id }) => (leader_id == null ? muted("–") : String(leader_id)) },
       { title: "Replicas", cell: replicaList },
       { title: "Topics", class: "number", cell: ({ topics }) => figure(topics) },
-      { title: "Size", class: "number", cell: ({ bytes }) => (bytes === null ? muted("–") : size(bytes)) },
+      { title: "Size", class: "number", cell: ({ bytes }) => (bytes == null ? muted("–") : size(bytes)) },
     ],
     shards,
     ({ id }) => String(id),
   );
 
-/** @type {(shard: Shard) => Child} */
+/** @type {(shard: ShardView) => Child} */
 function state(shard) {
   if (!shard.open) return badge("opening", "info");
   if (isDown(shard)) return badge("no leader", "bad");
   return shard.quorum_state === 0 ? badge("healthy", "good") : badge("degraded", "warn");
 }
 
-/** A leaving replica may have stopped voting already. @type {(shard: Shard) => Child} */
+/** A leaving replica may have stopped voting already. @type {(shard: ShardView) => Child} */
 const replicaList = ({ replicas, leaving }) =>
   [...new Set([...replicas, ...leaving])].map((id) => (leaving.includes(id) ? `${id} (leaving)` : id)).join(", ") ||
   muted("unknown");

@@ -9,7 +9,7 @@ import { waitReasons } from "./waiting.js";
 import { badge, card, muted, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Trace, TraceEvent } from "../lib/types.js" */
+/** @import { TraceEvent, TraceView } from "#api" */
 /** @import { Tone } from "./widgets.js" */
 
 /** Why a message is delivered again. @type {Record<string, string>} */
@@ -58,8 +58,8 @@ export function timeline(signal, subject) {
   );
 }
 
-/** @type {(subject: Subject, trace: Trace) => Child} */
-function view({ topic, partition, sequence, group: shown }, { events, standing }) {
+/** @type {(subject: Subject, trace: TraceView) => Child} */
+function view({ topic, partition, sequence, group: shown }, { events, standing = [] }) {
   const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
   const stored = events.filter(({ path }) => path === "-");
   if (paths.size === 0) return card("Timeline", [list(stored), muted("No group reads this topic yet.")]);
@@ -70,7 +70,7 @@ function view({ topic, partition, sequence, group: shown }, { events, standing }
     const history = list([...stored, ...events.filter((event) => event.path === path)]);
     if (!state || (group && group === shown)) return card(title, history, state && stateBadge(state));
 
-    const due = due_at_ms !== undefined && h("p", {}, `Due at ${dateTime(due_at_ms)}`);
+    const due = due_at_ms != null && h("p", {}, `Due at ${dateTime(due_at_ms)}`);
     const link = group && h("a", { href: messageUrl(topic, partition, sequence, group) }, "Status and actions");
     return card(
       title,

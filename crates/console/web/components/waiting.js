@@ -7,9 +7,9 @@ import { muted } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Hold, Wait } from "../lib/types.js" */
+/** @import { RetentionHold, WaitView } from "#api" */
 
-/** @type {(topic: string, group: string, waits: Wait[]) => Child} */
+/** @type {(topic: string, group: string, waits: WaitView[]) => Child} */
 export const waitReasons = (topic, group, waits) =>
   h(
     "div",
@@ -22,7 +22,7 @@ export const waitReasons = (topic, group, waits) =>
       ),
   );
 
-/** @type {(topic: string, group: string, wait: Wait) => HTMLElement} */
+/** @type {(topic: string, group: string, wait: WaitView) => HTMLElement} */
 function reason(topic, group, { reason, blocking, partitions = 1, partition, sequence, detail, remedy }) {
   const tone = blocking ? "warn" : "plain";
   const text = h(
@@ -38,26 +38,21 @@ function reason(topic, group, { reason, blocking, partitions = 1, partition, seq
     ),
     remedy && h("p", {}, h("b", {}, "Remedy"), ": ", readable(remedy)),
   );
-  return h(
-    "li",
-    { class: `notice ${tone}` },
-    text,
-    sequence !== undefined && messageLink(topic, partition, sequence, group),
-  );
+  return h("li", { class: `notice ${tone}` }, text, sequence != null && messageLink(topic, partition, sequence, group));
 }
 
-/** @type {(reader: Reader, topic: string) => Promise<Hold[]>} */
+/** @type {(reader: Reader, topic: string) => Promise<RetentionHold[]>} */
 export async function loadHolds(reader, topic) {
-  /** @type {{ topics: { topic: string, retention_holds?: Hold[] }[] }} */
+  /** @type {{ topics: { topic: string, retention_holds?: RetentionHold[] }[] }} */
   const { topics } = await reader.get("stats", { topic });
   return topics.find((row) => row.topic === topic)?.retention_holds ?? [];
 }
 
-/** @type {(topic: string, holds: Hold[]) => Child} */
+/** @type {(topic: string, holds: RetentionHold[]) => Child} */
 export const holdNotices = (topic, holds) =>
   h("div", { class: "contents" }, ...holds.map((hold) => holdNotice(topic, hold)));
 
-/** @type {(topic: string, hold: Hold) => HTMLElement} */
+/** @type {(topic: string, hold: RetentionHold) => HTMLElement} */
 function holdNotice(topic, { reason, group, partition, seq, bytes }) {
   const held = `${size(bytes)} past the retention`;
   let text = `Group ${group ?? ""} holds ${held}. Consume or purge its messages, delete it, or set retention_ms to drop them.`;

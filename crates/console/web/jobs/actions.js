@@ -10,9 +10,10 @@ import { may, needs, whyUnmanaged } from "../lib/session.js";
 import { publisher } from "./publish.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Job, Message, Outgoing } from "../lib/types.js" */
+/** @import { Committed_JobView } from "#api" */
+/** @import { MessagePreview, Outgoing } from "../lib/api.js" */
 
-/** @typedef {Pick<Job, "topic" | "group" | "partition" | "sequence" | "others"> & { id: string }} Target `id` is the topic's. */
+/** @typedef {Pick<Committed_JobView, "topic" | "group" | "partition" | "sequence" | "others"> & { id: string }} Target `id` is the topic's. */
 
 const COPY_EFFECT =
   "The copy has the same payload, key and headers, but a new position, and no delay or TTL of its own. Every group and child of the topic receives it.";
@@ -83,7 +84,7 @@ export function promoteButton(job, priority) {
     changeDialog(`Raise the priority of ${name(job)}`, effect, "Replace the job", async () => {
       const copy = await readCopy(job);
       // If someone else has canceled the job, it must not come back.
-      /** @type {Job} */
+      /** @type {Committed_JobView} */
       const { state } = await request("GET", jobPath(job), { query: { group: job.group } });
       if (state === "canceled" && !hasTried) throw new Error("This job has been canceled in the meantime.");
 
@@ -102,7 +103,7 @@ export function promoteButton(job, priority) {
 const otherGroups = ({ others }) =>
   others && h("p", { class: "notice warn" }, `This does not affect ${others.map(({ path }) => path).join(", ")}.`);
 
-/** @type {(job: Target, action: string, options?: object) => Promise<Job>} */
+/** @type {(job: Target, action: string, options?: object) => Promise<Committed_JobView>} */
 async function change(job, action, options) {
   await checkTopic({ topic: job.topic, id: job.id });
   return request("POST", jobPath(job, action), { body: { group: job.group, ...options } });
@@ -120,7 +121,7 @@ async function cancel(job) {
 /** @type {(job: Target) => Promise<Outgoing>} */
 async function readCopy({ topic, id, partition, sequence }) {
   const query = { partition, from: sequence, max: 1, payload_encoding: "base64" };
-  /** @type {{ messages: Message[] }} */
+  /** @type {{ messages: MessagePreview[] }} */
   const { messages } = await request("GET", topicPath(topic, "peek"), { query });
   await checkTopic({ topic, id });
   if (messages[0]?.sequence !== sequence) throw new Error("Retention has removed this message.");

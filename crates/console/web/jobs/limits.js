@@ -9,11 +9,11 @@ import { live } from "../lib/live.js";
 import { needsOwner } from "../lib/session.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Group } from "../lib/types.js" */
+/** @import { GroupView } from "#api" */
 
 const LIMITS = ["rate_limit", "rate_interval_ms", "max_leases"];
 
-/** @type {(topic: string, group: Group) => Child} */
+/** @type {(topic: string, group: GroupView) => Child} */
 export const groupButtons = (topic, { group, paused }) => [
   limitsButton(topic, group),
   paused ? resumeButton(topic, group) : button("Pause…", pauseDialog.bind(null, topic, group), needsOwner(topic)),
@@ -47,7 +47,7 @@ function limitsDialog(topic, group, keys) {
 
   const content = live(
     signal,
-    async (reader) => ({ initial: /** @type {Group} */ (await reader.get(path)), all: await loadSchemas(reader) }),
+    async (reader) => ({ initial: /** @type {GroupView} */ (await reader.get(path)), all: await loadSchemas(reader) }),
     ({ initial, all }) => {
       const schema = Object.fromEntries(Object.entries(all.group).filter(([key]) => keys.includes(key)));
       return settingsForm({

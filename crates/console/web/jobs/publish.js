@@ -10,7 +10,8 @@ import { refresh } from "../lib/live.js";
 import { messageUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Outgoing, Topic } from "../lib/types.js" */
+/** @import { TopicView } from "#api" */
+/** @import { Outgoing } from "../lib/api.js" */
 
 /** @type {Outgoing} */
 const EXAMPLE = { payload: toBase64('{"hello": "world"}'), payload_encoding: "base64" };
@@ -59,9 +60,15 @@ export function messageFields(topic, initial = EXAMPLE) {
   const { text, isValid } = decode(fromBase64(initial.payload), { isCut: false });
   const lines = Object.entries(initial.headers ?? {}).map(([name, value]) => `${name}: ${value}`);
   const payload = h("textarea", { rows: 4, required: true, spellcheck: "false" }, isValid ? text : initial.payload);
-  const key = h("input", { spellcheck: "false", value: initial.key });
+  const key = h("input", { spellcheck: "false", value: initial.key ?? undefined });
   const headers = h("textarea", { rows: 2, spellcheck: "false" }, lines.join("\n"));
-  const priority = h("input", { type: "number", min: 0, max: 255, placeholder: 0, value: initial.priority });
+  const priority = h("input", {
+    type: "number",
+    min: 0,
+    max: 255,
+    placeholder: 0,
+    value: initial.priority ?? undefined,
+  });
 
   const fields = [
     field("Payload", payload, !isValid && "In Base64, because it is not text."),
@@ -93,7 +100,7 @@ function priorityField(topic, input) {
   element.hidden = true;
 
   request("GET", topicPath(topic), { query: { partition: 0 } }).then(
-    (/** @type {Topic} */ { max_priority = 0 }) => {
+    (/** @type {TopicView} */ { max_priority = 0 }) => {
       input.max = String(max_priority);
       input.placeholder = `0 to ${max_priority}`;
       element.hidden = max_priority === 0;

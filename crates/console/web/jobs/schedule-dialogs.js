@@ -8,13 +8,14 @@ import { needs } from "../lib/session.js";
 import { messageFields } from "./publish.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Schedule } from "../lib/types.js" */
+/** @import { ScheduleView } from "#api" */
+/** @import { Outgoing } from "../lib/api.js" */
 
 /** @type {(topic: string) => HTMLElement} */
 export const newScheduleButton = (topic) =>
   button("Create a schedule", createDialog.bind(null, topic), needs("produce", topic));
 
-/** @type {(schedule: Schedule) => Child} */
+/** @type {(schedule: ScheduleView) => Child} */
 export const scheduleButtons = ({ topic, name }) => [
   // A change sends the message again, so it must be readable.
   actionButton("Change…", () => editDialog(topic, name), { ...needs("consume", topic), ...needs("produce", topic) }),
@@ -47,7 +48,7 @@ async function exists(path) {
 /** @type {(topic: string, name: string) => Promise<void>} */
 async function editDialog(topic, name) {
   const path = topicPath(topic, "schedules", name);
-  /** @type {Schedule} */
+  /** @type {ScheduleView} */
   const current = await request("GET", path, { query: { payload_encoding: "base64" } });
   if (!current.message) throw new Error("Changing a schedule here needs the consume grant.");
   // A second click may have opened it already.
@@ -57,7 +58,7 @@ async function editDialog(topic, name) {
   changeDialog(`Change schedule ${name}`, fields, "Save", () => save(path));
 }
 
-/** @type {(topic: string, current: Partial<Schedule>) => { fields: Child, save: (path: string) => Promise<undefined> }} */
+/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<undefined> }} */
 function editor(topic, current) {
   const kind = select(
     { cron: "By a cron expression", interval: "At an interval" },
@@ -71,7 +72,7 @@ function editor(topic, current) {
   });
   const zone = h("input", { required: true, spellcheck: "false", value: current.time_zone ?? "UTC" });
   const interval = durationField("Every", current.interval_ms ?? 60_000);
-  const message = messageFields(topic, current.message);
+  const message = messageFields(topic, /** @type {Outgoing | undefined} */ (current.message));
 
   const calendar = h(
     "div",

@@ -15,10 +15,10 @@ import { limitsButton, resumeButton } from "./limits.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Job, Topic, Wait } from "../lib/types.js" */
+/** @import { JobView, TopicView, WaitView } from "#api" */
 /** @import { Target } from "./actions.js" */
 
-/** @typedef {Job & Pick<Topic, "id" | "max_priority">} Status */
+/** @typedef {JobView & Pick<TopicView, "id" | "max_priority">} Status */
 
 /** For a job without a reason to wait. @type {Record<string, string>} */
 const MEANINGS = {
@@ -34,7 +34,7 @@ const MEANINGS = {
 export function jobStatus(signal, target) {
   /** @type {(reader: Reader) => Promise<Status>} */
   const load = async (reader) => {
-    /** @type {[Job, Topic]} */
+    /** @type {[JobView, TopicView]} */
     const responses = await Promise.all([
       reader.get(jobPath(target), { group: target.group }),
       loadTopic(target.topic, reader),
@@ -52,10 +52,10 @@ function view(job) {
   const { topic, group, partition, sequence, state, waiting, due_at_ms, cause, last_error } = job;
   const figures = facts(
     ["State", stateBadge(state)],
-    cause !== null && cause !== state && ["Cause", words(cause)],
-    due_at_ms !== null && ["Due", dateTime(due_at_ms)],
+    cause != null && cause !== state && ["Cause", words(cause)],
+    due_at_ms != null && ["Due", dateTime(due_at_ms)],
     ["Attempts", count(job.attempts)],
-    last_error !== null && ["Last error", userText(last_error)],
+    last_error != null && ["Last error", userText(last_error)],
   );
   figures.classList.add("wide");
 
@@ -85,7 +85,7 @@ function actions(job) {
   return [state === "dead" && redrive, republishButton(job)];
 }
 
-/** The buttons that remove a reason to wait. @type {(job: Status, wait: Wait) => Child} */
+/** The buttons that remove a reason to wait. @type {(job: Status, wait: WaitView) => Child} */
 function remedy(job, wait) {
   const { topic, group } = job;
   switch (wait.reason) {
@@ -110,16 +110,16 @@ function remedy(job, wait) {
   }
 }
 
-/** Acts on the earlier message of the key, unless a worker holds it. @type {(job: Status, wait: Wait) => Child} */
+/** Acts on the earlier message of the key, unless a worker holds it. @type {(job: Status, wait: WaitView) => Child} */
 function blockerButtons({ topic, id, group }, { partition, sequence, member, due_in_ms }) {
-  if (sequence === undefined || member !== undefined) return undefined;
+  if (sequence == null || member != null) return undefined;
 
   const blocker = { topic, id, group, partition, sequence };
   const name = position(partition, sequence);
-  return [due_in_ms !== undefined && runButton(blocker, `Run ${name} now`), cancelButton(blocker, `Cancel ${name}…`)];
+  return [due_in_ms != null && runButton(blocker, `Run ${name} now`), cancelButton(blocker, `Cancel ${name}…`)];
 }
 
-/** @type {(job: Job) => void} */
+/** @type {(job: JobView) => void} */
 function workerDialog({ topic, group }) {
   const program = `from mortarmq import Client, Worker
 from your_app import handle

@@ -3,28 +3,24 @@
 import { authorization, owners, signOut } from "./session.js";
 
 /** @import { Reader } from "./live.js" */
-/** @import { Topic } from "./types.js" */
+/** @import { BatchMessage, DeadLetterInfo, ErrorBody, Message, TopicView } from "#api" */
 
-/**
- * @typedef {object} ErrorBody
- * @property {string} [error]
- * @property {string} [code]
- * @property {string} [outcome]
- * @property {boolean} [stale] Whether a node without a leader answered from its own state.
- * @property {string} [state] The state of a job that could not be changed.
- */
+// The API takes and returns any JSON as a payload. The console always uses Base64, and reads with `max_payload_bytes`.
+/** @typedef {Message & { payload: string, payload_bytes: number }} MessagePreview */
+/** @typedef {DeadLetterInfo & { message: MessagePreview }} DeadLetterPreview */
+/** @typedef {BatchMessage & { payload: string }} Outgoing */
 
 /** A failed request. */
 export class ApiError extends Error {
   /**
    * @param {string} message
    * @param {number} status 0 if there was no response.
-   * @param {ErrorBody} [body]
+   * @param {Partial<ErrorBody>} [body]
    */
-  constructor(message, status, { code, stale = false, state } = {}) {
+  constructor(message, status, { code, stale, state } = {}) {
     super(message);
     this.status = status;
-    this.isStale = stale;
+    this.isStale = stale ?? false;
     this.code = code;
     this.state = state;
   }
@@ -69,7 +65,7 @@ export async function request(method, path, { query = {}, body, signal, login } 
   if (response.ok && json) return /** @type {T} */ (json);
   if (response.status === 401 && credentials && !login) signOut();
 
-  const details = /** @type {ErrorBody} */ (json ?? {});
+  const details = /** @type {Partial<ErrorBody>} */ (json ?? {});
   const { error, outcome } = details;
   // A proxy may have passed the request on before it failed.
   const isUnknown = method !== "GET" && (outcome ? outcome === "unknown" : response.status >= 500);
@@ -105,10 +101,10 @@ const UNKNOWN_OUTCOME = " The change may have been applied.";
 
 /**
  * Reads a topic with only one partition's figures, and records its owner.
- * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<Topic>}
+ * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<TopicView>}
  */
 export async function loadTopic(topic, reader) {
-  /** @type {Topic} */
+  /** @type {TopicView} */
   const about = await reader.get(topicPath(topic), { partition: 0 });
   owners.set(topic, about.owner);
   return about;

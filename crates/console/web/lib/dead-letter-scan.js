@@ -4,9 +4,10 @@ import { ApiError, topicId, topicPath } from "./api.js";
 import { refresh } from "./live.js";
 
 /** @import { Reader } from "./live.js" */
-/** @import { DeadLetter, Group } from "./types.js" */
+/** @import { GroupView } from "#api" */
+/** @import { DeadLetterPreview } from "./api.js" */
 
-/** @typedef {{ key: string, reason: string, error: string, letters: DeadLetter[] }} Cause */
+/** @typedef {{ key: string, reason: string, error: string, letters: DeadLetterPreview[] }} Cause */
 
 /** The records that one step reads. Settled dead letters count too, because the API lists them. */
 const STEP = 2000;
@@ -26,11 +27,11 @@ export function readAgain() {
   refresh();
 }
 
-/** @type {(reader: Reader, topic: string) => Promise<{ group: Group, scan: DeadLetterScan } | undefined>} */
+/** @type {(reader: Reader, topic: string) => Promise<{ group: GroupView, scan: DeadLetterScan } | undefined>} */
 export async function scanDeadLetters(reader, topic) {
   const id = await topicId(topic, reader);
   const key = String([topic, id, rereads]);
-  /** @type {Group} */
+  /** @type {GroupView} */
   let group;
   try {
     group = await reader.get(topicPath(`$dlq.${topic}`, "groups", "default"));
@@ -59,18 +60,18 @@ const withoutNumbers = (error) =>
 /** @type {(failure: { reason: string, error: string }) => string} */
 export const causeKey = ({ reason, error }) => `${reason} ${withoutNumbers(error)}`;
 
-/** @type {(key: string, letters: DeadLetter[]) => Cause} */
+/** @type {(key: string, letters: DeadLetterPreview[]) => Cause} */
 function cause(key, letters) {
   const { reason = "", error = "" } = letters[0] ?? {};
   const isExact = letters.every((letter) => letter.error === error);
   return { key, reason, error: isExact ? error : withoutNumbers(error), letters };
 }
 
-/** @type {(group: Group) => string} */
+/** @type {(group: GroupView) => string} */
 const versionOf = ({ produced, depth }) => String([produced, depth]);
 
 export class DeadLetterScan {
-  /** @type {DeadLetter[]} */
+  /** @type {DeadLetterPreview[]} */
   letters = [];
   /** Whether the next `advance` reads. */
   wantsMore = true;
@@ -78,7 +79,7 @@ export class DeadLetterScan {
   /**
    * @param {string} topic
    * @param {string} id The topic's id, read before anything else.
-   * @param {Group} group The group of the dead-letter topic that tracks the unsettled ones.
+   * @param {GroupView} group The group of the dead-letter topic that tracks the unsettled ones.
    */
   constructor(topic, id, group) {
     this.topic = topic;
@@ -87,7 +88,7 @@ export class DeadLetterScan {
     this.unread = group.partitions.filter(({ depth }) => depth > 0).map((partition) => ({ ...partition }));
   }
 
-  /** @type {(group: Group) => boolean} */
+  /** @type {(group: GroupView) => boolean} */
   isCurrent(group) {
     return this.version === versionOf(group);
   }
@@ -97,7 +98,7 @@ export class DeadLetterScan {
     for (let budget = STEP, next = this.unread[0]; this.wantsMore && budget > 0 && next; next = this.unread[0]) {
       const max = Math.min(PAGE, Math.max(next.depth, STEP - budget));
       const query = { partition: next.partition, from: next.floor, max, max_payload_bytes: 0 };
-      /** @type {{ dead_letters: DeadLetter[] }} */
+      /** @type {{ dead_letters: DeadLetterPreview[] }} */
       const { dead_letters: page } = await reader.get(topicPath(this.topic, "dlq"), query);
       const unsettled = page.filter(({ standing }) => standing !== "settled");
       this.letters.push(...unsettled);

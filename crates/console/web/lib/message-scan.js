@@ -3,7 +3,8 @@
 import { topicPath } from "./api.js";
 
 /** @import { Reader } from "./live.js" */
-/** @import { Message, Partition } from "./types.js" */
+/** @import { TopicPartitionView } from "#api" */
+/** @import { MessagePreview } from "./api.js" */
 
 /** @typedef {{ topic: string, group?: string, reader: Reader }} Source */
 
@@ -20,12 +21,12 @@ const PARALLEL = 4;
 
 /** The sequences `from` to `to` of one partition, which have not been examined yet. */
 export class Cursor {
-  /** The newest of them, oldest first. @type {Message[]} */
+  /** The newest of them, oldest first. @type {MessagePreview[]} */
   buffer = [];
   requests = 0;
 
   /**
-   * @param {Partition} partition
+   * @param {TopicPartitionView} partition
    * @param {{ from: number, to: number }} range
    */
   constructor({ index, first_seq, last_seq, size_bytes }, { from, to }) {
@@ -54,7 +55,7 @@ export class Cursor {
         group,
         max_payload_bytes: PREVIEW_BYTES,
       };
-      /** @type {{ messages: Message[] }} */
+      /** @type {{ messages: MessagePreview[] }} */
       const { messages } = await reader.get(topicPath(topic, "peek"), query);
       this.buffer.push(...messages.filter(({ sequence }) => sequence <= this.to));
       from = (messages.at(-1)?.sequence ?? this.to) + 1;
@@ -67,7 +68,7 @@ export class Cursor {
 
 /**
  * @typedef {object} Step
- * @property {Message[]} messages
+ * @property {MessagePreview[]} messages
  * @property {number} examined
  * @property {boolean} isCheap
  * @property {number[] | false} rest The sequence at which each cursor continues, if any does.
@@ -75,7 +76,7 @@ export class Cursor {
 
 /**
  * Finds up to one page of matching messages.
- * @type {(source: Source, cursors: Cursor[], matches: (message: Message) => boolean) => Promise<Step>}
+ * @type {(source: Source, cursors: Cursor[], matches: (message: MessagePreview) => boolean) => Promise<Step>}
  */
 export async function scanMessages(source, cursors, matches) {
   const open = cursors.filter(({ from, to }) => from <= to);

@@ -1,7 +1,7 @@
 // The credentials and their grants. They are kept for this tab only. The node enforces the grants; the console uses
 // them to disable what would be refused.
 
-/** @import { Identity } from "./types.js" */
+/** @import { Identity } from "#api" */
 
 const KEY = "mortarmq.authorization";
 
@@ -43,7 +43,7 @@ export function may(action, topic) {
 export const needs = (action, topic) =>
   may(action, topic) ? {} : { disabled: true, title: `Needs the ${action} grant` };
 
-/** The owners of the topics that were looked up. @type {Map<string, string | undefined>} */
+/** The owners of the topics that were looked up. @type {Map<string, string | null | undefined>} */
 export const owners = new Map();
 
 /**

@@ -13,10 +13,10 @@ import { messageUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { DeadLetter } from "../lib/types.js" */
+/** @import { DeadLetterPreview } from "../lib/api.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ id: string, letter?: DeadLetter }} Found */
+/** @typedef {{ id: string, letter?: DeadLetterPreview }} Found */
 
 /** @type {(route: Route) => Child} */
 export function deadLetterPage({ signal, topic, partition, sequence }) {
@@ -24,7 +24,7 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
   const load = async (reader, bytes) => {
     const id = await topicId(topic, reader);
     const query = { partition, from: sequence, max: 1, max_payload_bytes: bytes };
-    /** @type {{ dead_letters: DeadLetter[] }} */
+    /** @type {{ dead_letters: DeadLetterPreview[] }} */
     const { dead_letters } = await reader.get(topicPath(topic, "dlq"), query);
     return { id, letter: dead_letters.find(({ message }) => message.sequence === sequence) };
   };
@@ -72,7 +72,7 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
   return [detailHeading(title, topic, "Dead letters"), content];
 }
 
-/** @type {(letter?: DeadLetter) => string | false} */
+/** @type {(letter?: DeadLetterPreview) => string | false} */
 function whyInactive(letter) {
   if (!letter) return "Retention has removed this dead letter.";
   return letter.standing === "settled" && "This dead letter is settled: it was redriven, purged or acked.";

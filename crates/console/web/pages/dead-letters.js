@@ -16,10 +16,10 @@ import { noDeadLetters } from "./topics.js";
 /** @import { Cause, DeadLetterScan } from "../lib/dead-letter-scan.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Group, Hold, Progress } from "../lib/types.js" */
+/** @import { DeadLetterProgress, GroupView, RetentionHold } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ group: Group, scan: DeadLetterScan, running: Progress["running"], holds: Hold[] }} Status */
+/** @typedef {{ group: GroupView, scan: DeadLetterScan, running: DeadLetterProgress["running"], holds: RetentionHold[] }} Status */
 
 const PAGE_SIZE = 25;
 
@@ -61,7 +61,7 @@ export function deadLettersPage({ signal, topic, query }) {
 
 /** @type {(reader: Reader, topic: string) => Promise<{ status?: Status, target?: string }>} */
 async function load(reader, topic) {
-  /** @type {Progress} */
+  /** @type {DeadLetterProgress} */
   const { running } = await reader.get(topicPath(topic, "dlq", "progress"));
   /** @type {{ sqs: { dead_letter_queue: string } | null }} */
   const { sqs } = await reader.get(topicPath(topic, "sqs"));

@@ -22,14 +22,14 @@ import { exchangeButtons, newExchangeButton, unbindButton } from "../routing/dia
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Binding, Exchange } from "../lib/types.js" */
+/** @import { Binding, ExchangeView } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
 /** @typedef {{ bindings: Binding[], next_page_token: string }} BindingPage */
 
 const PAGE_SIZE = 25;
 
-/** @type {Column<Exchange>[]} */
+/** @type {Column<ExchangeView>[]} */
 const COLUMNS = [
   { title: "Exchange", cell: ({ name }) => exchangeLink(name) },
   { title: "Type", class: "optional", cell: ({ type }) => badge(type) },
@@ -43,7 +43,7 @@ const COLUMNS = [
 /** @type {(route: Route) => Child} */
 export function exchangesPage({ signal, query }) {
   const token = query.get("page_token") ?? undefined;
-  /** @type {(page: { exchanges: Exchange[], next_page_token: string }) => Child} */
+  /** @type {(page: { exchanges: ExchangeView[], next_page_token: string }) => Child} */
   const view = ({ exchanges, next_page_token: next }) => {
     const rows = table("Exchanges", COLUMNS, exchanges, ({ name }) => name);
     const none = empty("No exchanges", "An exchange copies each message into the topics whose bindings match it.");
@@ -57,7 +57,7 @@ export function exchangesPage({ signal, query }) {
 /** @type {(route: Route) => Child} */
 export function exchangePage({ signal, exchange: name, query }) {
   const token = query.get("page_token") ?? undefined;
-  /** @type {(reader: Reader) => Promise<[Exchange, BindingPage]>} */
+  /** @type {(reader: Reader) => Promise<[ExchangeView, BindingPage]>} */
   const load = async (reader) => [
     await reader.get(exchangePath(name)),
     await reader.get(exchangePath(name, "bindings"), { limit: PAGE_SIZE, page_token: token }),
@@ -74,18 +74,18 @@ export function exchangePage({ signal, exchange: name, query }) {
 /** @type {(name: string) => HTMLElement} */
 const exchangeLink = (name) => h("a", { href: exchangeUrl(name) }, name);
 
-/** @type {(exchange: Exchange) => Child} */
+/** @type {(exchange: ExchangeView) => Child} */
 const definition = ({ type, alternate, internal, auto_delete, delay_header, owner }) =>
   facts(
     ["Type", type],
     ["Alternate", alternate ? exchangeLink(alternate) : muted("none")],
     internal && ["Internal", "refuses publishes"],
     auto_delete && ["Auto-delete", "with its last binding"],
-    delay_header !== null && ["Delay header", userText(delay_header)],
-    owner !== null && ["Owner", userText(owner)],
+    delay_header != null && ["Delay header", userText(delay_header)],
+    owner != null && ["Owner", userText(owner)],
   );
 
-/** @type {(exchange: Exchange) => Child} */
+/** @type {(exchange: ExchangeView) => Child} */
 const counters = ({ received, routed, unroutable, rejected, copies }) => [
   facts(
     ["Received", figure(received)],
@@ -97,7 +97,7 @@ const counters = ({ received, routed, unroutable, rejected, copies }) => [
   muted("A message counts only at the exchange where it entered. Unroutable and rejected ones are stored nowhere."),
 ];
 
-/** @type {(source: Exchange, bindings: Binding[]) => Child} */
+/** @type {(source: ExchangeView, bindings: Binding[]) => Child} */
 function bindingTable(source, bindings) {
   if (source.bindings === 0) return empty("No bindings", "Bind a topic to give it the messages that match.");
 
@@ -112,10 +112,10 @@ function bindingTable(source, bindings) {
 }
 
 /** @type {(binding: Binding) => Child} */
-const destination = ({ topic, exchange = "" }) =>
-  topic ? h("a", { href: topicUrl(topic) }, topic) : exchangeLink(exchange);
+const destination = ({ topic, exchange }) =>
+  topic ? h("a", { href: topicUrl(topic) }, topic) : exchangeLink(exchange ?? "");
 
-/** @type {(source: Exchange, binding: Binding) => Child} */
+/** @type {(source: ExchangeView, binding: Binding) => Child} */
 function condition({ type }, { key, match }) {
   if (type === "direct" || type === "topic") return key ? userText(key) : muted("an empty routing key");
   if (type === "fanout" || !match) return muted("every message");

@@ -16,7 +16,7 @@ import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Group, Ownership, Topic, Worker } from "../lib/types.js" */
+/** @import { GroupView, OwnerView, TopicView, WorkerView } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
 const ROWS_MAX = 16;
@@ -27,7 +27,7 @@ const OWNERS_PER_PAGE = 32;
 export function groupPage({ signal, topic, group, query }) {
   const page = Math.max(1, numberIn(query, "page") ?? 1);
   const path = topicPath(topic, "groups", group);
-  /** @type {(reader: Reader) => Promise<{ about: Topic, group: Group }>} */
+  /** @type {(reader: Reader) => Promise<{ about: TopicView, group: GroupView }>} */
   const load = async (reader) => ({ about: await loadTopic(topic, reader), group: await reader.get(path) });
   const figures = live(
     signal,
@@ -59,7 +59,7 @@ export function groupPage({ signal, topic, group, query }) {
 /** @type {(total: number) => Child} */
 const cutNote = (total) => total > ROWS_MAX && muted(`The top ${count(ROWS_MAX)} of ${count(total)}`);
 
-/** @type {(group: Group) => HTMLElement} */
+/** @type {(group: GroupView) => HTMLElement} */
 function consumers(group) {
   const { members, assignment, workers = [] } = group;
   const owned = Map.groupBy(assignment?.partitions ?? [], ({ member }) => member);
@@ -74,7 +74,7 @@ function consumers(group) {
   const list = table(
     "Consumers",
     [
-      { title: "Consumer", class: assignment && "tight", cell: ({ member }) => h("code", {}, member) },
+      { title: "Consumer", class: assignment ? "tight" : undefined, cell: ({ member }) => h("code", {}, member) },
       ...(assignment ? [partitions] : []),
       { title: "Messages held", class: "number", cell: (member) => figure(member.held_messages) },
       { title: "Size", class: "number", cell: (member) => size(member.held_bytes) },
@@ -94,7 +94,7 @@ function consumers(group) {
   return card("Consumers", total > 0 ? lists : none, cutNote(Math.max(members.length, workers.length)));
 }
 
-/** @type {(workers: Worker[]) => HTMLElement} */
+/** @type {(workers: WorkerView[]) => HTMLElement} */
 const workerTable = (workers) =>
   table(
     "HTTP, SQS and AMQP workers",
@@ -112,13 +112,13 @@ const workerTable = (workers) =>
     ({ protocol, address, user, client }) => String([protocol, address, user, client]),
   );
 
-/** @type {(worker: Worker) => Child} */
+/** @type {(worker: WorkerView) => Child} */
 const workerName = ({ protocol, address, user, client, count }) => [
   h("div", {}, badge(protocol.toUpperCase()), " ", userText(client)),
   muted(userText(user ? `${user}@${address}` : address), count > 1 && `, ${plural(count, "worker")}`),
 ];
 
-/** Ascending partitions as `0–3, 8`, cut after a few ranges. @type {(owned: Ownership[]) => Child} */
+/** Ascending partitions as `0–3, 8`, cut after a few ranges. @type {(owned: OwnerView[]) => Child} */
 function ranges(owned) {
   // Consecutive partitions have the same distance from their index.
   const runs = [
@@ -133,7 +133,7 @@ function ranges(owned) {
   return [text || muted("none"), rest > 0 && muted(` and ${count(rest)} more`)];
 }
 
-/** @type {(partitions: Ownership[], page: number) => HTMLElement} */
+/** @type {(partitions: OwnerView[], page: number) => HTMLElement} */
 function owners(partitions, page) {
   const list = table(
     "Partition owners",
@@ -183,7 +183,7 @@ function joinCommand(topic, group) {
   );
 }
 
-/** @type {(topic: Topic, group: Group) => HTMLElement} */
+/** @type {(topic: TopicView, group: GroupView) => HTMLElement} */
 function backlog({ name: topic, max_priority }, { group, partitions }) {
   const title = max_priority ? "Backlog by priority" : "Backlog by partition";
   const order = max_priority ? "partition" : "depth";

@@ -12,7 +12,7 @@ import { live } from "../lib/live.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Message } from "../lib/types.js" */
+/** @import { MessagePreview } from "../lib/api.js" */
 /** @import { Route } from "../lib/urls.js" */
 
 /** @type {(route: Route) => Child} */
@@ -32,7 +32,7 @@ export function messagePage(route) {
 
 /** @type {(route: Route) => HTMLElement} */
 function contents({ signal, topic, partition, sequence }) {
-  /** @type {(reader: Reader) => Promise<{ messages: Message[] }>} */
+  /** @type {(reader: Reader) => Promise<{ messages: MessagePreview[] }>} */
   const load = (reader) =>
     reader.get(topicPath(topic, "peek"), { partition, from: sequence, max: 1, max_payload_bytes: SHOWN_BYTES });
   const gone = () =>

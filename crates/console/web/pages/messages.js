@@ -17,10 +17,11 @@ import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Step } from "../lib/message-scan.js" */
-/** @import { Group, Message, Topic } from "../lib/types.js" */
+/** @import { GroupView, TopicView } from "#api" */
+/** @import { MessagePreview } from "../lib/api.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ about: Topic, groups: string[], group?: string }} Choices */
+/** @typedef {{ about: TopicView, groups: string[], group?: string }} Choices */
 
 const UNSETTLED = { pending: "Waiting", scheduled: "Scheduled", leased: "Leased", unreadable: "Unreadable" };
 
@@ -139,12 +140,12 @@ async function search(reader, topic, group, query) {
   const state = query.get("state");
   const chosen = numberIn(query, "partition");
 
-  /** @type {Topic} */
+  /** @type {TopicView} */
   const about = await reader.get(topicPath(topic));
   const partitions = about.partition_stats.filter(({ index }) => index === (chosen ?? index));
   if (partitions.length === 0) throw new ApiError("No such partition.", 404);
 
-  /** @type {{ groups: Group[] }} */
+  /** @type {{ groups: GroupView[] }} */
   const { groups } = state && state in UNSETTLED ? await reader.get(topicPath(topic, "groups")) : { groups: [] };
   const floors = new Map(
     groups.find((row) => row.group === group)?.partitions.map((row) => [row.partition, row.floor]),
@@ -166,17 +167,17 @@ async function search(reader, topic, group, query) {
   );
 }
 
-/** The key as the list shows it. @type {(message: Message) => string} */
-const keyOf = ({ key = "", key_encoding }) => (key_encoding ? hex(fromBase64(key)) : key);
+/** The key as the list shows it. @type {(message: MessagePreview) => string} */
+const keyOf = ({ key, key_encoding }) => (key && key_encoding ? hex(fromBase64(key)) : (key ?? ""));
 
 /** @type {(query: URLSearchParams) => boolean} */
 const isSearch = (query) => query.has("key") || query.has("state");
 
-/** @type {(topic: string, group: string | undefined, step: Step) => Column<Message>[]} */
+/** @type {(topic: string, group: string | undefined, step: Step) => Column<MessagePreview>[]} */
 function columns(topic, group, { messages }) {
-  /** @type {(name: keyof Message) => boolean} */
+  /** @type {(name: keyof MessagePreview) => boolean} */
   const has = (name) => messages.some((message) => name in message);
-  /** @type {(Column<Message> | false)[]} */
+  /** @type {(Column<MessagePreview> | false)[]} */
   const all = [
     {
       title: "Message",
@@ -190,7 +191,7 @@ function columns(topic, group, { messages }) {
     has("due_at_ms") && {
       title: "Due",
       class: "tight optional",
-      cell: ({ due_at_ms }) => due_at_ms !== undefined && dateTime(due_at_ms),
+      cell: ({ due_at_ms }) => due_at_ms != null && dateTime(due_at_ms),
     },
     {
       title: "Key",

@@ -18,10 +18,11 @@ import { topicUrl } from "../lib/urls.js";
 /** @import { Nodes } from "../components/shards.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Summary, Totals } from "../lib/types.js" */
+/** @import { TopicTotals } from "#api" */
+/** @import { Summary } from "../components/shards.js" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** The totals that this tab has seen. The node keeps no history. @type {{ time: number, totals: Totals, missing: string }[]} */
+/** The totals that this tab has seen. The node keeps no history. @type {{ time: number, totals: TopicTotals, missing: string }[]} */
 let samples = [];
 /** A busy link always has something to copy, so it lags only if that has not shrunk for this long. */
 const LINK_LAG_MS = 20_000;
@@ -130,7 +131,7 @@ function backlogs({ topics, missing }) {
   return card("Largest backlogs", list, h("a", { href: "#/topics?sort=depth" }, "All topics"));
 }
 
-/** @type {(value: (totals: Totals, before?: Totals, seconds?: number) => number | undefined) => Point[]} */
+/** @type {(value: (totals: TopicTotals, before?: TopicTotals, seconds?: number) => number | undefined) => Point[]} */
 const series = (value) =>
   samples.flatMap(({ time, totals, missing }, index) => {
     const before = samples[index - 1];
@@ -140,7 +141,7 @@ const series = (value) =>
     return [undefined, value(totals)].map((value) => ({ time, value }));
   });
 
-/** A sum falls when a topic or group is deleted, and then there is no rate. @type {(counter: Exclude<keyof Totals, "unread">) => Point[]} */
+/** A sum falls when a topic or group is deleted, and then there is no rate. @type {(counter: Exclude<keyof TopicTotals, "unread">) => Point[]} */
 const rates = (counter) =>
   series((totals, before, seconds = 1) =>
     before && totals[counter] >= before[counter] ? (totals[counter] - before[counter]) / seconds : undefined,

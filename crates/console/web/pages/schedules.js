@@ -10,10 +10,10 @@ import { live } from "../lib/live.js";
 import { messageUrl, numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Schedule } from "../lib/types.js" */
+/** @import { ScheduleView } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ schedules: Schedule[], next_page_token: string }} Page */
+/** @typedef {{ schedules: ScheduleView[], next_page_token: string }} Page */
 
 const PAGE_SIZE = 20;
 
@@ -34,7 +34,7 @@ export function topicSchedulesPage({ signal, topic, query }) {
 /** @type {(route: Route) => Child} */
 export function schedulesPage({ signal, query }) {
   const token = query.get("page_token") ?? undefined;
-  /** @type {(schedule: Schedule) => Child} */
+  /** @type {(schedule: ScheduleView) => Child} */
   const title = ({ topic, name }) => [h("a", { href: topicUrl(topic, "schedules") }, topic), ` / ${name}`];
   /** @type {(page: Page) => Child} */
   const view = ({ schedules, next_page_token: next }) => [
@@ -50,7 +50,7 @@ export function schedulesPage({ signal, query }) {
 /** @type {(hint: string) => HTMLElement} */
 const none = (hint) => h("div", { class: "card" }, empty("No schedules", hint));
 
-/** @type {(title: Child, schedule: Schedule) => HTMLElement} */
+/** @type {(title: Child, schedule: ScheduleView) => HTMLElement} */
 function scheduleCard(title, schedule) {
   const { topic, name, cron, time_zone, interval_ms, next_at_ms, blocked } = schedule;
   const figures = facts(
@@ -67,8 +67,8 @@ function scheduleCard(title, schedule) {
   return element;
 }
 
-/** @type {(schedule: Schedule) => Child} */
+/** @type {(schedule: ScheduleView) => Child} */
 function lastJob({ topic, last_at_ms, last_partition, last_offset }) {
-  if (last_at_ms === null || last_partition === null || last_offset === null) return muted("never");
+  if (last_at_ms == null || last_partition == null || last_offset == null) return muted("never");
   return h("a", { href: messageUrl(topic, last_partition, last_offset + 1) }, dateTime(last_at_ms));
 }

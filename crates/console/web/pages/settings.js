@@ -8,7 +8,7 @@ import { live } from "../lib/live.js";
 import { identity } from "../lib/session.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Topic } from "../lib/types.js" */
+/** @import { TopicView } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
 /** @type {(route: Route) => Child} */
@@ -16,7 +16,10 @@ export function settingsPage({ signal, topic }) {
   const path = topicPath(topic);
   const content = live(
     signal,
-    async (reader) => ({ about: /** @type {Topic} */ (await reader.get(path)), schemas: await loadSchemas(reader) }),
+    async (reader) => ({
+      about: /** @type {TopicView} */ (await reader.get(path)),
+      schemas: await loadSchemas(reader),
+    }),
     ({ about, schemas }) => {
       const forbidden =
         !identity.admin && about.owner !== identity.name && "Only the topic's owner or an admin can change it.";

@@ -9,10 +9,10 @@ import { live } from "../lib/live.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Broker, Move, Plan, Shard } from "../lib/types.js" */
+/** @import { BrokerStatus, PlanView, ShardView, TopicMoveView } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
-/** @typedef {{ broker: Broker, shards: Shard[], moves?: Move[], plan?: Plan }} Status */
+/** @typedef {{ broker: BrokerStatus, shards: ShardView[], moves?: TopicMoveView[], plan?: PlanView }} Status */
 
 const NAMES_SHOWN = 3;
 
@@ -24,7 +24,7 @@ export const shardsPage = ({ signal }) => [
 
 /** @type {(reader: Reader) => Promise<Status>} */
 async function load(reader) {
-  /** @type {[Broker, Omit<Status, "broker">]} */
+  /** @type {[BrokerStatus, Omit<Status, "broker">]} */
   const responses = await Promise.all([reader.get("v1/broker"), reader.get("v1/cluster/shards")]);
   const [broker, list] = responses;
 
@@ -41,17 +41,17 @@ const view = ({ broker, shards, moves = [], plan }) => [
   card("Moves", moves.length > 0 ? moveTable(moves) : empty("No recent moves")),
 ];
 
-/** @type {(plan: Plan) => Child} */
+/** @type {(plan: PlanView) => Child} */
 function planNotice({ removes, running, done, total, failure }) {
-  const name = removes === null ? "The rebalance" : `The removal of shard ${removes}`;
+  const name = removes == null ? "The rebalance" : `The removal of shard ${removes}`;
   if (running) return h("p", { class: "notice" }, `${name} has taken ${count(done)} of ${plural(total, "step")}.`);
-  return failure !== null && h("p", { class: "notice warn" }, `${name} is incomplete: `, userText(failure));
+  return failure != null && h("p", { class: "notice warn" }, `${name} is incomplete: `, userText(failure));
 }
 
-/** @type {(broker: Broker, shards: Shard[]) => HTMLElement} */
+/** @type {(broker: BrokerStatus, shards: ShardView[]) => HTMLElement} */
 function nodeTable(broker, shards) {
   const nodes = [broker.node_id, ...(broker.peers ?? []).map(({ id }) => id)].sort((one, other) => one - other);
-  /** @type {(found: Shard[]) => Child} */
+  /** @type {(found: ShardView[]) => Child} */
   const list = (found) => found.map(({ id }) => id).join(", ") || muted("–");
 
   return table(
@@ -72,7 +72,7 @@ function nodeTable(broker, shards) {
   );
 }
 
-/** @type {(moves: Move[]) => HTMLElement} */
+/** @type {(moves: TopicMoveView[]) => HTMLElement} */
 const moveTable = (moves) =>
   table(
     "Moves",
@@ -90,13 +90,13 @@ const moveTable = (moves) =>
     ({ id }) => String(id),
   );
 
-/** The list leaves out the topics that the user may not see. @type {(move: Move) => Child} */
+/** The list leaves out the topics that the user may not see. @type {(move: TopicMoveView) => Child} */
 function names({ topics }) {
   const more = topics.length > NAMES_SHOWN && muted(" and more");
   return topics.length > 0 ? [topics.slice(0, NAMES_SHOWN).join(", "), more] : muted("–");
 }
 
-/** @type {(move: Move) => Child} */
+/** @type {(move: TopicMoveView) => Child} */
 function details({ reason, copied_bytes, total_bytes }) {
   if (reason) return userText(reason);
   return total_bytes > 0 ? `${size(copied_bytes)} of ${size(total_bytes)} copied` : muted("–");

@@ -15,7 +15,7 @@ import { identity, owners } from "../lib/session.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { ChildTopic, Group, Partition, Topic } from "../lib/types.js" */
+/** @import { ChildView, GroupView, TopicPartitionView, TopicView } from "#api" */
 /** @import { Route } from "../lib/urls.js" */
 
 const GROUPS_PER_PAGE = 10;
@@ -26,12 +26,12 @@ export function topicPage({ signal, topic, query }) {
   const content = live(
     signal,
     async (reader) => {
-      /** @type {Topic} */
+      /** @type {TopicView} */
       const about = await reader.get(topicPath(topic));
       owners.set(topic, about.owner);
-      /** @type {{ groups: Group[] }} */
+      /** @type {{ groups: GroupView[] }} */
       const { groups } = await reader.get(topicPath(topic, "groups"));
-      /** @type {{ children: ChildTopic[] }} */
+      /** @type {{ children: ChildView[] }} */
       const { children } = about.children ? await reader.get(topicPath(topic, "children")) : { children: [] };
       return { about, groups, children, holds: await loadHolds(reader, topic) };
     },
@@ -57,10 +57,10 @@ export function topicPage({ signal, topic, query }) {
   return topicFrame(topic, "Groups", content);
 }
 
-/** @type {(topic: Topic) => Child} */
+/** @type {(topic: TopicView) => Child} */
 function description(topic) {
-  const { name, partition_stats: partitions, preset, unread, retention_ms, schema_version, owner, parent } = topic;
-  /** @type {(value: (partition: Partition) => number) => number} */
+  const { name, partition_stats: partitions, preset, unread, retention_ms, schema_version = 0, owner, parent } = topic;
+  /** @type {(value: (partition: TopicPartitionView) => number) => number} */
   const sum = (value) => partitions.reduce((total, partition) => total + value(partition), 0);
   const published = sum((partition) => partition.last_seq);
 
@@ -75,12 +75,12 @@ function description(topic) {
     ["Retention", retention_ms ? duration(retention_ms) : "forever"],
     schema_version > 0 && ["Schema", `version ${count(schema_version)}`],
     topic.shard !== undefined && ["Shard", String(topic.shard)],
-    owner !== undefined && ["Owner", userText(owner)],
-    parent !== undefined && ["Parent", h("a", { href: topicUrl(parent) }, parent)],
+    owner != null && ["Owner", userText(owner)],
+    parent != null && ["Parent", h("a", { href: topicUrl(parent) }, parent)],
   );
 }
 
-/** @type {(children: ChildTopic[]) => Child} */
+/** @type {(children: ChildView[]) => Child} */
 const childTable = (children) =>
   table(
     "Children",

@@ -12,7 +12,8 @@ import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Summary, TopicRow } from "../lib/types.js" */
+/** @import { TopicRow } from "#api" */
+/** @import { Summary } from "../components/shards.js" */
 /** @import { Route } from "../lib/urls.js" */
 
 const PAGE_SIZE = 25;

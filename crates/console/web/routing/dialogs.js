@@ -9,7 +9,7 @@ import { identity, needs } from "../lib/session.js";
 import { exchangeUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Binding, Exchange } from "../lib/types.js" */
+/** @import { Binding, ExchangeView } from "#api" */
 
 const TYPES = {
   direct: "direct: by routing key",
@@ -22,7 +22,7 @@ const TYPES = {
 export const newExchangeButton = () =>
   button("Create an exchange", createDialog, { class: "primary", ...needs("create") });
 
-/** @type {(exchange: Exchange) => Child} */
+/** @type {(exchange: ExchangeView) => Child} */
 export function exchangeButtons(exchange) {
   const isOwner = identity.admin || exchange.owner === identity.name;
   const notOwner = { disabled: true, title: "Only the exchange's owner or an admin can do this." };
@@ -32,7 +32,7 @@ export function exchangeButtons(exchange) {
   ];
 }
 
-/** @type {(source: Exchange, binding: Binding) => HTMLElement} */
+/** @type {(source: ExchangeView, binding: Binding) => HTMLElement} */
 export const unbindButton = (source, binding) =>
   button("Unbind…", unbindDialog.bind(null, source, binding), needs("consume", source.name));
 
@@ -65,7 +65,7 @@ function deleteDialog(name) {
   });
 }
 
-/** @type {(source: Exchange) => void} */
+/** @type {(source: ExchangeView) => void} */
 function bindDialog({ name, type }) {
   const kind = select({ topic: "A topic", exchange: "Another exchange" });
   const destination = nameInput();
@@ -88,7 +88,7 @@ function bindDialog({ name, type }) {
   });
 }
 
-/** @type {(source: Exchange, binding: Binding) => void} */
+/** @type {(source: ExchangeView, binding: Binding) => void} */
 function unbindDialog({ name, auto_delete }, binding) {
   const effect = h(
     "p",
