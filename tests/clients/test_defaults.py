@@ -13,6 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
 
+import pytest
+
 import creators
 import readers
 from harness import until
@@ -95,7 +97,16 @@ class Behavior(NamedTuple):
 CASES = [case for case in itertools.starmap(Case, itertools.product(VARIANTS, CREATORS, READERS)) if case.is_included]
 
 
-def test_every_creator_with_every_reader(tmp_path):
+def sample():
+    """One case for each variant and creator. The readers take turns, so each variant also has each of its readers."""
+    groups = [list(group) for _, group in itertools.groupby(CASES, lambda case: (case.variant, case.creator))]
+    return [group[index % len(group)] for index, group in enumerate(groups)]
+
+
+@pytest.mark.parametrize(
+    "chosen", [pytest.param(sample(), id="sample"), pytest.param(CASES, id="all", marks=pytest.mark.long)]
+)
+def test_creators_and_readers(tmp_path, chosen):
     nodes = {variant: Node(tmp_path / variant, amqp=True) for variant in VARIANTS}
 
     with running(*nodes.values()), ThreadPoolExecutor(len(VARIANTS) * len(READERS)) as pool:
@@ -104,12 +115,12 @@ def test_every_creator_with_every_reader(tmp_path):
             if defaults := VARIANTS[variant][0]:
                 node.http("PATCH", "/v1/defaults", defaults)
             for name, reader in READERS.items():
-                if cases := [case for case in CASES if (case.variant, case.reader) == (variant, name)]:
+                if cases := [case for case in chosen if (case.variant, case.reader) == (variant, name)]:
                     runs.append(pool.submit(run, node, reader, cases))
         found = {case: outcome for done in runs for case, outcome in done.result().items()}
 
-    wrong = [f"{case.topic}: {found[case]!r}, not {expect(case)}" for case in CASES if found[case] != expect(case)]
-    assert not wrong, "\n".join([f"{len(wrong)} of {len(CASES)} cases differ", *wrong])
+    wrong = [f"{case.topic}: {found[case]!r}, not {expect(case)}" for case in chosen if found[case] != expect(case)]
+    assert not wrong, "\n".join([f"{len(wrong)} of {len(chosen)} cases differ", *wrong])
 
 
 def run(node, reader, cases):

@@ -25,7 +25,7 @@ def findings(page):
     return found + [f"{page.url}: {overflow} px too wide"] * (overflow > 0)
 
 
-@pytest.mark.parametrize(("theme", "width"), [("light", 1280), ("dark", 320)])
+@pytest.mark.parametrize(("theme", "width"), [pytest.param("light", 1280, marks=pytest.mark.long), ("dark", 320)])
 def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, theme, width):
     node = Node(tmp_path, listen_sqs="off", tokens=[token_entry("admin", admin=[])])
     page.emulate_media(color_scheme=theme)
