@@ -11,7 +11,6 @@ use std::task::Poll;
 use amq_protocol::protocol::basic::AMQPMethod as Basic;
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, queue, tx};
 use amq_protocol::types::{AMQPValue, FieldTable};
-use mortarmq_pipeline::PipelineEvent;
 use mortarmq_amqp::channel::{
     Channel, ChannelConfig, ExclusiveQueue, FoundExchange, FoundQueue, TopologyReply, TopologyRequest, Upstream,
 };
@@ -19,6 +18,7 @@ use mortarmq_amqp::connection::{Account, Connection, Request};
 use mortarmq_amqp::frame::{Kind, PROTOCOL_HEADER, Writer, parse_method, split};
 use mortarmq_amqp::{Exception, Vhost};
 use mortarmq_node::{Failure, GroupSettles, MemberAction, MemberRequest, NewQueue, Reply, Response, SingleSettle};
+use mortarmq_pipeline::PipelineEvent;
 use mortarmq_shard::{NewRoute, RouteResult, Routed};
 use mortarmq_types::{MonotonicTime, Position};
 

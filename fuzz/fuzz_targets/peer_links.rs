@@ -9,6 +9,8 @@ mod api {
 }
 #[path = "../../crates/node/src/calls/channel.rs"]
 mod channel;
+// Under this path, rustfmt would not find the module's tests.
+#[rustfmt::skip]
 #[path = "../../crates/server/src/cluster/peers/handshake.rs"]
 mod handshake;
 #[path = "../../crates/server/src/cluster/peers/incarnations.rs"]
