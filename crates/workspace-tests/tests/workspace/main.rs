@@ -6,3 +6,4 @@ mod docs;
 mod layers;
 mod limits;
 mod mutants;
+mod skipped_tests;
