@@ -40,11 +40,11 @@ pub fn failure(refusal: &Refusal) -> Failure {
         }
         Refusal::Exchange(error) => exchange_code(error),
         Refusal::Placement(
-            PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap | PlacementError::Apart,
+            PlacementError::NoPermit | PlacementError::NoShard | PlacementError::Gap | PlacementError::SpansShards,
         ) => return unplaced(),
         Refusal::Placement(
             PlacementError::UnknownShard(_)
-            | PlacementError::Unfit(_)
+            | PlacementError::IneligibleNode(_)
             | PlacementError::NotOpen(_)
             | PlacementError::PlanRunning
             | PlacementError::AwaitsRestore(_)

@@ -17,7 +17,7 @@ use crate::catalog::{Catalog, Listing, StoredUser};
 use crate::lineage::Lineage;
 use crate::nodes::NodeTable;
 use crate::placement::plan::Plan;
-use crate::placement::{ExchangeRow, Mandate, MoveRow, Placement, ShardRow, TopicRow};
+use crate::placement::{AppliedPlacement, ExchangeRow, MoveRow, Placement, ShardRow, TopicRow};
 use crate::state::State;
 
 /// One version of a shard's catalog and tables. It shares them with the state.
@@ -32,7 +32,7 @@ pub struct Overview {
     /// Its placement table.
     pub placement: Arc<Placement>,
     /// The result of its instructions.
-    pub mandate: Arc<Mandate>,
+    pub applied_placement: Arc<AppliedPlacement>,
 }
 
 /// The difference between two versions of an [`Overview`]. In each list, `None` stands for a removal.
@@ -55,7 +55,8 @@ pub struct Changes {
     lineage: Option<Arc<Lineage>>,
     nodes: Option<Arc<NodeTable>>,
     shards: Option<BTreeMap<ShardId, ShardRow>>,
-    mandate: Option<Arc<Mandate>>,
+    #[serde(rename = "mandate")]
+    applied_placement: Option<Arc<AppliedPlacement>>,
 }
 
 impl Overview {
@@ -67,7 +68,7 @@ impl Overview {
             catalog: Arc::clone(&state.catalog),
             nodes: Arc::clone(&state.nodes),
             placement: Arc::clone(&state.placement),
-            mandate: Arc::clone(&state.mandate),
+            applied_placement: Arc::clone(&state.applied_placement),
         }
     }
 
@@ -77,7 +78,7 @@ impl Overview {
         Arc::ptr_eq(&self.catalog, &state.catalog)
             && Arc::ptr_eq(&self.nodes, &state.nodes)
             && Arc::ptr_eq(&self.placement, &state.placement)
-            && Arc::ptr_eq(&self.mandate, &state.mandate)
+            && Arc::ptr_eq(&self.applied_placement, &state.applied_placement)
     }
 
     /// The changes that lead from an earlier version to this one. Parts that the two share are skipped.
@@ -97,7 +98,7 @@ impl Overview {
             lineage: if_changed(&old.catalog.lineage, &self.catalog.lineage),
             nodes: if_changed(&old.nodes, &self.nodes),
             shards: if_changed(&old.placement.shards, &self.placement.shards),
-            mandate: if_changed(&old.mandate, &self.mandate),
+            applied_placement: if_changed(&old.applied_placement, &self.applied_placement),
         }
     }
 
@@ -139,7 +140,7 @@ impl Overview {
         replace(&mut placement.shards, changes.shards);
 
         replace(&mut self.nodes, changes.nodes);
-        replace(&mut self.mandate, changes.mandate);
+        replace(&mut self.applied_placement, changes.applied_placement);
         self.version = changes.version;
         true
     }

@@ -1,12 +1,12 @@
 //! The placement table: the cluster's shards, and the shard of each topic. Only shard 0 has one, and only once a shard was added.
 //!
-//! The table changes a shard through numbered [`Instruction`]s, which the shard records in its [`Mandate`].
+//! The table changes a shard through numbered [`Instruction`]s, which the shard records in its [`AppliedPlacement`].
 //!
 //! # Invariants
 //! 1. A topic is created only with a permit, and its row exists from before the permit until after its deletion.
 //! 2. Each row has a name and two incarnations that no other row has, and is counted in its shard.
 
-mod mandate;
+mod instructions;
 mod moves;
 pub mod plan;
 
@@ -17,7 +17,7 @@ use imbl::OrdMap;
 use mortarmq_types::{MoveId, NodeId, ShardId, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
-pub use mandate::{Instruction, Mandate, Permit};
+pub use instructions::{AppliedPlacement, Instruction, Permit};
 pub use moves::{Decision, MoveRow, MoveTarget, NewMove, REASON_BYTES_MAX};
 
 use self::plan::Plan;
@@ -93,7 +93,7 @@ pub enum PlacementError {
     UnknownShard(ShardId),
     /// A replica cannot move to a node that keeps one of that shard, or is leaving the cluster.
     #[error("node {0} already has a replica of this shard, or is leaving")]
-    Unfit(NodeId),
+    IneligibleNode(NodeId),
     /// The table has not given this shard a permit for a new topic.
     #[error("the topic has no place in a shard yet")]
     NoPermit,
@@ -105,7 +105,7 @@ pub enum PlacementError {
     Gap,
     /// The command names topics of different shards.
     #[error("the request names topics or exchanges of different shards")]
-    Apart,
+    SpansShards,
     /// The shard is not open.
     #[error("shard {0} takes no topics; see mortarmq shards list")]
     NotOpen(ShardId),
@@ -259,7 +259,7 @@ impl ShardRow {
 
     /// The highest incarnation on a node that has registered, has left or could be abandoned; 0 for none.
     #[must_use]
-    pub fn latest(&self, node: NodeId) -> u32 {
+    pub fn latest_incarnation(&self, node: NodeId) -> u32 {
         self.replicas.get(&node).max(self.retired.get(&node)).copied().unwrap_or(0).max(self.recovered_as)
     }
 

@@ -56,7 +56,7 @@ impl Cut {
         // A shard that has not opened has no topics, and may never have a leader.
         let rows = state.placement.shards().iter().skip(1).filter(|(_, row)| row.is_open);
         let further = rows.map(|(shard, row)| (*shard, (row.confirmed, row.issued()))).collect();
-        Self { applied: state.mandate.applied, further }
+        Self { applied: state.applied_placement.applied, further }
     }
 
     /// In shard 0: the other shards that must be saved.

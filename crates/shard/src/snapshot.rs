@@ -57,7 +57,7 @@ use crate::family::Move;
 use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
-use crate::placement::{Mandate, Placement};
+use crate::placement::{AppliedPlacement, Placement};
 use crate::recurring::RecurringMessages;
 use crate::state::links::Links;
 use crate::state::paths::Paths;
@@ -96,7 +96,7 @@ pub struct StateSnapshot {
     ties: Ties,
     moves: BTreeMap<MoveId, Move>,
     placement: Arc<Placement>,
-    mandate: Arc<Mandate>,
+    applied_placement: Arc<AppliedPlacement>,
     dead_letter_ids: OrdMap<TopicIncarnation, TopicIncarnation>,
 }
 
@@ -208,7 +208,7 @@ impl Shard {
             ties: state.ties.clone(),
             moves: state.moves.clone(),
             placement: Arc::clone(&state.placement),
-            mandate: Arc::clone(&state.mandate),
+            applied_placement: Arc::clone(&state.applied_placement),
             dead_letter_ids: state.dead_letter_ids.clone(),
         }
     }
@@ -477,7 +477,7 @@ impl Loading {
             ties: Ties::default(),
             nodes: head.nodes,
             placement: Arc::default(),
-            mandate: Arc::default(),
+            applied_placement: Arc::default(),
             dead_letter_ids: OrdMap::new(),
             last_topic: head.last_topic,
             last_path: head.last_path,

@@ -10,7 +10,7 @@ impl Base {
     /// Whether a request names something that may be in another shard. Its origin has found that the `absent` keys are in none.
     pub(crate) fn is_misplaced(&self, needs: &Needs, absent: &[Key]) -> bool {
         if let Some(name) = &needs.new_topic
-            && self.state().mandate.permit(name).is_none()
+            && self.state().applied_placement.permit(name).is_none()
         {
             let key = Key::Name(name.clone());
             return self.state().entity_of(&key).is_none() || !self.answers_for(&key, false);
@@ -26,11 +26,15 @@ impl Base {
 
         match (state.entity_of(key), key) {
             (Some(entity), _) => !self.departing.values().any(|family| family.0.contains(&entity)),
-            (None, _) if Mutant::RouteBeforeAdopt.is_on() && state.mandate.exported.is_empty() && is_placed_here() => {
+            (None, _)
+                if Mutant::RouteBeforeAdopt.is_on()
+                    && state.applied_placement.exported.is_empty()
+                    && is_placed_here() =>
+            {
                 true
             }
             (None, _) if state.is_paused(key) => false,
-            (None, Key::Name(name)) if state.mandate.permit(name).is_some() => true,
+            (None, Key::Name(name)) if state.applied_placement.permit(name).is_some() => true,
             (None, _) => is_absent || is_placed_here(),
         }
     }

@@ -60,7 +60,7 @@ pub fn prepare_replica(
         return Ok(ReplicaStep::AwaitRestore);
     }
 
-    let registered = row.latest(node.node_id);
+    let registered = row.latest_incarnation(node.node_id);
     let exhausted = ForeignData::Identity(IdentityError::Invalid { what: "no incarnation numbers are left" });
     let next = next_incarnation(registered, random).ok_or(exhausted);
 

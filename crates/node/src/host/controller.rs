@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, Query, QueryResponse};
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::family::Key;
-use mortarmq_shard::placement::{Mandate, ShardRow};
+use mortarmq_shard::placement::{AppliedPlacement, ShardRow};
 use mortarmq_types::{MonotonicTime, MoveId, NodeId, ShardId, TopicIncarnation};
 
 use super::Purpose;
@@ -101,7 +101,7 @@ impl Controller {
         let mut chores = self.registrations(mirrors);
         if self.is_in_charge(routers) {
             for (shard, row) in mirrors.placement().shards() {
-                self.add_shard_chores(*shard, row, mirrors.mandate(*shard), &mut chores);
+                self.add_shard_chores(*shard, row, mirrors.applied_placement(*shard), &mut chores);
             }
             self.add_cleanup(mirrors, routers.now, &mut chores);
             self.add_aborts(mirrors, routers, &mut chores);
@@ -123,8 +123,9 @@ impl Controller {
 
     fn registrations(&mut self, mirrors: &Mirrors) -> Chores {
         let row = |shard| mirrors.placement().shards().get(&shard).filter(|row| row.replicas.contains_key(&self.node));
-        self.unregistered
-            .retain(|shard, incarnation| row(*shard).is_some_and(|row| row.latest(self.node) < *incarnation));
+        self.unregistered.retain(|shard, incarnation| {
+            row(*shard).is_some_and(|row| row.latest_incarnation(self.node) < *incarnation)
+        });
 
         let register = |(shard, incarnation): (&ShardId, &u32)| {
             (Chore::Register(*shard), Some(PlacementCommand::Register(*shard, self.node, *incarnation)))
@@ -132,8 +133,14 @@ impl Controller {
         self.unregistered.iter().map(register).collect()
     }
 
-    fn add_shard_chores(&mut self, shard: ShardId, row: &ShardRow, mandate: &Mandate, chores: &mut Chores) {
-        let applied = mandate.applied.clamp(row.confirmed, row.issued());
+    fn add_shard_chores(
+        &mut self,
+        shard: ShardId,
+        row: &ShardRow,
+        applied_placement: &AppliedPlacement,
+        chores: &mut Chores,
+    ) {
+        let applied = applied_placement.applied.clamp(row.confirmed, row.issued());
         if applied < row.issued() {
             let rest = row.instructions[(applied - row.confirmed) as usize..].to_vec();
             chores.push((Chore::Follow(shard), Some(PlacementCommand::Follow(applied, rest))));
@@ -142,8 +149,9 @@ impl Controller {
             chores.push((Chore::Confirm(shard), Some(PlacementCommand::Confirm(shard, applied))));
         }
 
-        let has_left =
-            |(node, number): &(&NodeId, &u64)| mandate.applied >= **number && !mandate.leaving.contains(node);
+        let has_left = |(node, number): &(&NodeId, &u64)| {
+            applied_placement.applied >= **number && !applied_placement.leaving.contains(node)
+        };
         if let Some((node, number)) = row.leaving.iter().find(has_left) {
             chores.push((Chore::Retire(shard), Some(PlacementCommand::Retire(shard, *node, *number))));
         }
@@ -162,7 +170,7 @@ impl Controller {
         let seen = std::mem::take(&mut self.stuck);
 
         for (id, row) in mirrors.placement().undecided() {
-            let is_paused = mirrors.mandate(row.from).exported.contains_key(&id);
+            let is_paused = mirrors.applied_placement(row.from).exported.contains_key(&id);
             let reason = match [row.from, row.to].into_iter().find(|shard| routers.leader(*shard).is_none()) {
                 Some(shard) => format!("shard {shard} has no leader"),
                 None if is_paused => {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use mortarmq_calls::{Call, CallReply, CallResponse, Query, QueryResponse};
 use mortarmq_shard::family::{Entity, Key};
 use mortarmq_shard::names::dead_letter_name;
-use mortarmq_shard::placement::{Mandate, MoveRow, TopicRow, key_of};
+use mortarmq_shard::placement::{AppliedPlacement, MoveRow, TopicRow, key_of};
 use mortarmq_shard::{Catalog, Listing, Overview, Placement};
 use mortarmq_types::{Position, ShardId, TopicIncarnation};
 
@@ -129,13 +129,15 @@ impl Mirrors {
     }
 
     /// What a shard of the table is known to have made of its instructions.
-    pub(super) fn mandate(&self, shard: ShardId) -> &Mandate {
-        &self.shards[&shard].overview.mandate
+    pub(super) fn applied_placement(&self, shard: ShardId) -> &AppliedPlacement {
+        &self.shards[&shard].overview.applied_placement
     }
 
     /// Whether a shard may get another permit. Creations that fail leave theirs unused for a while.
     pub(super) fn takes_permits(&self, shard: ShardId) -> bool {
-        self.shards.get(&shard).is_some_and(|mirror| mirror.overview.mandate.unused_permits() < UNUSED_PERMITS_MAX)
+        self.shards
+            .get(&shard)
+            .is_some_and(|mirror| mirror.overview.applied_placement.unused_permits() < UNUSED_PERMITS_MAX)
     }
 
     /// The position of shard 0 at the last sync.
@@ -150,9 +152,9 @@ impl Mirrors {
 
     pub(super) fn presence(&self, row: &TopicRow) -> Presence {
         let is_listed = self.listing(row, &row.permit.name, row.permit.id).is_some();
-        let mandate = self.shards.get(&row.shard).map(|mirror| &mirror.overview.mandate);
+        let applied_placement = self.shards.get(&row.shard).map(|mirror| &mirror.overview.applied_placement);
 
-        match mandate.and_then(|mandate| mandate.permit(&row.permit.name)) {
+        match applied_placement.and_then(|applied_placement| applied_placement.permit(&row.permit.name)) {
             Some(permit) if permit.id == row.permit.id => Presence::Permitted,
             Some(_) | None => self.presence_in(row.shard, row.since, &Entity::Topic(row.permit.id), is_listed),
         }
@@ -174,15 +176,17 @@ impl Mirrors {
 
     fn presence_in(&self, shard: ShardId, since: u64, entity: &Entity, is_listed: bool) -> Presence {
         let overview = self.shards.get(&shard).map(|mirror| &mirror.overview);
-        let Some(Overview { mandate, .. }) = overview.filter(|overview| overview.version > 0) else {
+        let Some(Overview { applied_placement, .. }) = overview.filter(|overview| overview.version > 0) else {
             return Presence::Unknown;
         };
 
         if is_listed {
             Presence::Live
-        } else if mandate.applied < since {
+        } else if applied_placement.applied < since {
             Presence::Instructed
-        } else if self.is_ahead_of_table(shard) || mandate.exported.values().any(|family| family.0.contains(entity)) {
+        } else if self.is_ahead_of_table(shard)
+            || applied_placement.exported.values().any(|family| family.0.contains(entity))
+        {
             Presence::Moving
         } else {
             Presence::Gone
@@ -195,13 +199,15 @@ impl Mirrors {
             || self
                 .shards
                 .get(&shard)
-                .is_none_or(|mirror| row.instructions.get(&shard) <= Some(&mirror.overview.mandate.applied))
+                .is_none_or(|mirror| row.instructions.get(&shard) <= Some(&mirror.overview.applied_placement.applied))
     }
 
     /// Whether every family is live, as far as the mirrors show.
     pub(super) fn is_steady(&self) -> bool {
         let is_steady = |shard| {
-            self.mandate(shard).exported.is_empty() && !self.is_ahead_of_table(shard) && !self.is_adopting(shard)
+            self.applied_placement(shard).exported.is_empty()
+                && !self.is_ahead_of_table(shard)
+                && !self.is_adopting(shard)
         };
         self.shards().all(is_steady)
     }
@@ -212,7 +218,10 @@ impl Mirrors {
     }
 
     fn is_ahead_of_table(&self, shard: ShardId) -> bool {
-        self.placement().shards().get(&shard).is_some_and(|row| row.issued() < self.mandate(shard).last_move_end)
+        self.placement()
+            .shards()
+            .get(&shard)
+            .is_some_and(|row| row.issued() < self.applied_placement(shard).last_move_end)
     }
 
     /// Starts a sync, and returns its number.

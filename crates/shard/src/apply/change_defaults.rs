@@ -8,7 +8,7 @@ use crate::state::State;
 
 pub(super) fn apply(state: &mut State, patch: &DefaultsPatch, effects: &mut Vec<Effect>) -> Outcome {
     change(state, patch, effects);
-    super::placement::spread_defaults(state, patch);
+    super::placement::propagate_defaults(state, patch);
     Outcome::Changed
 }
 

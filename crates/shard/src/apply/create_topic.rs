@@ -75,9 +75,9 @@ pub(super) fn add(state: &mut State, name: String, settings: TopicSettings) -> R
     settings.check_dead_letter_route()?;
     state.check_quota(Quota::Partitions, settings.partitions())?;
 
-    super::mandate::check_permit(state, &name)?;
+    super::instructions::check_permit(state, &name)?;
 
-    let id = super::mandate::take_incarnation(state, &name);
+    let id = super::instructions::take_incarnation(state, &name);
     insert(state, id, name, settings, ClockOffsets::default());
     Ok(id)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortarmq_types::{Mutant, NodeId, ShardId};
 
-use super::{mandate, placement_moves, plan, recovery};
+use super::{instructions, placement_moves, plan, recovery};
 use crate::command::PlacementCommand;
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
@@ -33,21 +33,23 @@ pub(super) fn apply(
         PlacementCommand::Recover(shard, node) => recovery::abandon(state, shard, node)?,
         PlacementCommand::Rejoin(command) => recovery::rejoin(state, command, effects)?,
         PlacementCommand::Retire(shard, node, number) => retire(row_of(state, shard)?, node, number),
-        PlacementCommand::Left(node) => _ = Arc::make_mut(&mut state.mandate).leaving.remove(&node),
+        PlacementCommand::Left(node) => _ = Arc::make_mut(&mut state.applied_placement).leaving.remove(&node),
         PlacementCommand::Plan(change) => plan::apply(state, change)?,
         PlacementCommand::Open(shard) => row_of(state, shard)?.is_open = true,
         PlacementCommand::Place(name, among) => place(state, name, &among)?,
         PlacementCommand::Confirm(shard, applied) => confirm(row_of(state, shard)?, applied),
         PlacementCommand::Forget(topics) => forget(state, &topics),
         PlacementCommand::ForgetExchanges(rows) => forget_exchanges(state, &rows),
-        PlacementCommand::Follow(after, instructions) => mandate::follow(state, after, instructions, effects)?,
-        PlacementCommand::Revoke(permits) => permits.iter().for_each(|(name, id)| mandate::revoke(state, name, *id)),
+        PlacementCommand::Follow(after, instructions) => instructions::follow(state, after, instructions, effects)?,
+        PlacementCommand::Revoke(permits) => {
+            permits.iter().for_each(|(name, id)| instructions::revoke(state, name, *id))
+        }
     }
     Ok(Outcome::Done)
 }
 
 /// Passes a change of shard 0's defaults on to the other shards.
-pub(super) fn spread_defaults(state: &mut State, patch: &DefaultsPatch) {
+pub(super) fn propagate_defaults(state: &mut State, patch: &DefaultsPatch) {
     if state.placement.is_in_use() {
         for row in Arc::make_mut(&mut state.placement).shards.values_mut().skip(1) {
             row.issue(Instruction::Defaults(patch.clone()));
@@ -118,7 +120,7 @@ fn register(state: &mut State, shard: ShardId, node: NodeId, incarnation: u32) -
     if !row.replicas.contains_key(&node) {
         return Err(PlacementError::UnknownShard(shard));
     }
-    if row.latest(node) >= incarnation || row.awaits_restore {
+    if row.latest_incarnation(node) >= incarnation || row.awaits_restore {
         return Ok(());
     }
 
@@ -136,7 +138,7 @@ fn register(state: &mut State, shard: ShardId, node: NodeId, incarnation: u32) -
 
 pub(super) fn move_replica(state: &mut State, shard: ShardId, from: NodeId, to: NodeId) -> Result<(), PlacementError> {
     if state.nodes.status(to).is_some_and(|status| !status.stays()) {
-        return Err(PlacementError::Unfit(to));
+        return Err(PlacementError::IneligibleNode(to));
     }
 
     let row = row_of(state, shard)?;
@@ -147,7 +149,7 @@ pub(super) fn move_replica(state: &mut State, shard: ShardId, from: NodeId, to: 
         return Err(PlacementError::UnknownShard(shard));
     }
     if row.staying().any(|node| node == to) {
-        return Err(PlacementError::Unfit(to));
+        return Err(PlacementError::IneligibleNode(to));
     }
 
     // A replica that is leaving is not retired yet, so it has its data and can stay.
@@ -162,7 +164,7 @@ pub(super) fn move_replica(state: &mut State, shard: ShardId, from: NodeId, to: 
 
 fn retire(row: &mut ShardRow, node: NodeId, number: u64) {
     if row.leaving.get(&node) == Some(&number) {
-        row.retired.insert(node, row.latest(node));
+        row.retired.insert(node, row.latest_incarnation(node));
         row.leaving.remove(&node);
         row.replicas.remove(&node);
     }

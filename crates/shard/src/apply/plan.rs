@@ -106,7 +106,8 @@ fn finish(state: &mut State) {
     if let Goal::Remove(shard) = table.plan.goal
         && let Some(row) = table.shards.remove(&shard)
     {
-        let retired = row.replicas.keys().chain(row.retired.keys()).map(|node| (*node, row.latest(*node))).collect();
+        let retired =
+            row.replicas.keys().chain(row.retired.keys()).map(|node| (*node, row.latest_incarnation(*node))).collect();
         table.removed.insert(shard, ShardRow { retired, recovered_as: row.recovered_as, ..ShardRow::default() });
     }
 }

@@ -11,7 +11,7 @@ use crate::command::Rejoin;
 use crate::effect::Effect;
 use crate::lineage::SKIPPED_IDS_MAX;
 use crate::outcome::Refusal;
-use crate::placement::{Mandate, PlacementError, ShardRow};
+use crate::placement::{AppliedPlacement, PlacementError, ShardRow};
 use crate::state::State;
 use crate::state::path::ids::before_first;
 
@@ -63,7 +63,7 @@ pub(super) fn rejoin(state: &mut State, command: Rejoin, effects: &mut Vec<Effec
     }
     state.check_not_moving(|_| true)?;
 
-    state.mandate = Arc::new(Mandate { applied: command.applied, ..Mandate::default() });
+    state.applied_placement = Arc::new(AppliedPlacement { applied: command.applied, ..AppliedPlacement::default() });
     rehome(state, command.replica, command.lineage, effects);
 
     // Groups of the lost replicas may live on in other shards.

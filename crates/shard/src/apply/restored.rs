@@ -6,7 +6,7 @@
 //! With several shards, `Restore` precedes it, and `AddReplica` later lets each shard grow again.
 
 use super::placement::{new_row, row_of};
-use super::{end_member, mandate};
+use super::{end_member, instructions};
 use crate::command::EndMember;
 use crate::command::placement::pack;
 use crate::effect::Effect;
@@ -55,12 +55,12 @@ pub(super) fn disown_consumers(state: &mut State, effects: &mut Vec<Effect>) {
 
 /// Gives a shard its only replica and the lineage of the new cluster. In shard 0, the table says the same of all others.
 pub(super) fn rehome(state: &mut State, replica: (NodeId, u32), lineage: Lineage, effects: &mut Vec<Effect>) {
-    mandate::inherit_lineage(state, lineage, effects);
+    instructions::inherit_lineage(state, lineage, effects);
 
     if state.is_sharded() && !state.placement.is_in_use() {
-        let mandate = Arc::make_mut(&mut state.mandate);
-        mandate.replicas = [replica].into();
-        mandate.leaving.clear();
+        let applied_placement = Arc::make_mut(&mut state.applied_placement);
+        applied_placement.replicas = [replica].into();
+        applied_placement.leaving.clear();
     }
 
     // Its steps name the nodes of the original cluster.
@@ -85,7 +85,7 @@ pub(super) fn rehome(state: &mut State, replica: (NodeId, u32), lineage: Lineage
 
 pub(super) fn add_replica(state: &mut State, shard: ShardId, node: NodeId) -> Result<(), PlacementError> {
     if shard == ShardId::ZERO || state.nodes.status(node).is_some_and(|status| !status.stays()) {
-        return Err(PlacementError::Unfit(node));
+        return Err(PlacementError::IneligibleNode(node));
     }
 
     let wanted = state.nodes.with_status(NodeStatus::Wanted).count();

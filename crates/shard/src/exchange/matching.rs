@@ -41,7 +41,7 @@ impl State {
             None => {
                 self.check_not_moving(|image| image.named_topics(route).next().is_some())?;
                 if self.placement.is_in_use() && route.keys().any(|key| self.is_elsewhere(key)) {
-                    return Err(PlacementError::Apart.into());
+                    return Err(PlacementError::SpansShards.into());
                 }
                 self.named_topics(route).collect()
             }
@@ -74,7 +74,7 @@ impl State {
                 Some(exchange) if exchange.id != entry.id && visited.insert(exchange.id) => walk.visit(exchange)?,
                 Some(_) => {}
                 // An alternate that is on its way must not be taken for a missing one.
-                None if self.placement.exchange(name).is_some() => return Err(PlacementError::Apart.into()),
+                None if self.placement.exchange(name).is_some() => return Err(PlacementError::SpansShards.into()),
                 None => self.check_not_moving(|image| image.catalog.exchanges.get(name).is_some())?,
             }
         }

@@ -133,13 +133,13 @@ impl State {
         self.topics.contains_key(&topic) || self.is_paused(&Key::Id(topic)) || self.moves.values().any(is_copied)
     }
 
-    /// Lists the exported families in the mandate, which other nodes mirror.
+    /// Lists the exported families in the applied placement, which other nodes mirror.
     pub(crate) fn list_exports(&mut self) {
         let exported = self.moves.iter().filter_map(|(id, found)| match found {
             Move::Exported(image) => Some((*id, image.family())),
             Move::Sending(_) | Move::Receiving(..) | Move::Prepared(_) => None,
         });
-        Arc::make_mut(&mut self.mandate).exported = exported.collect();
+        Arc::make_mut(&mut self.applied_placement).exported = exported.collect();
     }
 
     /// The contents of the images that this shard may have to adopt.

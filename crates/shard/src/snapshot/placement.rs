@@ -5,7 +5,7 @@
 //! | field | meaning | guards against |
 //! |---|---|---|
 //! | shards, topics, exchanges, moves, plan, removed shards | the [placement table](crate::placement); empty except in shard 0 | a name in two shards |
-//! | applied, last move end, replicas, leaving, permits | the [`Mandate`] | an instruction that is applied twice |
+//! | applied, last move end, replicas, leaving, permits | the [`AppliedPlacement`] | an instruction that is applied twice |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::section::{self, Reader, Section};
 use super::{SnapshotError, StateSnapshot};
 use crate::command::placement::{pack, unpack};
 use crate::placement::plan::Plan;
-use crate::placement::{ExchangeRow, Mandate, MoveRow, Permit, Placement, ShardRow, TopicRow, key_of};
+use crate::placement::{AppliedPlacement, ExchangeRow, MoveRow, Permit, Placement, ShardRow, TopicRow, key_of};
 use crate::state::State;
 
 #[derive(Deserialize, Serialize)]
@@ -37,8 +37,8 @@ struct Fields {
 }
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
-    let StateSnapshot { placement, mandate, .. } = snapshot;
-    if !placement.is_in_use() && mandate.applied == 0 {
+    let StateSnapshot { placement, applied_placement, .. } = snapshot;
+    if !placement.is_in_use() && applied_placement.applied == 0 {
         return;
     }
 
@@ -49,11 +49,11 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         moves: placement.moves.clone(),
         plan: Arc::clone(&placement.plan),
         removed: placement.removed.clone(),
-        applied: mandate.applied,
-        last_move_end: mandate.last_move_end,
-        replicas: mandate.replicas.clone(),
-        leaving: mandate.leaving.clone(),
-        permits: mandate.permits.values().cloned().collect(),
+        applied: applied_placement.applied,
+        last_move_end: applied_placement.last_move_end,
+        replicas: applied_placement.replicas.clone(),
+        leaving: applied_placement.leaving.clone(),
+        permits: applied_placement.permits.values().cloned().collect(),
     };
     let mut packed = BytesMut::new();
     pack(&mut packed, &fields);
@@ -81,7 +81,7 @@ pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), Snapsho
     let permits = fields.permits.into_iter().map(|permit| (key_of(&permit.name), permit)).collect();
 
     state.placement = Arc::new(placement);
-    state.mandate = Arc::new(Mandate {
+    state.applied_placement = Arc::new(AppliedPlacement {
         applied: fields.applied,
         replicas: fields.replicas,
         leaving: fields.leaving,

@@ -51,7 +51,7 @@ use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, source_name};
 use crate::nodes::NodeTable;
-use crate::placement::{Mandate, Placement};
+use crate::placement::{AppliedPlacement, Placement};
 use crate::producer::Producers;
 use crate::recurring::RecurringMessages;
 use crate::retention::Kept;
@@ -133,7 +133,7 @@ pub struct State {
     /// The cluster's shards and their topics. The pointer changes whenever the table does.
     pub placement: Arc<Placement>,
     /// The result of the table's instructions to this shard.
-    pub mandate: Arc<Mandate>,
+    pub applied_placement: Arc<AppliedPlacement>,
     /// The incarnations that are reserved for dead-letter topics that do not exist yet, by source.
     pub(crate) dead_letter_ids: OrdMap<TopicIncarnation, TopicIncarnation>,
     /// The highest incarnation that the shard has created or been sent, even if it was deleted since.

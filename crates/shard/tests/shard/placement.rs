@@ -110,7 +110,7 @@ fn command(random: &mut Rng, state: &State) -> PlacementCommand {
         _ => {
             let permit = Permit { name, id, dead_letters: id.next() };
             let instructions = [Instruction::Lineage(lineage(random)), Instruction::Permit(permit)];
-            PlacementCommand::Follow(state.mandate.applied, vec![random.pick(&instructions).clone()])
+            PlacementCommand::Follow(state.applied_placement.applied, vec![random.pick(&instructions).clone()])
         }
     }
 }

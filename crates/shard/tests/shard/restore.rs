@@ -156,7 +156,7 @@ fn rejoin(first: &Shard, id: ShardId, mut saved: Shard) -> (Shard, Vec<String>) 
     }
 
     apply(&mut saved, instructions(first, id));
-    assert_eq!(saved.state().mandate.applied, first.state().placement.shards()[&id].issued());
+    assert_eq!(saved.state().applied_placement.applied, first.state().placement.shards()[&id].issued());
     assert!(saved.state().moves.is_empty() && saved.state().shard_id() == id);
     (saved, plan.missing)
 }

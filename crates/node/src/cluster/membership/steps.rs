@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     fn next_step(&self, base: &Base) -> Option<Step> {
-        let State { nodes: table, mandate, placement, .. } = base.state();
+        let State { nodes: table, applied_placement, placement, .. } = base.state();
         let members = base.replica.members();
         let followers = base.replica.followers();
         if let Some(command) = self.next_replica_move(base).or_else(|| self.next_added_replica(base)) {
@@ -83,7 +83,9 @@ impl Cluster {
         for (node, _) in pending_nodes(base).filter(|(_, status)| *status == NodeStatus::Leaving) {
             let has_replicas = placement.shards_on(node).next().is_some();
             match members.life_of(node.get().into()) {
-                None if mandate.leaving.contains(&node) => return Some(Step::Placement(PlacementCommand::Left(node))),
+                None if applied_placement.leaving.contains(&node) => {
+                    return Some(Step::Placement(PlacementCommand::Left(node)));
+                }
                 // Peers reject a removed node, so its replicas of other shards must have left first.
                 None if has_replicas => {}
                 Some(id) if has_replicas && (id == base.replica.id() || is_reachable(base, id)) => {}
@@ -117,7 +119,7 @@ impl Cluster {
             return Some(step);
         }
         // An odd number of voters tolerates more failures than one fewer, so such a promotion waits for no other learner.
-        let is_planned = table.is_in_use() || !mandate.leaving.is_empty();
+        let is_planned = table.is_in_use() || !applied_placement.leaving.is_empty();
         let may_promote = is_staffed || members.voters().len().is_multiple_of(2) || !is_planned;
         if let Some(learner) = followers.iter().find(|found| found.learns && has_caught_up(base, found)) {
             let is_safe = !is_planned || is_up_to_date(base, members.voters().iter().copied().chain([learner.id]));
@@ -153,11 +155,11 @@ impl Readmissions {
 }
 
 /// The nodes whose status differs from their role: those that are joining or leaving. Shard 0 follows the node table, and any other
-/// its mandate.
+/// its applied placement.
 pub(crate) fn pending_nodes(base: &Base) -> impl Iterator<Item = (NodeId, NodeStatus)> + '_ {
-    let State { nodes, mandate, .. } = base.state();
-    let wanted = mandate.replicas.keys().map(|node| (*node, NodeStatus::Wanted));
-    let leaving = mandate.leaving.iter().map(|node| (*node, NodeStatus::Leaving));
+    let State { nodes, applied_placement, .. } = base.state();
+    let wanted = applied_placement.replicas.keys().map(|node| (*node, NodeStatus::Wanted));
+    let leaving = applied_placement.leaving.iter().map(|node| (*node, NodeStatus::Leaving));
     let rows = nodes.rows.iter().map(|(node, row)| (*node, row.status)).chain(wanted).chain(leaving);
 
     rows.filter(|(node, status)| match status {
@@ -169,7 +171,7 @@ pub(crate) fn pending_nodes(base: &Base) -> impl Iterator<Item = (NodeId, NodeSt
 
 /// The change that admits a replica that the placement table has registered for this shard, if one is not a member yet.
 fn missing_replica(base: &Base) -> Option<Change> {
-    base.state().mandate.replicas.iter().find_map(|(&node_id, &data_incarnation)| {
+    base.state().applied_placement.replicas.iter().find_map(|(&node_id, &data_incarnation)| {
         let new = Peer { node_id, data_incarnation }.raft_id();
         match base.replica.members().life_of(node_id.get().into()) {
             None => (data_incarnation > 0).then_some(Change::AddLearner { id: new }),

@@ -122,14 +122,15 @@ impl Fleet {
         }
 
         for (id, topic) in topics {
-            let holds = |Overview { catalog, mandate, .. }: &Overview| {
+            let holds = |Overview { catalog, applied_placement, .. }: &Overview| {
                 catalog.topic(&topic.name).is_some_and(|listing| listing.id == *id)
-                    || mandate.exported.values().any(|family| family.0.contains(&Entity::Topic(*id)))
+                    || applied_placement.exported.values().any(|family| family.0.contains(&Entity::Topic(*id)))
             };
-            let is_arriving = |row: &TopicRow| overviews[row.shard.get() as usize].mandate.applied < row.since;
+            let is_arriving =
+                |row: &TopicRow| overviews[row.shard.get() as usize].applied_placement.applied < row.since;
             topic.is_live = overviews.iter().any(holds) || table.topic_by_id(*id).is_some_and(is_arriving);
 
-            let mut permits = overviews.iter().filter_map(|overview| overview.mandate.permit(&topic.name));
+            let mut permits = overviews.iter().filter_map(|overview| overview.applied_placement.permit(&topic.name));
             assert!(permits.all(|permit| permit.id != *id), "a shard may create incarnation {id} a second time");
         }
     }

@@ -70,7 +70,7 @@ impl Script {
         let state = self.node(node).shard().state();
         let mut files = self.partition_files(node);
 
-        if state.mandate.last_move_end > 0 {
+        if state.applied_placement.last_move_end > 0 {
             let stays: BTreeSet<_> = files.keys().filter_map(|path| stay_of(path)).collect();
             let latest: BTreeMap<_, _> =
                 stays.into_iter().filter(|(topic, _)| state.topics.contains_key(topic)).collect();

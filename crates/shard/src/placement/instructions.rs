@@ -54,7 +54,7 @@ pub struct Permit {
 
 /// The result of the instructions that a shard has applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Mandate {
+pub struct AppliedPlacement {
     /// Their number.
     pub applied: u64,
     /// The wanted replicas, each with its incarnation.
@@ -89,7 +89,7 @@ impl Instruction {
     }
 }
 
-impl Mandate {
+impl AppliedPlacement {
     /// The unused permit for a name, in any case.
     #[must_use]
     pub fn permit(&self, name: &str) -> Option<&Permit> {
@@ -107,12 +107,12 @@ impl State {
     /// Whether this is one of several shards, so that the table decides which topics it may create.
     #[must_use]
     pub fn is_sharded(&self) -> bool {
-        self.placement.is_in_use() || self.mandate.applied > 0
+        self.placement.is_in_use() || self.applied_placement.applied > 0
     }
 
     /// The incarnations of the topics that the shard may still create.
     pub(crate) fn reserved_incarnations(&self) -> impl Iterator<Item = TopicIncarnation> {
-        let permitted = self.mandate.permits.values().flat_map(|permit| [permit.id, permit.dead_letters]);
+        let permitted = self.applied_placement.permits.values().flat_map(|permit| [permit.id, permit.dead_letters]);
         permitted.chain(self.dead_letter_ids.values().copied())
     }
 
@@ -132,7 +132,7 @@ impl State {
             Some("reserved incarnation")
         } else if !self.dead_letter_ids.keys().all(|source| self.topics.contains_key(source)) {
             Some("source of a reserved incarnation")
-        } else if self.mandate.applied >= NUMBER_MAX {
+        } else if self.applied_placement.applied >= NUMBER_MAX {
             Some("applied instructions")
         } else {
             self.placement.fault(self.last_topic)

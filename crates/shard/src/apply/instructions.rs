@@ -19,11 +19,11 @@ pub(super) fn follow(
     instructions: Vec<Instruction>,
     effects: &mut Vec<Effect>,
 ) -> Result<(), PlacementError> {
-    let repeated = state.mandate.applied.checked_sub(after).ok_or(PlacementError::Gap)?;
+    let repeated = state.applied_placement.applied.checked_sub(after).ok_or(PlacementError::Gap)?;
 
     for (index, instruction) in (0..).zip(instructions) {
         if index >= repeated {
-            Arc::make_mut(&mut state.mandate).applied += 1;
+            Arc::make_mut(&mut state.applied_placement).applied += 1;
         } else if !Mutant::InstructionTwice.is_on() {
             continue;
         }
@@ -36,20 +36,22 @@ pub(super) fn follow(
             }
             Instruction::Defaults(patch) => change_defaults::change(state, &patch, effects),
             Instruction::Replica(node, incarnation) => {
-                let mandate = Arc::make_mut(&mut state.mandate);
-                mandate.leaving.remove(&node);
-                mandate.replicas.insert(node, incarnation);
+                let applied_placement = Arc::make_mut(&mut state.applied_placement);
+                applied_placement.leaving.remove(&node);
+                applied_placement.replicas.insert(node, incarnation);
             }
             Instruction::Leave(node) => {
-                let mandate = Arc::make_mut(&mut state.mandate);
-                mandate.replicas.remove(&node);
-                mandate.leaving.insert(node);
+                let applied_placement = Arc::make_mut(&mut state.applied_placement);
+                applied_placement.replicas.remove(&node);
+                applied_placement.leaving.insert(node);
             }
             Instruction::Permit(permit) => add_permit(state, permit),
-            Instruction::Tie(one, other) => attempt(state, FamilyCommand::Tie(one, other), effects),
-            Instruction::Untie(topic) => attempt(state, FamilyCommand::Untie(topic), effects),
-            Instruction::Send(id, entity) => attempt(state, FamilyCommand::Move(id, MoveStep::Send(entity)), effects),
-            Instruction::Receive(id) => attempt(state, FamilyCommand::Move(id, MoveStep::Receive), effects),
+            Instruction::Tie(one, other) => apply_unreported(state, FamilyCommand::Tie(one, other), effects),
+            Instruction::Untie(topic) => apply_unreported(state, FamilyCommand::Untie(topic), effects),
+            Instruction::Send(id, entity) => {
+                apply_unreported(state, FamilyCommand::Move(id, MoveStep::Send(entity)), effects)
+            }
+            Instruction::Receive(id) => apply_unreported(state, FamilyCommand::Move(id, MoveStep::Receive), effects),
             Instruction::Adopt(id) => end_move(state, id, MoveStep::Adopt, effects),
             Instruction::Close(id) => end_move(state, id, MoveStep::Close, effects),
         }
@@ -58,25 +60,25 @@ pub(super) fn follow(
 }
 
 /// An instruction has no result. A move that a shard cannot open aborts at its next step.
-fn attempt(state: &mut State, command: FamilyCommand, effects: &mut Vec<Effect>) {
+fn apply_unreported(state: &mut State, command: FamilyCommand, effects: &mut Vec<Effect>) {
     _ = family::apply(state, command, effects);
 }
 
 fn end_move(state: &mut State, id: MoveId, step: MoveStep, effects: &mut Vec<Effect>) {
-    let mandate = Arc::make_mut(&mut state.mandate);
-    mandate.last_move_end = mandate.applied;
-    attempt(state, FamilyCommand::Move(id, step), effects);
+    let applied_placement = Arc::make_mut(&mut state.applied_placement);
+    applied_placement.last_move_end = applied_placement.applied;
+    apply_unreported(state, FamilyCommand::Move(id, step), effects);
 }
 
 pub(super) fn revoke(state: &mut State, name: &str, id: TopicIncarnation) {
-    if state.mandate.permit(name).is_some_and(|permit| permit.id == id) {
-        Arc::make_mut(&mut state.mandate).permits.remove(&key_of(name));
+    if state.applied_placement.permit(name).is_some_and(|permit| permit.id == id) {
+        Arc::make_mut(&mut state.applied_placement).permits.remove(&key_of(name));
     }
 }
 
 /// Checks that the shard may create a topic that it does not have.
 pub(super) fn check_permit(state: &State, name: &str) -> Result<(), Refusal> {
-    match state.mandate.permit(name) {
+    match state.applied_placement.permit(name) {
         Some(permit) if permit.name != name => Err(Refusal::NameCase { existing: permit.name.clone() }),
         None if state.is_sharded() => Err(PlacementError::NoPermit.into()),
         Some(_) | None => Ok(()),
@@ -85,7 +87,9 @@ pub(super) fn check_permit(state: &State, name: &str) -> Result<(), Refusal> {
 
 /// The incarnation of a topic that is being created. This uses up its permit, if it has one.
 pub(super) fn take_incarnation(state: &mut State, name: &str) -> TopicIncarnation {
-    let Some(&Permit { id, dead_letters, .. }) = state.mandate.permit(name) else { return state.next_incarnation() };
+    let Some(&Permit { id, dead_letters, .. }) = state.applied_placement.permit(name) else {
+        return state.next_incarnation();
+    };
 
     revoke(state, name, id);
     state.dead_letter_ids.insert(id, dead_letters);
@@ -95,7 +99,8 @@ pub(super) fn take_incarnation(state: &mut State, name: &str) -> TopicIncarnatio
 /// Ignores a permit whose incarnations the shard may have seen. The table issues none, but any command must apply (P11).
 fn add_permit(state: &mut State, permit: Permit) {
     let is_new = if state.placement.is_in_use() {
-        let expected = TopicRow { permit: permit.clone(), shard: ShardId::ZERO, since: state.mandate.applied };
+        let expected =
+            TopicRow { permit: permit.clone(), shard: ShardId::ZERO, since: state.applied_placement.applied };
         state.placement.topic(&permit.name) == Some(&expected)
     } else {
         // A family that arrives can have later incarnations than a permit that was issued before.
@@ -106,7 +111,7 @@ fn add_permit(state: &mut State, permit: Permit) {
     }
 
     state.last_topic = state.last_topic.max(permit.dead_letters);
-    Arc::make_mut(&mut state.mandate).permits.insert(key_of(&permit.name), permit);
+    Arc::make_mut(&mut state.applied_placement).permits.insert(key_of(&permit.name), permit);
 }
 
 /// Sets the lineage, and raises the counters so that all further numbers belong to its newest cluster.
