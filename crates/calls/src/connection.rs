@@ -12,7 +12,7 @@ pub enum FromConnection {
     /// An input of the connection's stream to one shard.
     Stream(ShardId, StreamInput),
     /// A question for the host. A connection has at most one open.
-    Question(Question),
+    HostQuery(HostQuery),
 }
 
 /// An output of one of a connection's streams, or of the host.
@@ -29,7 +29,7 @@ pub enum ToConnection {
     /// The stream to the leader has ended.
     Broken(Box<StreamEnd>),
     /// The answer to the open question.
-    Answer(Box<Result<Answer, Failure>>),
+    HostResponse(Box<Result<HostResponse, Failure>>),
 }
 
 /// How a stream ended.
@@ -47,7 +47,7 @@ pub struct StreamEnd {
 
 /// Something that a pipeline cannot learn from a single shard.
 #[derive(Debug)]
-pub enum Question {
+pub enum HostQuery {
     /// Where does a request belong? A new topic is given a place first.
     Locate {
         /// What the request names.
@@ -61,9 +61,9 @@ pub enum Question {
     Metadata(Vec<String>),
 }
 
-/// The answer to a [`Question`].
+/// The answer to a [`HostQuery`].
 #[derive(Debug)]
-pub enum Answer {
+pub enum HostResponse {
     /// The shard, and the keys of the request that exist in none.
     Shard(ShardId, Vec<Key>),
     /// The topics.

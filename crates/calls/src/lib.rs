@@ -33,7 +33,7 @@ pub use admin::views::{
     DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView, exchange_view,
 };
 pub use call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement, Worker};
-pub use connection::{Answer, FromConnection, Question, StreamEnd, ToConnection};
+pub use connection::{FromConnection, HostQuery, HostResponse, StreamEnd, ToConnection};
 pub use delivery::Delivery;
 pub use fold::{SingleSettle, fold};
 pub use item::{DecodeError, Item, ToFollower, ToLeader};

@@ -71,10 +71,10 @@ pub use mortarmq_calls::{
     PinnedBackup, Query, QueryResponse, QueueView, Receipt, Receive, Received, Settings, Settlement, ShardBackup,
     SizeRule, Worker,
 };
-pub use mortarmq_calls::{
-    Answer, FromConnection, Needs, PEERS_MAX, Question, SingleSettle, StreamEnd, ToConnection, fold,
-};
 pub use mortarmq_calls::{FamilyLoad, NewPlan};
+pub use mortarmq_calls::{
+    FromConnection, HostQuery, HostResponse, Needs, PEERS_MAX, SingleSettle, StreamEnd, ToConnection, fold,
+};
 pub use mortarmq_calls::{GroupSettles, Request, Source, StreamInput, Subscribe, Unsent};
 pub use mortarmq_calls::{MemberAction, MemberRequest, MoveCall, NewQueue, QueueOperation, QueueStatus};
 pub use mortarmq_calls::{Resume, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};

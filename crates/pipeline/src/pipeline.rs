@@ -114,7 +114,9 @@ impl Pipeline {
                 lane.handle_pull_end(subscription, position, result);
             }
             ToConnection::Broken(end) => self.handle_break(shard, *end),
-            ToConnection::Answer(answer) => self.routing.as_mut().expect("only routing asks").handle_answer(*answer),
+            ToConnection::HostResponse(response) => {
+                self.routing.as_mut().expect("only routing asks").handle_host_response(*response)
+            }
         }
         self.route();
     }
@@ -123,7 +125,7 @@ impl Pipeline {
     pub fn poll_input(&mut self) -> Option<FromConnection> {
         let of_lane = |(shard, lane): (ShardId, &mut Lane)| Some(FromConnection::Stream(shard, lane.poll_input()?));
         let input = self.lanes.iter_mut().find_map(of_lane);
-        input.or_else(|| self.routing.as_mut()?.poll_question().map(FromConnection::Question))
+        input.or_else(|| self.routing.as_mut()?.poll_host_query().map(FromConnection::HostQuery))
     }
 
     /// The next event for the client.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use mortarmq_calls::refusal::{isolated, unplaced};
-use mortarmq_calls::{Answer, Failure, Needs, Question, Reply, Request, Response, Unsent};
+use mortarmq_calls::{Failure, HostQuery, HostResponse, Needs, Reply, Request, Response, Unsent};
 use mortarmq_shard::family::Key;
 use mortarmq_types::{Position, ShardId, mutant};
 
@@ -32,7 +32,7 @@ pub(super) struct Routing {
     cuts: u32,
     /// Whether one was cut since the last question.
     is_retry: bool,
-    inquiry: Inquiry,
+    host_query: QueryState,
     /// The question that has just failed. The same requests behind it fail at once, or each would wait as long.
     refused: Option<(Needs, Failure)>,
     routes: Routes,
@@ -56,14 +56,14 @@ struct Waiting {
 
 /// The state of the question about the first displaced subscription, or else the first waiting request.
 #[derive(Debug, Default)]
-enum Inquiry {
+enum QueryState {
     #[default]
     None,
-    Due(Question),
+    Due(HostQuery),
     Open,
     /// Something else has become the first since it was asked.
     Outdated,
-    Answered(Result<Answer, Failure>),
+    Responded(Result<HostResponse, Failure>),
 }
 
 /// What to do with a request.
@@ -100,9 +100,12 @@ impl Routing {
         self.is_ending = true;
     }
 
-    pub(super) fn handle_answer(&mut self, answer: Result<Answer, Failure>) {
-        self.inquiry =
-            if matches!(self.inquiry, Inquiry::Outdated) { Inquiry::None } else { Inquiry::Answered(answer) };
+    pub(super) fn handle_host_response(&mut self, response: Result<HostResponse, Failure>) {
+        self.host_query = if matches!(self.host_query, QueryState::Outdated) {
+            QueryState::None
+        } else {
+            QueryState::Responded(response)
+        };
     }
 
     pub(super) fn release(&mut self, lanes: &mut Lanes, subscription: u16, unsent: Vec<Unsent>) {
@@ -135,8 +138,8 @@ impl Routing {
         self.waiting.extend(later);
         self.waiting.make_contiguous().sort_by_key(|waiting| (waiting.slots.start, waiting.slots.end));
 
-        let is_open = matches!(self.inquiry, Inquiry::Open | Inquiry::Outdated);
-        self.inquiry = if is_open { Inquiry::Outdated } else { Inquiry::None };
+        let is_open = matches!(self.host_query, QueryState::Open | QueryState::Outdated);
+        self.host_query = if is_open { QueryState::Outdated } else { QueryState::None };
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -153,10 +156,10 @@ impl Routing {
         self.replies.shrink();
     }
 
-    pub(super) fn poll_question(&mut self) -> Option<Question> {
-        match std::mem::replace(&mut self.inquiry, Inquiry::Open) {
-            Inquiry::Due(question) => return Some(question),
-            other => self.inquiry = other,
+    pub(super) fn poll_host_query(&mut self) -> Option<HostQuery> {
+        match std::mem::replace(&mut self.host_query, QueryState::Open) {
+            QueryState::Due(query) => return Some(query),
+            other => self.host_query = other,
         }
         None
     }
@@ -216,11 +219,11 @@ impl Routing {
     }
 
     fn resume_displaced(&mut self, lanes: &mut Lanes) {
-        while !self.inquiry.is_pending()
+        while !self.host_query.is_pending()
             && let Some((id, displaced)) = self.displaced.pop_first()
         {
-            match self.inquiry.take_answer() {
-                Some(Ok(Answer::Shard(shard, _))) => {
+            match self.host_query.take_response() {
+                Some(Ok(HostResponse::Shard(shard, _))) => {
                     self.subscriptions.insert(id, shard);
                     lanes.get(shard).adopt(id, displaced);
                 }
@@ -280,7 +283,7 @@ impl Routing {
     fn next_waiting(&mut self) -> Option<Waiting> {
         let Waiting { request, slots } = self.waiting.front()?;
         let awaited = if runs_alone(request) { slots.start } else { self.barrier };
-        if !self.replies.has_reached(awaited) || self.inquiry.is_pending() {
+        if !self.replies.has_reached(awaited) || self.host_query.is_pending() {
             return None;
         }
 
@@ -319,16 +322,18 @@ impl Routing {
         }
 
         let send = |shard| Route::Send { shard, absent: Vec::new(), is_alone: false };
-        match (request, self.inquiry.take_answer()) {
+        match (request, self.host_query.take_response()) {
             (Request::Ping, _) => Route::Reply(Ok(Response::Pong)),
             (Request::Refused(failure), _) => Route::Reply(Err(failure.clone())),
             _ if self.is_isolated => Route::Reply(Err(isolated())),
             _ if self.cuts > CUTS_MAX => Route::Reply(Err(unplaced())),
             (_, Some(Err(failure))) => Route::Reply(Err(self.refused.insert((needs, failure)).1.clone())),
-            (_, Some(Ok(Answer::Metadata(view)))) => Route::Reply(Ok(Response::Metadata(view))),
-            (_, Some(Ok(Answer::Shard(shard, absent)))) => self.follow(needs.keys, lane.unwrap_or(shard), absent, slot),
+            (_, Some(Ok(HostResponse::Metadata(view)))) => Route::Reply(Ok(Response::Metadata(view))),
+            (_, Some(Ok(HostResponse::Shard(shard, absent)))) => {
+                self.follow(needs.keys, lane.unwrap_or(shard), absent, slot)
+            }
             (Request::Metadata { names }, None) => {
-                self.inquiry = Inquiry::Due(Question::Metadata(names.clone()));
+                self.host_query = QueryState::Due(HostQuery::Metadata(names.clone()));
                 Route::Wait
             }
             (_, None) if needs == Needs::default() => send(lane.unwrap_or_default()),
@@ -349,7 +354,7 @@ impl Routing {
         mutant!(RerouteEarly, is_alone = false);
 
         if is_alone && !self.replies.has_reached(slot) {
-            self.inquiry = Inquiry::Answered(Ok(Answer::Shard(shard, absent)));
+            self.host_query = QueryState::Responded(Ok(HostResponse::Shard(shard, absent)));
             return Route::Wait;
         }
         self.routes.remember(keys, shard, &absent);
@@ -358,7 +363,7 @@ impl Routing {
 
     fn ask(&mut self, needs: Needs, is_resume: bool) {
         let is_retry = std::mem::take(&mut self.is_retry);
-        self.inquiry = Inquiry::Due(Question::Locate { needs, is_retry, is_resume });
+        self.host_query = QueryState::Due(HostQuery::Locate { needs, is_retry, is_resume });
     }
 
     fn shard_of(&self, subscription: u16) -> ShardId {
@@ -366,13 +371,13 @@ impl Routing {
     }
 }
 
-impl Inquiry {
+impl QueryState {
     const fn is_pending(&self) -> bool {
         matches!(self, Self::Due(_) | Self::Open | Self::Outdated)
     }
 
-    fn take_answer(&mut self) -> Option<Result<Answer, Failure>> {
-        if let Self::Answered(answer) = std::mem::take(self) { Some(answer) } else { None }
+    fn take_response(&mut self) -> Option<Result<HostResponse, Failure>> {
+        if let Self::Responded(response) = std::mem::take(self) { Some(response) } else { None }
     }
 }
 

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_calls::refusal::{failure, not_leader, unplaced};
 use mortarmq_calls::{
-    AdminOperation, Answer, Call, CallReply, CallResponse, Failure, Needs, Query, QueryResponse, Question, Scope,
-    ToConnection,
+    AdminOperation, Call, CallReply, CallResponse, Failure, HostQuery, HostResponse, Needs, Query, QueryResponse,
+    Scope, ToConnection,
 };
 use mortarmq_shard::command::PlacementCommand;
 use mortarmq_shard::family::Key;
@@ -126,13 +126,13 @@ impl Host {
         self.advance(asker, Job::new(work, deadline));
     }
 
-    pub(super) fn begin_question(&mut self, connection: ConnectionId, question: Question) {
+    pub(super) fn begin_host_query(&mut self, connection: ConnectionId, query: HostQuery) {
         let asker = Asker::Pipeline(connection);
         let deadline = self.routers.now.after_ms(self.jobs.timeout_ms);
         let urgent = |work| Job { is_urgent: true, ..Job::new(work, deadline) };
 
-        match question {
-            Question::Locate { needs, is_retry, is_resume } => {
+        match query {
+            HostQuery::Locate { needs, is_retry, is_resume } => {
                 let work = Work::Locate(needs, None);
                 let job = if is_resume {
                     Job::new(work, self.routers.now.after_ms(PAUSE_MS + 2 * LEADERLESS_MS))
@@ -141,7 +141,7 @@ impl Host {
                 };
                 if is_retry { self.park(asker, job) } else { self.advance(asker, job) }
             }
-            Question::Metadata(names) => {
+            HostQuery::Metadata(names) => {
                 self.advance(asker, urgent(Work::Survey(Survey::new(Query::Metadata { names }, false))))
             }
         }
@@ -234,7 +234,7 @@ impl Host {
             }
             Progress::Tied(_) if self.routers.now < job.deadline => self.park(asker, job),
             Progress::Tied(failure) => self.finish(asker, job.failed(failure)),
-            Progress::Located(shard, absent) => self.answer(asker, Ok(Answer::Shard(shard, absent))),
+            Progress::Located(shard, absent) => self.respond(asker, Ok(HostResponse::Shard(shard, absent))),
             Progress::Done(reply) => self.finish(asker, reply),
         }
     }
@@ -345,21 +345,21 @@ impl Host {
     fn finish(&mut self, asker: Asker, reply: CallReply) {
         match (asker, reply.result) {
             (Asker::Call(id), result) => self.outputs.push_back(HostOutput::Call(id, CallReply { result, ..reply })),
-            (_, Err(failure)) => self.answer(asker, Err(failure)),
+            (_, Err(failure)) => self.respond(asker, Err(failure)),
             // A leader without a majority may lack a topic that exists.
-            (_, Ok(_)) if reply.is_stale => self.answer(asker, Err(not_leader(None))),
+            (_, Ok(_)) if reply.is_stale => self.respond(asker, Err(not_leader(None))),
             (_, Ok(CallResponse::Query(response))) => {
                 if let QueryResponse::Metadata(view) = *response {
-                    self.answer(asker, Ok(Answer::Metadata(view)));
+                    self.respond(asker, Ok(HostResponse::Metadata(view)));
                 }
             }
             (_, Ok(_)) => {}
         }
     }
 
-    fn answer(&mut self, asker: Asker, answer: Result<Answer, Failure>) {
+    fn respond(&mut self, asker: Asker, response: Result<HostResponse, Failure>) {
         if let Asker::Pipeline(connection) = asker {
-            let output = ToConnection::Answer(Box::new(answer));
+            let output = ToConnection::HostResponse(Box::new(response));
             self.outputs.push_back(HostOutput::Connection(connection, ShardId::ZERO, output));
         }
     }

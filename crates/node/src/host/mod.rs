@@ -146,7 +146,7 @@ impl Host {
         self.routers.now = now;
         match input {
             FromConnection::Stream(shard, input) => self.routers.pass_stream(shard, connection, input),
-            FromConnection::Question(question) => self.begin_question(connection, question),
+            FromConnection::HostQuery(query) => self.begin_host_query(connection, query),
         }
     }
 

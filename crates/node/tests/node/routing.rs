@@ -1,8 +1,8 @@
 //! Goal: a pipeline uses several shards as one (docs/internals/shards.md). Method: play the parts of the host and the leaders by hand.
 
 use mortarmq_node::{
-    Answer, ErrorCode, Failure, FromConnection, GroupName, GroupSettles, Question, Reply, Request, Response, StreamEnd,
-    StreamInput, ToConnection,
+    ErrorCode, Failure, FromConnection, GroupName, GroupSettles, HostQuery, HostResponse, Reply, Request, Response,
+    StreamEnd, StreamInput, ToConnection,
 };
 use mortarmq_pipeline::{Pipeline, PipelineEvent};
 use mortarmq_shard::PublishRun;
@@ -38,15 +38,18 @@ fn sent(pipeline: &mut Pipeline) -> Vec<String> {
                 found.extend(requests.iter().map(|request| describe(shard, request)));
             }
             FromConnection::Stream(..) => {}
-            FromConnection::Question(Question::Locate { is_retry: true, .. }) => found.push("ask again".to_owned()),
-            FromConnection::Question(_) => found.push("ask".to_owned()),
+            FromConnection::HostQuery(HostQuery::Locate { is_retry: true, .. }) => found.push("ask again".to_owned()),
+            FromConnection::HostQuery(_) => found.push("ask".to_owned()),
         }
     }
     found
 }
 
 fn answer(pipeline: &mut Pipeline, shard: u32) {
-    pipeline.handle(ShardId::ZERO, ToConnection::Answer(Box::new(Ok(Answer::Shard(ShardId::new(shard), Vec::new())))));
+    pipeline.handle(
+        ShardId::ZERO,
+        ToConnection::HostResponse(Box::new(Ok(HostResponse::Shard(ShardId::new(shard), Vec::new())))),
+    );
 }
 
 /// Replies at a commit index, by which the test recognizes the reply.
@@ -126,7 +129,7 @@ fn a_shard_out_of_reach_fails_only_its_own_requests() {
     pipeline.submit(vec![publish(7), publish(9)]);
     sent(&mut pipeline);
 
-    pipeline.handle(ShardId::ZERO, ToConnection::Answer(Box::new(Err(Failure::new(ErrorCode::QuorumLost, "")))));
+    pipeline.handle(ShardId::ZERO, ToConnection::HostResponse(Box::new(Err(Failure::new(ErrorCode::QuorumLost, "")))));
     assert_eq!(sent(&mut pipeline), ["ask"]);
     answer(&mut pipeline, 2);
     reply(&mut pipeline, 2, 5, Response::Pong);

@@ -261,7 +261,7 @@ fn size(message: &ToConnection) -> usize {
         ToConnection::Replies(_)
         | ToConnection::PullEnded { .. }
         | ToConnection::Broken(_)
-        | ToConnection::Answer(_) => 0,
+        | ToConnection::HostResponse(_) => 0,
     }
 }
 
