@@ -43,7 +43,7 @@ pub(crate) struct Base {
     pub(crate) findings: PeerFindings,
     pub(crate) conflict: Option<Conflict>,
     /// The families whose export this leader has begun and not applied. It admits no request for them.
-    pub(crate) departing: BTreeMap<MoveId, Family>,
+    pub(crate) exporting: BTreeMap<MoveId, Family>,
 }
 
 /// The leader and the epoch, as far as this node knows.
@@ -88,7 +88,7 @@ impl Base {
             wall: WallTime::default(),
             findings: PeerFindings::default(),
             conflict: None,
-            departing: BTreeMap::new(),
+            exporting: BTreeMap::new(),
         }
     }
 

@@ -25,7 +25,7 @@ impl Base {
         let is_placed_here = || state.placement.is_in_use() && state.placement.shard_for(key) == ShardId::ZERO;
 
         match (state.entity_of(key), key) {
-            (Some(entity), _) => !self.departing.values().any(|family| family.0.contains(&entity)),
+            (Some(entity), _) => !self.exporting.values().any(|family| family.0.contains(&entity)),
             (None, _)
                 if Mutant::RouteBeforeAdopt.is_on()
                     && state.applied_placement.exported.is_empty()

@@ -23,20 +23,20 @@ pub(super) struct Controller {
     node: NodeId,
     /// The incarnations of this node's replicas that the table may not have yet.
     pub(super) unregistered: BTreeMap<ShardId, u32>,
-    running: BTreeSet<Chore>,
+    running: BTreeSet<ControllerTask>,
     /// The last call of each chore since the last tick. Repeating it sooner would only race with the mirror.
-    recent: BTreeMap<Chore, Option<PlacementCommand>>,
+    recent: BTreeMap<ControllerTask, Option<PlacementCommand>>,
     /// The voters of each shard that is not open yet.
     voters: BTreeMap<ShardId, BTreeSet<u16>>,
     /// When each unused permit was first seen.
     permits: BTreeMap<TopicIncarnation, MonotonicTime>,
     /// Since when each move has been paused (`true`), or has lacked a leader (`false`).
-    stuck: BTreeMap<(MoveId, bool), MonotonicTime>,
+    stalled_since: BTreeMap<(MoveId, bool), MonotonicTime>,
 }
 
 /// A kind of call, of which at most one is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Chore {
+pub(super) enum ControllerTask {
     Register(ShardId),
     Follow(ShardId),
     Confirm(ShardId),
@@ -49,7 +49,7 @@ pub(super) enum Chore {
     Abort(MoveId),
 }
 
-impl Chore {
+impl ControllerTask {
     /// The shard that serves its call.
     const fn recipient(self) -> ShardId {
         match self {
@@ -74,12 +74,12 @@ impl Controller {
             recent: BTreeMap::new(),
             voters: BTreeMap::new(),
             permits: BTreeMap::new(),
-            stuck: BTreeMap::new(),
+            stalled_since: BTreeMap::new(),
         }
     }
 
     /// Whether this node leads shard 0, as far as it knows.
-    pub(super) fn is_in_charge(&self, routers: &Routers<Purpose>) -> bool {
+    pub(super) fn is_active(&self, routers: &Routers<Purpose>) -> bool {
         routers.leader(ShardId::ZERO) == Some(self.node)
     }
 
@@ -87,87 +87,87 @@ impl Controller {
         self.recent.clear();
     }
 
-    pub(super) fn handle_reply(&mut self, chore: Chore, reply: &CallReply) {
-        self.running.remove(&chore);
+    pub(super) fn handle_reply(&mut self, task: ControllerTask, reply: &CallReply) {
+        self.running.remove(&task);
 
-        if let (Chore::CountVoters(shard), Ok(CallResponse::Query(response))) = (chore, &reply.result)
+        if let (ControllerTask::CountVoters(shard), Ok(CallResponse::Query(response))) = (task, &reply.result)
             && let QueryResponse::Shards(view) = &**response
         {
             self.voters.insert(shard, view.shards.iter().flat_map(|shard| &shard.replicas).copied().collect());
         }
     }
 
-    pub(super) fn start_chores(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
-        let mut chores = self.registrations(mirrors);
-        if self.is_in_charge(routers) {
+    pub(super) fn start_tasks(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
+        let mut tasks = self.registrations(mirrors);
+        if self.is_active(routers) {
             for (shard, row) in mirrors.placement().shards() {
-                self.add_shard_chores(*shard, row, mirrors.applied_placement(*shard), &mut chores);
+                self.add_shard_tasks(*shard, row, mirrors.applied_placement(*shard), &mut tasks);
             }
-            self.add_cleanup(mirrors, routers.now, &mut chores);
-            self.add_aborts(mirrors, routers, &mut chores);
+            self.add_cleanup(mirrors, routers.now, &mut tasks);
+            self.add_aborts(mirrors, routers, &mut tasks);
         } else {
-            self.stuck.clear();
+            self.stalled_since.clear();
         }
 
-        for (chore, command) in chores {
-            let is_new = !self.running.contains(&chore) && self.recent.get(&chore) != Some(&command);
-            if is_new && routers.leader(chore.recipient()).is_some() {
-                self.running.insert(chore);
-                self.recent.insert(chore, command.clone());
+        for (task, command) in tasks {
+            let is_new = !self.running.contains(&task) && self.recent.get(&task) != Some(&command);
+            if is_new && routers.leader(task.recipient()).is_some() {
+                self.running.insert(task);
+                self.recent.insert(task, command.clone());
 
                 let call = command.map_or(Call::Query(Query::Shards), |it| Call::Admin(AdminOperation::Placement(it)));
-                routers.call(chore.recipient(), Purpose::Chore(chore), call);
+                routers.call(task.recipient(), Purpose::Controller(task), call);
             }
         }
     }
 
-    fn registrations(&mut self, mirrors: &Mirrors) -> Chores {
+    fn registrations(&mut self, mirrors: &Mirrors) -> TaskList {
         let row = |shard| mirrors.placement().shards().get(&shard).filter(|row| row.replicas.contains_key(&self.node));
         self.unregistered.retain(|shard, incarnation| {
             row(*shard).is_some_and(|row| row.latest_incarnation(self.node) < *incarnation)
         });
 
         let register = |(shard, incarnation): (&ShardId, &u32)| {
-            (Chore::Register(*shard), Some(PlacementCommand::Register(*shard, self.node, *incarnation)))
+            (ControllerTask::Register(*shard), Some(PlacementCommand::Register(*shard, self.node, *incarnation)))
         };
         self.unregistered.iter().map(register).collect()
     }
 
-    fn add_shard_chores(
+    fn add_shard_tasks(
         &mut self,
         shard: ShardId,
         row: &ShardRow,
         applied_placement: &AppliedPlacement,
-        chores: &mut Chores,
+        tasks: &mut TaskList,
     ) {
         let applied = applied_placement.applied.clamp(row.confirmed, row.issued());
         if applied < row.issued() {
             let rest = row.instructions[(applied - row.confirmed) as usize..].to_vec();
-            chores.push((Chore::Follow(shard), Some(PlacementCommand::Follow(applied, rest))));
+            tasks.push((ControllerTask::Follow(shard), Some(PlacementCommand::Follow(applied, rest))));
         }
         if applied > row.confirmed {
-            chores.push((Chore::Confirm(shard), Some(PlacementCommand::Confirm(shard, applied))));
+            tasks.push((ControllerTask::Confirm(shard), Some(PlacementCommand::Confirm(shard, applied))));
         }
 
         let has_left = |(node, number): &(&NodeId, &u64)| {
             applied_placement.applied >= **number && !applied_placement.leaving.contains(node)
         };
         if let Some((node, number)) = row.leaving.iter().find(has_left) {
-            chores.push((Chore::Retire(shard), Some(PlacementCommand::Retire(shard, *node, *number))));
+            tasks.push((ControllerTask::Retire(shard), Some(PlacementCommand::Retire(shard, *node, *number))));
         }
 
         let votes = |node: NodeId| self.voters.get(&shard).is_some_and(|voters| voters.contains(&node.get()));
         if row.is_open {
             self.voters.remove(&shard);
         } else if row.staying().all(votes) {
-            chores.push((Chore::Open(shard), Some(PlacementCommand::Open(shard))));
+            tasks.push((ControllerTask::Open(shard), Some(PlacementCommand::Open(shard))));
         } else {
-            chores.push((Chore::CountVoters(shard), None));
+            tasks.push((ControllerTask::CountVoters(shard), None));
         }
     }
 
-    fn add_aborts(&mut self, mirrors: &Mirrors, routers: &Routers<Purpose>, chores: &mut Chores) {
-        let seen = std::mem::take(&mut self.stuck);
+    fn add_aborts(&mut self, mirrors: &Mirrors, routers: &Routers<Purpose>, tasks: &mut TaskList) {
+        let seen = std::mem::take(&mut self.stalled_since);
 
         for (id, row) in mirrors.placement().undecided() {
             let is_paused = mirrors.applied_placement(row.from).exported.contains_key(&id);
@@ -180,15 +180,15 @@ impl Controller {
             };
 
             let since = seen.get(&(id, is_paused)).copied().unwrap_or(routers.now);
-            self.stuck.insert((id, is_paused), since);
+            self.stalled_since.insert((id, is_paused), since);
             if routers.now.since_ms(since) >= if is_paused { PAUSE_MS } else { STALL_MS } {
-                chores.push((Chore::Abort(id), Some(PlacementCommand::AbortMove(id, reason))));
+                tasks.push((ControllerTask::Abort(id), Some(PlacementCommand::AbortMove(id, reason))));
             }
         }
     }
 
     /// Frees the names of deleted topics, and of those whose creation has failed.
-    fn add_cleanup(&mut self, mirrors: &Mirrors, now: MonotonicTime, chores: &mut Chores) {
+    fn add_cleanup(&mut self, mirrors: &Mirrors, now: MonotonicTime, tasks: &mut TaskList) {
         let seen = std::mem::take(&mut self.permits);
         let mut gone = Vec::new();
         let mut expired: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
@@ -203,30 +203,30 @@ impl Controller {
                         expired.entry(row.shard).or_default().push((name.clone(), id));
                     }
                 }
-                Presence::Unknown | Presence::Instructed | Presence::Live | Presence::Moving => {}
+                Presence::Unknown | Presence::AwaitingInstruction | Presence::Live | Presence::Moving => {}
             }
         }
 
         for (shard, mut permits) in expired {
             permits.truncate(NAMES_MAX);
-            chores.push((Chore::Revoke(shard), Some(PlacementCommand::Revoke(permits))));
+            tasks.push((ControllerTask::Revoke(shard), Some(PlacementCommand::Revoke(permits))));
         }
         if !gone.is_empty() {
             gone.truncate(NAMES_MAX);
-            chores.push((Chore::Forget, Some(PlacementCommand::Forget(gone))));
+            tasks.push((ControllerTask::Forget, Some(PlacementCommand::Forget(gone))));
         }
 
         let is_gone = |name: &String| mirrors.presence_of(&Key::Exchange(name.clone())) == Some(Presence::Gone);
         let exchanges = mirrors.placement().exchanges().filter(|(name, _)| is_gone(name)).take(NAMES_MAX);
         let exchanges: Vec<_> = exchanges.map(|(name, row)| (name.clone(), *row)).collect();
         if !exchanges.is_empty() {
-            chores.push((Chore::ForgetExchanges, Some(PlacementCommand::ForgetExchanges(exchanges))));
+            tasks.push((ControllerTask::ForgetExchanges, Some(PlacementCommand::ForgetExchanges(exchanges))));
         }
     }
 }
 
 /// Chores with their commands. The one without a command is a query.
-type Chores = Vec<(Chore, Option<PlacementCommand>)>;
+type TaskList = Vec<(ControllerTask, Option<PlacementCommand>)>;
 
 /// A move aborts once its family has been paused for this long.
 pub(super) const PAUSE_MS: u64 = 5000;

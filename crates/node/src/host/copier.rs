@@ -44,17 +44,17 @@ struct FamilyCopy {
     ready_since: Option<MonotonicTime>,
     /// Since when its steps have failed.
     failing_since: Option<MonotonicTime>,
-    race: Race,
+    growth: GrowthMonitor,
 }
 
 /// Compares the copy with the growth of its family.
 #[derive(Debug, Default)]
-struct Race {
+struct GrowthMonitor {
     /// The start of the current interval, and the bytes that remained then.
     start: Option<(MonotonicTime, u64)>,
     copied_bytes: u64,
     /// The intervals in which the copy has gained too little. Each halves the family's publishes.
-    lost: u32,
+    slow_intervals: u32,
 }
 
 impl Copier {
@@ -73,11 +73,11 @@ impl Copier {
     pub(super) fn advance(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
         let is_own = |(_, row): &(MoveId, &MoveRow)| {
             routers.leader(row.from) == Some(self.node)
-                && [row.from, row.to].iter().all(|shard| mirrors.has_followed(*shard, row))
+                && [row.from, row.to].iter().all(|shard| mirrors.has_applied_move(*shard, row))
         };
         let own: BTreeMap<_, _> = mirrors.placement().undecided().filter(is_own).collect();
         self.copies.retain(|id, copy| own.contains_key(id) || copy.next.is_none());
-        if !mirrors.is_steady() {
+        if !mirrors.are_families_live() {
             self.paused_at = routers.now;
         }
 
@@ -111,8 +111,10 @@ impl Copier {
             AdminOperation::Move(_, MoveCall::Export(_)) => {
                 // A client may wait for a tie. Other moves leave gaps between their pauses, in which all topics can be listed.
                 let waited_ms = now.since_ms(*copy.ready_since.get_or_insert(now));
-                let has_turn = row.beside.is_some() || now.since_ms(self.paused_at) >= GAP_MS || waited_ms >= TURN_MS;
-                if !has_turn || routers.leader(ShardId::ZERO).is_none() {
+                let may_pause = row.beside.is_some()
+                    || now.since_ms(self.paused_at) >= PAUSE_SPACING_MS
+                    || waited_ms >= EXPORT_WAIT_MS_MAX;
+                if !may_pause || routers.leader(ShardId::ZERO).is_none() {
                     copy.start_over(now, id);
                     return None;
                 }
@@ -145,7 +147,7 @@ impl Copier {
 
                 copy.plan(live, remaining_bytes, self.piece_bytes);
                 if copy.is_paced {
-                    copy.race.record(now, import.len() as u64, remaining_bytes);
+                    copy.growth.record(now, import.len() as u64, remaining_bytes);
                 }
                 AdminOperation::Move(id, MoveCall::Import(import))
             }
@@ -164,7 +166,7 @@ impl FamilyCopy {
             is_paced: false,
             ready_since: None,
             failing_since: None,
-            race: Race::default(),
+            growth: GrowthMonitor::default(),
         }
     }
 
@@ -183,7 +185,8 @@ impl FamilyCopy {
             self.failing_since = None;
         }
 
-        let allowance_bytes = (self.race.lost > 0).then(|| piece_bytes.unbounded_shr(self.race.lost));
+        let allowance_bytes =
+            (self.growth.slow_intervals > 0).then(|| piece_bytes.unbounded_shr(self.growth.slow_intervals));
         self.after_piece.take().unwrap_or(MoveCall::Read { progress, allowance_bytes })
     }
 
@@ -210,15 +213,18 @@ impl FamilyCopy {
     }
 }
 
-impl Race {
+impl GrowthMonitor {
     fn record(&mut self, now: MonotonicTime, piece_bytes: u64, remaining_bytes: u64) {
         self.copied_bytes += piece_bytes;
         let (since, before) = *self.start.get_or_insert((now, remaining_bytes + piece_bytes));
 
-        if now.since_ms(since) >= RACE_INTERVAL_MS {
-            let has_lost = before.saturating_sub(remaining_bytes) < self.copied_bytes / 4;
-            *self =
-                Self { start: Some((now, remaining_bytes)), copied_bytes: 0, lost: self.lost + u32::from(has_lost) };
+        if now.since_ms(since) >= GROWTH_INTERVAL_MS {
+            let is_slow = before.saturating_sub(remaining_bytes) < self.copied_bytes / 4;
+            *self = Self {
+                start: Some((now, remaining_bytes)),
+                copied_bytes: 0,
+                slow_intervals: self.slow_intervals + u32::from(is_slow),
+            };
         }
     }
 }
@@ -227,7 +233,7 @@ impl Race {
 pub(super) const STALL_MS: u64 = 30_000;
 /// Two ticks, so that the copy reaches its rate although it sleeps a tick at a time.
 const BURST_MS: u64 = 100;
-const RACE_INTERVAL_MS: u64 = 2000;
+const GROWTH_INTERVAL_MS: u64 = 2000;
 /// The time without any pause that a move waits for, and how long it waits at most.
-const GAP_MS: u64 = 100;
-const TURN_MS: u64 = 2000;
+const PAUSE_SPACING_MS: u64 = 100;
+const EXPORT_WAIT_MS_MAX: u64 = 2000;

@@ -33,11 +33,11 @@ impl LeaderBalancer {
         }
         self.not_before = now.after_ms(INTERVAL_MS);
         self.seen.retain(|shard, _| !table.removed().contains_key(shard));
-        self.failed_at.retain(|_, at| now.since_ms(*at) < REST_MS);
+        self.failed_at.retain(|_, at| now.since_ms(*at) < COOLDOWN_MS);
 
         let load = |node| self.seen.values().filter(|(leader, _)| *leader == Some(node)).count();
         let candidates = table.shards().iter().filter(|(_, row)| row.is_open).filter_map(|(shard, row)| {
-            let (leader, _) = self.seen.get(shard).filter(|(_, since)| now.since_ms(*since) >= REST_MS)?;
+            let (leader, _) = self.seen.get(shard).filter(|(_, since)| now.since_ms(*since) >= COOLDOWN_MS)?;
             let to = row.staying().filter(|node| !self.failed_at.contains_key(node)).min_by_key(|node| load(*node))?;
             Some((load((*leader)?).saturating_sub(load(to)), *shard, to))
         });
@@ -50,4 +50,4 @@ impl LeaderBalancer {
 const INTERVAL_MS: u64 = 10_000;
 
 /// How long a new leader is left alone, and a node that could not take over is passed over.
-const REST_MS: u64 = 60_000;
+const COOLDOWN_MS: u64 = 60_000;

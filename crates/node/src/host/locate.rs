@@ -16,11 +16,11 @@ pub(super) enum Location {
     /// Its new topic needs a row first: in this shard, or else in any.
     Unplaced(Option<ShardId>),
     /// These must be brought into one shard first.
-    Apart(Vec<Key>),
+    SpansShards(Vec<Key>),
     /// The table may be too old to tell.
-    Unsure,
+    TableMayBeStale,
     /// This shard or the table is about to change.
-    Pending(ShardId),
+    AwaitingMirror(ShardId),
     Refused(Failure),
 }
 
@@ -29,11 +29,11 @@ pub(super) fn locate(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Locat
     let table = mirrors.placement();
     let is_unknown = |shard: &ShardId| *shard != ShardId::ZERO && !table.shards().contains_key(shard);
     match needs.shard.filter(is_unknown) {
-        _ if !mirrors.has_tables() => Location::Pending(ShardId::ZERO),
+        _ if !mirrors.has_tables() => Location::AwaitingMirror(ShardId::ZERO),
         Some(shard) if is_synced => Location::Refused(failure(&PlacementError::UnknownShard(shard).into())),
-        Some(_) => Location::Unsure,
+        Some(_) => Location::TableMayBeStale,
         None if !table.is_in_use() => Location::Found(ShardId::ZERO, Vec::new()),
-        None => locate_keys(mirrors, needs, is_synced).unwrap_or_else(Location::Pending),
+        None => locate_keys(mirrors, needs, is_synced).unwrap_or_else(Location::AwaitingMirror),
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) fn locate_key(mirrors: &Mirrors, key: &Key) -> Result<Option<ShardId>
     let shard = mirrors.placement().shard_for(key);
 
     match mirrors.presence_of(key) {
-        Some(Presence::Instructed | Presence::Moving) => Err(shard),
+        Some(Presence::AwaitingInstruction | Presence::Moving) => Err(shard),
         Some(Presence::Gone) => Err(ShardId::ZERO),
         Some(Presence::Unknown | Presence::Permitted | Presence::Live) => Ok(Some(shard)),
         None => Ok(None),
@@ -72,12 +72,12 @@ fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Result<Loca
     let beside = found.first().map(|(_, shard)| *shard);
     if found.iter().any(|(_, shard)| Some(*shard) != beside) {
         let keys = found.into_iter().map(|(key, _)| key.clone()).collect();
-        return Ok(if is_synced { Location::Apart(keys) } else { Location::Unsure });
+        return Ok(if is_synced { Location::SpansShards(keys) } else { Location::TableMayBeStale });
     }
 
     // If nothing exists, shard 0 gets the request, and sends it back if its table knows better.
     if !absent.is_empty() && !is_synced && (beside.is_some() || new_topic.is_some()) {
-        return Ok(Location::Unsure);
+        return Ok(Location::TableMayBeStale);
     }
     absent.retain(|key| needs.keys.contains(key));
 

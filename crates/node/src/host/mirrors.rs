@@ -68,7 +68,7 @@ pub(super) enum Presence {
     /// The shard was never reached.
     Unknown,
     /// The shard has yet to receive the permit, or to adopt it.
-    Instructed,
+    AwaitingInstruction,
     /// The shard has the permit, but not the topic.
     Permitted,
     Live,
@@ -93,7 +93,7 @@ impl Mirrors {
     }
 
     /// Starts from an overview of shard 0 that the node has from elsewhere, unless the mirror has a placement table already.
-    pub(super) fn adopt(&mut self, tables: Overview) {
+    pub(super) fn seed(&mut self, tables: Overview) {
         if !self.placement().is_in_use() && tables.version >= self.tables().version {
             self.shards.entry(ShardId::ZERO).or_default().overview = tables;
             self.update_catalog(|_| false);
@@ -169,7 +169,7 @@ impl Mirrors {
         let is_listed = self.shards.get(&shard).is_some_and(|it| it.overview.catalog.exchanges.get(name).is_some());
         match self.presence_in(shard, since, &Entity::Exchange(name.as_str().into()), is_listed) {
             // An exchange that returns to shard 0 has no row.
-            Presence::Gone if row.is_none() => self.is_adopting(shard).then_some(Presence::Instructed),
+            Presence::Gone if row.is_none() => self.is_adopting(shard).then_some(Presence::AwaitingInstruction),
             presence => Some(presence),
         }
     }
@@ -183,7 +183,7 @@ impl Mirrors {
         if is_listed {
             Presence::Live
         } else if applied_placement.applied < since {
-            Presence::Instructed
+            Presence::AwaitingInstruction
         } else if self.is_ahead_of_table(shard)
             || applied_placement.exported.values().any(|family| family.0.contains(entity))
         {
@@ -194,7 +194,7 @@ impl Mirrors {
     }
 
     /// Whether a shard is known to have applied the latest instruction of a move.
-    pub(super) fn has_followed(&self, shard: ShardId, row: &MoveRow) -> bool {
+    pub(super) fn has_applied_move(&self, shard: ShardId, row: &MoveRow) -> bool {
         self.placement().removed().contains_key(&shard)
             || self
                 .shards
@@ -203,18 +203,18 @@ impl Mirrors {
     }
 
     /// Whether every family is live, as far as the mirrors show.
-    pub(super) fn is_steady(&self) -> bool {
-        let is_steady = |shard| {
+    pub(super) fn are_families_live(&self) -> bool {
+        let are_families_live = |shard| {
             self.applied_placement(shard).exported.is_empty()
                 && !self.is_ahead_of_table(shard)
                 && !self.is_adopting(shard)
         };
-        self.shards().all(is_steady)
+        self.shards().all(are_families_live)
     }
 
     fn is_adopting(&self, shard: ShardId) -> bool {
         let mut moves = self.placement().moves().values();
-        moves.any(|row| row.decision.is_some() && row.holder() == shard && !self.has_followed(shard, row))
+        moves.any(|row| row.decision.is_some() && row.holder() == shard && !self.has_applied_move(shard, row))
     }
 
     fn is_ahead_of_table(&self, shard: ShardId) -> bool {
@@ -337,9 +337,11 @@ impl Mirrors {
     fn combine_exchanges(&mut self) {
         let mut catalog = self.tables().catalog.with_topics_of(&self.catalog);
 
-        if !self.is_steady() {
+        if !self.are_families_live() {
             for name in self.catalog.exchanges.iter().map(|exchange| &exchange.definition.name) {
-                if let Some(Presence::Instructed | Presence::Moving) = self.presence_of(&Key::Exchange(name.clone())) {
+                if let Some(Presence::AwaitingInstruction | Presence::Moving) =
+                    self.presence_of(&Key::Exchange(name.clone()))
+                {
                     catalog.exchanges.share(&self.catalog.exchanges, name);
                 }
             }
@@ -358,8 +360,8 @@ impl Mirrors {
         // A shard that cannot be asked may have the topic. Requests must then fail for that reason, not find the topic missing.
         let may_exist = match presence {
             Presence::Unknown | Presence::Moving => true,
-            Presence::Instructed if self.is_adopting(row.shard) => true,
-            Presence::Instructed | Presence::Permitted => !has_leader,
+            Presence::AwaitingInstruction if self.is_adopting(row.shard) => true,
+            Presence::AwaitingInstruction | Presence::Permitted => !has_leader,
             Presence::Live | Presence::Gone => false,
         };
         for (name, id) in [(name, row.permit.id), (&dead_letter_name(name), row.permit.dead_letters)] {

@@ -2,7 +2,7 @@
 //! (docs/internals/shards.md).
 //!
 //! A [`Host`] talks to all leaders through frames, even to those on its own node. Its `routers` carry calls and streams to them, and
-//! its `mirrors` copy their catalogs. `jobs` finds the shard of each call with `locate`, and `surveys` combines the responses of all shards
+//! its `mirrors` copy their catalogs. `pending_calls` finds the shard of each call with `locate`, and `scatter` combines the responses of all shards
 //! with `merge`. On the node that leads shard 0, the `controller` carries out the placement table, and `leaders` spreads the
 //! leaderships. `ties` starts the moves that requests need, and the `copier` on the node that leads a move's source drives it.
 //!
@@ -10,14 +10,14 @@
 
 mod controller;
 mod copier;
-mod jobs;
 mod leaders;
 mod locate;
 mod merge;
 mod mirrors;
+mod pending_calls;
 mod recovery;
 mod routers;
-mod surveys;
+mod scatter;
 mod ties;
 
 use std::collections::VecDeque;
@@ -29,11 +29,11 @@ use mortarmq_calls::{
 use mortarmq_shard::{Catalog, Overview};
 use mortarmq_types::{ConnectionId, MonotonicTime, MoveId, NodeId, ShardId};
 
-use self::controller::{Chore, Controller};
+use self::controller::{Controller, ControllerTask};
 use self::copier::Copier;
-use self::jobs::{Asker, Jobs};
 use self::leaders::LeaderBalancer;
 use self::mirrors::Mirrors;
+use self::pending_calls::{Caller, PendingCalls};
 use self::routers::{Routed, Routers};
 use self::ties::Ties;
 use crate::api::config::NodeConfig;
@@ -49,13 +49,13 @@ use crate::base::fence::PeerFindings;
 pub struct Host {
     routers: Routers<Purpose>,
     mirrors: Mirrors,
-    jobs: Jobs,
+    pending_calls: PendingCalls,
     controller: Controller,
     copier: Copier,
     ties: Ties,
     balancer: LeaderBalancer,
     /// Whether a mirror or a leader has changed, or a tick has passed, since waiting work was last tried.
-    has_news: bool,
+    is_retry_due: bool,
     outputs: VecDeque<HostOutput>,
 }
 
@@ -77,8 +77,8 @@ enum Purpose {
     Watch,
     /// It brings the mirror up to date, for all syncs up to this one.
     Refresh(u64),
-    Job(Asker),
-    Chore(Chore),
+    Caller(Caller),
+    Controller(ControllerTask),
     Copy(MoveId),
     Tie(u64),
     /// It looks for loose ties.
@@ -92,14 +92,14 @@ impl Host {
     #[must_use]
     pub fn new(config: NodeConfig) -> Self {
         Self {
-            jobs: Jobs::new(config.publish_timeout_ms),
+            pending_calls: PendingCalls::new(config.publish_timeout_ms),
             controller: Controller::new(config.node_id),
             copier: Copier::new(&config),
             ties: Ties::default(),
             balancer: LeaderBalancer::default(),
             routers: Routers::new(config),
             mirrors: Mirrors::new(),
-            has_news: true,
+            is_retry_due: true,
             outputs: VecDeque::new(),
         }
     }
@@ -112,33 +112,33 @@ impl Host {
 
     /// Starts from the overview of the node's own replica of shard 0, or from saved tables, until a leader provides a later one.
     pub fn handle_tables(&mut self, tables: Overview) {
-        self.mirrors.adopt(tables);
-        self.has_news = true;
+        self.mirrors.seed(tables);
+        self.is_retry_due = true;
     }
 
     /// Accepts a call, or one that the node's replica of shard 0 has given up. Its reply arrives as [`HostOutput::Call`].
     pub fn handle_call(&mut self, now: MonotonicTime, id: u64, call: UnfinishedCall) {
         self.routers.now = now;
-        self.begin_call(Asker::Call(id), call, false);
+        self.begin_call(Caller::Call(id), call, false);
     }
 
     /// As [`Self::handle_call`], but a query about all topics leaves out the shards that have no leader, and is then marked stale.
     pub fn handle_partial_query(&mut self, now: MonotonicTime, id: u64, query: Query) {
         self.routers.now = now;
-        self.begin_call(Asker::Call(id), UnfinishedCall::new(now, Call::Query(query)), true);
+        self.begin_call(Caller::Call(id), UnfinishedCall::new(now, Call::Query(query)), true);
     }
 
     /// Makes a call whose reply nobody waits for.
     pub fn handle_detached_call(&mut self, now: MonotonicTime, call: Call) {
         self.routers.now = now;
-        let asker = self.jobs.nobody();
-        self.begin_call(asker, UnfinishedCall::new(now, call), false);
+        let caller = self.pending_calls.next_detached();
+        self.begin_call(caller, UnfinishedCall::new(now, call), false);
     }
 
     /// The caller has gone, and the call gets no reply.
     pub fn handle_call_abandoned(&mut self, now: MonotonicTime, id: u64) {
         self.routers.now = now;
-        self.drop_job(Asker::Call(id));
+        self.cancel_call(Caller::Call(id));
     }
 
     /// Handles an input of a connection's pipeline.
@@ -153,7 +153,7 @@ impl Host {
     /// A connection has closed, and with it all its streams.
     pub fn handle_disconnected(&mut self, now: MonotonicTime, connection: ConnectionId) {
         self.routers.now = now;
-        self.drop_job(Asker::Pipeline(connection));
+        self.cancel_call(Caller::Pipeline(connection));
         for shard in self.routers.shards_of(connection) {
             self.routers.pass_stream(shard, connection, StreamInput::Close);
         }
@@ -169,7 +169,7 @@ impl Host {
     pub fn handle_peer_frame(&mut self, now: MonotonicTime, shard: ShardId, frame: &PeerFrame) {
         self.routers.now = now;
         match frame {
-            PeerFrame::Leads(announcement) => self.has_news |= self.routers.note_leader(shard, *announcement),
+            PeerFrame::Leads(announcement) => self.is_retry_due |= self.routers.note_leader(shard, *announcement),
             PeerFrame::Calls(frame) => self.routers.handle_frame(shard, frame),
             PeerFrame::Log(_) | PeerFrame::CatchUp(_) => {}
         }
@@ -183,7 +183,7 @@ impl Host {
     /// Has the incarnation of this node's new replica of a shard registered in the placement table.
     pub fn handle_new_replica(&mut self, shard: ShardId, incarnation: u32) {
         self.controller.unregistered.insert(shard, incarnation);
-        self.has_news = true;
+        self.is_retry_due = true;
     }
 
     /// Runs the timers.
@@ -193,7 +193,7 @@ impl Host {
         self.mirrors.tick();
         self.controller.tick();
         self.balance_leaders(now);
-        self.has_news = true;
+        self.is_retry_due = true;
     }
 
     /// Returns the next output, or `None` if there is nothing to do until the next input.
@@ -207,9 +207,9 @@ impl Host {
             match self.routers.poll() {
                 Some(Routed::Output(output)) => return Some(output),
                 Some(Routed::Reply(shard, purpose, reply)) => self.handle_reply(shard, purpose, reply),
-                Some(Routed::Misrouted(Purpose::Job(asker), call)) => self.handle_misrouted(asker, *call),
+                Some(Routed::Misrouted(Purpose::Caller(caller), call)) => self.handle_misrouted(caller, *call),
                 Some(Routed::Misrouted(..)) => unreachable!("only the call of a job names a topic"),
-                None if std::mem::take(&mut self.has_news) => self.act_on_news(),
+                None if std::mem::take(&mut self.is_retry_due) => self.retry_waiting_work(),
                 None if self.mirrors.send_due(&mut self.routers) => {}
                 None => return self.routers.poll_frame(),
             }
@@ -248,24 +248,24 @@ impl Host {
     /// Whether a call of the driver or a question is not finished.
     #[must_use]
     pub fn has_calls(&self) -> bool {
-        !self.jobs.is_empty()
+        !self.pending_calls.is_empty()
     }
 
     fn handle_reply(&mut self, shard: ShardId, purpose: Purpose, reply: CallReply) {
         match purpose {
-            Purpose::Watch => self.has_news |= self.mirrors.handle_changes(shard, None, reply),
-            Purpose::Refresh(sync) => self.has_news |= self.mirrors.handle_changes(shard, Some(sync), reply),
-            Purpose::Job(asker) => self.handle_job_reply(asker, shard, reply),
-            Purpose::Chore(chore) => self.controller.handle_reply(chore, &reply),
+            Purpose::Watch => self.is_retry_due |= self.mirrors.handle_changes(shard, None, reply),
+            Purpose::Refresh(sync) => self.is_retry_due |= self.mirrors.handle_changes(shard, Some(sync), reply),
+            Purpose::Caller(caller) => self.handle_call_reply(caller, shard, reply),
+            Purpose::Controller(task) => self.controller.handle_reply(task, &reply),
             Purpose::Copy(id) => {
                 self.copier.handle_reply(self.routers.now, id, reply);
-                self.has_news = true;
+                self.is_retry_due = true;
             }
             Purpose::Tie(number) => {
                 self.ties.handle_reply(self.routers.now, number, reply);
-                self.has_news = true;
+                self.is_retry_due = true;
             }
-            Purpose::Search => self.ties.handle_found(self.routers.now, &self.mirrors, reply),
+            Purpose::Search => self.ties.handle_search_reply(self.routers.now, &self.mirrors, reply),
             Purpose::Transfer(to) if reply.result.is_err() => self.balancer.note_failure(self.routers.now, to),
             Purpose::Transfer(_) => {}
         }
@@ -276,22 +276,22 @@ impl Host {
             self.balancer.observe(now, shard, self.routers.leader(shard));
         }
 
-        if self.controller.is_in_charge(&self.routers)
+        if self.controller.is_active(&self.routers)
             && let Some((shard, to)) = self.balancer.next_transfer(now, self.mirrors.placement())
         {
             self.routers.call(shard, Purpose::Transfer(to), Call::Admin(AdminOperation::TransferShard { shard, to }));
         }
     }
 
-    fn act_on_news(&mut self) {
+    fn retry_waiting_work(&mut self) {
         self.follow_recoveries();
         self.mirrors.update_catalog(|shard| self.routers.leader(shard).is_some());
         self.leave_removed_shards();
-        self.retry_jobs();
-        self.controller.start_chores(&self.mirrors, &mut self.routers);
+        self.retry_parked_calls();
+        self.controller.start_tasks(&self.mirrors, &mut self.routers);
         self.copier.advance(&self.mirrors, &mut self.routers);
 
-        if self.controller.is_in_charge(&self.routers) {
+        if self.controller.is_active(&self.routers) {
             self.ties.search(&self.mirrors, &mut self.routers);
         }
         self.ties.advance(&self.mirrors, &mut self.routers);

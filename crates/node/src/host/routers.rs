@@ -24,7 +24,7 @@ pub(super) struct Routers<P> {
     /// The time of the last input.
     pub(super) now: MonotonicTime,
     pub(super) fence: Option<Failure>,
-    shards: BTreeMap<ShardId, Way>,
+    shards: BTreeMap<ShardId, ShardRouter>,
     /// The shards whose routers may have a frame to send.
     active: BTreeSet<ShardId>,
     calls: BTreeMap<u64, (ShardId, P)>,
@@ -34,7 +34,7 @@ pub(super) struct Routers<P> {
 
 /// The way to one shard.
 #[derive(Debug)]
-struct Way {
+struct ShardRouter {
     router: Router,
     /// The announcement with the highest epoch.
     leader: Option<Announcement>,
@@ -74,35 +74,36 @@ impl<P> Routers<P> {
 
     /// How long no leader of a shard has been heard.
     pub(super) fn silence_ms(&self, shard: ShardId) -> u64 {
-        self.shards.get(&shard).map_or(0, |way| u64::from(way.silent_ticks) * TICK_MS)
+        self.shards.get(&shard).map_or(0, |entry| u64::from(entry.silent_ticks) * TICK_MS)
     }
 
     /// Stops following the replicas of a shard whose incarnations are below this one. Returns whether that is news.
     pub(super) fn abandon_below(&mut self, shard: ShardId, incarnation: u32) -> bool {
-        let way = self.way(shard);
-        if incarnation <= way.recovered_as {
+        let entry = self.entry(shard);
+        if incarnation <= entry.recovered_as {
             return false;
         }
 
-        way.recovered_as = incarnation;
-        way.leader = None;
+        entry.recovered_as = incarnation;
+        entry.leader = None;
         self.with_router(shard, Router::handle_role);
         true
     }
 
     /// Records an announcement. Returns whether the leader has changed.
     pub(super) fn note_leader(&mut self, shard: ShardId, announcement: Announcement) -> bool {
-        let way = self.shards.get(&shard);
-        let is_outdated = way.and_then(|way| way.leader).is_some_and(|known| known.epoch > announcement.epoch);
-        let is_abandoned = way.is_some_and(|way| peer_of(announcement.raft_id).data_incarnation < way.recovered_as);
+        let entry = self.shards.get(&shard);
+        let is_outdated = entry.and_then(|entry| entry.leader).is_some_and(|known| known.epoch > announcement.epoch);
+        let is_abandoned =
+            entry.is_some_and(|entry| peer_of(announcement.raft_id).data_incarnation < entry.recovered_as);
         if is_outdated || is_abandoned || shard.get() as usize >= SHARDS_MAX {
             return false;
         }
 
-        let way = self.way(shard);
-        let is_new = way.current_leader() != Some(announcement);
-        way.leader = Some(announcement);
-        way.silent_ticks = 0;
+        let entry = self.entry(shard);
+        let is_new = entry.current_leader() != Some(announcement);
+        entry.leader = Some(announcement);
+        entry.silent_ticks = 0;
 
         if is_new {
             self.with_router(shard, Router::handle_role);
@@ -141,7 +142,7 @@ impl<P> Routers<P> {
 
     /// Has the matching calls that wait for a shard's leader return as [`Routed::Misrouted`].
     pub(super) fn recall_all(&mut self, shard: ShardId, matches: impl Fn(&P) -> bool) {
-        if self.shards.get(&shard).is_some_and(|way| way.router.has_calls()) {
+        if self.shards.get(&shard).is_some_and(|entry| entry.router.has_calls()) {
             for id in self.calls_to(shard, matches) {
                 self.with_router(shard, |router, _| router.recall(id));
             }
@@ -159,7 +160,7 @@ impl<P> Routers<P> {
 
     /// The shards to which a connection has a stream.
     pub(super) fn shards_of(&self, connection: ConnectionId) -> Vec<ShardId> {
-        self.shards.iter().filter(|(_, way)| way.router.has_stream(connection)).map(|(shard, _)| *shard).collect()
+        self.shards.iter().filter(|(_, entry)| entry.router.has_stream(connection)).map(|(shard, _)| *shard).collect()
     }
 
     pub(super) fn set_congested(&mut self, connection: ConnectionId, is_congested: bool) {
@@ -177,10 +178,10 @@ impl<P> Routers<P> {
     /// Runs the timers. Silence is counted in ticks, so that a stall of this node is not blamed on another.
     pub(super) fn tick(&mut self) {
         for shard in self.shards.keys().copied().collect::<Vec<_>>() {
-            let way = self.way(shard);
-            way.silent_ticks = way.silent_ticks.saturating_add(1);
+            let entry = self.entry(shard);
+            entry.silent_ticks = entry.silent_ticks.saturating_add(1);
 
-            if way.silent_ticks == SILENT_TICKS_MAX {
+            if entry.silent_ticks == SILENT_TICKS_MAX {
                 self.with_router(shard, Router::handle_role);
             }
             self.with_router(shard, Router::tick);
@@ -201,7 +202,7 @@ impl<P> Routers<P> {
     /// The next frame for a leader.
     pub(super) fn poll_frame(&mut self) -> Option<HostOutput> {
         while let Some(&shard) = self.active.first() {
-            if let Some(frame) = self.way(shard).router.poll_frame() {
+            if let Some(frame) = self.entry(shard).router.poll_frame() {
                 return Some(HostOutput::Send(node_of(frame.to), shard, PeerFrame::Calls(frame)));
             }
             self.active.pop_first();
@@ -211,7 +212,8 @@ impl<P> Routers<P> {
 
     /// The error for a request that found no leader of its shard.
     pub(super) fn leaderless(&self, shard: ShardId, failure: Failure) -> Failure {
-        let reaches_others = self.shards.iter().any(|(other, way)| *other != shard && way.current_leader().is_some());
+        let reaches_others =
+            self.shards.iter().any(|(other, entry)| *other != shard && entry.current_leader().is_some());
         if reaches_others && self.fence.is_none() { blame_shard(shard, failure) } else { failure }
     }
 
@@ -243,15 +245,15 @@ impl<P> Routers<P> {
         None
     }
 
-    fn way(&mut self, shard: ShardId) -> &mut Way {
-        let new = || Way { router: Router::new(&self.config), leader: None, silent_ticks: 0, recovered_as: 0 };
+    fn entry(&mut self, shard: ShardId) -> &mut ShardRouter {
+        let new = || ShardRouter { router: Router::new(&self.config), leader: None, silent_ticks: 0, recovered_as: 0 };
         self.shards.entry(shard).or_insert_with(new)
     }
 
     fn with_router(&mut self, shard: ShardId, input: impl FnOnce(&mut Router, &View)) {
         let remote = |Announcement { raft_id, epoch }| Leader::Remote { raft_id, epoch };
         let view = View {
-            leader: self.way(shard).current_leader().map_or(Leader::Unknown, remote),
+            leader: self.entry(shard).current_leader().map_or(Leader::Unknown, remote),
             now: self.now,
             position: Position::default(),
             apply_version: APPLY_VERSION_MAX,
@@ -272,7 +274,7 @@ impl<P> Routers<P> {
     }
 }
 
-impl Way {
+impl ShardRouter {
     fn current_leader(&self) -> Option<Announcement> {
         self.leader.filter(|_| self.silent_ticks < SILENT_TICKS_MAX)
     }

@@ -27,7 +27,7 @@ pub(super) struct Ties {
 #[derive(Debug)]
 struct Tie {
     keys: Vec<Key>,
-    wanted_at: MonotonicTime,
+    requested_at: MonotonicTime,
     step: Step,
     /// The sizes of their families, as far as they are known.
     sizes: Vec<u64>,
@@ -68,7 +68,7 @@ impl Ties {
             return Ok(waiting("a move"));
         };
 
-        tie.wanted_at = now;
+        tie.requested_at = now;
         match &tie.step {
             Step::Failed(failure, _) => Err(failure.clone()),
             Step::Moving(id) => Ok(waiting(&format!("move {id}, whose progress mortarmq shards list shows"))),
@@ -109,7 +109,7 @@ impl Ties {
         }
     }
 
-    pub(super) fn handle_found(&mut self, now: MonotonicTime, mirrors: &Mirrors, reply: CallReply) {
+    pub(super) fn handle_search_reply(&mut self, now: MonotonicTime, mirrors: &Mirrors, reply: CallReply) {
         self.searching -= 1;
         let Some(QueryResponse::Move(MoveResponse::LooseTies(found))) = response_of(reply) else { return };
 
@@ -125,7 +125,7 @@ impl Tie {
     const fn new(now: MonotonicTime, keys: Vec<Key>) -> Self {
         Self {
             keys,
-            wanted_at: now,
+            requested_at: now,
             step: Step::Due(now),
             sizes: Vec::new(),
             moving: 0,
@@ -139,7 +139,7 @@ impl Tie {
         let now = routers.now;
         let located: Result<Option<Vec<_>>, _> = self.keys.iter().map(|key| locate_key(mirrors, key)).collect();
         let shards = match located {
-            _ if now.since_ms(self.wanted_at) >= WANTED_MS => return false,
+            _ if now.since_ms(self.requested_at) >= IDLE_MS_MAX => return false,
             Ok(Some(shards)) if shards.iter().any(|shard| *shard != shards[0]) => shards,
             Ok(_) => return false,
             Err(_) => return true,
@@ -211,6 +211,6 @@ const TIES_MAX: usize = 64;
 const RETRY_MS: u64 = 100;
 const SEARCH_INTERVAL_MS: u64 = 1000;
 /// Longer than the pause before a client's retry.
-const WANTED_MS: u64 = 10_000;
+const IDLE_MS_MAX: u64 = 10_000;
 const BACKOFF_MS: u64 = 30_000;
 const BACKOFF_MS_MAX: u64 = 3_600_000;

@@ -22,11 +22,11 @@ use crate::engine::Engine;
 
 /// The moves of which this leader is the source.
 #[derive(Debug, Default)]
-pub(crate) struct Departures {
+pub(crate) struct OutgoingMoves {
     /// By read ticket.
     reads: BTreeMap<u64, Read>,
     exports: BTreeMap<MoveId, Export>,
-    slowed: BTreeMap<MoveId, Allowance>,
+    throttled: BTreeMap<MoveId, Allowance>,
     /// The copied and the remaining bytes at the last read.
     sizes: BTreeMap<MoveId, (u64, u64)>,
     #[cfg(feature = "mutants")]
@@ -63,7 +63,7 @@ struct Allowance {
     until: MonotonicTime,
 }
 
-impl Departures {
+impl OutgoingMoves {
     /// Starts reading the piece that follows what the target has.
     pub(crate) fn read(
         &mut self,
@@ -83,9 +83,9 @@ impl Departures {
         mortarmq_types::mutant!(ImageBeforeExport, self.planted.outdate(&engine.base, id, &mut image));
 
         if let Some(bytes) = allowance_bytes {
-            let debt = self.slowed.get(&id).map_or(0, |allowance| allowance.bytes.min(0));
+            let debt = self.throttled.get(&id).map_or(0, |allowance| allowance.bytes.min(0));
             let until = engine.base.clock.last_turn().after_ms(ALLOWANCE_MS);
-            self.slowed
+            self.throttled
                 .insert(id, Allowance { family: family.clone(), bytes: debt.saturating_add_unsigned(bytes), until });
         }
 
@@ -132,9 +132,9 @@ impl Departures {
     /// Charges a publish to its family's allowance, if that has one.
     pub(crate) fn charge(&mut self, base: &Base, request: &Request) -> Result<(), Failure> {
         let Some(run) = request.run() else { return Ok(()) };
-        self.slowed.retain(|_, allowance| base.clock.last_turn() < allowance.until);
+        self.throttled.retain(|_, allowance| base.clock.last_turn() < allowance.until);
 
-        for Allowance { family, bytes, .. } in self.slowed.values_mut() {
+        for Allowance { family, bytes, .. } in self.throttled.values_mut() {
             let is_member = |key: &Key| base.state().entity_of(key).is_some_and(|entity| family.0.contains(&entity));
             if !Needs::of_request(request).keys.iter().any(is_member) {
                 continue;
@@ -162,7 +162,7 @@ impl Departures {
         }
 
         self.exports.insert(id, Export::Waiting(query));
-        engine.base.departing.insert(id, family);
+        engine.base.exporting.insert(id, family);
         engine.writes.proposer_mut().force_batch();
         Ok(())
     }
@@ -172,7 +172,7 @@ impl Departures {
         for (id, export) in &mut self.exports {
             match *export {
                 Export::Waiting(query) => {
-                    propose(engine, query, *id, MoveStep::Export(engine.base.departing[id].clone()));
+                    propose(engine, query, *id, MoveStep::Export(engine.base.exporting[id].clone()));
                     *export = Export::InOpenBatch;
                 }
                 Export::InOpenBatch => *export = Export::Proposed(engine.base.replica.last_log_index()),
@@ -186,17 +186,17 @@ impl Departures {
         for (id, _) in
             self.exports.extract_if(.., |_, export| matches!(export, Export::Proposed(at) if *at <= log_index))
         {
-            base.departing.remove(&id);
+            base.exporting.remove(&id);
         }
 
         self.sizes.retain(|id, _| base.state().moves.contains_key(id));
-        self.slowed.retain(|id, _| base.state().moves.contains_key(id));
+        self.throttled.retain(|id, _| base.state().moves.contains_key(id));
     }
 
     /// Fails the steps that are in progress.
     pub(crate) fn end_leadership(&mut self, base: &mut Base, failure: &Failure) {
         let Self { reads, exports, .. } = std::mem::take(self);
-        base.departing.clear();
+        base.exporting.clear();
 
         for read in reads.into_values() {
             base.reply(read.query, Err(failure.clone()));

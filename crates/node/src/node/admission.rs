@@ -80,7 +80,7 @@ impl Node {
             if self.send_back(to, &request) {
                 return Ok(());
             }
-            self.departures.charge(&self.engine.base, &request)?;
+            self.outgoing_moves.charge(&self.engine.base, &request)?;
         }
         check_settles(&request)?;
 

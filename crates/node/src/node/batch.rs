@@ -90,7 +90,7 @@ impl Node {
         if let Err(waiters) = proposer.propose(&mut self.engine.base, now) {
             self.refuse_waiters(waiters);
         }
-        self.departures.batch_proposed(&mut self.engine);
+        self.outgoing_moves.batch_proposed(&mut self.engine);
         self.admit_overflow(now);
         true
     }

@@ -43,7 +43,7 @@ impl Node {
         let Applied { first_index, outcomes, effects, gone, stamp: timestamp } = applied;
         let mut positions = Positions { first_index, epoch: reported_epoch, jumps: VecDeque::new() };
         self.execute_effects(now, effects, epoch, timestamp.wall, &mut positions);
-        self.departures.batch_applied(&mut self.engine.base, entry.log_index);
+        self.outgoing_moves.batch_applied(&mut self.engine.base, entry.log_index);
         self.forget_deleted(gone);
         if self.is_leader() && !self.is_ready() && epoch == self.engine.base.replica.epoch() {
             self.become_ready(now);

@@ -31,7 +31,7 @@ impl Node {
     pub fn handle_read(&mut self, now: Now, ticket: u64, result: ReadResult) {
         self.turn(now);
         if let ReadResult::Piece(piece) = result {
-            if let Some(range) = self.departures.handle_read(&mut self.engine.base, ticket, piece) {
+            if let Some(range) = self.outgoing_moves.handle_read(&mut self.engine.base, ticket, piece) {
                 self.cluster.repairs.request_repair(&self.engine.base, range, None);
             }
             return;

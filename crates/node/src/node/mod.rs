@@ -40,7 +40,7 @@ use crate::dead_letters::moves::Movers;
 use crate::dead_letters::redrives::Redrives;
 use crate::engine::Engine;
 use crate::links::feeds::Feeds;
-use crate::moves::source::Departures;
+use crate::moves::source::OutgoingMoves;
 use crate::schedules::publisher::Publisher;
 use crate::tasks::Tasks;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
@@ -62,7 +62,7 @@ pub struct Node {
     redrives: Redrives,
     forwarder: Forwarder,
     movers: Movers,
-    departures: Departures,
+    outgoing_moves: OutgoingMoves,
     publisher: Publisher,
     backups: Backups,
     overviews: Overviews,
@@ -81,7 +81,7 @@ impl Node {
             redrives: Redrives::default(),
             forwarder: Forwarder::default(),
             movers: Movers::default(),
-            departures: Departures::default(),
+            outgoing_moves: OutgoingMoves::default(),
             publisher: Publisher::default(),
             backups: Backups::default(),
             overviews: Overviews::default(),

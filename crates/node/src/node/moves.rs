@@ -16,18 +16,18 @@ use crate::node::Node;
 impl Node {
     /// Takes a step whose read index is confirmed.
     pub(super) fn take_move_step(&mut self, query: u64, id: MoveId, call: MoveCall) {
-        let Self { engine, departures, redrives, .. } = self;
+        let Self { engine, outgoing_moves, redrives, .. } = self;
         let result = match call {
             MoveCall::Status => return engine.base.reply(query, target::status(engine.base.state(), id)),
             MoveCall::Prepare => return target::prepare(engine, query, id),
             MoveCall::Import(piece) => target::import(engine, query, id, piece),
             MoveCall::Read { progress, allowance_bytes } => {
-                departures.read(engine, query, id, progress, allowance_bytes)
+                outgoing_moves.read(engine, query, id, progress, allowance_bytes)
             }
             MoveCall::Export(family) if family.topics().any(|topic| redrives.is_running(topic)) => {
                 Err(back_pressure("a redrive or purge of the family's dead letters is in progress"))
             }
-            MoveCall::Export(family) => departures.export(engine, query, id, family),
+            MoveCall::Export(family) => outgoing_moves.export(engine, query, id, family),
         };
 
         if let Err(failure) = result {

@@ -115,7 +115,7 @@ impl Node {
 
     /// Builds the response from the state, or starts a read and returns `None` to respond later.
     fn look_up(&mut self, requester: Requester, query: &Query) -> Result<Option<QueryResponse>, Failure> {
-        let Self { engine, consumers, admin, publisher, redrives, cluster, overviews, departures, .. } = self;
+        let Self { engine, consumers, admin, publisher, redrives, cluster, overviews, outgoing_moves, .. } = self;
         let base = &engine.base;
         let state = base.state();
         let leader = base.leader().map(NodeId::get);
@@ -149,7 +149,7 @@ impl Node {
             Query::Leader => QueryResponse::Leader(leader_view(engine)),
             Query::Nodes => QueryResponse::Nodes(cluster.cluster_view(base)),
             Query::Shards => {
-                QueryResponse::Shards(ShardsView { moves: departures.views(state), ..shards::view(engine) })
+                QueryResponse::Shards(ShardsView { moves: outgoing_moves.views(state), ..shards::view(engine) })
             }
             Query::Loads => QueryResponse::Loads(plans::loads(state)),
             Query::Family(_) => QueryResponse::Family(topics::family(state, named().0)),

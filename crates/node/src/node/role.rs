@@ -77,7 +77,7 @@ impl Node {
         self.abandon_writes(&failure);
         self.consumers.end_subscriptions(&mut self.engine, &failure);
         self.backups.end_leadership(&mut self.engine.base, &failure);
-        self.departures.end_leadership(&mut self.engine.base, &failure);
+        self.outgoing_moves.end_leadership(&mut self.engine.base, &failure);
         self.overviews.end_leadership(&mut self.engine.base, &failure);
 
         // Queries may now be answered from the local state, which must no longer show this node as the leader.

@@ -13,7 +13,7 @@ impl Node {
     pub(super) fn add_leader_commands(&mut self, now: Now) {
         add_defaults(&mut self.engine);
         #[cfg(feature = "mutants")]
-        self.departures.planted.time_out(&mut self.engine);
+        self.outgoing_moves.planted.time_out(&mut self.engine);
         self.tasks.apply_versions.propose(&mut self.engine, now);
         self.consumers.add_lost_members(&mut self.engine, now);
         self.consumers.add_expiries(&mut self.engine);

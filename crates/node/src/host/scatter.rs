@@ -16,7 +16,7 @@ use super::{Purpose, merge};
 
 /// A query about several shards.
 #[derive(Debug)]
-pub(super) struct Survey {
+pub(super) struct ScatterQuery {
     query: Query,
     /// Whether it leaves out the shards that have no leader.
     pub(super) is_partial: bool,
@@ -24,27 +24,31 @@ pub(super) struct Survey {
     /// The sync that it waits for, before it asks or after all have answered.
     sync: Option<u64>,
     /// The number of decided moves when it asked; `None` if moves do not matter to it.
-    decided: Option<u64>,
+    decided_moves: Option<u64>,
 }
 
 /// The next step of a survey.
-pub(super) enum SurveyStep {
-    Ask(BTreeMap<ShardId, Query>),
+pub(super) enum ScatterStep {
+    Send(BTreeMap<ShardId, Query>),
     Done(CallReply),
 }
 
-impl Survey {
+impl ScatterQuery {
     pub(super) fn new(query: Query, is_partial: bool) -> Self {
         // The list of shards is how an operator finds those without a leader.
         let is_partial = is_partial || query == Query::Shards;
-        Self { query, is_partial, parts: BTreeMap::new(), sync: None, decided: None }
+        Self { query, is_partial, parts: BTreeMap::new(), sync: None, decided_moves: None }
     }
 
     /// Continues while no call is in flight. The error is a shard whose news is needed first.
-    pub(super) fn advance(&mut self, mirrors: &mut Mirrors, routers: &Routers<Purpose>) -> Result<SurveyStep, ShardId> {
+    pub(super) fn advance(
+        &mut self,
+        mirrors: &mut Mirrors,
+        routers: &Routers<Purpose>,
+    ) -> Result<ScatterStep, ShardId> {
         if !self.parts.is_empty() {
             if self.is_consistent(mirrors)? {
-                return Ok(SurveyStep::Done(merge::merge(
+                return Ok(ScatterStep::Done(merge::merge(
                     &self.query,
                     std::mem::take(&mut self.parts),
                     mirrors.placement(),
@@ -54,23 +58,24 @@ impl Survey {
         }
 
         let keys = Needs::of_lookup(&self.query).keys;
-        let mut asked = if keys.is_empty() { self.ask_all(mirrors, routers)? } else { self.split(mirrors, keys)? };
+        let mut queries =
+            if keys.is_empty() { self.parts_for_all_shards(mirrors, routers)? } else { self.split(mirrors, keys)? };
 
         let is_leaderless = |shard: &ShardId| routers.leader(*shard).is_none();
         if self.is_partial {
-            asked.retain(|shard, _| !is_leaderless(shard));
-        } else if let Some(awaited) = asked.keys().copied().find(is_leaderless) {
+            queries.retain(|shard, _| !is_leaderless(shard));
+        } else if let Some(awaited) = queries.keys().copied().find(is_leaderless) {
             return Err(awaited);
         }
-        if asked.is_empty() {
+        if queries.is_empty() {
             return Err(ShardId::ZERO);
         }
 
         self.sync = None;
-        Ok(SurveyStep::Ask(asked))
+        Ok(ScatterStep::Send(queries))
     }
 
-    fn ask_all(
+    fn parts_for_all_shards(
         &mut self,
         mirrors: &mut Mirrors,
         routers: &Routers<Purpose>,
@@ -82,11 +87,12 @@ impl Survey {
         }
 
         let shards = mirrors.shards().filter(|shard| merge::concerns(&self.query, *shard, mirrors.placement()));
-        let asked: BTreeMap<_, _> = shards.map(|shard| (shard, merge::part_of(&self.query))).collect();
+        let queries: BTreeMap<_, _> = shards.map(|shard| (shard, merge::part_of(&self.query))).collect();
 
-        let is_whole = asked.keys().all(|shard| routers.leader(*shard).is_some());
-        self.decided = (is_whole && asked.len() > 1 && self.query != Query::Shards).then(|| decided(mirrors));
-        if self.decided.is_some() && !mirrors.is_steady() { Err(ShardId::ZERO) } else { Ok(asked) }
+        let is_whole = queries.keys().all(|shard| routers.leader(*shard).is_some());
+        self.decided_moves =
+            (is_whole && queries.len() > 1 && self.query != Query::Shards).then(|| decided_moves(mirrors));
+        if self.decided_moves.is_some() && !mirrors.are_families_live() { Err(ShardId::ZERO) } else { Ok(queries) }
     }
 
     /// Divides a lookup among the shards of its names.
@@ -111,7 +117,7 @@ impl Survey {
 
     /// Whether no move has come between the responses. A stale result promises nothing.
     fn is_consistent(&mut self, mirrors: &mut Mirrors) -> Result<bool, ShardId> {
-        if self.decided.is_none() || self.parts.values().any(|part| part.is_stale || part.result.is_err()) {
+        if self.decided_moves.is_none() || self.parts.values().any(|part| part.is_stale || part.result.is_err()) {
             return Ok(true);
         }
 
@@ -119,12 +125,12 @@ impl Survey {
         let awaited: Vec<_> = self.parts.keys().filter(|shard| !mirrors.require(**shard, sync)).collect();
         match awaited.first() {
             Some(shard) => Err(**shard),
-            None => Ok(mirrors.is_steady() && self.decided == Some(decided(mirrors))),
+            None => Ok(mirrors.are_families_live() && self.decided_moves == Some(decided_moves(mirrors))),
         }
     }
 }
 
-fn decided(mirrors: &Mirrors) -> u64 {
+fn decided_moves(mirrors: &Mirrors) -> u64 {
     let table = mirrors.placement();
     let begun = table.moves().last_key_value().map_or(0, |(id, _)| id.get());
     begun.wrapping_sub(table.undecided().count() as u64)

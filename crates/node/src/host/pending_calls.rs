@@ -1,0 +1,384 @@
+//! The calls of the driver and the questions of pipelines, from their arrival until their reply.
+//!
+//! # Invariants
+//! 1. A job gets exactly one reply, unless it is dropped.
+//! 2. A job either has calls in the routers, which end by their own deadlines, or is in `parked`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_calls::refusal::{failure, not_leader, unplaced};
+use mortarmq_calls::{
+    AdminOperation, Call, CallReply, CallResponse, Failure, HostQuery, HostResponse, Needs, Query, QueryResponse,
+    Scope, ToConnection,
+};
+use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::family::Key;
+use mortarmq_shard::{ExchangeError, Refusal};
+use mortarmq_types::{ConnectionId, MonotonicTime, Position, ShardId, TopicIncarnation};
+use mortarmq_wire::Outcome;
+
+use super::controller::PAUSE_MS;
+use super::locate::{Location, locate, locate_key};
+use super::mirrors::Presence;
+use super::scatter::{ScatterQuery, ScatterStep};
+use super::{Host, HostOutput, Purpose};
+use crate::api::output::UnfinishedCall;
+use crate::calls::origin::after_uncertain_attempt;
+use crate::calls::streams::LEADERLESS_MS;
+
+/// The unfinished jobs.
+#[derive(Debug)]
+pub(super) struct PendingCalls {
+    timeout_ms: u64,
+    open: BTreeMap<Caller, PendingCall>,
+    /// The jobs that wait for news.
+    parked: BTreeSet<Caller>,
+    last_detached: u64,
+}
+
+/// Identifies a job by the recipient of its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Caller {
+    Call(u64),
+    Pipeline(ConnectionId),
+    Detached(u64),
+}
+
+#[derive(Debug)]
+struct PendingCall {
+    work: Work,
+    deadline: MonotonicTime,
+    /// Whether it waits for a leader no longer than a request of a stream does, because it holds up a whole connection.
+    blocks_connection: bool,
+    /// The sync that it has started, if any.
+    sync: Option<u64>,
+    /// The ids of its calls in the routers, by shard.
+    router_calls: BTreeMap<ShardId, u64>,
+}
+
+#[derive(Debug)]
+enum Work {
+    /// Finds a shard. Then it sends a call there, or else names it to a pipeline.
+    Locate(Needs, Option<UnfinishedCall>),
+    /// Waits for the reply to that call.
+    Forwarded(Needs),
+    /// Asks several shards, and merges their responses.
+    ScatterQuery(ScatterQuery),
+    /// Brings the catalog up to date: for one topic, or for all.
+    Sync(Option<TopicIncarnation>),
+}
+
+/// The result of trying to advance a job.
+enum Progress {
+    /// It waits for its calls.
+    Sent,
+    /// It waits for news of this shard.
+    Parked(ShardId),
+    /// It waits for a move, and gets this error if that takes too long.
+    AwaitingMove(Failure),
+    Located(ShardId, Vec<Key>),
+    Done(CallReply),
+}
+
+impl PendingCalls {
+    pub(super) const fn new(timeout_ms: u64) -> Self {
+        Self { timeout_ms, open: BTreeMap::new(), parked: BTreeSet::new(), last_detached: 0 }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// A new asker that takes no reply.
+    pub(super) const fn next_detached(&mut self) -> Caller {
+        self.last_detached += 1;
+        Caller::Detached(self.last_detached)
+    }
+}
+
+impl PendingCall {
+    const fn new(work: Work, deadline: MonotonicTime) -> Self {
+        Self { work, deadline, blocks_connection: false, sync: None, router_calls: BTreeMap::new() }
+    }
+
+    /// Its error, which is `unknown` if an earlier attempt may have taken effect (P2).
+    fn failed(&self, failure: Failure) -> CallReply {
+        let is_uncertain = matches!(&self.work, Work::Locate(_, Some(call)) if call.is_uncertain);
+        let failure = if is_uncertain { after_uncertain_attempt(&failure) } else { failure };
+        CallReply { position: Position::default(), is_stale: false, result: Err(failure) }
+    }
+}
+
+impl Host {
+    pub(super) fn begin_call(&mut self, caller: Caller, call: UnfinishedCall, is_partial: bool) {
+        if let Some(reply) = self.object_to_recovery(&call.call) {
+            return self.finish(caller, reply);
+        }
+
+        let deadline = call.deadline(self.pending_calls.timeout_ms);
+        let work = match (Scope::of(&call.call), &call.call) {
+            (Scope::Everywhere, Call::Query(query)) => Work::ScatterQuery(ScatterQuery::new(query.clone(), is_partial)),
+            (Scope::Everywhere, Call::SyncTopic(topic)) => Work::Sync(Some(*topic)),
+            (Scope::Everywhere, _) => Work::Sync(None),
+            (Scope::Cluster, _) => Work::Locate(Needs::default(), Some(call)),
+            (Scope::One(needs), _) => Work::Locate(needs, Some(call)),
+        };
+        self.advance(caller, PendingCall::new(work, deadline));
+    }
+
+    pub(super) fn begin_host_query(&mut self, connection: ConnectionId, query: HostQuery) {
+        let caller = Caller::Pipeline(connection);
+        let deadline = self.routers.now.after_ms(self.pending_calls.timeout_ms);
+        let urgent = |work| PendingCall { blocks_connection: true, ..PendingCall::new(work, deadline) };
+
+        match query {
+            HostQuery::Locate { needs, is_retry, is_resume } => {
+                let work = Work::Locate(needs, None);
+                let pending = if is_resume {
+                    PendingCall::new(work, self.routers.now.after_ms(PAUSE_MS + 2 * LEADERLESS_MS))
+                } else {
+                    urgent(work)
+                };
+                if is_retry { self.park(caller, pending) } else { self.advance(caller, pending) }
+            }
+            HostQuery::Metadata(names) => {
+                self.advance(caller, urgent(Work::ScatterQuery(ScatterQuery::new(Query::Metadata { names }, false))))
+            }
+        }
+    }
+
+    /// Ends a job without a reply, if it is open.
+    pub(super) fn cancel_call(&mut self, caller: Caller) {
+        self.pending_calls.parked.remove(&caller);
+        if let Some(mut pending) = self.pending_calls.open.remove(&caller) {
+            self.abandon_calls(&mut pending);
+        }
+    }
+
+    pub(super) fn retry_parked_calls(&mut self) {
+        for caller in std::mem::take(&mut self.pending_calls.parked) {
+            let pending = self.pending_calls.open.remove(&caller).expect("invariant 2: a parked job is open");
+            self.advance(caller, pending);
+        }
+    }
+
+    /// Restarts the jobs that wait for a removed shard, which will never reply.
+    pub(super) fn leave_removed_shards(&mut self) {
+        for shard in self.mirrors.placement().removed().keys() {
+            self.routers.recall_all(*shard, |purpose| matches!(purpose, Purpose::Caller(_)));
+        }
+    }
+
+    /// A shard has sent a job's call back, so the job starts over once the mirrors have news.
+    pub(super) fn handle_misrouted(&mut self, caller: Caller, call: UnfinishedCall) {
+        let mut pending = self.pending_calls.open.remove(&caller).expect("the calls of a job end with it");
+        self.abandon_calls(&mut pending);
+
+        match &mut pending.work {
+            Work::Forwarded(needs) => pending.work = Work::Locate(std::mem::take(needs), Some(call)),
+            Work::ScatterQuery(scatter) => scatter.parts.clear(),
+            Work::Locate(..) | Work::Sync(_) => {}
+        }
+
+        if self.routers.now < pending.deadline {
+            self.park(caller, PendingCall { sync: None, ..pending });
+        } else {
+            self.finish(caller, pending.failed(unplaced()));
+        }
+    }
+
+    pub(super) fn handle_call_reply(&mut self, caller: Caller, shard: ShardId, reply: CallReply) {
+        let mut pending = self.pending_calls.open.remove(&caller).expect("the calls of a job end with it");
+        pending.router_calls.remove(&shard);
+
+        match (&mut pending.work, &reply.result) {
+            (Work::Forwarded(_) | Work::Sync(_), _) => self.finish(caller, reply),
+            // The topic has a row now, which the mirror may show already.
+            (Work::Locate(..), Ok(_)) => {
+                pending.sync = Some(self.mirrors.begin_sync());
+                self.advance(caller, pending);
+            }
+            (Work::ScatterQuery(ScatterQuery { is_partial: false, .. }) | Work::Locate(..), Err(failure)) => {
+                self.abandon_calls(&mut pending);
+                self.finish(caller, pending.failed(Failure { outcome: Outcome::Refused, ..failure.clone() }));
+            }
+            (Work::ScatterQuery(scatter), _) => {
+                scatter.parts.insert(shard, reply);
+                if pending.router_calls.is_empty() {
+                    self.advance(caller, pending);
+                } else {
+                    self.pending_calls.open.insert(caller, pending);
+                }
+            }
+        }
+    }
+
+    fn advance(&mut self, caller: Caller, mut pending: PendingCall) {
+        let progress = match pending.work {
+            Work::Locate(..) => self.advance_locate(caller, &mut pending),
+            Work::ScatterQuery(_) => self.advance_scatter(caller, &mut pending),
+            Work::Sync(topic) => self.advance_sync(&mut pending, topic),
+            Work::Forwarded(_) => Progress::Sent,
+        };
+
+        match progress {
+            Progress::Sent => _ = self.pending_calls.open.insert(caller, pending),
+            Progress::Parked(shard) if self.may_wait(&pending, shard) => self.park(caller, pending),
+            Progress::Parked(shard) => {
+                let failure = match self.routers.leader(shard) {
+                    _ if let Some(fence) = &self.routers.fence => fence.clone(),
+                    Some(_) if matches!(pending.work, Work::Locate(..)) || !self.mirrors.are_families_live() => {
+                        unplaced()
+                    }
+                    Some(_) | None => self.routers.leaderless(shard, not_leader(None)),
+                };
+                self.finish(caller, pending.failed(failure));
+            }
+            Progress::AwaitingMove(_) if self.routers.now < pending.deadline => self.park(caller, pending),
+            Progress::AwaitingMove(failure) => self.finish(caller, pending.failed(failure)),
+            Progress::Located(shard, absent) => self.respond(caller, Ok(HostResponse::Shard(shard, absent))),
+            Progress::Done(reply) => self.finish(caller, reply),
+        }
+    }
+
+    fn may_wait(&self, pending: &PendingCall, shard: ShardId) -> bool {
+        let blocks_connection = pending.blocks_connection && self.routers.leader(shard).is_none();
+        let shortened_by_ms =
+            if blocks_connection { self.pending_calls.timeout_ms.saturating_sub(LEADERLESS_MS) } else { 0 };
+        self.routers.now.after_ms(shortened_by_ms) < pending.deadline
+    }
+
+    fn advance_locate(&mut self, caller: Caller, pending: &mut PendingCall) -> Progress {
+        let Work::Locate(needs, call) = &mut pending.work else { unreachable!("the caller has matched the work") };
+        let is_synced = pending.sync.is_some_and(|sync| self.mirrors.require(ShardId::ZERO, sync));
+
+        match locate(&self.mirrors, needs, is_synced) {
+            // Only shard 0 could confirm that something is absent.
+            Location::Found(shard, absent) if call.is_some() && shard != ShardId::ZERO && !absent.is_empty() => {
+                Progress::Done(pending.failed(not_found(&absent[0])))
+            }
+            Location::Found(shard, absent) => {
+                let Some(call) = call.take() else { return Progress::Located(shard, absent) };
+
+                pending.work = Work::Forwarded(std::mem::take(needs));
+                pending.router_calls.insert(shard, self.routers.resume(shard, Purpose::Caller(caller), call));
+                Progress::Sent
+            }
+            Location::Unplaced(beside)
+                if (is_synced || pending.sync.is_none()) && self.routers.now < pending.deadline =>
+            {
+                let reachable = self.leaders().filter_map(|(shard, leader)| leader.and(Some(shard)));
+                let fits =
+                    |shard: &ShardId| beside.is_none_or(|only| only == *shard) && self.mirrors.takes_permits(*shard);
+                let among: Vec<ShardId> = reachable.filter(fits).collect();
+                if among.is_empty() {
+                    return Progress::Parked(beside.unwrap_or_default());
+                }
+
+                let place = PlacementCommand::Place(needs.new_topic.clone().unwrap_or_default(), among);
+                let call = Call::Admin(AdminOperation::Placement(place));
+                pending
+                    .router_calls
+                    .insert(ShardId::ZERO, self.routers.call(ShardId::ZERO, Purpose::Caller(caller), call));
+                Progress::Sent
+            }
+            Location::Unplaced(_) | Location::TableMayBeStale => {
+                self.is_synced(pending, ShardId::ZERO);
+                Progress::Parked(ShardId::ZERO)
+            }
+            Location::SpansShards(keys) => match self.ties.request(self.routers.now, keys) {
+                Ok(waiting) => Progress::AwaitingMove(waiting),
+                Err(failure) => Progress::Done(pending.failed(failure)),
+            },
+            Location::AwaitingMirror(shard) => Progress::Parked(shard),
+            Location::Refused(failure) => Progress::Done(pending.failed(failure)),
+        }
+    }
+
+    fn advance_scatter(&mut self, caller: Caller, pending: &mut PendingCall) -> Progress {
+        let Work::ScatterQuery(scatter) = &mut pending.work else { unreachable!("the caller has matched the work") };
+
+        match scatter.advance(&mut self.mirrors, &self.routers) {
+            Ok(ScatterStep::Send(_)) if self.routers.now >= pending.deadline => {
+                Progress::Done(pending.failed(unplaced()))
+            }
+            Ok(ScatterStep::Send(parts)) => {
+                for (shard, part) in parts {
+                    pending
+                        .router_calls
+                        .insert(shard, self.routers.call(shard, Purpose::Caller(caller), Call::Query(part)));
+                }
+                Progress::Sent
+            }
+            Ok(ScatterStep::Done(reply)) => Progress::Done(reply),
+            Err(awaited) => Progress::Parked(awaited),
+        }
+    }
+
+    /// The sync of a topic waits for its shard alone. Any other waits for shard 0 and the shards whose leaders are in reach.
+    fn advance_sync(&mut self, pending: &mut PendingCall, topic: Option<TopicIncarnation>) -> Progress {
+        let is_awaited =
+            |(shard, leader): (ShardId, Option<_>)| (shard == ShardId::ZERO || leader.is_some()).then_some(shard);
+        let mut awaited: Vec<ShardId> = match topic.and_then(|topic| self.mirrors.placement().shard_of(topic)) {
+            Some(shard) => vec![shard],
+            None => self.leaders().filter_map(is_awaited).collect(),
+        };
+        awaited.retain(|shard| !self.is_synced(pending, *shard));
+
+        // The catalog has only the last known listing of a topic that is moving.
+        if let Some(key) = topic.map(Key::Id)
+            && self.mirrors.presence_of(&key) != Some(Presence::Gone)
+        {
+            awaited.extend(locate_key(&self.mirrors, &key).err());
+        }
+
+        let synced = CallReply { position: self.mirrors.position(), is_stale: false, result: Ok(CallResponse::Synced) };
+        awaited.first().map_or(Progress::Done(synced), |shard| Progress::Parked(*shard))
+    }
+
+    /// Whether the mirror of a shard is as new as a job needs it. This starts the job's sync, if it has none.
+    fn is_synced(&mut self, pending: &mut PendingCall, shard: ShardId) -> bool {
+        let sync = *pending.sync.get_or_insert_with(|| self.mirrors.begin_sync());
+        self.mirrors.require(shard, sync)
+    }
+
+    fn park(&mut self, caller: Caller, pending: PendingCall) {
+        self.pending_calls.open.insert(caller, pending);
+        self.pending_calls.parked.insert(caller);
+    }
+
+    fn abandon_calls(&mut self, pending: &mut PendingCall) {
+        for id in std::mem::take(&mut pending.router_calls).into_values() {
+            self.routers.abandon(id);
+        }
+    }
+
+    fn finish(&mut self, caller: Caller, reply: CallReply) {
+        match (caller, reply.result) {
+            (Caller::Call(id), result) => self.outputs.push_back(HostOutput::Call(id, CallReply { result, ..reply })),
+            (_, Err(failure)) => self.respond(caller, Err(failure)),
+            // A leader without a majority may lack a topic that exists.
+            (_, Ok(_)) if reply.is_stale => self.respond(caller, Err(not_leader(None))),
+            (_, Ok(CallResponse::Query(response))) => {
+                if let QueryResponse::Metadata(view) = *response {
+                    self.respond(caller, Ok(HostResponse::Metadata(view)));
+                }
+            }
+            (_, Ok(_)) => {}
+        }
+    }
+
+    fn respond(&mut self, caller: Caller, response: Result<HostResponse, Failure>) {
+        if let Caller::Pipeline(connection) = caller {
+            let output = ToConnection::HostResponse(Box::new(response));
+            self.outputs.push_back(HostOutput::Connection(connection, ShardId::ZERO, output));
+        }
+    }
+}
+
+fn not_found(key: &Key) -> Failure {
+    failure(&match key {
+        Key::Id(_) | Key::Name(_) => Refusal::UnknownTopic,
+        Key::Exchange(name) => ExchangeError::Unknown { name: name.clone() }.into(),
+    })
+}
