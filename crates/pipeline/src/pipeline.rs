@@ -145,7 +145,7 @@ impl Pipeline {
         let lane = self.lanes.get(shard);
         lane.handle_break(end);
         match &mut self.routing {
-            Some(routing) => routing.take_back(shard, lane, is_cut),
+            Some(routing) => routing.reclaim(shard, lane, is_cut),
             None => lane.resume(),
         }
     }

@@ -19,7 +19,7 @@ use mortarmq_types::{Position, ShardId, mutant};
 use super::lane::{Displaced, Lane, PipelineEvent};
 use super::pipeline::Lanes;
 use super::reorder::Reorder;
-use super::routes::Routes;
+use super::shard_cache::ShardCache;
 
 /// The requests of a pipeline that are not in a lane, and the routes that it knows.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(super) struct Routing {
     host_query: QueryState,
     /// The question that has just failed. The same requests behind it fail at once, or each would wait as long.
     refused: Option<(Needs, Failure)>,
-    routes: Routes,
+    shard_cache: ShardCache,
     /// The lane of each subscription. One from before routing began has no entry.
     subscriptions: BTreeMap<u16, ShardId>,
     displaced: BTreeMap<u16, Displaced>,
@@ -67,11 +67,11 @@ enum QueryState {
 }
 
 /// What to do with a request.
-enum Route {
+enum Dispatch {
     Send {
         shard: ShardId,
         absent: Vec<Key>,
-        is_alone: bool,
+        is_exclusive: bool,
     },
     Reply(Result<Response, Failure>),
     /// It needs an answer, or the replies to all earlier requests.
@@ -82,7 +82,7 @@ impl Routing {
     /// Takes over from a pipeline that has sent everything to shard 0.
     pub(super) fn after(lane: &Lane) -> Self {
         let mut routing = Self::default();
-        let slots = routing.replies.reserve(lane.owed_replies());
+        let slots = routing.replies.reserve(lane.outstanding_replies());
 
         routing.barrier = slots.end;
         routing.replies.expect(ShardId::ZERO, slots);
@@ -116,9 +116,9 @@ impl Routing {
     }
 
     /// Takes everything out of a lane whose stream has broken.
-    pub(super) fn take_back(&mut self, shard: ShardId, lane: &mut Lane, is_cut: bool) {
+    pub(super) fn reclaim(&mut self, shard: ShardId, lane: &mut Lane, is_cut: bool) {
         self.collect(shard, lane);
-        self.routes.forget(shard);
+        self.shard_cache.forget(shard);
         self.cuts += u32::from(is_cut);
         self.is_retry |= is_cut;
         self.is_ending |= self.has_ended;
@@ -228,7 +228,7 @@ impl Routing {
                     lanes.get(shard).adopt(id, displaced);
                 }
                 None if !self.is_isolated => {
-                    self.ask(Needs::id(displaced.topic()), true);
+                    self.locate(Needs::id(displaced.topic()), true);
                     self.displaced.insert(id, displaced);
                 }
                 Some(_) | None => {
@@ -250,19 +250,19 @@ impl Routing {
     fn send_waiting(&mut self, lanes: &mut Lanes) {
         let mut batches: BTreeMap<ShardId, Vec<Request>> = BTreeMap::new();
         while let Some(Waiting { request, slots }) = self.next_waiting() {
-            match self.route(lanes, &request, slots.start) {
-                Route::Wait => {
+            match self.dispatch(lanes, &request, slots.start) {
+                Dispatch::Wait => {
                     self.waiting.push_front(Waiting { request, slots });
                     break;
                 }
-                Route::Reply(result) => self.reply(&request, slots, &result),
-                Route::Send { shard, absent, is_alone } => {
+                Dispatch::Reply(result) => self.reply(&request, slots, &result),
+                Dispatch::Send { shard, absent, is_exclusive } => {
                     let batch = batches.entry(shard).or_default();
                     if !absent.is_empty() && shard != ShardId::ZERO {
                         lanes.get(shard).submit(std::mem::take(batch));
                         lanes.get(shard).declare_absent(absent);
                     }
-                    if is_alone || runs_alone(&request) {
+                    if is_exclusive || needs_exclusive(&request) {
                         self.barrier = slots.end;
                     }
 
@@ -282,7 +282,7 @@ impl Routing {
     /// Takes the first request if it may leave. Of a run of routes, it takes those that share a shard.
     fn next_waiting(&mut self) -> Option<Waiting> {
         let Waiting { request, slots } = self.waiting.front()?;
-        let awaited = if runs_alone(request) { slots.start } else { self.barrier };
+        let awaited = if needs_exclusive(request) { slots.start } else { self.barrier };
         if !self.replies.has_reached(awaited) || self.host_query.is_pending() {
             return None;
         }
@@ -290,7 +290,7 @@ impl Routing {
         let mut first = self.waiting.pop_front()?;
         if let Request::Publish(run) = &mut first.request
             && run.is_routes()
-            && let Some(rest) = run.split_off(self.routes.common_prefix(run))
+            && let Some(rest) = run.split_off(self.shard_cache.common_prefix(run))
         {
             let end = std::mem::replace(&mut first.slots.end, first.slots.start + u64::from(run.count));
             self.waiting.push_front(Waiting { request: Request::Publish(rest), slots: first.slots.end..end });
@@ -310,7 +310,7 @@ impl Routing {
         self.release_replies();
     }
 
-    fn route(&mut self, lanes: &mut Lanes, request: &Request, slot: u64) -> Route {
+    fn dispatch(&mut self, lanes: &mut Lanes, request: &Request, slot: u64) -> Dispatch {
         // A subscription stays in its lane until the leader cuts that.
         let subscribed = request.subscription().map(|used| (used, self.shard_of(used)));
         let lane = subscribed.map(|(_, shard)| shard);
@@ -321,47 +321,48 @@ impl Routing {
             needs.keys.extend(lanes.get(shard).topic_of(used).map(Key::Id));
         }
 
-        let send = |shard| Route::Send { shard, absent: Vec::new(), is_alone: false };
+        let send = |shard| Dispatch::Send { shard, absent: Vec::new(), is_exclusive: false };
         match (request, self.host_query.take_response()) {
-            (Request::Ping, _) => Route::Reply(Ok(Response::Pong)),
-            (Request::Refused(failure), _) => Route::Reply(Err(failure.clone())),
-            _ if self.is_isolated => Route::Reply(Err(isolated())),
-            _ if self.cuts > CUTS_MAX => Route::Reply(Err(unplaced())),
-            (_, Some(Err(failure))) => Route::Reply(Err(self.refused.insert((needs, failure)).1.clone())),
-            (_, Some(Ok(HostResponse::Metadata(view)))) => Route::Reply(Ok(Response::Metadata(view))),
+            (Request::Ping, _) => Dispatch::Reply(Ok(Response::Pong)),
+            (Request::Refused(failure), _) => Dispatch::Reply(Err(failure.clone())),
+            _ if self.is_isolated => Dispatch::Reply(Err(isolated())),
+            _ if self.cuts > CUTS_MAX => Dispatch::Reply(Err(unplaced())),
+            (_, Some(Err(failure))) => Dispatch::Reply(Err(self.refused.insert((needs, failure)).1.clone())),
+            (_, Some(Ok(HostResponse::Metadata(view)))) => Dispatch::Reply(Ok(Response::Metadata(view))),
             (_, Some(Ok(HostResponse::Shard(shard, absent)))) => {
-                self.follow(needs.keys, lane.unwrap_or(shard), absent, slot)
+                self.dispatch_to_located(needs.keys, lane.unwrap_or(shard), absent, slot)
             }
             (Request::Metadata { names }, None) => {
                 self.host_query = QueryState::Due(HostQuery::Metadata(names.clone()));
-                Route::Wait
+                Dispatch::Wait
             }
             (_, None) if needs == Needs::default() => send(lane.unwrap_or_default()),
-            (_, None) => match (self.routes.recall(&needs.keys), &self.refused) {
+            (_, None) => match (self.shard_cache.shard_of(&needs.keys), &self.refused) {
                 (Some(shard), _) if !request.names_topic() && lane.is_none_or(|lane| lane == shard) => send(shard),
-                (_, Some((refused, failure))) if *refused == needs => Route::Reply(Err(failure.clone())),
+                (_, Some((refused, failure))) if *refused == needs => Dispatch::Reply(Err(failure.clone())),
                 _ => {
-                    self.ask(needs, false);
-                    Route::Wait
+                    self.locate(needs, false);
+                    Dispatch::Wait
                 }
             },
         }
     }
 
     /// Takes the route that the host has named.
-    fn follow(&mut self, keys: Vec<Key>, shard: ShardId, absent: Vec<Key>, slot: u64) -> Route {
-        let mut is_alone = self.routes.would_replace(&keys, shard) || (!absent.is_empty() && shard != ShardId::ZERO);
-        mutant!(RerouteEarly, is_alone = false);
+    fn dispatch_to_located(&mut self, keys: Vec<Key>, shard: ShardId, absent: Vec<Key>, slot: u64) -> Dispatch {
+        let mut is_exclusive =
+            self.shard_cache.would_replace(&keys, shard) || (!absent.is_empty() && shard != ShardId::ZERO);
+        mutant!(RerouteEarly, is_exclusive = false);
 
-        if is_alone && !self.replies.has_reached(slot) {
+        if is_exclusive && !self.replies.has_reached(slot) {
             self.host_query = QueryState::Responded(Ok(HostResponse::Shard(shard, absent)));
-            return Route::Wait;
+            return Dispatch::Wait;
         }
-        self.routes.remember(keys, shard, &absent);
-        Route::Send { shard, absent, is_alone }
+        self.shard_cache.insert(keys, shard, &absent);
+        Dispatch::Send { shard, absent, is_exclusive }
     }
 
-    fn ask(&mut self, needs: Needs, is_resume: bool) {
+    fn locate(&mut self, needs: Needs, is_resume: bool) {
         let is_retry = std::mem::take(&mut self.is_retry);
         self.host_query = QueryState::Due(HostQuery::Locate { needs, is_retry, is_resume });
     }
@@ -387,7 +388,7 @@ fn ordered_slots(request: &Request) -> u64 {
 }
 
 /// Whether invariant 2 applies to a request.
-const fn runs_alone(request: &Request) -> bool {
+const fn needs_exclusive(request: &Request) -> bool {
     request.names_topic() || matches!(request, Request::Subscribe(_))
 }
 

@@ -87,7 +87,7 @@ impl Lane {
             if is_never_retried(&pending) {
                 self.queued.push_back(Pending::internal(pending.request.clone()));
             }
-            self.queued.extend(pending.errors(&lost_reply()));
+            self.queued.extend(pending.refusals(&lost_reply()));
         }
         self.queued.extend(later);
     }

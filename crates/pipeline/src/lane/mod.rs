@@ -117,7 +117,7 @@ impl Lane {
     }
 
     /// The number of replies that the client has yet to get.
-    pub(super) fn owed_replies(&self) -> u64 {
+    pub(super) fn outstanding_replies(&self) -> u64 {
         let is_ordered = |pending: &&Pending| !pending.is_internal && !matches!(pending.request, Request::Pull { .. });
         let unanswered = self.in_flight.iter().chain(&self.queued).filter(is_ordered).map(|pending| pending.slots);
 
@@ -140,14 +140,14 @@ impl Lane {
     pub(super) fn submit(&mut self, requests: Vec<Request>) {
         if self.resumes > 0 || requests.is_empty() {
             for request in requests {
-                self.queued.extend(Pending::within(&self.budget, request).into_sendable());
+                self.queued.extend(Pending::with_budget(&self.budget, request).into_sendable());
             }
             return;
         }
 
         // A clone shares its payloads.
         for request in &requests {
-            self.note_sent(Pending::within(&self.budget, request.clone()));
+            self.note_sent(Pending::with_budget(&self.budget, request.clone()));
         }
         self.inputs.push_back(StreamInput::Requests(requests));
     }
@@ -378,7 +378,7 @@ impl Pending {
     }
 
     /// Keeps a request, but its payload only if the budget has room.
-    fn within(budget: &ResendBudget, request: Request) -> Self {
+    fn with_budget(budget: &ResendBudget, request: Request) -> Self {
         let mut pending = Self::new(request);
         if let Some(run) = pending.request.run_mut() {
             pending.reservation = budget.reserve(run.commands.len());
@@ -392,7 +392,7 @@ impl Pending {
     /// Returns an unsent request, or its refusals if it has lost its payload.
     fn into_sendable(mut self) -> Vec<Self> {
         if self.reservation.is_none() && self.request.run().is_some() {
-            return self.errors(&overloaded());
+            return self.refusals(&overloaded());
         }
 
         // A cut can fall within a run of routes.
@@ -404,7 +404,7 @@ impl Pending {
         vec![self]
     }
 
-    fn errors(&self, failure: &Failure) -> Vec<Self> {
+    fn refusals(&self, failure: &Failure) -> Vec<Self> {
         (0..self.slots).map(|_| Self::new(Request::Refused(failure.clone()))).collect()
     }
 

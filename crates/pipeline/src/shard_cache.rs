@@ -12,30 +12,30 @@ use mortarmq_types::ShardId;
 
 /// The shard that answers for each key.
 #[derive(Debug, Default)]
-pub(super) struct Routes(BTreeMap<Key, ShardId>);
+pub(super) struct ShardCache(BTreeMap<Key, ShardId>);
 
-impl Routes {
+impl ShardCache {
     /// The shard of these keys, if all have the same route.
-    pub(super) fn recall(&self, keys: &[Key]) -> Option<ShardId> {
+    pub(super) fn shard_of(&self, keys: &[Key]) -> Option<ShardId> {
         let shard = self.0.get(keys.first()?)?;
         keys[1..].iter().all(|key| self.0.get(key) == Some(shard)).then_some(*shard)
     }
 
     /// The number of routes at the start of a run that are known to share a shard, and at least 1.
     pub(super) fn common_prefix(&self, run: &PublishRun) -> u32 {
-        let mut shards = run.routes().map(|route| self.recall(&entries_of(&route)));
+        let mut shards = run.routes().map(|route| self.shard_of(&entries_of(&route)));
         let first = shards.next().flatten();
         1 + shards.take_while(|shard| first.is_some() && *shard == first).count() as u32
     }
 
-    /// Whether [`Self::remember`] would change or forget a route.
+    /// Whether [`Self::insert`] would change or forget a route.
     pub(super) fn would_replace(&self, keys: &[Key], shard: ShardId) -> bool {
-        self.0.len() >= ROUTES_MAX || keys.iter().any(|key| self.0.get(key).is_some_and(|known| *known != shard))
+        self.0.len() >= ENTRIES_MAX || keys.iter().any(|key| self.0.get(key).is_some_and(|known| *known != shard))
     }
 
     /// Records the shard of some keys. Only shard 0 answers for those that are `absent`.
-    pub(super) fn remember(&mut self, keys: Vec<Key>, shard: ShardId, absent: &[Key]) {
-        if self.0.len() >= ROUTES_MAX {
+    pub(super) fn insert(&mut self, keys: Vec<Key>, shard: ShardId, absent: &[Key]) {
+        if self.0.len() >= ENTRIES_MAX {
             self.0.clear();
         }
 
@@ -52,4 +52,4 @@ impl Routes {
 }
 
 /// Bounds the memory of a client that keeps using new topics.
-const ROUTES_MAX: usize = 4096;
+const ENTRIES_MAX: usize = 4096;
