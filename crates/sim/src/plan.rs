@@ -1,11 +1,11 @@
 //! The plan of a run: simulation settings, timed client actions and faults. For a given version of the code, the plan fully
 //! determines the run.
 
+mod action;
 mod change;
-mod deed;
 
+pub use action::{Action, LinkEnd};
 pub use change::Change;
-pub use deed::{Deed, LinkEnd};
 
 /// Declares the settings, so that a schedule can name them.
 macro_rules! settings {
@@ -155,7 +155,7 @@ settings! {
     short_leases = 0;
     /// Receives that are abandoned, per thousand.
     abandon_permille = 0;
-    /// Whether the operator sends everything as calls, through any node. A [`Deed::Change`] is always a call.
+    /// Whether the operator sends everything as calls, through any node. A [`Action::Change`] is always a call.
     admin_calls = 0;
     /// Additional topics that links copy into, numbered after the others. Child N belongs to topic N modulo `topics`.
     children = 0;
@@ -210,7 +210,7 @@ pub struct Step {
     /// The time, in microseconds.
     pub at_us: u64,
     /// The action.
-    pub what: Deed,
+    pub what: Action,
 }
 
 /// A fault to inject.

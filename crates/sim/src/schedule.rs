@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::plan::{Anchor, Change, Deed, Fault, FaultKind, LinkEnd, Part, Plan, Shape, Site, Step, Way};
+use crate::plan::{Action, Anchor, Change, Fault, FaultKind, LinkEnd, Part, Plan, Shape, Site, Step, Way};
 
 /// An error in a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,7 +76,7 @@ pub fn write(plan: &Plan, story: &str) -> String {
         }
     }
     for step in &plan.steps {
-        let (word, fields) = deed_fields(step.what);
+        let (word, fields) = action_fields(step.what);
         let _ = writeln!(text, "at {} {word}{}", step.at_us, pairs(&fields));
     }
     for fault in &plan.faults {
@@ -104,7 +104,7 @@ fn step(words: &[&str]) -> Result<Step, String> {
     let [_, at_us, word, fields @ ..] = words else { return Err("expected: at TIME ACTION NAME=VALUE…".to_owned()) };
     let mut fields = Fields::read(fields)?;
     let what = match *word {
-        "publish" => Deed::Publish {
+        "publish" => Action::Publish {
             producer: fields.take("producer"),
             count: fields.take("count"),
             key: fields.take("key"),
@@ -112,23 +112,23 @@ fn step(words: &[&str]) -> Result<Step, String> {
             ttl_ms: fields.take("ttl_ms"),
             is_batch: fields.take("batch") != 0,
         },
-        "repeat" => Deed::Repeat { producer: fields.take("producer") },
-        "reset-producer" => Deed::ResetProducer { producer: fields.take("producer"), end: fields.end_of_link() },
-        "reset-consumer" => Deed::ResetConsumer { consumer: fields.take("consumer"), end: fields.end_of_link() },
-        "die" => Deed::Die { consumer: fields.take("consumer") },
-        "leave" => Deed::Leave { consumer: fields.take("consumer"), is_back_at_once: fields.take("at_once") != 0 },
-        "stall" => Deed::Stall { consumer: fields.take("consumer"), ms: fields.take("ms") },
-        "scrape" => Deed::Scrape,
-        "redrive" => Deed::Redrive { topic: fields.take("topic"), count: fields.take("count") },
-        "purge-letters" => Deed::PurgeLetters { topic: fields.take("topic"), count: fields.take("count") },
-        "purge" => Deed::Purge { topic: fields.take("topic"), group: fields.take("group") },
-        "replay" => Deed::Replay { topic: fields.take("topic"), group: fields.take("group") },
-        "skip" => Deed::Skip { topic: fields.take("topic"), group: fields.take("group") },
-        "delete" => Deed::Delete { topic: fields.take("topic") },
-        "attach" => Deed::Attach { child: fields.take("child"), delay_ms: fields.take("delay_ms") },
-        "detach" => Deed::Detach { child: fields.take("child") },
+        "repeat" => Action::Repeat { producer: fields.take("producer") },
+        "reset-producer" => Action::ResetProducer { producer: fields.take("producer"), end: fields.end_of_link() },
+        "reset-consumer" => Action::ResetConsumer { consumer: fields.take("consumer"), end: fields.end_of_link() },
+        "die" => Action::Die { consumer: fields.take("consumer") },
+        "leave" => Action::Leave { consumer: fields.take("consumer"), is_back_at_once: fields.take("at_once") != 0 },
+        "stall" => Action::Stall { consumer: fields.take("consumer"), ms: fields.take("ms") },
+        "scrape" => Action::Scrape,
+        "redrive" => Action::Redrive { topic: fields.take("topic"), count: fields.take("count") },
+        "purge-letters" => Action::PurgeLetters { topic: fields.take("topic"), count: fields.take("count") },
+        "purge" => Action::Purge { topic: fields.take("topic"), group: fields.take("group") },
+        "replay" => Action::Replay { topic: fields.take("topic"), group: fields.take("group") },
+        "skip" => Action::Skip { topic: fields.take("topic"), group: fields.take("group") },
+        "delete" => Action::Delete { topic: fields.take("topic") },
+        "attach" => Action::Attach { child: fields.take("child"), delay_ms: fields.take("delay_ms") },
+        "detach" => Action::Detach { child: fields.take("child") },
         other => match Change::ALL.into_iter().chain(Change::OPTIONAL).find(|change| change.word() == other) {
-            Some(change) => Deed::Change { change, topic: fields.take("topic"), seed: fields.take("seed") },
+            Some(change) => Action::Change { change, topic: fields.take("topic"), seed: fields.take("seed") },
             None => return Err(format!("unknown action {other}")),
         },
     };
@@ -136,9 +136,9 @@ fn step(words: &[&str]) -> Result<Step, String> {
     Ok(Step { at_us: number(at_us)?, what })
 }
 
-fn deed_fields(deed: Deed) -> (&'static str, Vec<(&'static str, u64)>) {
-    match deed {
-        Deed::Publish { producer, count, key, delay_ms, ttl_ms, is_batch } => (
+fn action_fields(action: Action) -> (&'static str, Vec<(&'static str, u64)>) {
+    match action {
+        Action::Publish { producer, count, key, delay_ms, ttl_ms, is_batch } => (
             "publish",
             vec![
                 ("producer", producer),
@@ -149,24 +149,24 @@ fn deed_fields(deed: Deed) -> (&'static str, Vec<(&'static str, u64)>) {
                 ("batch", u64::from(is_batch)),
             ],
         ),
-        Deed::Repeat { producer } => ("repeat", vec![("producer", producer)]),
-        Deed::ResetProducer { producer, end } => ("reset-producer", vec![("producer", producer), end_field(end)]),
-        Deed::ResetConsumer { consumer, end } => ("reset-consumer", vec![("consumer", consumer), end_field(end)]),
-        Deed::Die { consumer } => ("die", vec![("consumer", consumer)]),
-        Deed::Leave { consumer, is_back_at_once } => {
+        Action::Repeat { producer } => ("repeat", vec![("producer", producer)]),
+        Action::ResetProducer { producer, end } => ("reset-producer", vec![("producer", producer), end_field(end)]),
+        Action::ResetConsumer { consumer, end } => ("reset-consumer", vec![("consumer", consumer), end_field(end)]),
+        Action::Die { consumer } => ("die", vec![("consumer", consumer)]),
+        Action::Leave { consumer, is_back_at_once } => {
             ("leave", vec![("consumer", consumer), ("at_once", u64::from(is_back_at_once))])
         }
-        Deed::Stall { consumer, ms } => ("stall", vec![("consumer", consumer), ("ms", ms)]),
-        Deed::Scrape => ("scrape", vec![]),
-        Deed::Redrive { topic, count } => ("redrive", vec![("topic", topic), ("count", count)]),
-        Deed::PurgeLetters { topic, count } => ("purge-letters", vec![("topic", topic), ("count", count)]),
-        Deed::Purge { topic, group } => ("purge", vec![("topic", topic), ("group", group)]),
-        Deed::Replay { topic, group } => ("replay", vec![("topic", topic), ("group", group)]),
-        Deed::Skip { topic, group } => ("skip", vec![("topic", topic), ("group", group)]),
-        Deed::Delete { topic } => ("delete", vec![("topic", topic)]),
-        Deed::Attach { child, delay_ms } => ("attach", vec![("child", child), ("delay_ms", delay_ms)]),
-        Deed::Detach { child } => ("detach", vec![("child", child)]),
-        Deed::Change { change, topic, seed } => (change.word(), vec![("topic", topic), ("seed", seed)]),
+        Action::Stall { consumer, ms } => ("stall", vec![("consumer", consumer), ("ms", ms)]),
+        Action::Scrape => ("scrape", vec![]),
+        Action::Redrive { topic, count } => ("redrive", vec![("topic", topic), ("count", count)]),
+        Action::PurgeLetters { topic, count } => ("purge-letters", vec![("topic", topic), ("count", count)]),
+        Action::Purge { topic, group } => ("purge", vec![("topic", topic), ("group", group)]),
+        Action::Replay { topic, group } => ("replay", vec![("topic", topic), ("group", group)]),
+        Action::Skip { topic, group } => ("skip", vec![("topic", topic), ("group", group)]),
+        Action::Delete { topic } => ("delete", vec![("topic", topic)]),
+        Action::Attach { child, delay_ms } => ("attach", vec![("child", child), ("delay_ms", delay_ms)]),
+        Action::Detach { child } => ("detach", vec![("child", child)]),
+        Action::Change { change, topic, seed } => (change.word(), vec![("topic", topic), ("seed", seed)]),
     }
 }
 

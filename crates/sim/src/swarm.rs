@@ -18,7 +18,7 @@ mod visibility;
 
 use mortarmq_util::Rng;
 
-use crate::plan::{Anchor, Deed, Fault, FaultKind, LinkEnd, Part, Plan, Settings, Site, Step, Way};
+use crate::plan::{Action, Anchor, Fault, FaultKind, LinkEnd, Part, Plan, Settings, Site, Step, Way};
 use crate::world::NEWEST;
 
 /// Generates the plan for a seed.
@@ -114,18 +114,18 @@ fn draw_more(settings: &mut Settings, steps: &mut Vec<Step>) {
     settings.overlap_bytes = *Rng::stream(settings.seed, 159).pick(&[100, 1_000, 32_768]);
     let retention_bytes = *rng.pick(&[0, 0, 0, 3_000, 20_000]);
     // A group never counts messages removed before its creation, and a re-created topic has such late groups.
-    if !steps.iter().any(|step| matches!(step.what, Deed::Delete { .. })) {
+    if !steps.iter().any(|step| matches!(step.what, Action::Delete { .. })) {
         settings.retention_bytes = retention_bytes;
     }
     settings.scrape_at_start = *rng.pick(&[0, 1]);
     let consumers = settings.topics * settings.groups * settings.consumers;
     for _ in 0..*rng.pick(&[0, 0, 10]) {
-        let what = Deed::Leave { consumer: rng.below(consumers), is_back_at_once: false };
+        let what = Action::Leave { consumer: rng.below(consumers), is_back_at_once: false };
         steps.push(Step { at_us: rng.between(100_000, settings.work_ms * 1000), what });
     }
     let mut rng = Rng::stream(settings.seed, 43);
     for step in steps {
-        if let Deed::Leave { is_back_at_once, .. } = &mut step.what {
+        if let Action::Leave { is_back_at_once, .. } = &mut step.what {
             *is_back_at_once = rng.one_in(2);
         }
     }
@@ -143,7 +143,7 @@ fn steps(settings: &Settings, rng: &mut Rng) -> Vec<Step> {
     while published < messages {
         let count = rng.between(1, burst);
         published += count;
-        let what = Deed::Publish {
+        let what = Action::Publish {
             producer: rng.below(settings.producers),
             count,
             key: if keys == 0 || rng.one_in(4) { 0 } else { rng.between(1, keys) },
@@ -159,12 +159,12 @@ fn steps(settings: &Settings, rng: &mut Rng) -> Vec<Step> {
         let consumer = rng.below(consumers);
         let producer = rng.below(settings.producers);
         let what = match rng.below(10) {
-            0..2 => Deed::ResetProducer { producer, end: link_end(rng) },
-            2..5 => Deed::ResetConsumer { consumer, end: link_end(rng) },
-            5 => Deed::Die { consumer },
-            6 => Deed::Leave { consumer, is_back_at_once: false },
-            7..9 => Deed::Stall { consumer, ms: rng.between(500, 8000) },
-            _ => Deed::Repeat { producer },
+            0..2 => Action::ResetProducer { producer, end: link_end(rng) },
+            2..5 => Action::ResetConsumer { consumer, end: link_end(rng) },
+            5 => Action::Die { consumer },
+            6 => Action::Leave { consumer, is_back_at_once: false },
+            7..9 => Action::Stall { consumer, ms: rng.between(500, 8000) },
+            _ => Action::Repeat { producer },
         };
         steps.push(Step { at_us: rng.between(100_000, end_us), what });
     }
@@ -172,17 +172,17 @@ fn steps(settings: &Settings, rng: &mut Rng) -> Vec<Step> {
     for _ in 0..acts {
         let (topic, group) = (rng.below(settings.topics), rng.below(settings.groups));
         let what = match rng.below(12) {
-            0..6 => Deed::Redrive { topic, count: rng.between(1, 5) },
-            6 => Deed::PurgeLetters { topic, count: rng.between(1, 5) },
-            7 => Deed::Purge { topic, group },
-            8 | 9 => Deed::Replay { topic, group },
-            10 => Deed::Skip { topic, group },
-            _ => Deed::Delete { topic },
+            0..6 => Action::Redrive { topic, count: rng.between(1, 5) },
+            6 => Action::PurgeLetters { topic, count: rng.between(1, 5) },
+            7 => Action::Purge { topic, group },
+            8 | 9 => Action::Replay { topic, group },
+            10 => Action::Skip { topic, group },
+            _ => Action::Delete { topic },
         };
         steps.push(Step { at_us: rng.between(500_000, end_us), what });
     }
     for _ in 0..*rng.pick(&[5, 40]) {
-        steps.push(Step { at_us: rng.between(100_000, end_us), what: Deed::Scrape });
+        steps.push(Step { at_us: rng.between(100_000, end_us), what: Action::Scrape });
     }
     steps
 }

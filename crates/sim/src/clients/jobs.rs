@@ -13,7 +13,7 @@ use mortarmq_types::{CommitIndex, DeliveryId, Partition, Position, Seq, TopicInc
 use mortarmq_util::Rng;
 
 use crate::history::path_name;
-use crate::plan::{Deed, Plan};
+use crate::plan::{Action, Plan};
 use crate::world::{Caller, Event, Replied, World};
 
 /// The changes of a run. A job has one at a time, and a further one only after a reschedule with a known outcome.
@@ -49,7 +49,7 @@ impl Jobs {
     pub(crate) fn new(plan: &Plan, topics: usize) -> Self {
         let mut deleted_topics = BTreeSet::new();
         for step in &plan.steps {
-            if let Deed::Delete { topic } = step.what {
+            if let Action::Delete { topic } = step.what {
                 deleted_topics.insert(usize::try_from(topic).unwrap_or(0).min(topics - 1));
             }
         }

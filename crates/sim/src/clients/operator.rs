@@ -18,7 +18,7 @@ use mortarmq_shard::Times;
 use mortarmq_types::{Position, TopicIncarnation};
 
 use crate::history::path_name;
-use crate::plan::Deed;
+use crate::plan::Action;
 use crate::world::{Caller, Event, Input, World};
 
 /// The operator's pending and queued operations.
@@ -28,7 +28,7 @@ pub(crate) struct Operator {
     /// Pending scrapes: the call time and the node.
     scrapes: BTreeMap<u64, (u64, usize)>,
     act: Option<PendingOperation>,
-    queue: VecDeque<Deed>,
+    queue: VecDeque<Action>,
     /// Per topic, when an operation that moves its groups last began or ended.
     moved_us: BTreeMap<usize, u64>,
     /// Whether the operator has stopped starting operations.
@@ -39,7 +39,7 @@ pub(crate) struct Operator {
 struct PendingOperation {
     query: u64,
     node: usize,
-    deed: Deed,
+    action: Action,
     topic: usize,
     incarnation: TopicIncarnation,
     call: u64,
@@ -52,46 +52,47 @@ impl Operator {
 
     /// Whether an admin operation may have ended a lease on `topic` that began at `since_us`.
     pub(crate) fn may_move(&self, topic: usize, since_us: u64) -> bool {
-        let is_at_it = self.act.as_ref().is_some_and(|asked| asked.topic == topic && moves_paths(asked.deed));
+        let is_at_it = self.act.as_ref().is_some_and(|asked| asked.topic == topic && moves_paths(asked.action));
         is_at_it || self.moved_us.get(&topic).is_some_and(|moved_us| moved_us + TAKES_EFFECT_US >= since_us)
     }
 }
 
 impl World {
     /// Performs a client or operator action.
-    pub(crate) fn deed(&mut self, deed: Deed) {
+    pub(crate) fn perform_action(&mut self, action: Action) {
         if self.is_healing {
             return;
         }
+        // The label is hashed into the digest of every run, so it cannot change.
         self.trace.note(self.now_us, "deed", &[]);
-        self.trace.explain(|| format!("{deed:?}"));
+        self.trace.explain(|| format!("{action:?}"));
         let place = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        match deed {
-            Deed::Publish { producer, count, key, delay_ms, ttl_ms, is_batch } => {
+        match action {
+            Action::Publish { producer, count, key, delay_ms, ttl_ms, is_batch } => {
                 self.publish(place(producer), count, key, Times { delay_ms, ttl_ms }, is_batch);
             }
-            Deed::Change { change, topic, seed } => self.change(change, place(topic), seed),
-            Deed::Attach { child, delay_ms } => self.attach(child, delay_ms),
-            Deed::Detach { child } => self.detach(child),
-            Deed::Repeat { producer } => self.repeat(place(producer)),
-            Deed::ResetProducer { producer, end } => {
+            Action::Change { change, topic, seed } => self.change(change, place(topic), seed),
+            Action::Attach { child, delay_ms } => self.attach(child, delay_ms),
+            Action::Detach { child } => self.detach(child),
+            Action::Repeat { producer } => self.repeat(place(producer)),
+            Action::ResetProducer { producer, end } => {
                 let connection = self.producers.get(place(producer)).and_then(|found| found.connection());
                 connection.into_iter().for_each(|connection| self.end_link(connection, end));
             }
-            Deed::ResetConsumer { consumer, end } => {
+            Action::ResetConsumer { consumer, end } => {
                 let connection = self.consumers.get(place(consumer)).and_then(|found| found.connection());
                 connection.into_iter().for_each(|connection| self.end_link(connection, end));
             }
-            Deed::Die { consumer } => self.die(place(consumer)),
-            Deed::Leave { consumer, is_back_at_once } => self.leave(place(consumer), is_back_at_once),
-            Deed::Stall { consumer, ms } => {
+            Action::Die { consumer } => self.die(place(consumer)),
+            Action::Leave { consumer, is_back_at_once } => self.leave(place(consumer), is_back_at_once),
+            Action::Stall { consumer, ms } => {
                 let connection = self.consumers.get(place(consumer)).and_then(|found| found.connection());
                 let until_us = self.now_us + ms * 1000;
                 if let Some(link) = connection.and_then(|connection| self.links.get_mut(&connection)) {
                     link.stalled_until_us = until_us;
                 }
             }
-            Deed::Scrape => {
+            Action::Scrape => {
                 // Any node that believes that it leads may be asked.
                 let has_led =
                     |node: &usize| self.nodes[*node].process.as_ref().is_some_and(|process| process.was_ready);
@@ -101,22 +102,22 @@ impl World {
                     self.call(Caller::Nobody, Call::Sync);
                 }
             }
-            Deed::Redrive { .. }
-            | Deed::PurgeLetters { .. }
-            | Deed::Purge { .. }
-            | Deed::Replay { .. }
-            | Deed::Skip { .. }
-            | Deed::Delete { .. } => {
-                self.operator.queue.push_back(deed);
+            Action::Redrive { .. }
+            | Action::PurgeLetters { .. }
+            | Action::Purge { .. }
+            | Action::Replay { .. }
+            | Action::Skip { .. }
+            | Action::Delete { .. } => {
+                self.operator.queue.push_back(action);
                 self.next_act();
             }
         }
     }
 
     /// Runs one more admin operation although the workload has ended.
-    pub(crate) fn purge(&mut self, deed: Deed) {
+    pub(crate) fn purge(&mut self, action: Action) {
         self.operator.is_done = false;
-        self.operator.queue.push_back(deed);
+        self.operator.queue.push_back(action);
         self.next_act();
     }
 
@@ -157,8 +158,8 @@ impl World {
         if self.operator.act.is_some() || self.operator.is_done {
             return;
         }
-        let Some(deed) = self.operator.queue.front().copied() else { return };
-        let topic = usize::try_from(topic_of(deed)).unwrap_or(0).min(self.topics.len() - 1);
+        let Some(action) = self.operator.queue.front().copied() else { return };
+        let topic = usize::try_from(topic_of(action)).unwrap_or(0).min(self.topics.len() - 1);
         let plan = self.topics.get(topic);
         let (Some(incarnation), false) = (plan.current, plan.is_ending) else {
             // Wait for its clients to create the topic.
@@ -186,46 +187,50 @@ impl World {
                 dry_run: false,
             })
         };
-        let act = match deed {
-            Deed::Redrive { count, .. } if self.is_bulk_redrive(deed) => letters(DeadLetterAction::Redrive, count * 10),
+        let act = match action {
+            Action::Redrive { count, .. } if self.is_bulk_redrive(action) => {
+                letters(DeadLetterAction::Redrive, count * 10)
+            }
             // Redrive one at a time: a response carries the last one's index, and the first could be delivered before that.
-            Deed::Redrive { .. } => letters(DeadLetterAction::Redrive, 1),
-            Deed::PurgeLetters { count, .. } => letters(DeadLetterAction::Purge, count),
-            Deed::Purge { group, .. } => AdminOperation::Purge { topic: name.clone(), group: Some(group_name(group)) },
-            Deed::Replay { group, .. } => {
+            Action::Redrive { .. } => letters(DeadLetterAction::Redrive, 1),
+            Action::PurgeLetters { count, .. } => letters(DeadLetterAction::Purge, count),
+            Action::Purge { group, .. } => {
+                AdminOperation::Purge { topic: name.clone(), group: Some(group_name(group)) }
+            }
+            Action::Replay { group, .. } => {
                 AdminOperation::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Earliest }
             }
-            Deed::Skip { group, .. } => {
+            Action::Skip { group, .. } => {
                 AdminOperation::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Latest }
             }
-            Deed::Delete { .. } if self.settings.admin_calls > 0 => {
+            Action::Delete { .. } if self.settings.admin_calls > 0 => {
                 AdminOperation::Catalog(CatalogChange::DeleteTopic { topic: incarnation, name: name.clone() })
             }
-            Deed::Delete { .. } => AdminOperation::DeleteTopic { name: name.clone() },
+            Action::Delete { .. } => AdminOperation::DeleteTopic { name: name.clone() },
             _ => return,
         };
-        if matches!(deed, Deed::Delete { .. }) {
+        if matches!(action, Action::Delete { .. }) {
             self.topics.note_end(topic);
             self.record_parent_deleted(topic);
         }
-        if let Deed::Redrive { topic, count } = deed
+        if let Action::Redrive { topic, count } = action
             && count > 1
-            && !self.is_bulk_redrive(deed)
+            && !self.is_bulk_redrive(action)
         {
-            self.operator.queue.push_front(Deed::Redrive { topic, count: count - 1 });
+            self.operator.queue.push_front(Action::Redrive { topic, count: count - 1 });
         }
-        if moves_paths(deed) {
+        if moves_paths(action) {
             self.operator.moved_us.insert(topic, self.now_us);
         }
         let call = self.now_ns();
         let query = self.ask(node, |query| Input::Act { query, act });
         self.tally.operations += 1;
-        self.operator.act = Some(PendingOperation { query, node, deed, topic, incarnation, call });
+        self.operator.act = Some(PendingOperation { query, node, action, topic, incarnation, call });
     }
 
     /// Whether a redrive takes many dead letters at once. It has no single position, so a history lists it as unconfirmed.
-    fn is_bulk_redrive(&self, deed: Deed) -> bool {
-        self.settings.probes > 0 && matches!(deed, Deed::Redrive { count: 4.., .. })
+    fn is_bulk_redrive(&self, action: Action) -> bool {
+        self.settings.probes > 0 && matches!(action, Action::Redrive { count: 4.., .. })
     }
 
     /// Handles a response to the operator.
@@ -293,24 +298,24 @@ impl World {
 
     /// Handles the end of an admin operation, whose outcome may be unknown.
     fn done(&mut self, asked: &PendingOperation, reply: Option<QueryReply>) {
-        if moves_paths(asked.deed) {
+        if moves_paths(asked.action) {
             self.operator.moved_us.insert(asked.topic, self.now_us);
         }
         let answer: Option<Position> = reply
             .as_ref()
-            .filter(|reply| reply.result.is_ok() && !self.is_bulk_redrive(asked.deed))
+            .filter(|reply| reply.result.is_ok() && !self.is_bulk_redrive(asked.action))
             .map(|reply| reply.position);
         // A failed operation may have been partly applied.
         let outcome = if answer.is_some() { Outcome::Ok } else { Outcome::Unknown };
         let plan = self.topics.get(asked.topic);
         let groups: Vec<usize> = (0..plan.groups.len()).collect();
         let one = |group: u64| vec![Some(usize::try_from(group).unwrap_or(0).min(plan.groups.len() - 1))];
-        let (kind, paths) = match asked.deed {
-            Deed::Redrive { .. } => (OperateKind::Redrive, groups.into_iter().map(Some).collect()),
-            Deed::PurgeLetters { .. } => (OperateKind::Purge, vec![None]),
-            Deed::Purge { group, .. } | Deed::Skip { group, .. } => (OperateKind::Purge, one(group)),
-            Deed::Replay { group, .. } => (OperateKind::Replay, one(group)),
-            Deed::Delete { .. } => {
+        let (kind, paths) = match asked.action {
+            Action::Redrive { .. } => (OperateKind::Redrive, groups.into_iter().map(Some).collect()),
+            Action::PurgeLetters { .. } => (OperateKind::Purge, vec![None]),
+            Action::Purge { group, .. } | Action::Skip { group, .. } => (OperateKind::Purge, one(group)),
+            Action::Replay { group, .. } => (OperateKind::Replay, one(group)),
+            Action::Delete { .. } => {
                 if answer.is_none() {
                     self.topics.get_mut(asked.topic).is_ending = false;
                 }
@@ -325,8 +330,8 @@ impl World {
             }
             _ => return,
         };
-        if let (Deed::Redrive { .. }, Some(QueryReply { result: Ok(QueryResponse::DeadLetterCounts(view)), .. })) =
-            (asked.deed, &reply)
+        if let (Action::Redrive { .. }, Some(QueryReply { result: Ok(QueryResponse::DeadLetterCounts(view)), .. })) =
+            (asked.action, &reply)
             && view.done > 0
             && !self.is_healing
         {
@@ -391,21 +396,21 @@ impl World {
     }
 }
 
-fn topic_of(deed: Deed) -> u64 {
-    match deed {
-        Deed::Redrive { topic, .. }
-        | Deed::PurgeLetters { topic, .. }
-        | Deed::Purge { topic, .. }
-        | Deed::Replay { topic, .. }
-        | Deed::Skip { topic, .. }
-        | Deed::Delete { topic } => topic,
+fn topic_of(action: Action) -> u64 {
+    match action {
+        Action::Redrive { topic, .. }
+        | Action::PurgeLetters { topic, .. }
+        | Action::Purge { topic, .. }
+        | Action::Replay { topic, .. }
+        | Action::Skip { topic, .. }
+        | Action::Delete { topic } => topic,
         _ => 0,
     }
 }
 
 /// Whether the action ends leases in a topic's groups.
-fn moves_paths(deed: Deed) -> bool {
-    matches!(deed, Deed::Purge { .. } | Deed::Replay { .. } | Deed::Skip { .. } | Deed::Delete { .. })
+fn moves_paths(action: Action) -> bool {
+    matches!(action, Action::Purge { .. } | Action::Replay { .. } | Action::Skip { .. } | Action::Delete { .. })
 }
 
 /// An admin operation with an unknown outcome may still take effect this much later.

@@ -4,7 +4,7 @@
 use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_util::Rng;
 
-use crate::plan::{Change, Deed, Settings, Step};
+use crate::plan::{Action, Change, Settings, Step};
 
 /// In two of three plans, adds clients that use calls, gives them a share of the work, and adds configuration changes.
 pub(super) fn add(settings: &mut Settings, steps: &mut Vec<Step>) {
@@ -25,18 +25,20 @@ pub(super) fn add(settings: &mut Settings, steps: &mut Vec<Step>) {
     let percent = if settings.call_producers > 0 { *rng.pick(&[30, 60, 100]) } else { 0 };
     for step in steps.iter_mut() {
         match &mut step.what {
-            Deed::Publish { producer, .. } | Deed::Repeat { producer } if rng.percent(percent) => {
+            Action::Publish { producer, .. } | Action::Repeat { producer } if rng.percent(percent) => {
                 *producer = settings.producers + rng.below(settings.call_producers);
             }
             // This selects the last group, which is the queue if there is one.
-            Deed::Purge { group, .. } | Deed::Replay { group, .. } | Deed::Skip { group, .. } if rng.one_in(3) => {
+            Action::Purge { group, .. } | Action::Replay { group, .. } | Action::Skip { group, .. }
+                if rng.one_in(3) =>
+            {
                 *group = settings.groups;
             }
             _ => {}
         }
     }
     for _ in 0..*rng.pick(&[0, 4, 30]) {
-        let what = Deed::Change {
+        let what = Action::Change {
             change: *rng.pick(&Change::ALL),
             topic: rng.below(settings.topics),
             seed: rng.below(10_000),

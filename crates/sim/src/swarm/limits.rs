@@ -2,7 +2,7 @@
 
 use mortarmq_util::Rng;
 
-use crate::plan::{Change, Deed, Plan, Step};
+use crate::plan::{Action, Change, Plan, Step};
 
 /// Adds them to every third plan, if its apply version has them.
 pub(super) fn add(plan: &mut Plan) {
@@ -12,13 +12,13 @@ pub(super) fn add(plan: &mut Plan) {
     }
 
     // A pause names its topic, so the history could not tell which incarnation it has reached.
-    let keeps_topics = !steps.iter().any(|step| matches!(step.what, Deed::Delete { .. }));
+    let keeps_topics = !steps.iter().any(|step| matches!(step.what, Action::Delete { .. }));
     let mut rng = Rng::stream(settings.seed, 114);
     for _ in 0..16 {
         let topic = rng.below(settings.topics);
         let seed = rng.below(1 << 32);
         let at_us = rng.between(100_000, settings.work_ms * 1000);
-        let mut add = |at_us, change| steps.push(Step { at_us, what: Deed::Change { change, topic, seed } });
+        let mut add = |at_us, change| steps.push(Step { at_us, what: Action::Change { change, topic, seed } });
 
         if keeps_topics && rng.coin() {
             add(at_us, Change::PauseGroup);

@@ -2,7 +2,7 @@
 
 use mortarmq_util::Rng;
 
-use crate::plan::{Change, Deed, Plan, Step};
+use crate::plan::{Action, Change, Plan, Step};
 
 /// Adds them to every fifth plan, if its apply version has them.
 pub(super) fn add(plan: &mut Plan) {
@@ -15,11 +15,11 @@ pub(super) fn add(plan: &mut Plan) {
     settings.priorities = 1;
     settings.partitions = rng.between(2, 4);
     settings.exclusive_groups = 0;
-    plan.steps.retain(|step| !matches!(step.what, Deed::Change { change: Change::AddPartitions, .. }));
+    plan.steps.retain(|step| !matches!(step.what, Action::Change { change: Change::AddPartitions, .. }));
 
     // The index entries of replayed messages are no longer cached.
     for group in 0..settings.groups {
-        let what = Deed::Replay { topic: rng.below(settings.topics), group };
+        let what = Action::Replay { topic: rng.below(settings.topics), group };
         plan.steps.push(Step { at_us: rng.between(1_000_000, settings.work_ms * 1000), what });
     }
 }

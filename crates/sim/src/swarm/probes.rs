@@ -2,7 +2,7 @@
 
 use mortarmq_util::Rng;
 
-use crate::plan::{Change, Deed, Plan, Step};
+use crate::plan::{Action, Change, Plan, Step};
 
 /// Adds them to six plans in thirteen, if their apply version has calls.
 pub(super) fn add(plan: &mut Plan) {
@@ -15,10 +15,12 @@ pub(super) fn add(plan: &mut Plan) {
     settings.probes = 1;
     for _ in 0..80 {
         let what = match rng.below(4) {
-            0 => {
-                Deed::Change { change: Change::ChangeRules, topic: rng.below(settings.topics), seed: rng.below(10_000) }
-            }
-            _ => Deed::Repeat { producer: rng.below(settings.producers + settings.call_producers) },
+            0 => Action::Change {
+                change: Change::ChangeRules,
+                topic: rng.below(settings.topics),
+                seed: rng.below(10_000),
+            },
+            _ => Action::Repeat { producer: rng.below(settings.producers + settings.call_producers) },
         };
         steps.push(Step { at_us: rng.between(500_000, settings.work_ms * 1000), what });
     }

@@ -1,6 +1,6 @@
 //! Plan generation for recurring schedules.
 
-use crate::plan::{Change, Deed, Plan, Step};
+use crate::plan::{Action, Change, Plan, Step};
 
 /// Adds them to four plans in eleven, if their apply version has them.
 pub(super) fn add(plan: &mut Plan) {
@@ -8,6 +8,6 @@ pub(super) fn add(plan: &mut Plan) {
         return;
     }
 
-    let what = Deed::Change { change: Change::SetSchedules, topic: 0, seed: 0 };
+    let what = Action::Change { change: Change::SetSchedules, topic: 0, seed: 0 };
     plan.steps.extend((1..12).map(|number| Step { at_us: number * 500_000, what }));
 }

@@ -11,13 +11,13 @@ use mortarmq_storage::DamagedRange;
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId};
 
 use super::calls::Replied;
-use crate::plan::{Deed, FaultKind};
+use crate::plan::{Action, FaultKind};
 
 /// A simulation event. An event for a process carries its run number in `life`, and is ignored once that run has ended.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A client or operator does something.
-    Deed(Deed),
+    Action(Action),
     /// A fault hits a node, or the leader if `node` is `None`.
     Fault { node: Option<usize>, kind: FaultKind },
     /// A lasting fault ends.

@@ -138,7 +138,7 @@ impl World {
             self.at(5000, Event::Amqp { client });
         }
         for step in &plan.steps {
-            self.at(step.at_us, Event::Deed(step.what));
+            self.at(step.at_us, Event::Action(step.what));
         }
         for fault in &plan.faults {
             if let Anchor::At(at_us) = fault.anchor {
@@ -171,7 +171,7 @@ impl World {
 
     pub(super) fn happen(&mut self, event: Event) {
         match event {
-            Event::Deed(deed) => self.deed(deed),
+            Event::Action(action) => self.perform_action(action),
             Event::Fault { node, kind } => {
                 let leader = self.leader();
                 // If there is no leader now, target the last one.

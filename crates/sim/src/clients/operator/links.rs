@@ -7,7 +7,7 @@ use mortarmq_types::TopicIncarnation;
 
 use super::changes::settings;
 use crate::history::LinkChange;
-use crate::plan::Deed;
+use crate::plan::Action;
 use crate::world::{Caller, Event, World};
 
 impl World {
@@ -22,7 +22,7 @@ impl World {
         let (of, group) = (plan.current, &plan.groups[0]);
         let is_ready = plan.is_created_as_child || (of.is_some() && group.made_in == of);
         let Some(parent) = self.topics.get(parent).current.filter(|_| is_ready) else {
-            return self.at(self.now_us + RETRY_US, Event::Deed(Deed::Attach { child, delay_ms }));
+            return self.at(self.now_us + RETRY_US, Event::Action(Action::Attach { child, delay_ms }));
         };
         let link = NewLink { parent, delay_ms, equal_schemas: 0 };
         let change = match of {
@@ -75,9 +75,9 @@ impl World {
         let now_ns = self.now_ns();
         let record = &mut self.histories.link_changes[change];
         let child = (record.topic - self.topics.parents()) as u64;
-        let deed = match record.kind {
-            OperateKind::Attach { delay_ms } => Deed::Attach { child, delay_ms },
-            _ => Deed::Detach { child },
+        let action = match record.kind {
+            OperateKind::Attach { delay_ms } => Action::Attach { child, delay_ms },
+            _ => Action::Detach { child },
         };
         let failure = match &reply.result {
             Ok(response) => {
@@ -88,7 +88,7 @@ impl World {
                 self.tally.reach_times("topic created as a child", u64::from(record.child.is_none()));
                 return self
                     .tally
-                    .reach_times("delay link", u64::from(matches!(deed, Deed::Attach { delay_ms: 1.., .. })));
+                    .reach_times("delay link", u64::from(matches!(action, Action::Attach { delay_ms: 1.., .. })));
             }
             Err(failure) => failure,
         };
@@ -98,7 +98,7 @@ impl World {
             self.tally.reach("detach interrupted");
         }
         if failure.code != ErrorCode::LinkConflict {
-            self.at(self.now_us + RETRY_US, Event::Deed(deed));
+            self.at(self.now_us + RETRY_US, Event::Action(action));
         }
     }
 

@@ -6,7 +6,7 @@ use mortarmq_delivery::DropReason;
 use mortarmq_shard::{BatchBuilder, BatchTime, Command, Path, Trim};
 use mortarmq_types::{Partition, Seq};
 
-use crate::plan::{Change, Deed, Plan};
+use crate::plan::{Action, Change, Plan};
 use crate::world::World;
 
 impl World {
@@ -51,8 +51,9 @@ impl World {
 
 /// Whether a plan sets a TTL or a retention limit, which may drop unfinished work.
 pub(in crate::world) fn has_limits(plan: &Plan) -> bool {
-    let sets_limit =
-        |deed| matches!(deed, Deed::Publish { ttl_ms: 1.., .. } | Deed::Change { change: Change::ChangeTopic, .. });
+    let sets_limit = |action| {
+        matches!(action, Action::Publish { ttl_ms: 1.., .. } | Action::Change { change: Change::ChangeTopic, .. })
+    };
     plan.settings.retention_bytes > 0 || plan.steps.iter().any(|step| sets_limit(step.what))
 }
 

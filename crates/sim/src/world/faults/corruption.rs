@@ -17,7 +17,7 @@ use super::DATA_DIR;
 use super::damage::{Damage, Harm, cut, delete, files_of, flip, old};
 use crate::clients::value::{Held, read_value};
 use crate::history::path_name;
-use crate::plan::{Deed, FaultKind, Part, Way};
+use crate::plan::{Action, FaultKind, Part, Way};
 use crate::world::World;
 use crate::world::event::{Event, Input};
 
@@ -263,7 +263,7 @@ impl World {
         }
         let Some(process) = &self.nodes[0].process else { return };
         let state = process.node.shard().state();
-        let mut deeds = Vec::new();
+        let mut actions = Vec::new();
         for path in state.paths.values() {
             let nobody_mends = self.settings.mends == 0 || self.may_have_unreadable_copies(path.topic);
             let is_held = path.partitions.made().any(|(_, partition)| {
@@ -278,14 +278,14 @@ impl World {
             let group =
                 topic.paths.iter().find(|(_, id)| state.paths.get(id).is_some_and(|found| std::ptr::eq(found, path)));
             let number = group.and_then(|(group, _)| groups.position(|known| known.name == **group));
-            deeds.push(match number {
-                Some(group) if name == topic.name => Deed::Purge { topic: place as u64, group: group as u64 },
-                _ => Deed::PurgeLetters { topic: place as u64, count: 10_000 },
+            actions.push(match number {
+                Some(group) if name == topic.name => Action::Purge { topic: place as u64, group: group as u64 },
+                _ => Action::PurgeLetters { topic: place as u64, count: 10_000 },
             });
         }
-        for deed in deeds {
+        for action in actions {
             self.tally.reach("unreadable messages purged");
-            self.purge(deed);
+            self.purge(action);
         }
     }
 

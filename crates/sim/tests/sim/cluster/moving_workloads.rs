@@ -8,7 +8,7 @@ use mortarmq_shard::placement::plan::{Goal, Step};
 use mortarmq_shard::placement::{Decision, Placement};
 use mortarmq_sim::draw;
 use mortarmq_sim::fleet::{Fleet, MoveStage};
-use mortarmq_sim::plan::{Deed, Plan, Settings};
+use mortarmq_sim::plan::{Action, Plan, Settings};
 use mortarmq_sim::script::Script;
 use mortarmq_types::{Mutant, ShardId};
 use mortarmq_util::Rng;
@@ -128,7 +128,7 @@ fn start_plan(fleet: &mut Fleet, rng: &mut Rng, node: usize) {
 fn workload(seed: u64, rng: &mut Rng) -> Plan {
     let Plan { settings: drawn, mut steps, .. } = draw(seed);
     steps.retain(|step| {
-        use Deed::{Die, Leave, Publish, Repeat, ResetConsumer, ResetProducer, Stall};
+        use Action::{Die, Leave, Publish, Repeat, ResetConsumer, ResetProducer, Stall};
         step.at_us < WORK_MS * 1000
             && matches!(
                 step.what,

@@ -4,7 +4,7 @@ use super::Change;
 
 /// A client or operator action. Clients, topics and groups are identified by number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum Action {
     /// A producer publishes.
     Publish {
         producer: u64,
