@@ -135,8 +135,8 @@ impl Engine {
     ) -> Result<(u32, Arc<Window>), ClientError> {
         self.check_open()?;
         let id = self.take_id();
-        let scribe = self.observed.as_ref().map(|observed| observed.scribe(id, topic));
-        let line = ProducerStream::new(id, topic.to_owned(), options, &self.reconnect, scribe, opened);
+        let event_builder = self.observed.as_ref().map(|observed| observed.event_builder(id, topic));
+        let line = ProducerStream::new(id, topic.to_owned(), options, &self.reconnect, event_builder, opened);
         let window = line.window();
         self.lines.insert(id, line);
         self.ask_for_topics();
@@ -163,8 +163,8 @@ impl Engine {
         let id = self.take_id();
         let home = Home { shared, subscription: id, session: 0 };
         let path = format!("{topic}/{}", settings.group());
-        let scribe = self.observed.as_ref().map(|observed| observed.scribe(id, &path));
-        let subscription = Subscription::new(home, topic.to_owned(), settings, &self.reconnect, scribe, opened);
+        let event_builder = self.observed.as_ref().map(|observed| observed.event_builder(id, &path));
+        let subscription = Subscription::new(home, topic.to_owned(), settings, &self.reconnect, event_builder, opened);
         let ready = subscription.ready();
         self.subscriptions.insert(id, subscription);
         self.ask_for_topics();

@@ -110,21 +110,21 @@ pub(crate) struct Observed {
 
 impl Observed {
     /// Creates the recorder for one producer or consumer.
-    pub(crate) fn scribe(&self, id: u32, place: &str) -> Scribe {
+    pub(crate) fn event_builder(&self, id: u32, place: &str) -> EventBuilder {
         let client = format!("{}-{id}", self.name).into();
-        Scribe { observer: Arc::clone(&self.observer), client, place: place.into() }
+        EventBuilder { observer: Arc::clone(&self.observer), client, place: place.into() }
     }
 }
 
 /// Builds the events of one producer or consumer.
 #[derive(Clone, Debug)]
-pub(crate) struct Scribe {
+pub(crate) struct EventBuilder {
     observer: Arc<dyn Observer>,
     client: Arc<str>,
     place: Arc<str>,
 }
 
-impl Scribe {
+impl EventBuilder {
     pub(crate) fn now_ns(&self) -> u64 {
         self.observer.now_ns()
     }

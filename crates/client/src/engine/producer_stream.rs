@@ -41,7 +41,7 @@ use crate::message::{
     Message, address, address_transaction, clear_ack_seqs, encode_publish, encode_publish_batch, encode_transaction,
 };
 use crate::options::{ProducerOptions, ReconnectOptions};
-use crate::recording::Scribe;
+use crate::recording::EventBuilder;
 
 #[derive(Debug)]
 pub(crate) struct ProducerStream {
@@ -81,7 +81,7 @@ pub(crate) struct ProducerStream {
     give_up_after: Option<Duration>,
     window: Arc<Window>,
     ended: Option<ClientError>,
-    scribe: Option<Scribe>,
+    event_builder: Option<EventBuilder>,
     /// Whether the producer was dropped. The stream is removed after its last response.
     pub(crate) is_released: bool,
     /// The transactions that have ended, and whether each is committed, until their subscriptions are told.
@@ -108,7 +108,7 @@ impl ProducerStream {
         topic: String,
         options: &ProducerOptions,
         reconnect: &ReconnectOptions,
-        scribe: Option<Scribe>,
+        event_builder: Option<EventBuilder>,
         opened: oneshot::Sender<DoneResult>,
     ) -> Self {
         Self {
@@ -136,7 +136,7 @@ impl ProducerStream {
             give_up_after: reconnect.give_up_after,
             window: Arc::new(Window::new(options.max_outstanding)),
             ended: None,
-            scribe,
+            event_builder,
             is_released: false,
             ended_transactions: Vec::new(),
         }
@@ -271,7 +271,7 @@ impl ProducerStream {
         let is_transient = error.retry_helps() && code != Some(ErrorCode::QueueFull);
         if (is_retried || is_transient) && !self.is_time_up(now) {
             if is_open {
-                self.entries[at].record(self.scribe.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
+                self.entries[at].record(self.event_builder.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
             }
             if now >= *self.warn_at.get_or_insert(now + WARN_AFTER) {
                 tracing::warn!(%error, "the broker keeps rejecting a publish; retrying");
@@ -293,7 +293,7 @@ impl ProducerStream {
     pub(crate) fn disconnected(&mut self, effects: &mut Effects) {
         for entry in &mut self.entries {
             if entry.is_in_flight {
-                entry.record(self.scribe.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
+                entry.record(self.event_builder.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
             }
             entry.may_be_stored |= entry.is_in_flight;
             entry.is_in_flight = false;
@@ -355,7 +355,7 @@ impl ProducerStream {
 
     fn push(&mut self, start: usize, messages: &[Message<'_>], weight: Weight, reply: Reply, acks: Option<Box<Acks>>) {
         let count = u16::try_from(messages.len()).expect("an encoded batch has at most 1024 records");
-        let notes = self.scribe.as_ref().map_or_else(Vec::new, |scribe| scribe.calls(messages));
+        let notes = self.event_builder.as_ref().map_or_else(Vec::new, |event_builder| event_builder.calls(messages));
         let frame_len = self.frames.len() - start;
         let number = self.next_number;
         self.next_number += u64::from(count);
@@ -386,12 +386,12 @@ impl ProducerStream {
         let entry = &mut self.entries[at];
         match (entry.reply.take(), decoded) {
             (Some(Reply::One(sender)), Decoded::One(published)) => {
-                entry.record(self.scribe.as_ref(), self.producer_id, Ok(&[published]), effects);
+                entry.record(self.event_builder.as_ref(), self.producer_id, Ok(&[published]), effects);
                 effects.push(Effect::Published(sender, Ok(published)));
                 effects.room(&self.window, entry.weight);
             }
             (Some(Reply::Batch(sender)), Decoded::Batch(published)) => {
-                entry.record(self.scribe.as_ref(), self.producer_id, Ok(&published), effects);
+                entry.record(self.event_builder.as_ref(), self.producer_id, Ok(&published), effects);
                 self.ended_transactions.extend(entry.acks.take().map(|acks| (acks, true)));
                 effects.push(Effect::Batch(sender, Ok(published)));
                 effects.room(&self.window, entry.weight);
@@ -447,7 +447,7 @@ impl ProducerStream {
     fn fail(&mut self, at: usize, error: ClientError, effects: &mut Effects) {
         let entry = &mut self.entries[at];
         let Some(reply) = entry.reply.take() else { return };
-        entry.record(self.scribe.as_ref(), self.producer_id, Err(error.outcome()), effects);
+        entry.record(self.event_builder.as_ref(), self.producer_id, Err(error.outcome()), effects);
         self.ended_transactions.extend(entry.acks.take().map(|acks| (acks, false)));
         let error = PublishError {
             producer_id: ProducerId::new(self.producer_id),

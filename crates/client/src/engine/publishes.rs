@@ -49,7 +49,7 @@ impl Engine {
         self.open_consumer(subscription)?.check_current(deliveries)?;
         let (line, source) = (self.lines.get_mut(&line), self.subscriptions.get_mut(&subscription));
         let (line, source) = line.zip(source).ok_or_else(closed)?;
-        let acks = Acks::new(subscription, source.session(), deliveries, source.scribe());
+        let acks = Acks::new(subscription, source.session(), deliveries, source.event_builder());
         line.transact(messages, acks, &mut self.scratch, weight, reply)?;
         source.begin_transaction(deliveries);
         line.pump(&mut self.link, &self.subscriptions);

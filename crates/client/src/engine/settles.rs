@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::effects::{Effects, SettleResult};
 use super::overlap::{LEAST_HALF, Overlap};
 use crate::delivery::Delivery;
-use crate::recording::Scribe;
+use crate::recording::EventBuilder;
 
 /// A settle or lease renewal for one delivery.
 #[derive(Debug)]
@@ -79,16 +79,16 @@ pub(crate) struct Settles {
     /// Whether an item was queued since the last frame was sent.
     has_news: bool,
     overlap: Overlap,
-    scribe: Option<Scribe>,
+    event_builder: Option<EventBuilder>,
 }
 
 impl Settles {
-    pub(crate) fn new(scribe: Option<Scribe>) -> Self {
-        Self { scribe, ..Self::default() }
+    pub(crate) fn new(event_builder: Option<EventBuilder>) -> Self {
+        Self { event_builder, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, item: Item) {
-        let call_ns = self.scribe.as_ref().map_or(0, Scribe::now_ns);
+        let call_ns = self.event_builder.as_ref().map_or(0, EventBuilder::now_ns);
         self.others += usize::from(item.kind != SettleKind::Ack);
         self.has_news = true;
         self.queue.push_back(Item { call_ns, ..item });
@@ -164,10 +164,10 @@ impl Settles {
     /// Requeues items whose outcome is unknown. The history records each attempt as a separate call, because the commit
     /// index in a retry's response does not show when this attempt took effect.
     pub(crate) fn put_back_open(&mut self, mut items: Vec<Item>, effects: &mut Effects) {
-        if let Some(scribe) = &self.scribe {
-            let now_ns = scribe.now_ns();
+        if let Some(event_builder) = &self.event_builder {
+            let now_ns = event_builder.now_ns();
             for item in &mut items {
-                effects.tell(scribe.settled(item, None, Err(Outcome::Unknown)));
+                effects.tell(event_builder.settled(item, None, Err(Outcome::Unknown)));
                 item.call_ns = now_ns;
             }
         }

@@ -36,7 +36,7 @@ use crate::delivery::Delivery;
 use crate::errors::{ClientError, SettleError};
 use crate::event::Event;
 use crate::options::{PullOptions, ReconnectOptions};
-use crate::recording::Scribe;
+use crate::recording::EventBuilder;
 use crate::settle::Home;
 
 #[derive(Debug)]
@@ -64,7 +64,7 @@ pub(crate) struct Subscription {
     /// Whether settles are held back until the handler has had a chance to run.
     settles_wait: bool,
     /// Builds history events, if recording is on.
-    scribe: Option<Scribe>,
+    event_builder: Option<EventBuilder>,
     /// The call time to record for new deliveries.
     asked_ns: Option<u64>,
     /// The time of the first request for messages.
@@ -125,7 +125,7 @@ impl Subscription {
         topic: String,
         settings: Settings,
         reconnect: &ReconnectOptions,
-        scribe: Option<Scribe>,
+        event_builder: Option<EventBuilder>,
         opened: oneshot::Sender<DoneResult>,
     ) -> Self {
         Self {
@@ -139,12 +139,12 @@ impl Subscription {
             is_credit_asked: false,
             is_credit_changed: false,
             hand_over: Dispatcher::default(),
-            settles: Settles::new(scribe.clone()),
+            settles: Settles::new(event_builder.clone()),
             transactions: 0,
             partitions: Partitions::default(),
             skips_changes: false,
             settles_wait: false,
-            scribe,
+            event_builder,
             asked_ns: None,
             first_asked_ns: None,
             joined_at: CommitIndex::ZERO,
@@ -229,11 +229,11 @@ impl Subscription {
 
     pub(crate) fn arrived(&mut self, message: &Message<'_>, now: Instant, effects: &mut Effects) {
         let mut delivery = Delivery::of(message, &self.home);
-        if let Some(scribe) = &self.scribe {
-            delivery.msg = scribe.message_id(&delivery);
+        if let Some(event_builder) = &self.event_builder {
+            delivery.msg = event_builder.message_id(&delivery);
             let is_sent_again = delivery.position.commit_index <= self.joined_at;
             let asked_ns = if is_sent_again { self.first_asked_ns } else { self.asked_ns };
-            effects.tell(scribe.delivered(asked_ns.unwrap_or_default(), &delivery));
+            effects.tell(event_builder.delivered(asked_ns.unwrap_or_default(), &delivery));
         }
         if self.closing.is_some() || self.is_revoked(delivery.partition) {
             self.settles.push(Item::of(&delivery, SettleKind::Release));
@@ -294,7 +294,7 @@ impl Subscription {
     pub(crate) fn pull(&mut self, limits: PullOptions, reply: oneshot::Sender<DoneResult>) {
         // With no credit and no open pull, every later delivery results from this call.
         if self.settings.credit_count == 0 && self.pull.is_none() {
-            self.asked_ns = self.scribe.as_ref().map(Scribe::now_ns);
+            self.asked_ns = self.event_builder.as_ref().map(EventBuilder::now_ns);
             self.first_asked_ns = self.first_asked_ns.or(self.asked_ns);
         }
         let is_open = self.pull.as_ref().is_some_and(|pull| pull.is_sent);
@@ -313,7 +313,7 @@ impl Subscription {
         self.release_held();
         self.pull = None;
         let closing = self.closing.get_or_insert_with(|| Closing {
-            call_ns: self.scribe.as_ref().map_or(0, Scribe::now_ns),
+            call_ns: self.event_builder.as_ref().map_or(0, EventBuilder::now_ns),
             ..Closing::default()
         });
         closing.reply = reply;

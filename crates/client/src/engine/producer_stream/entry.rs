@@ -12,7 +12,7 @@ use crate::delivery::Delivery;
 use crate::engine::effects::{BatchResult, Effects, PublishResult, Weight};
 use crate::engine::settles::Item;
 use crate::producer::Published;
-use crate::recording::{PublishNote, Scribe};
+use crate::recording::{EventBuilder, PublishNote};
 
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -45,7 +45,7 @@ pub(crate) struct Acks {
     pub(super) session: u32,
     pub(crate) items: Vec<Item>,
     /// The subscription's recorder.
-    scribe: Option<Scribe>,
+    event_builder: Option<EventBuilder>,
     queued_at: Instant,
 }
 
@@ -55,10 +55,15 @@ pub(super) enum Decoded {
 }
 
 impl Acks {
-    pub(crate) fn new(subscription: u32, session: u32, deliveries: &[&Delivery], scribe: Option<Scribe>) -> Self {
-        let call_ns = scribe.as_ref().map_or(0, Scribe::now_ns);
+    pub(crate) fn new(
+        subscription: u32,
+        session: u32,
+        deliveries: &[&Delivery],
+        event_builder: Option<EventBuilder>,
+    ) -> Self {
+        let call_ns = event_builder.as_ref().map_or(0, EventBuilder::now_ns);
         let items = deliveries.iter().map(|delivery| Item { call_ns, ..Item::of(delivery, SettleKind::Ack) });
-        Self { subscription, session, items: items.collect(), scribe, queued_at: Instant::now() }
+        Self { subscription, session, items: items.collect(), event_builder, queued_at: Instant::now() }
     }
 }
 
@@ -93,16 +98,16 @@ impl Entry {
     /// not show when an earlier attempt took effect.
     pub(super) fn record(
         &mut self,
-        scribe: Option<&Scribe>,
+        event_builder: Option<&EventBuilder>,
         producer_id: u64,
         result: Result<&[Published], Outcome>,
         effects: &mut Effects,
     ) {
-        let Some(scribe) = scribe else { return };
-        let mut events = scribe.published(self.notes.clone(), producer_id, self.number, result);
-        let now_ns = scribe.now_ns();
+        let Some(event_builder) = event_builder else { return };
+        let mut events = event_builder.published(self.notes.clone(), producer_id, self.number, result);
+        let now_ns = event_builder.now_ns();
         self.notes.iter_mut().for_each(|note| note.call_ns = now_ns);
-        if let Some(Acks { items, scribe: Some(of_acks), .. }) = self.acks.as_deref_mut() {
+        if let Some(Acks { items, event_builder: Some(of_acks), .. }) = self.acks.as_deref_mut() {
             let txn = format!("{producer_id}.{}.{}", self.number, items[0].call_ns);
             let position = result.ok().map(|all| Position { epoch: all[0].epoch, commit_index: all[0].commit_index });
             for item in items {

@@ -48,8 +48,8 @@ impl Alive {
 impl Subscription {
     /// Records that a SUB or a heartbeat was sent.
     pub(super) fn asks_to_live(&mut self) {
-        if let Some(scribe) = &self.scribe {
-            self.alive.sends(scribe.now_ns());
+        if let Some(event_builder) = &self.event_builder {
+            self.alive.sends(event_builder.now_ns());
         }
     }
 
@@ -62,9 +62,9 @@ impl Subscription {
     pub(super) fn abandon_join(&mut self, effects: &mut Effects) {
         if std::mem::take(&mut self.is_requested)
             && self.identity.is_none()
-            && let (Some(scribe), Some(sent_ns)) = (&self.scribe, self.alive.sent.back())
+            && let (Some(event_builder), Some(sent_ns)) = (&self.event_builder, self.alive.sent.back())
         {
-            effects.tell([scribe.abandoned_join(*sent_ns)]);
+            effects.tell([event_builder.abandoned_join(*sent_ns)]);
         }
     }
 
@@ -76,9 +76,9 @@ impl Subscription {
     /// session is a `leave` without `ret`.
     pub(super) fn lose_session(&mut self, effects: &mut Effects) {
         if self.identity.take().is_some()
-            && let Some(scribe) = &self.scribe
+            && let Some(event_builder) = &self.event_builder
         {
-            effects.tell([scribe.left(self.alive.known_ns(), None, Err(Outcome::Unknown))]);
+            effects.tell([event_builder.left(self.alive.known_ns(), None, Err(Outcome::Unknown))]);
         }
     }
 }

@@ -111,6 +111,10 @@ impl Subscription {
 
     /// Records that the broker may release this consumer's leases. The client cannot know since when.
     fn record_revocation(&self, effects: &mut Effects) {
-        effects.tell(self.scribe.as_ref().map(|scribe| scribe.revoked(self.first_asked_ns.unwrap_or_default())));
+        effects.tell(
+            self.event_builder
+                .as_ref()
+                .map(|event_builder| event_builder.revoked(self.first_asked_ns.unwrap_or_default())),
+        );
     }
 }

@@ -5,7 +5,7 @@ use mortarmq_wire::List;
 use mortarmq_wire::ops::{Credit, CreditMode, Pull, Subscribe};
 use tokio::time::Instant;
 
-use super::{Effects, Link, Member, Scribe, Sent, Subscription};
+use super::{Effects, EventBuilder, Link, Member, Sent, Subscription};
 
 impl Subscription {
     pub(super) fn send_settles(&mut self, member: Member, link: &mut Link) {
@@ -37,7 +37,7 @@ impl Subscription {
         let credit_count = if self.closing.is_some() { 0 } else { settings.credit_count };
         self.is_credit_asked = credit_count != 0;
         self.is_credit_changed = false;
-        self.asked_ns = self.asked_ns.or_else(|| self.scribe.as_ref().map(Scribe::now_ns));
+        self.asked_ns = self.asked_ns.or_else(|| self.event_builder.as_ref().map(EventBuilder::now_ns));
         self.first_asked_ns = self.first_asked_ns.or(self.asked_ns);
         let request = Subscribe {
             group: &settings.group,

@@ -83,9 +83,9 @@ impl Subscription {
 
     /// Handles the confirmation that the consumer has left the group.
     pub(crate) fn left(&mut self, result: &[u8], effects: &mut Effects) {
-        if let (Some(scribe), Some(closing)) = (&self.scribe, &self.closing) {
+        if let (Some(event_builder), Some(closing)) = (&self.event_builder, &self.closing) {
             let position = HeartbeatOk::decode(result).ok().map(|ok| ok.position);
-            effects.tell([scribe.left(closing.call_ns, position, Ok(()))]);
+            effects.tell([event_builder.left(closing.call_ns, position, Ok(()))]);
         }
         self.identity = None;
         self.finish(effects);
@@ -206,10 +206,10 @@ impl Subscription {
         result: Result<(), SettleError>,
         effects: &mut Effects,
     ) {
-        if let Some(scribe) = &self.scribe {
+        if let Some(event_builder) = &self.event_builder {
             // A rejected retry may follow an attempt that succeeded.
             let outcome = |error: &SettleError| if item.is_repeat { Outcome::Unknown } else { error.outcome() };
-            effects.tell(scribe.settled(&item, position, result.as_ref().copied().map_err(outcome)));
+            effects.tell(event_builder.settled(&item, position, result.as_ref().copied().map_err(outcome)));
         }
         if let Some(reply) = item.reply {
             effects.push(Effect::Settled(reply, result));

@@ -3,7 +3,7 @@
 use mortarmq_wire::ErrorCode;
 use tokio::time::Instant;
 
-use super::{Effects, Scribe, Subscription};
+use super::{Effects, EventBuilder, Subscription};
 use crate::delivery::Delivery;
 use crate::engine::settles::{Item, MessageId};
 use crate::errors::ServerError;
@@ -15,8 +15,8 @@ impl Subscription {
     }
 
     /// Builds history events, if recording is on.
-    pub(crate) fn scribe(&self) -> Option<Scribe> {
-        self.scribe.clone()
+    pub(crate) fn event_builder(&self) -> Option<EventBuilder> {
+        self.event_builder.clone()
     }
 
     pub(crate) fn begin_transaction(&mut self, deliveries: &[&Delivery]) {
