@@ -12,7 +12,8 @@ use mortarmq_shard::names::check_name;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MIN_MS};
 use mortarmq_shard::{
-    IdempotencyKey, LeaseStyle, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, SettleKind, Times,
+    IdempotencyKey, LeaseStyle, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, RecordSizes,
+    SettleKind, Times,
 };
 use mortarmq_types::priority::partition_for;
 use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
@@ -357,12 +358,12 @@ fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_ver
         let partition = message.placement(listing).expect("the caller has checked it");
         let has_headers = !message.headers.is_empty();
         let (parsed, _) = RecordBody::parse(body, has_headers).expect("it was encoded within the same limits");
-        let (payload_bytes, value_bytes) = sizes(&parsed);
+        let RecordSizes { payload_bytes, value_bytes } = sizes(&parsed);
         // A sequence that wraps around is rejected when it is applied.
         let producer_seq = publish.producer.map_or(0, |_| first.get().wrapping_add(index as u64)).into();
         let record = NewRecord { producer_id, producer_seq, key, has_headers, body };
         let extras = PublishExtras { times, idempotency_key, alternate_key, partition, schema_version };
-        ((payload_bytes, message.size_bytes.unwrap_or(value_bytes)), record, extras)
+        (RecordSizes { payload_bytes, value_bytes: message.size_bytes.unwrap_or(value_bytes) }, record, extras)
     });
     let mut run = PublishRunBuilder::default();
     run.reserve(bodies.len() + 1, bodies.iter().map(Bytes::len).sum());
@@ -371,9 +372,9 @@ fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_ver
 }
 
 /// Bytes of key, headers and value, and of the value alone.
-pub(crate) fn sizes(body: &RecordBody<'_>) -> (u32, u32) {
+pub(crate) fn sizes(body: &RecordBody<'_>) -> RecordSizes {
     let narrow = |bytes: usize| u32::try_from(bytes).expect("a record fits a frame of 16 MiB");
-    (narrow(body.payload_len()), narrow(body.value().len()))
+    RecordSizes { payload_bytes: narrow(body.payload_len()), value_bytes: narrow(body.value().len()) }
 }
 
 pub(crate) fn check_times(times: Times) -> Result<(), Failure> {

@@ -50,8 +50,8 @@ pub use command::members::{DeleteIf, Departure};
 pub use command::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeJob, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
     CreateGroup, CreateQueue, DeadLetter, DropDead, EndMove, Feed, Grant, IndexRange, JobAction, JoinGroup, LeaseStyle,
-    MoveMessages, MovedMessage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder, Redrive, SeekTarget,
-    SettleItem, SettleKind, StartMove, StartPolicy, Take, Times, Trim, UserChange,
+    MoveMessages, MovedMessage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder, RecordSizes,
+    Redrive, SeekTarget, SettleItem, SettleKind, StartMove, StartPolicy, Take, Times, Trim, UserChange,
 };
 pub use command::{ExchangeCommand, NewRoute, Route};
 pub use dead_letter::{Envelope, Forwarded};

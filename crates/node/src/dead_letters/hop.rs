@@ -1,7 +1,7 @@
 //! Builds the message that replaces a forwarded dead letter.
 
 use bytes::BytesMut;
-use mortarmq_shard::command::{Hop, NewRoute, Route};
+use mortarmq_shard::command::{Hop, NewRoute, RecordSizes, Route};
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::deaths::{BCC_HEADER, CC_HEADER, DEATHS_HEADER, DeathEntry, DeathReason, Deaths, PRIORITY_HEADER};
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
@@ -61,7 +61,10 @@ pub(super) fn build(
 
 fn route(exchange: &str, keys: &[String], priority: u8, body: &[u8]) -> Option<Route> {
     let (parsed, _) = RecordBody::parse(body, true).ok()?;
-    let sizes = (u32::try_from(parsed.payload_len()).ok()?, u32::try_from(parsed.value().len()).ok()?);
+    let sizes = RecordSizes {
+        payload_bytes: u32::try_from(parsed.payload_len()).ok()?,
+        value_bytes: u32::try_from(parsed.value().len()).ok()?,
+    };
     let record = NewRecord {
         producer_id: ProducerId::ZERO,
         producer_seq: ProducerSeq::ZERO,

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_calendar::Occurrences;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::recurring::Recurring;
-use mortarmq_shard::{PublishExtras, PublishRunBuilder, Refusal, State, Times};
+use mortarmq_shard::{PublishExtras, PublishRunBuilder, RecordSizes, Refusal, State, Times};
 use mortarmq_types::priority::partition_for;
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, mutant};
 use mortarmq_wire::write_body;
@@ -42,7 +42,10 @@ pub(super) fn encode(state: &State, stored: &Recurring, passed: Occurrences) -> 
 
     let header_bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let narrow = |bytes: usize| u32::try_from(bytes).expect("a body is limited to 16 MiB");
-    let sizes = (narrow(message.key.len() + header_bytes + message.value.len()), narrow(message.value.len()));
+    let sizes = RecordSizes {
+        payload_bytes: narrow(message.key.len() + header_bytes + message.value.len()),
+        value_bytes: narrow(message.value.len()),
+    };
     let record = NewRecord {
         producer_id: ProducerId::ZERO,
         producer_seq: ProducerSeq::ZERO,

@@ -71,7 +71,7 @@ impl Pipeline {
         let mut checks = Vec::new();
         for route in routes {
             let body = route.record.body;
-            let value = &body[body.len() - route.sizes.1 as usize..];
+            let value = &body[body.len() - route.sizes.value_bytes as usize..];
             checks.extend(named_topics(route).map(|name| (name, value)));
         }
         self.validation.check_each(&self.queue, &checks)

@@ -46,14 +46,14 @@ impl Field for Hop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, NewRoute, codec};
+    use crate::command::{Command, NewRoute, RecordSizes, codec};
     use crate::record::NewRecord;
 
     #[test]
     fn forward_keeps_its_encoding() {
         let record =
             NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: b"" };
-        let route = Route::new(&NewRoute::new("x", &[b"k"], record, (0, 0))).unwrap();
+        let route = Route::new(&NewRoute::new("x", &[b"k"], record, RecordSizes::of_value(0))).unwrap();
         let mut of_route = BytesMut::new();
         route.encode(&mut of_route);
 

@@ -56,7 +56,7 @@ pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
 pub use placement::{PlacementCommand, Rejoin};
-pub use publish::{PublishRun, PublishRunBuilder};
+pub use publish::{PublishRun, PublishRunBuilder, RecordSizes};
 pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
 pub use route::{NewRoute, Route};
 pub use settle::{Settle, SettleItem, SettleKind};

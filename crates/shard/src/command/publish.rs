@@ -109,6 +109,23 @@ impl PublishRun {
     }
 }
 
+/// The sizes of a message, as its publish or route declares them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordSizes {
+    /// The size of the key, the headers and the value together.
+    pub payload_bytes: u32,
+    /// The size of the value alone.
+    pub value_bytes: u32,
+}
+
+impl RecordSizes {
+    /// The sizes of a message without a key or headers.
+    #[must_use]
+    pub const fn of_value(value_bytes: u32) -> Self {
+        Self { payload_bytes: value_bytes, value_bytes }
+    }
+}
+
 /// Encodes publishes into a buffer.
 #[derive(Debug, Default)]
 pub struct PublishRunBuilder {
@@ -135,10 +152,10 @@ impl PublishRunBuilder {
         value_bytes: u32,
         record: &NewRecord<'_>,
     ) {
-        self.add_timed(topic, requested, (payload_bytes, value_bytes), record, Times::default());
+        self.add_timed(topic, requested, RecordSizes { payload_bytes, value_bytes }, record, Times::default());
     }
 
-    /// Adds one publish with its own delay or TTL. `sizes` holds the payload and value sizes in bytes.
+    /// Adds one publish with its own delay or TTL.
     ///
     /// # Panics
     /// As [`Self::add`].
@@ -146,7 +163,7 @@ impl PublishRunBuilder {
         &mut self,
         topic: TopicIncarnation,
         requested: Partition,
-        sizes: (u32, u32),
+        sizes: RecordSizes,
         record: &NewRecord<'_>,
         times: Times,
     ) {
@@ -161,7 +178,7 @@ impl PublishRunBuilder {
         &mut self,
         topic: TopicIncarnation,
         requested: Partition,
-        sizes: (u32, u32),
+        sizes: RecordSizes,
         record: &NewRecord<'_>,
         asked: PublishExtras,
     ) {
@@ -185,12 +202,13 @@ impl PublishRunBuilder {
         producer_id: ProducerId,
         records: impl ExactSizeIterator<Item = (u32, u32, NewRecord<'a>)>,
     ) {
-        let records = records
-            .map(|(payload_bytes, value_bytes, record)| ((payload_bytes, value_bytes), record, Times::default()));
+        let records = records.map(|(payload_bytes, value_bytes, record)| {
+            (RecordSizes { payload_bytes, value_bytes }, record, Times::default())
+        });
         self.add_timed_batch(topic, requested, producer_id, records);
     }
 
-    /// Adds one batch publish whose records have their own delay or TTL. Sizes are of the payload and the value, in bytes.
+    /// Adds one batch publish whose records have their own delay or TTL.
     ///
     /// # Panics
     /// As [`Self::add_batch`].
@@ -199,7 +217,7 @@ impl PublishRunBuilder {
         topic: TopicIncarnation,
         requested: Partition,
         producer_id: ProducerId,
-        records: impl ExactSizeIterator<Item = ((u32, u32), NewRecord<'a>, Times)>,
+        records: impl ExactSizeIterator<Item = (RecordSizes, NewRecord<'a>, Times)>,
     ) {
         let asked = |times| PublishExtras { times, ..PublishExtras::default() };
         let records = records.map(|(sizes, record, times)| (sizes, record, asked(times)));
@@ -215,7 +233,7 @@ impl PublishRunBuilder {
         topic: TopicIncarnation,
         requested: Partition,
         producer_id: ProducerId,
-        records: impl ExactSizeIterator<Item = ((u32, u32), NewRecord<'a>, PublishExtras)>,
+        records: impl ExactSizeIterator<Item = (RecordSizes, NewRecord<'a>, PublishExtras)>,
     ) {
         assert!(self.count == 0 || self.topic == topic, "a run holds publishes of one topic");
         let count = u16::try_from(records.len()).expect("ITEMS_MAX fits 16 bits");
@@ -279,7 +297,7 @@ fn put_target(out: &mut BytesMut, topic: TopicIncarnation, requested: Partition,
 /// A delay, TTL or schema version of 0 is omitted.
 pub(super) fn put_record(
     out: &mut BytesMut,
-    (payload_bytes, value_bytes): (u32, u32),
+    RecordSizes { payload_bytes, value_bytes }: RecordSizes,
     record: &NewRecord<'_>,
     asked: PublishExtras,
 ) {

@@ -17,7 +17,7 @@ use super::batch::{KIND_ROUTE, close_command, open_command};
 use super::codec::{CommandError, Fields};
 use super::field::Field;
 use super::publish::{decode_record, put_record};
-use super::{PublishExtras, PublishRecord, Times};
+use super::{PublishExtras, PublishRecord, RecordSizes, Times};
 use crate::exchange::{ExchangeError, KEY_BYTES_MAX, ROUTING_KEYS_MAX, check_length};
 use crate::idempotency::IdempotencyKey;
 use crate::record::{NewRecord, split_prefixed};
@@ -42,8 +42,7 @@ pub struct NewRoute<'a> {
     pub times: Times,
     /// The key that deduplicates the message at its exchange, if any.
     pub idempotency_key: Option<IdempotencyKey>,
-    /// The sizes of the payload and the value, in bytes.
-    pub sizes: (u32, u32),
+    pub sizes: RecordSizes,
     /// The message.
     pub record: NewRecord<'a>,
 }
@@ -68,7 +67,7 @@ pub struct Route {
 impl<'a> NewRoute<'a> {
     /// A route without options.
     #[must_use]
-    pub fn new(exchange: &'a str, keys: &'a [&'a [u8]], record: NewRecord<'a>, sizes: (u32, u32)) -> Self {
+    pub fn new(exchange: &'a str, keys: &'a [&'a [u8]], record: NewRecord<'a>, sizes: RecordSizes) -> Self {
         Self {
             exchange,
             keys,

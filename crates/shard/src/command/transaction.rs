@@ -83,7 +83,7 @@ impl Field for Transaction {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, NewRoute, SettleItem, codec};
+    use crate::command::{Command, NewRoute, RecordSizes, SettleItem, codec};
     use crate::record::NewRecord;
 
     /// A commit of `count` releases and one route.
@@ -97,7 +97,7 @@ mod tests {
         };
         let record =
             NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: &[0; 6] };
-        let route = Route::new(&NewRoute::new("x", &[], record, (0, 0))).unwrap();
+        let route = Route::new(&NewRoute::new("x", &[], record, RecordSizes::of_value(0))).unwrap();
         Commit { settles: vec![Settle { path: 1.into(), items: vec![item] }], routes: vec![route] }
     }
 

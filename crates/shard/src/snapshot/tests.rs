@@ -4,7 +4,9 @@ use super::section::Section;
 use super::{SNAPSHOT_VERSION, SnapshotError};
 use crate::apply::Shard;
 use crate::catalog::{Listing, StoredUser};
-use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder};
+use crate::command::{
+    BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder, RecordSizes,
+};
 use crate::command::{BatchTime, CreateQueue, Feed, NewLink, Settle, SettleItem, SettleKind, StartPolicy, Times};
 use crate::record::NewRecord;
 use crate::retention::Kept;
@@ -45,7 +47,7 @@ fn small() -> Shard {
         has_headers: false,
         body: b"v",
     };
-    run.add_timed(TOPIC, Partition::ZERO, (10, 10), &record, Times { delay_ms: 500, ttl_ms: 900 });
+    run.add_timed(TOPIC, Partition::ZERO, RecordSizes::of_value(10), &record, Times { delay_ms: 500, ttl_ms: 900 });
     builder.add_run(&run.take().expect("four"));
     builder.add(&deliver(2));
     builder.add(&deliver(2));

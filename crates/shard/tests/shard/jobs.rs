@@ -6,8 +6,8 @@ use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     Applied, BatchBuilder, BatchTime, ChangeJob, Command, CreateGroup, Defaults, Effect, Grant, JobAction, JobCode,
-    Outcome, PublishRunBuilder, Refusal, Setting, SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy, Take,
-    Times, Trim,
+    Outcome, PublishRunBuilder, RecordSizes, Refusal, Setting, SettingsPatch, SettleItem, SettleKind, Shard,
+    StartPolicy, Take, Times, Trim,
 };
 use mortarmq_types::{
     Cause, ClusterTime, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation, TopicTime,
@@ -63,7 +63,7 @@ impl Queue {
         };
         let mut run = PublishRunBuilder::default();
         for _ in 0..count {
-            run.add_timed(TOPIC, Partition::ANY, (1, 1), &record, Times { delay_ms, ttl_ms: 0 });
+            run.add_timed(TOPIC, Partition::ANY, RecordSizes::of_value(1), &record, Times { delay_ms, ttl_ms: 0 });
         }
 
         let mut batch = BatchBuilder::default();

@@ -10,8 +10,8 @@ use mortarmq_shard::command::{CreateTopic, Deliver, PublishExtras, Settle, Times
 use mortarmq_shard::idempotency::IdempotencyKey;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    BatchBuilder, BatchTime, Command, Defaults, Grant, JoinGroup, NewLink, PublishRunBuilder, Setting, SettingsPatch,
-    SettleItem, SettleKind, Shard, StartPolicy,
+    BatchBuilder, BatchTime, Command, Defaults, Grant, JoinGroup, NewLink, PublishRunBuilder, RecordSizes, Setting,
+    SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -300,7 +300,7 @@ fn per_entry(kind: usize) -> u64 {
             run.add_asked(
                 TOPIC,
                 Partition::ANY,
-                (5, 5),
+                RecordSizes::of_value(5),
                 &record,
                 PublishExtras { times, idempotency_key, ..Default::default() },
             );

@@ -6,7 +6,7 @@ use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     Applied, BatchBuilder, BatchTime, Command, Defaults, DeliverEffect, Effect, Grant, JoinGroup, PublishRunBuilder,
-    Setting, SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy, Times,
+    RecordSizes, Setting, SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy, Times,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -44,7 +44,7 @@ impl Leader {
         for _ in 0..count {
             let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
             let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: b"value" };
-            run.add_timed(TOPIC, Partition::ZERO, (5, 5), &record, Times { delay_ms, ttl_ms: 0 });
+            run.add_timed(TOPIC, Partition::ZERO, RecordSizes::of_value(5), &record, Times { delay_ms, ttl_ms: 0 });
         }
         self.batch.add_run(&run.take().expect("at least one"));
     }

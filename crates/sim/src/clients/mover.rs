@@ -15,7 +15,7 @@ use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{NewRecord, Record};
 use mortarmq_shard::{
     EndMove, IdempotencyKey, LeaseStyle, MoveStatus, MoveTask, Profile, PublishExtras, PublishRun, PublishRunBuilder,
-    Published, Setting, SettleKind, StartMove,
+    Published, RecordSizes, Setting, SettleKind, StartMove,
 };
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
@@ -258,7 +258,7 @@ fn job_publish(topic: TopicIncarnation, message: u64) -> PublishRun {
     let idempotency_key = Some(IdempotencyKey::of(&message.to_le_bytes()));
     let extras = PublishExtras { idempotency_key, ..PublishExtras::default() };
     let mut run = PublishRunBuilder::default();
-    run.add_asked(topic, Partition::ANY, (payload_bytes, value_bytes), &record, extras);
+    run.add_asked(topic, Partition::ANY, RecordSizes { payload_bytes, value_bytes }, &record, extras);
     run.take().expect("one message")
 }
 

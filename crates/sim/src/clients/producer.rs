@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Reply, Request, Response};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRun, PublishRunBuilder, Published, Times};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRun, PublishRunBuilder, Published, RecordSizes, Times};
 use mortarmq_types::{CommitIndex, ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -167,7 +167,7 @@ impl Producer {
                     .then(|| IdempotencyKey::of(format!("m{}", sent.message).as_bytes()));
                 let partition = self.partition_of(sent, plan);
                 (
-                    (payload_bytes, value_bytes),
+                    RecordSizes { payload_bytes, value_bytes },
                     record,
                     PublishExtras { times: sent.times, idempotency_key, partition, ..PublishExtras::default() },
                 )

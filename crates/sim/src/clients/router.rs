@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use mortarmq_node::{Call, CallResponse, GroupName, Receive, Received, Settlement};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{NewRecord, Record};
-use mortarmq_shard::{LeaseStyle, NewRoute, PublishRun, PublishRunBuilder, RouteResult, Routed, SettleKind, Times};
+use mortarmq_shard::{
+    LeaseStyle, NewRoute, PublishRun, PublishRunBuilder, RecordSizes, RouteResult, Routed, SettleKind, Times,
+};
 use mortarmq_types::TopicIncarnation;
 use mortarmq_util::Rng;
 
@@ -103,7 +105,7 @@ impl Router {
         let route = NewRoute {
             unresolved: stream.is_multiple_of(2).then_some(0),
             times: Times { delay_ms: 0, ttl_ms: message.ttl_ms },
-            ..NewRoute::new(EXCHANGE, &keys, record, (value.len() as u32, value.len() as u32))
+            ..NewRoute::new(EXCHANGE, &keys, record, RecordSizes::of_value(value.len() as u32))
         };
 
         let mut run = PublishRunBuilder::default();

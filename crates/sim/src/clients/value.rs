@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use mortarmq_shard::record::{NewRecord, Record};
-use mortarmq_shard::{PublishExtras, PublishRun, PublishRunBuilder};
+use mortarmq_shard::{PublishExtras, PublishRun, PublishRunBuilder, RecordSizes};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::RecordBody;
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,7 +40,7 @@ pub(crate) fn filler(
         NewRecord { producer_id, producer_seq: ProducerSeq::new(seq), key: &[], has_headers: false, body: &body };
 
     let mut run = PublishRunBuilder::default();
-    run.add_asked(topic, requested, (0, 0), &record, extras);
+    run.add_asked(topic, requested, RecordSizes::of_value(0), &record, extras);
     run.take().expect("one message")
 }
 

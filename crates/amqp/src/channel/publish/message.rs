@@ -6,7 +6,7 @@ use amq_protocol::protocol::basic;
 use amq_protocol::types::ShortString;
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{NewRoute, Times};
+use mortarmq_shard::{NewRoute, RecordSizes, Times};
 use mortarmq_types::ProducerSeq;
 use mortarmq_wire::RecordBody;
 
@@ -176,7 +176,12 @@ impl Message {
             priority: self.priority,
             unresolved: Some(u16::try_from(unresolved).expect("a window or a transaction has at most 1,024 messages")),
             times: Times { delay_ms: 0, ttl_ms: self.ttl_ms },
-            ..NewRoute::new(&self.address.entry, keys, record, (self.payload_bytes, self.body_bytes))
+            ..NewRoute::new(
+                &self.address.entry,
+                keys,
+                record,
+                RecordSizes { payload_bytes: self.payload_bytes, value_bytes: self.body_bytes },
+            )
         }
     }
 

@@ -13,7 +13,9 @@ use mortarmq_node::{
     QueryReply, QueryResponse, ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
 };
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{PublishRun, PublishRunBuilder, SettleItem, SettleKind, StartPolicy, StateSnapshot, Times};
+use mortarmq_shard::{
+    PublishRun, PublishRunBuilder, RecordSizes, SettleItem, SettleKind, StartPolicy, StateSnapshot, Times,
+};
 use mortarmq_storage::{
     CheckpointMeta, Covered, Disk, Identity, IdentityState, Journal, JournalBatch, JournalOptions, MemoryDisk,
     RecoverStop, SegmentOptions, SegmentReader, SegmentWriter, has_data, load_checkpoint,
@@ -584,7 +586,7 @@ pub(crate) fn publish_timed(
         };
         let value_bytes = u32::try_from(value.len()).expect("small");
         let payload_bytes = value_bytes + u32::try_from(key.len()).expect("small");
-        run.add_timed(topic, Partition::ANY, (payload_bytes, value_bytes), &record, times);
+        run.add_timed(topic, Partition::ANY, RecordSizes { payload_bytes, value_bytes }, &record, times);
     }
     Request::Publish(run.take().expect("at least one number"))
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, BytesMut};
 use mortarmq_node::{ErrorCode, Query, QueryResponse, Request, Response};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, RecordSizes};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
@@ -28,7 +28,7 @@ fn publish_once(topic: TopicIncarnation, producer: (u64, u64), keys: &[u64], tex
         let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: &body };
         let once = Some(IdempotencyKey::of(format!("key {key}").as_bytes()));
         let asked = PublishExtras { idempotency_key: once, ..PublishExtras::default() };
-        run.add_asked(topic, Partition::ANY, (4, 4), &record, asked);
+        run.add_asked(topic, Partition::ANY, RecordSizes::of_value(4), &record, asked);
     }
     Request::Publish(run.take().expect("at least one key"))
 }

@@ -6,7 +6,7 @@ use mortarmq_node::{
 };
 use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{ExchangeCommand, NewRoute, PublishRun, PublishRunBuilder, SettleKind};
+use mortarmq_shard::{ExchangeCommand, NewRoute, PublishRun, PublishRunBuilder, RecordSizes, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::TopicIncarnation;
 
@@ -209,8 +209,11 @@ fn routes(numbers: std::ops::Range<u64>, zeros: usize) -> PublishRun {
 
         let record =
             NewRecord { producer_id: 7.into(), producer_seq: number.into(), key: b"", has_headers: false, body: &body };
-        run.add_route(&NewRoute { unresolved: Some(9), ..NewRoute::new("events", &[b"key"], record, (size, size)) })
-            .unwrap();
+        run.add_route(&NewRoute {
+            unresolved: Some(9),
+            ..NewRoute::new("events", &[b"key"], record, RecordSizes::of_value(size))
+        })
+        .unwrap();
     }
     run.take().unwrap()
 }

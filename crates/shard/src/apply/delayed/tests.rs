@@ -1,7 +1,9 @@
 //! Contract tests of message delays and TTLs. Each test applies batches as a leader would.
 
 use crate::apply::{Applied, Shard};
-use crate::command::{BatchBuilder, ChangeTopic, Command, CreateTopic, Deliver, Grant, JoinGroup, PublishRunBuilder};
+use crate::command::{
+    BatchBuilder, ChangeTopic, Command, CreateTopic, Deliver, Grant, JoinGroup, PublishRunBuilder, RecordSizes,
+};
 use crate::command::{BatchTime, IndexRange, SeekTarget, Settle, SettleItem, SettleKind, StartPolicy, Times};
 use crate::effect::Effect;
 use crate::ledger::{LedgerEvent, LedgerKind};
@@ -63,7 +65,7 @@ impl Bench {
     fn publish(&mut self, number: u64, key: &[u8], delay_ms: u64, ttl_ms: u64) -> Outcome {
         let mut run = PublishRunBuilder::default();
         let times = Times { delay_ms, ttl_ms };
-        run.add_timed(TOPIC, Partition::ANY, (10, 10), &record(number, key), times);
+        run.add_timed(TOPIC, Partition::ANY, RecordSizes::of_value(10), &record(number, key), times);
         let mut builder = BatchBuilder::default();
         builder.add_run(&run.take().expect("one"));
         self.apply(&mut builder).outcomes.remove(0)
@@ -73,7 +75,7 @@ impl Bench {
         let mut run = PublishRunBuilder::default();
         let records: Vec<_> = delays_ms
             .iter()
-            .map(|delay_ms| ((9, 9), record(0, b""), Times { delay_ms: *delay_ms, ttl_ms: 0 }))
+            .map(|delay_ms| (RecordSizes::of_value(9), record(0, b""), Times { delay_ms: *delay_ms, ttl_ms: 0 }))
             .collect();
         run.add_timed_batch(TOPIC, Partition::ANY, ProducerId::ZERO, records.into_iter());
         let mut builder = BatchBuilder::default();
@@ -344,7 +346,7 @@ fn p4_a_message_that_is_due_in_a_new_partition_stays_for_the_group_that_has_not_
     bench.run(&[Command::ChangeTopic(ChangeTopic { topic: TOPIC, settings })]);
     let mut run = PublishRunBuilder::default();
     let times = Times { delay_ms: 100, ttl_ms: 0 };
-    run.add_timed(TOPIC, Partition::from_index(1), (10, 10), &record(0, b""), times);
+    run.add_timed(TOPIC, Partition::from_index(1), RecordSizes::of_value(10), &record(0, b""), times);
     let mut builder = BatchBuilder::default();
     builder.add_run(&run.take().expect("one"));
     bench.apply(&mut builder);

@@ -4,7 +4,7 @@ use super::{Bench, TOPIC};
 use crate::catalog::USERS_MAX;
 use crate::command::{
     BatchBuilder, BatchTime, ChangeQueue, ChangeUser, Command, CreateGroup, CreateQueue, CreateTopic, NextSchema,
-    PublishExtras, PublishRunBuilder, StartPolicy, UserChange,
+    PublishExtras, PublishRunBuilder, RecordSizes, StartPolicy, UserChange,
 };
 use crate::outcome::{Outcome, Refusal};
 use crate::record::NewRecord;
@@ -194,7 +194,7 @@ fn p10_a_record_with_its_own_partition_opens_no_producer_stream_for_an_unknown_o
     let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: b"v" };
     let extras = PublishExtras { partition: Some(Partition::ZERO), ..PublishExtras::default() };
     let (mut run, mut builder) = (PublishRunBuilder::default(), BatchBuilder::default());
-    run.add_asked(TOPIC, requested, (1, 1), &record, extras);
+    run.add_asked(TOPIC, requested, RecordSizes::of_value(1), &record, extras);
     builder.add_run(&run.take().expect("one was added"));
     let outcomes = bench.apply(&mut builder, 0).outcomes;
     bench.assert_restores();

@@ -9,8 +9,8 @@ use super::routes::{bind, exchange, keyed, topic};
 use super::{Bench, MEMBER, PATH, Shard, TOPIC, join, run_to};
 use crate::command::{
     BatchBuilder, ChangeQueue, ChangeTopic, Command, Commit, Deliver, Editor, FamilyCommand, Feed, Grant, Import,
-    MoveStep, NewLink, NewRoute, PublishRunBuilder, RecurringAction, RecurringCommand, Route, Settle, SettleItem,
-    SettleKind, StartMove, Take, Times,
+    MoveStep, NewLink, NewRoute, PublishRunBuilder, RecordSizes, RecurringAction, RecurringCommand, Route, Settle,
+    SettleItem, SettleKind, StartMove, Take, Times,
 };
 use crate::exchange::{ExchangeType, Routed};
 use crate::family::{Entity, Family, Image, MOVES_MAX, MoveError};
@@ -83,7 +83,7 @@ impl Bench {
         let record =
             NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: b"v" };
         let mut run = PublishRunBuilder::default();
-        run.add_timed(topic, Partition::ANY, (1, 1), &record, times);
+        run.add_timed(topic, Partition::ANY, RecordSizes::of_value(1), &record, times);
 
         let mut batch = BatchBuilder::default();
         batch.add_run(&run.take().unwrap());

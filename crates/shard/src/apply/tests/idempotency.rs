@@ -3,7 +3,9 @@
 
 use super::{Bench, MEMBER, PATH, TOPIC, join, stored};
 use crate::apply::Shard;
-use crate::command::{BatchBuilder, Command, CreateTopic, PublishExtras, PublishRunBuilder, SettleKind, Times};
+use crate::command::{
+    BatchBuilder, Command, CreateTopic, PublishExtras, PublishRunBuilder, RecordSizes, SettleKind, Times,
+};
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
 use crate::outcome::{Outcome, Refusal};
@@ -28,7 +30,7 @@ impl Bench {
     /// Publishes under an idempotency key.
     fn publish_once(&mut self, key: &str, (producer, number): (u64, u64), body: &[u8]) -> Outcome {
         let mut run = PublishRunBuilder::default();
-        run.add_asked(TOPIC, Partition::ANY, (9, 9), &record(producer, number, body), under(key));
+        run.add_asked(TOPIC, Partition::ANY, RecordSizes::of_value(9), &record(producer, number, body), under(key));
         let mut builder = BatchBuilder::default();
         builder.add_run(&run.take().expect("one"));
         self.apply(&mut builder, 0).outcomes.remove(0)
@@ -38,8 +40,10 @@ impl Bench {
     fn publish_all_once(&mut self, keys: &[&str], first: Option<u64>) -> Result<Vec<(u64, bool)>, Refusal> {
         let producer = if first.is_some() { 9 } else { 0 };
         let number = |place: u64| first.map_or(0, |first| first + place);
-        let records: Vec<_> =
-            (0..).zip(keys).map(|(place, key)| ((1, 1), record(producer, number(place), b"x"), under(key))).collect();
+        let records: Vec<_> = (0..)
+            .zip(keys)
+            .map(|(place, key)| (RecordSizes::of_value(1), record(producer, number(place), b"x"), under(key)))
+            .collect();
         let mut run = PublishRunBuilder::default();
         run.add_asked_batch(TOPIC, Partition::ANY, ProducerId::new(producer), records.into_iter());
         let mut builder = BatchBuilder::default();
@@ -102,7 +106,7 @@ fn p3_the_scope_of_a_key_is_its_topic_and_a_topic_made_again_knows_nothing_of_th
     let send = |bench: &mut Bench, topic: u64| {
         let mut run = PublishRunBuilder::default();
         let topic = TopicIncarnation::new(topic);
-        run.add_asked(topic, Partition::ANY, (9, 9), &record(0, 0, b"x"), under("once"));
+        run.add_asked(topic, Partition::ANY, RecordSizes::of_value(9), &record(0, 0, b"x"), under("once"));
         let mut builder = BatchBuilder::default();
         builder.add_run(&run.take().expect("one"));
         bench.apply(&mut builder, 0).outcomes.remove(0)
@@ -162,7 +166,7 @@ fn rule_9_p3_at_the_bound_what_is_new_is_refused_by_name_and_nothing_inside_its_
     let late = PublishExtras { times: Times { delay_ms: 5, ttl_ms: 0 }, ..PublishExtras::default() };
     let delayed = |bench: &mut Bench| {
         let mut run = PublishRunBuilder::default();
-        run.add_asked(TOPIC, Partition::ANY, (9, 9), &record(0, 0, b"x"), late);
+        run.add_asked(TOPIC, Partition::ANY, RecordSizes::of_value(9), &record(0, 0, b"x"), late);
         let mut builder = BatchBuilder::default();
         builder.add_run(&run.take().expect("one"));
         bench.apply(&mut builder, 0).outcomes.remove(0)

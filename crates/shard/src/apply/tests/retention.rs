@@ -5,7 +5,9 @@ mod unfinished;
 
 use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::apply::{Applied, Shard};
-use crate::command::{BatchBuilder, Command, CreateTopic, DeadLetter, EndMember, PublishRunBuilder, Redrive};
+use crate::command::{
+    BatchBuilder, Command, CreateTopic, DeadLetter, EndMember, PublishRunBuilder, RecordSizes, Redrive,
+};
 use crate::command::{STEPS_MAX, SeekTarget, Settle, SettleItem, SettleKind, Times, Trim};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
@@ -87,7 +89,7 @@ impl Bench {
         let mut run = PublishRunBuilder::default();
         let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
         let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: value };
-        (0..count).for_each(|_| run.add_timed(TOPIC, Partition::ANY, (10, 10), &record, times));
+        (0..count).for_each(|_| run.add_timed(TOPIC, Partition::ANY, RecordSizes::of_value(10), &record, times));
         let mut builder = BatchBuilder::default();
         builder.add_run(&run.take().expect("at least one"));
         self.apply(&mut builder, 0);

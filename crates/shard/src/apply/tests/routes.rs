@@ -6,7 +6,7 @@ use mortarmq_types::{ProducerId, TopicIncarnation};
 use super::{Bench, Shard, run, run_to};
 use crate::command::{
     Batch, BatchBuilder, BatchTime, Command, CreateTopic, ExchangeCommand, NewRoute, PublishRun, PublishRunBuilder,
-    Route, Times,
+    RecordSizes, Route, Times,
 };
 use crate::exchange::{
     Binding, COPIES_MAX, Destination, EXCHANGES_MAX, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeSettings,
@@ -75,7 +75,7 @@ fn bind_to(binding: Binding) -> Command {
 fn message(producer: u64, number: u64) -> NewRoute<'static> {
     let producer_id = ProducerId::new(producer);
     let record = NewRecord { producer_id, producer_seq: number.into(), key: b"", has_headers: false, body: b"v" };
-    NewRoute::new("x", &[b"k"], record, (1, 1))
+    NewRoute::new("x", &[b"k"], record, RecordSizes::of_value(1))
 }
 
 pub(super) fn keyed(key: u128) -> NewRoute<'static> {
@@ -210,7 +210,7 @@ fn wildcards_take_bounded_steps() {
 #[test]
 fn copies_are_limited() {
     let mut bench = Bench::fanout(Defaults::BUILD);
-    let sized = |bytes| NewRoute { sizes: (bytes, 1), ..message(0, 0) };
+    let sized = |bytes| NewRoute { sizes: RecordSizes { payload_bytes: bytes, value_bytes: 1 }, ..message(0, 0) };
     assert_eq!(bench.send_route(sized(128 << 20)), first(BOTH));
     assert_eq!(bench.send_route(sized((128 << 20) + 1)), too_large("bytes of copies", 256 << 20));
 
@@ -287,7 +287,7 @@ fn golden_commands() {
         priority: 5,
         unresolved: Some(3),
         unrelated: 2,
-        sizes: (10, 10),
+        sizes: RecordSizes::of_value(10),
         ..message(9, 1)
     };
     let publish = run(1..2, b"", b"v").take().unwrap().commands;

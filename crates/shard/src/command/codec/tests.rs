@@ -3,8 +3,8 @@
 use crate::command::{
     Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
     CreateGroup, CreateQueue, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, EndRevocation, Feed, Grant,
-    IndexRange, JoinGroup, NewLink, NextSchema, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget,
-    SetPaused, Settle, SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
+    IndexRange, JoinGroup, NewLink, NextSchema, PublishExtras, PublishRunBuilder, RecordSizes, Redrive, ResumeMember,
+    SeekTarget, SetPaused, Settle, SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
 };
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
@@ -18,6 +18,8 @@ use mortarmq_types::{
     WallTime,
 };
 use proptest::prelude::{any, prop, proptest};
+
+const SIZES: RecordSizes = RecordSizes { payload_bytes: 3, value_bytes: 2 };
 
 fn patch(values: &[(Setting, u64)]) -> SettingsPatch {
     SettingsPatch::of(values.to_vec())
@@ -272,11 +274,11 @@ fn batch_of_version_2() -> Bytes {
     add_transaction(&mut builder, SettleKind::Ack);
     let (topic, partition, plain) = (TopicIncarnation::new(1), Some(Partition::new(3)), PublishExtras::default());
     let mut run = PublishRunBuilder::default();
-    run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { partition, ..plain });
-    run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { schema_version: 5, ..plain });
+    run.add_asked(topic, Partition::ANY, SIZES, &record(6), PublishExtras { partition, ..plain });
+    run.add_asked(topic, Partition::ANY, SIZES, &record(6), PublishExtras { schema_version: 5, ..plain });
     let (times, idempotency_key) = (Times { delay_ms: 60, ttl_ms: 90 }, Some(IdempotencyKey::of(b"order-7")));
     let all = PublishExtras { times, idempotency_key, partition, schema_version: 5, ..plain };
-    run.add_asked_batch(topic, Partition::ANY, ProducerId::new(9), [((3, 2), record(6), all)].into_iter());
+    run.add_asked_batch(topic, Partition::ANY, ProducerId::new(9), [(SIZES, record(6), all)].into_iter());
     builder.add_run(&run.take().expect("three commands were added"));
     builder.close(stamp())
 }
@@ -318,11 +320,11 @@ fn batch_of_all() -> Bytes {
     let topic = TopicIncarnation::new(1);
     run.add(topic, Partition::ANY, 3, 2, &record(1));
     run.add_batch(topic, Partition::ANY, ProducerId::new(9), [2, 3].map(|number| (3, 2, record(number))).into_iter());
-    run.add_timed(topic, Partition::ANY, (3, 2), &record(4), Times { delay_ms: 60_000, ttl_ms: 90_000 });
-    let late = |number| ((3, 2), record(number), Times { ttl_ms: 7, ..Times::default() });
+    run.add_timed(topic, Partition::ANY, SIZES, &record(4), Times { delay_ms: 60_000, ttl_ms: 90_000 });
+    let late = |number| (SIZES, record(number), Times { ttl_ms: 7, ..Times::default() });
     run.add_timed_batch(topic, Partition::ANY, ProducerId::new(9), [5].map(late).into_iter());
     let once = PublishExtras { idempotency_key: Some(IdempotencyKey::of(b"order-7")), ..PublishExtras::default() };
-    run.add_asked(topic, Partition::ANY, (3, 2), &record(6), once);
+    run.add_asked(topic, Partition::ANY, SIZES, &record(6), once);
     builder.add_run(&run.take().expect("five commands were added"));
     builder.close(stamp())
 }
@@ -359,7 +361,7 @@ fn p11_times_that_say_nothing_or_are_not_known_are_refused() {
     let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
     let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: b"v" };
     let times = Times { delay_ms: 1, ttl_ms: 1 };
-    run.add_timed(TopicIncarnation::new(1), Partition::ANY, (1, 1), &record, times);
+    run.add_timed(TopicIncarnation::new(1), Partition::ANY, RecordSizes::of_value(1), &record, times);
     let mut builder = BatchBuilder::default();
     builder.add_run(&run.take().expect("one"));
     let whole = builder.close(stamp()).to_vec();
@@ -389,7 +391,7 @@ fn alternate_key_keeps_its_encoding() {
     let alternate_key = Some(IdempotencyKey::new(u128::from_be_bytes(*b"0123456789abcdef")));
     let extras = PublishExtras { alternate_key, ..PublishExtras::default() };
     let mut run = PublishRunBuilder::default();
-    run.add_asked(TopicIncarnation::new(1), Partition::ANY, (3, 2), &record(6), extras);
+    run.add_asked(TopicIncarnation::new(1), Partition::ANY, SIZES, &record(6), extras);
 
     let run = run.take().expect("a publish was added");
     assert!(run.commands.ends_with(b"\x200123456789abcdef") && run.check().is_ok(), "{run:?}");

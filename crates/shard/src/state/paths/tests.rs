@@ -3,8 +3,8 @@
 use super::{Gone, Remains};
 use crate::apply::{Applied, Shard};
 use crate::command::{
-    BatchBuilder, BatchTime, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder, STEPS_MAX,
-    Settle, SettleItem, SettleKind, StartPolicy,
+    BatchBuilder, BatchTime, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder,
+    RecordSizes, STEPS_MAX, Settle, SettleItem, SettleKind, StartPolicy,
 };
 use crate::effect::Effect;
 use crate::idempotency::IdempotencyKey;
@@ -55,7 +55,7 @@ impl Bench {
                 idempotency_key: key,
                 ..PublishExtras::default()
             };
-            run.add_asked(topic, Partition::ANY, (10, 10), &record, asked);
+            run.add_asked(topic, Partition::ANY, RecordSizes::of_value(10), &record, asked);
         }
         let mut builder = BatchBuilder::default();
         builder.add_run(&run.take().expect("at least one"));

@@ -11,8 +11,8 @@ use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     Applied, BatchBuilder, BatchTime, ChangeJob, ChangeTopic, Command, CreateGroup, DeadLetter, Defaults, Effect,
-    Grant, IndexRange, JobAction, Outcome, PublishRunBuilder, Redrive, Refusal, SeekTarget, Setting, SettingsPatch,
-    SettleItem, SettleKind, Shard, StartPolicy, Take, Times, Topic, Trim,
+    Grant, IndexRange, JobAction, Outcome, PublishRunBuilder, RecordSizes, Redrive, Refusal, SeekTarget, Setting,
+    SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy, Take, Times, Topic, Trim,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -110,7 +110,13 @@ impl History {
             let times =
                 Times { delay_ms: *self.rng.pick(&[0, 0, 0, 150, 900]), ttl_ms: *self.rng.pick(&[0, 0, 1, 700]) };
             let mut run = PublishRunBuilder::default();
-            run.add_timed(TOPIC, self.any_partition(), (size, 1), &record, times);
+            run.add_timed(
+                TOPIC,
+                self.any_partition(),
+                RecordSizes { payload_bytes: size, value_bytes: 1 },
+                &record,
+                times,
+            );
 
             let ready = self.ready();
             let is_counted = self.has_passed_due();

@@ -27,8 +27,8 @@ use mortarmq_shard::command::{
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, Command, DefaultKey, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
-    NodeRow, NodeStatus, NodeTable, PublishRun, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem,
-    SettleKind, StartPolicy, Take, Times,
+    NodeRow, NodeStatus, NodeTable, PublishRun, PublishRunBuilder, RecordSizes, SeekTarget, Setting, SettingsPatch,
+    SettleItem, SettleKind, StartPolicy, Take, Times,
 };
 use mortarmq_types::{
     CommitIndex, DeliveryId, MemberId, NodeId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -751,7 +751,7 @@ fn publish_run(
         let partition = record.partition.filter(|_| is_version_2);
         let schema_version = current ^ u32::from(record.is_stale && is_version_2);
         (
-            (record.size, value_bytes),
+            RecordSizes { payload_bytes: record.size, value_bytes },
             sent,
             PublishExtras { times: record.times, idempotency_key, alternate_key: None, partition, schema_version },
         )

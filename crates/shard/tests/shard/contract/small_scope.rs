@@ -22,7 +22,8 @@ use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     Applied, BatchBuilder, BatchTime, Command, DeadLetterCode, Effect, Grant, JoinGroup, Outcome, PublishRunBuilder,
-    SeekTarget, Setting, SettingsPatch, SettleCode, SettleItem, SettleKind, Shard, StartPolicy, State, Times,
+    RecordSizes, SeekTarget, Setting, SettingsPatch, SettleCode, SettleItem, SettleKind, Shard, StartPolicy, State,
+    Times,
 };
 use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq,
@@ -203,7 +204,7 @@ impl World {
                 let record = NewRecord { producer_id, producer_seq, key, has_headers: false, body: &body };
                 let mut run = PublishRunBuilder::default();
                 let times = Times { delay_ms, ttl_ms: 0 };
-                run.add_timed(TopicIncarnation::new(1), Partition::ANY, (8, 8), &record, times);
+                run.add_timed(TopicIncarnation::new(1), Partition::ANY, RecordSizes::of_value(8), &record, times);
                 builder.add_run(&run.take().expect("one was added"));
             }
             Action::Deliver { member, messages } => {

@@ -10,8 +10,9 @@ use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CreateGroup, CreateQueue,
     DefaultKey, Defaults, DefaultsPatch, EndMove, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
-    MoveMessages, MoveStatus, MovedMessage, NewLink, NextSchema, Profile, PublishExtras, PublishRunBuilder, SeekTarget,
-    Setting, SettingsPatch, SettleItem, SettleKind, StartMove, StartPolicy, State, Take, Times, Trim, UserChange,
+    MoveMessages, MoveStatus, MovedMessage, NewLink, NextSchema, Profile, PublishExtras, PublishRunBuilder,
+    RecordSizes, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartMove, StartPolicy, State, Take,
+    Times, Trim, UserChange,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -343,11 +344,18 @@ fn publish(random: &mut Rng, state: &State, builder: &mut BatchBuilder) {
     if random.below(3) == 0 {
         let first = random.below(30);
         let numbers = first..first + 1 + random.below(5);
-        let records: Vec<_> =
-            numbers.map(|at| ((bytes, 1), record(at * 3 + first % 3), extras(random, version))).collect();
+        let records: Vec<_> = numbers
+            .map(|at| {
+                (
+                    RecordSizes { payload_bytes: bytes, value_bytes: 1 },
+                    record(at * 3 + first % 3),
+                    extras(random, version),
+                )
+            })
+            .collect();
         run.add_asked_batch(topic, random.partition(), ProducerId::new(first % 3), records.into_iter());
     } else {
-        let sizes = (bytes, random.number_32(9));
+        let sizes = RecordSizes { payload_bytes: bytes, value_bytes: random.number_32(9) };
         let asked = extras(random, version);
         run.add_asked(topic, random.partition(), sizes, &record(random.below(60)), asked);
     }
@@ -394,7 +402,7 @@ fn publish_next(random: &mut Rng, state: &State, builder: &mut BatchBuilder) {
         let (producer_id, producer_seq) = (ProducerId::new(producer_id), ProducerSeq::new(producer_seq));
         let record = NewRecord { producer_id, producer_seq, key, has_headers: false, body: b"not looked at" };
         let asked = extras(random, version);
-        run.add_asked(topic, random.partition(), (9, 9), &record, asked);
+        run.add_asked(topic, random.partition(), RecordSizes::of_value(9), &record, asked);
     }
     builder.add_run(&run.take().expect("one was added"));
 }

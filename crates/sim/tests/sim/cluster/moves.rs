@@ -11,7 +11,7 @@ use mortarmq_shard::family::{Entity, Family};
 use mortarmq_shard::placement::Decision;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    ExchangeCommand, LeaseStyle, NewLink, NewRoute, Profile, PublishRun, PublishRunBuilder, SettleKind,
+    ExchangeCommand, LeaseStyle, NewLink, NewRoute, Profile, PublishRun, PublishRunBuilder, RecordSizes, SettleKind,
 };
 use mortarmq_sim::fleet::{Fleet, MoveStage};
 use mortarmq_types::{ConnectionId, Mutant, Partition, Seq, TopicIncarnation};
@@ -354,7 +354,7 @@ fn routes(all: &[(u16, &str, &[&[u8]], u16)]) -> PublishRun {
         run.add_route(&NewRoute {
             unresolved: Some(number - 1),
             unrelated,
-            ..NewRoute::new(exchange, keys, record, (0, 0))
+            ..NewRoute::new(exchange, keys, record, RecordSizes::of_value(0))
         })
         .unwrap();
     }

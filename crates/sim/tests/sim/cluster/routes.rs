@@ -6,7 +6,7 @@ use mortarmq_node::{
 };
 use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{ExchangeCommand, NewRoute, PublishRun, PublishRunBuilder, SettleKind};
+use mortarmq_shard::{ExchangeCommand, NewRoute, PublishRun, PublishRunBuilder, RecordSizes, SettleKind};
 use mortarmq_sim::plan::Settings;
 use mortarmq_sim::script::Script;
 
@@ -81,7 +81,11 @@ pub(super) fn route(number: u64) -> PublishRun {
         NewRecord { producer_id: 1.into(), producer_seq: number.into(), key: b"", has_headers: false, body: &[0; 6] };
 
     let mut run = PublishRunBuilder::default();
-    run.add_route(&NewRoute { unresolved: Some(0), ..NewRoute::new("events", &[b"key"], record, (0, 0)) }).unwrap();
+    run.add_route(&NewRoute {
+        unresolved: Some(0),
+        ..NewRoute::new("events", &[b"key"], record, RecordSizes::of_value(0))
+    })
+    .unwrap();
     run.take().unwrap()
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_delivery::JobState;
 use mortarmq_shard::command::{CreateTopic, Forward, Hop};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{Command, Effect, NewRoute, Route, SeekTarget, Setting, SettingsPatch, Trim};
+use mortarmq_shard::{Command, Effect, NewRoute, RecordSizes, Route, SeekTarget, Setting, SettingsPatch, Trim};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 
 use super::{History, TOPIC};
@@ -139,5 +139,8 @@ fn hop(keys: &[&str], skipped: &str) -> Hop {
         body: b"",
     };
 
-    Hop { route: Route::new(&NewRoute::new("", &keys, record, (1, 1))).unwrap(), skipped: vec![skipped.to_owned()] }
+    Hop {
+        route: Route::new(&NewRoute::new("", &keys, record, RecordSizes::of_value(1))).unwrap(),
+        skipped: vec![skipped.to_owned()],
+    }
 }

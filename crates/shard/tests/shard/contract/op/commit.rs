@@ -2,7 +2,7 @@
 
 use mortarmq_shard::command::{Commit, Settle};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{BatchBuilder, Command, NewRoute, Route};
+use mortarmq_shard::{BatchBuilder, Command, NewRoute, RecordSizes, Route};
 use mortarmq_types::ProducerId;
 use mortarmq_util::Rng;
 
@@ -50,6 +50,7 @@ fn route(producer_id: ProducerId, number: u64, random: &mut Rng) -> Route {
 
     let producer_seq = if producer_id == ProducerId::ZERO { 0 } else { number }.into();
     let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: true, body: &[0; 8] };
-    let route = NewRoute { unresolved: Some(0), ..NewRoute::new(&exchange, &keys, record, (size, size)) };
+    let route =
+        NewRoute { unresolved: Some(0), ..NewRoute::new(&exchange, &keys, record, RecordSizes::of_value(size)) };
     Route::new(&route).expect("the key is short")
 }

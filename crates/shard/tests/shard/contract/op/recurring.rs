@@ -3,7 +3,7 @@
 use mortarmq_shard::command::{Editor, Occurrence, RecurringAction, RecurringCommand};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::recurring::{Definition, Recurring, Timing, Validation};
-use mortarmq_shard::{Command, PublishExtras, PublishRunBuilder};
+use mortarmq_shard::{Command, PublishExtras, PublishRunBuilder, RecordSizes};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation, WallTime};
 use mortarmq_util::Rng;
 
@@ -48,7 +48,13 @@ fn occurrence(random: &mut Rng, topic: TopicIncarnation, stored: &Recurring, sch
         body,
     };
     let mut run = PublishRunBuilder::default();
-    run.add_asked(topic, Partition::ANY, (1, 1), &record, PublishExtras { schema_version, ..PublishExtras::default() });
+    run.add_asked(
+        topic,
+        Partition::ANY,
+        RecordSizes::of_value(1),
+        &record,
+        PublishExtras { schema_version, ..PublishExtras::default() },
+    );
 
     let missed = random.below(3);
     let at = stored.turn.at.after_ms(missed);

@@ -2,7 +2,7 @@
 
 use mortarmq_shard::exchange::{Binding, Destination, ExchangeDefinition, ExchangeSettings, ExchangeType, MatchMode};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{Command, ExchangeCommand, IdempotencyKey, NewRoute, Route, Times};
+use mortarmq_shard::{Command, ExchangeCommand, IdempotencyKey, NewRoute, RecordSizes, Route, Times};
 use mortarmq_types::ProducerId;
 use mortarmq_util::Rng;
 
@@ -90,7 +90,7 @@ fn route(model: &Model, exchange: &str, random: &mut Rng) -> Command {
         unresolved,
         times: Times { delay_ms: *random.pick(&[0, 0, 0, 0, 0, 500]), ttl_ms: *random.pick(&[0, 0, 1000, 2000]) },
         idempotency_key: random.one_in(6).then(|| IdempotencyKey::new(random.below(3).into())),
-        ..NewRoute::new(exchange, &keys, record, (size, size))
+        ..NewRoute::new(exchange, &keys, record, RecordSizes::of_value(size))
     };
     Command::Route(Route::new(&route).expect("the keys are short"))
 }
