@@ -64,8 +64,13 @@ pub enum HostQuery {
 /// The answer to a [`HostQuery`].
 #[derive(Debug)]
 pub enum HostResponse {
-    /// The shard, and the keys of the request that exist in none.
-    Shard(ShardId, Vec<Key>),
+    /// The location of a request.
+    Shard {
+        /// The shard that serves the request.
+        shard: ShardId,
+        /// The keys of the request that exist in no shard.
+        absent: Vec<Key>,
+    },
     /// The topics.
     Metadata(MetadataView),
 }

@@ -66,6 +66,13 @@ enum QueryState {
     Responded(Result<HostResponse, Failure>),
 }
 
+/// The thing whose shard the host is to find.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum QuerySubject {
+    Request,
+    Subscription,
+}
+
 /// What to do with a request.
 enum Dispatch {
     Send {
@@ -223,12 +230,12 @@ impl Routing {
             && let Some((id, displaced)) = self.displaced.pop_first()
         {
             match self.host_query.take_response() {
-                Some(Ok(HostResponse::Shard(shard, _))) => {
+                Some(Ok(HostResponse::Shard { shard, .. })) => {
                     self.subscriptions.insert(id, shard);
                     lanes.get(shard).adopt(id, displaced);
                 }
                 None if !self.is_isolated => {
-                    self.locate(Needs::id(displaced.topic()), true);
+                    self.locate(Needs::id(displaced.topic()), QuerySubject::Subscription);
                     self.displaced.insert(id, displaced);
                 }
                 Some(_) | None => {
@@ -329,7 +336,7 @@ impl Routing {
             _ if self.cuts > CUTS_MAX => Dispatch::Reply(Err(unplaced())),
             (_, Some(Err(failure))) => Dispatch::Reply(Err(self.refused.insert((needs, failure)).1.clone())),
             (_, Some(Ok(HostResponse::Metadata(view)))) => Dispatch::Reply(Ok(Response::Metadata(view))),
-            (_, Some(Ok(HostResponse::Shard(shard, absent)))) => {
+            (_, Some(Ok(HostResponse::Shard { shard, absent }))) => {
                 self.dispatch_to_located(needs.keys, lane.unwrap_or(shard), absent, slot)
             }
             (Request::Metadata { names }, None) => {
@@ -341,7 +348,7 @@ impl Routing {
                 (Some(shard), _) if !request.names_topic() && lane.is_none_or(|lane| lane == shard) => send(shard),
                 (_, Some((refused, failure))) if *refused == needs => Dispatch::Reply(Err(failure.clone())),
                 _ => {
-                    self.locate(needs, false);
+                    self.locate(needs, QuerySubject::Request);
                     Dispatch::Wait
                 }
             },
@@ -355,14 +362,15 @@ impl Routing {
         mutant!(RerouteEarly, is_exclusive = false);
 
         if is_exclusive && !self.replies.has_reached(slot) {
-            self.host_query = QueryState::Responded(Ok(HostResponse::Shard(shard, absent)));
+            self.host_query = QueryState::Responded(Ok(HostResponse::Shard { shard, absent }));
             return Dispatch::Wait;
         }
         self.shard_cache.insert(keys, shard, &absent);
         Dispatch::Send { shard, absent, is_exclusive }
     }
 
-    fn locate(&mut self, needs: Needs, is_resume: bool) {
+    fn locate(&mut self, needs: Needs, subject: QuerySubject) {
+        let is_resume = subject == QuerySubject::Subscription;
         let is_retry = std::mem::take(&mut self.is_retry);
         self.host_query = QueryState::Due(HostQuery::Locate { needs, is_retry, is_resume });
     }

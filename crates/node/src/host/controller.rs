@@ -25,13 +25,13 @@ pub(super) struct Controller {
     pub(super) unregistered: BTreeMap<ShardId, u32>,
     running: BTreeSet<ControllerTask>,
     /// The last call of each chore since the last tick. Repeating it sooner would only race with the mirror.
-    recent: BTreeMap<ControllerTask, Option<PlacementCommand>>,
+    recent: BTreeMap<ControllerTask, TaskCall>,
     /// The voters of each shard that is not open yet.
     voters: BTreeMap<ShardId, BTreeSet<u16>>,
     /// When each unused permit was first seen.
     permits: BTreeMap<TopicIncarnation, MonotonicTime>,
-    /// Since when each move has been paused (`true`), or has lacked a leader (`false`).
-    stalled_since: BTreeMap<(MoveId, bool), MonotonicTime>,
+    /// The time at which each stall of a move was first seen.
+    stalled_since: BTreeMap<(MoveId, Stall), MonotonicTime>,
 }
 
 /// A kind of call, of which at most one is in flight.
@@ -47,6 +47,42 @@ pub(super) enum ControllerTask {
     Forget,
     ForgetExchanges,
     Abort(MoveId),
+}
+
+/// The call that a [`ControllerTask`] makes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum TaskCall {
+    Command(PlacementCommand),
+    /// Lists the voters of the shard that receives the call.
+    QueryShards,
+}
+
+/// A state in which a move may stay only for a limited time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stall {
+    /// The source has exported the family, which serves no requests.
+    Paused,
+    /// The family is not paused, but the source or the target has no leader.
+    Leaderless,
+}
+
+impl TaskCall {
+    fn into_call(self) -> Call {
+        match self {
+            Self::Command(command) => Call::Admin(AdminOperation::Placement(command)),
+            Self::QueryShards => Call::Query(Query::Shards),
+        }
+    }
+}
+
+impl Stall {
+    /// The duration after which the move is aborted.
+    const fn limit_ms(self) -> u64 {
+        match self {
+            Self::Paused => PAUSE_MS,
+            Self::Leaderless => STALL_MS,
+        }
+    }
 }
 
 impl ControllerTask {
@@ -109,14 +145,12 @@ impl Controller {
             self.stalled_since.clear();
         }
 
-        for (task, command) in tasks {
-            let is_new = !self.running.contains(&task) && self.recent.get(&task) != Some(&command);
+        for (task, call) in tasks {
+            let is_new = !self.running.contains(&task) && self.recent.get(&task) != Some(&call);
             if is_new && routers.leader(task.recipient()).is_some() {
                 self.running.insert(task);
-                self.recent.insert(task, command.clone());
-
-                let call = command.map_or(Call::Query(Query::Shards), |it| Call::Admin(AdminOperation::Placement(it)));
-                routers.call(task.recipient(), Purpose::Controller(task), call);
+                self.recent.insert(task, call.clone());
+                routers.call(task.recipient(), Purpose::Controller(task), call.into_call());
             }
         }
     }
@@ -128,7 +162,10 @@ impl Controller {
         });
 
         let register = |(shard, incarnation): (&ShardId, &u32)| {
-            (ControllerTask::Register(*shard), Some(PlacementCommand::Register(*shard, self.node, *incarnation)))
+            (
+                ControllerTask::Register(*shard),
+                TaskCall::Command(PlacementCommand::Register(*shard, self.node, *incarnation)),
+            )
         };
         self.unregistered.iter().map(register).collect()
     }
@@ -143,26 +180,29 @@ impl Controller {
         let applied = applied_placement.applied.clamp(row.confirmed, row.issued());
         if applied < row.issued() {
             let rest = row.instructions[(applied - row.confirmed) as usize..].to_vec();
-            tasks.push((ControllerTask::Follow(shard), Some(PlacementCommand::Follow(applied, rest))));
+            tasks.push((ControllerTask::Follow(shard), TaskCall::Command(PlacementCommand::Follow(applied, rest))));
         }
         if applied > row.confirmed {
-            tasks.push((ControllerTask::Confirm(shard), Some(PlacementCommand::Confirm(shard, applied))));
+            tasks.push((ControllerTask::Confirm(shard), TaskCall::Command(PlacementCommand::Confirm(shard, applied))));
         }
 
         let has_left = |(node, number): &(&NodeId, &u64)| {
             applied_placement.applied >= **number && !applied_placement.leaving.contains(node)
         };
         if let Some((node, number)) = row.leaving.iter().find(has_left) {
-            tasks.push((ControllerTask::Retire(shard), Some(PlacementCommand::Retire(shard, *node, *number))));
+            tasks.push((
+                ControllerTask::Retire(shard),
+                TaskCall::Command(PlacementCommand::Retire(shard, *node, *number)),
+            ));
         }
 
         let votes = |node: NodeId| self.voters.get(&shard).is_some_and(|voters| voters.contains(&node.get()));
         if row.is_open {
             self.voters.remove(&shard);
         } else if row.staying().all(votes) {
-            tasks.push((ControllerTask::Open(shard), Some(PlacementCommand::Open(shard))));
+            tasks.push((ControllerTask::Open(shard), TaskCall::Command(PlacementCommand::Open(shard))));
         } else {
-            tasks.push((ControllerTask::CountVoters(shard), None));
+            tasks.push((ControllerTask::CountVoters(shard), TaskCall::QueryShards));
         }
     }
 
@@ -179,10 +219,11 @@ impl Controller {
                 None => continue,
             };
 
-            let since = seen.get(&(id, is_paused)).copied().unwrap_or(routers.now);
-            self.stalled_since.insert((id, is_paused), since);
-            if routers.now.since_ms(since) >= if is_paused { PAUSE_MS } else { STALL_MS } {
-                tasks.push((ControllerTask::Abort(id), Some(PlacementCommand::AbortMove(id, reason))));
+            let stall = if is_paused { Stall::Paused } else { Stall::Leaderless };
+            let since = seen.get(&(id, stall)).copied().unwrap_or(routers.now);
+            self.stalled_since.insert((id, stall), since);
+            if routers.now.since_ms(since) >= stall.limit_ms() {
+                tasks.push((ControllerTask::Abort(id), TaskCall::Command(PlacementCommand::AbortMove(id, reason))));
             }
         }
     }
@@ -209,24 +250,27 @@ impl Controller {
 
         for (shard, mut permits) in expired {
             permits.truncate(NAMES_MAX);
-            tasks.push((ControllerTask::Revoke(shard), Some(PlacementCommand::Revoke(permits))));
+            tasks.push((ControllerTask::Revoke(shard), TaskCall::Command(PlacementCommand::Revoke(permits))));
         }
         if !gone.is_empty() {
             gone.truncate(NAMES_MAX);
-            tasks.push((ControllerTask::Forget, Some(PlacementCommand::Forget(gone))));
+            tasks.push((ControllerTask::Forget, TaskCall::Command(PlacementCommand::Forget(gone))));
         }
 
         let is_gone = |name: &String| mirrors.presence_of(&Key::Exchange(name.clone())) == Some(Presence::Gone);
         let exchanges = mirrors.placement().exchanges().filter(|(name, _)| is_gone(name)).take(NAMES_MAX);
         let exchanges: Vec<_> = exchanges.map(|(name, row)| (name.clone(), *row)).collect();
         if !exchanges.is_empty() {
-            tasks.push((ControllerTask::ForgetExchanges, Some(PlacementCommand::ForgetExchanges(exchanges))));
+            tasks.push((
+                ControllerTask::ForgetExchanges,
+                TaskCall::Command(PlacementCommand::ForgetExchanges(exchanges)),
+            ));
         }
     }
 }
 
-/// Chores with their commands. The one without a command is a query.
-type TaskList = Vec<(ControllerTask, Option<PlacementCommand>)>;
+/// The tasks that are due, each with its call.
+type TaskList = Vec<(ControllerTask, TaskCall)>;
 
 /// A move aborts once its family has been paused for this long.
 pub(super) const PAUSE_MS: u64 = 5000;

@@ -8,17 +8,24 @@ use mortarmq_types::{MonotonicTime, NodeId, ShardId};
 /// What the node that leads shard 0 remembers of the leaders.
 #[derive(Debug, Default)]
 pub(super) struct LeaderBalancer {
-    /// The leader of each shard, and when it was first seen.
-    seen: BTreeMap<ShardId, (Option<NodeId>, MonotonicTime)>,
+    seen: BTreeMap<ShardId, SeenLeader>,
     /// When each node last failed to take over, because it is down or behind.
     failed_at: BTreeMap<NodeId, MonotonicTime>,
     not_before: MonotonicTime,
 }
 
+/// The last known leader of a shard.
+#[derive(Debug)]
+struct SeenLeader {
+    node: Option<NodeId>,
+    /// The time at which `node` last changed.
+    since: MonotonicTime,
+}
+
 impl LeaderBalancer {
     pub(super) fn observe(&mut self, now: MonotonicTime, shard: ShardId, leader: Option<NodeId>) {
-        if self.seen.get(&shard).is_none_or(|(known, _)| *known != leader) {
-            self.seen.insert(shard, (leader, now));
+        if self.seen.get(&shard).is_none_or(|seen| seen.node != leader) {
+            self.seen.insert(shard, SeenLeader { node: leader, since: now });
         }
     }
 
@@ -35,15 +42,19 @@ impl LeaderBalancer {
         self.seen.retain(|shard, _| !table.removed().contains_key(shard));
         self.failed_at.retain(|_, at| now.since_ms(*at) < COOLDOWN_MS);
 
-        let load = |node| self.seen.values().filter(|(leader, _)| *leader == Some(node)).count();
         let candidates = table.shards().iter().filter(|(_, row)| row.is_open).filter_map(|(shard, row)| {
-            let (leader, _) = self.seen.get(shard).filter(|(_, since)| now.since_ms(*since) >= COOLDOWN_MS)?;
-            let to = row.staying().filter(|node| !self.failed_at.contains_key(node)).min_by_key(|node| load(*node))?;
-            Some((load((*leader)?).saturating_sub(load(to)), *shard, to))
+            let leader = self.seen.get(shard).filter(|seen| now.since_ms(seen.since) >= COOLDOWN_MS)?.node?;
+            let eligible = row.staying().filter(|node| !self.failed_at.contains_key(node));
+            let to = eligible.min_by_key(|node| self.led_shards(*node))?;
+            Some((self.led_shards(leader).saturating_sub(self.led_shards(to)), *shard, to))
         });
 
         let (_, shard, to) = candidates.filter(|(excess, ..)| *excess >= 2).max()?;
         Some((shard, to))
+    }
+
+    fn led_shards(&self, node: NodeId) -> usize {
+        self.seen.values().filter(|seen| seen.node == Some(node)).count()
     }
 }
 

@@ -11,8 +11,12 @@ use super::mirrors::{Mirrors, Presence};
 /// Where a request belongs.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Location {
-    /// In this shard. These of its keys exist in none.
-    Found(ShardId, Vec<Key>),
+    /// The request can be sent.
+    Found {
+        shard: ShardId,
+        /// The keys of the request that exist in no shard.
+        absent: Vec<Key>,
+    },
     /// Its new topic needs a row first: in this shard, or else in any.
     Unplaced(Option<ShardId>),
     /// These must be brought into one shard first.
@@ -24,70 +28,98 @@ pub(super) enum Location {
     Refused(Failure),
 }
 
-/// Locates a request. `is_synced` is whether the table was brought up to date since the request arrived.
-pub(super) fn locate(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
-    let table = mirrors.placement();
-    let is_unknown = |shard: &ShardId| *shard != ShardId::ZERO && !table.shards().contains_key(shard);
-    match needs.shard.filter(is_unknown) {
-        _ if !mirrors.has_tables() => Location::AwaitingMirror(ShardId::ZERO),
-        Some(shard) if is_synced => Location::Refused(failure(&PlacementError::UnknownShard(shard).into())),
-        Some(_) => Location::TableMayBeStale,
-        None if !table.is_in_use() => Location::Found(ShardId::ZERO, Vec::new()),
-        None => locate_keys(mirrors, needs, is_synced).unwrap_or_else(Location::AwaitingMirror),
-    }
+/// The location of one topic or exchange.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyLocation {
+    In(ShardId),
+    /// The mirrors show no such topic or exchange.
+    Absent,
+    /// The key is being created, moved or deleted, so the mirror of this shard must change first.
+    AwaitingMirror(ShardId),
 }
 
-/// The shard of a topic or exchange; `None` if it does not exist. The error is a shard whose news is needed first.
-pub(super) fn locate_key(mirrors: &Mirrors, key: &Key) -> Result<Option<ShardId>, ShardId> {
+/// Locates a request. `is_synced` is whether the table was brought up to date since the request arrived.
+pub(super) fn locate(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
+    if !mirrors.has_tables() {
+        return Location::AwaitingMirror(ShardId::ZERO);
+    }
+
+    let table = mirrors.placement();
+    if let Some(shard) = needs.shard
+        && shard != ShardId::ZERO
+        && !table.shards().contains_key(&shard)
+    {
+        if !is_synced {
+            return Location::TableMayBeStale;
+        }
+        return Location::Refused(failure(&PlacementError::UnknownShard(shard).into()));
+    }
+
+    if !table.is_in_use() {
+        return Location::Found { shard: ShardId::ZERO, absent: Vec::new() };
+    }
+    locate_keys(mirrors, needs, is_synced)
+}
+
+/// Locates one topic or exchange.
+pub(super) fn locate_key(mirrors: &Mirrors, key: &Key) -> KeyLocation {
     let shard = mirrors.placement().shard_for(key);
 
     match mirrors.presence_of(key) {
-        Some(Presence::AwaitingInstruction | Presence::Moving) => Err(shard),
-        Some(Presence::Gone) => Err(ShardId::ZERO),
-        Some(Presence::Unknown | Presence::Permitted | Presence::Live) => Ok(Some(shard)),
-        None => Ok(None),
+        Some(Presence::AwaitingInstruction | Presence::Moving) => KeyLocation::AwaitingMirror(shard),
+        Some(Presence::Gone) => KeyLocation::AwaitingMirror(ShardId::ZERO),
+        Some(Presence::Unknown | Presence::Permitted | Presence::Live) => KeyLocation::In(shard),
+        None => KeyLocation::Absent,
     }
 }
 
-fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Result<Location, ShardId> {
-    let new_topic = needs.new_topic.clone().map(Key::Name);
-    let placed = new_topic.as_ref().map(|key| locate_key(mirrors, key)).transpose()?;
-    if let (Some(key), Some(Some(shard))) = (&new_topic, placed)
-        && mirrors.presence_of(key) == Some(Presence::Live)
-    {
-        return Ok(Location::Found(shard, Vec::new()));
+fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
+    let mut placed_in = None;
+    if let Some(key) = needs.new_topic.clone().map(Key::Name) {
+        match locate_key(mirrors, &key) {
+            KeyLocation::In(shard) if mirrors.presence_of(&key) == Some(Presence::Live) => {
+                return Location::Found { shard, absent: Vec::new() };
+            }
+            KeyLocation::In(shard) => placed_in = Some(shard),
+            KeyLocation::Absent => {}
+            KeyLocation::AwaitingMirror(shard) => return Location::AwaitingMirror(shard),
+        }
     }
 
     let alternates: Vec<Key> = needs.keys.iter().filter_map(|key| alternate_of(mirrors, key)).collect();
     let mut found = Vec::new();
     let mut absent = Vec::new();
     for key in needs.keys.iter().chain(&needs.related).chain(&alternates) {
-        match locate_key(mirrors, key)? {
-            None if alternates.contains(key) && !needs.keys.contains(key) => {}
-            None => absent.push(key.clone()),
-            Some(shard) => found.push((key, shard)),
+        match locate_key(mirrors, key) {
+            KeyLocation::In(shard) => found.push((key, shard)),
+            KeyLocation::Absent if alternates.contains(key) && !needs.keys.contains(key) => {}
+            KeyLocation::Absent => absent.push(key.clone()),
+            KeyLocation::AwaitingMirror(shard) => return Location::AwaitingMirror(shard),
         }
     }
 
     let beside = found.first().map(|(_, shard)| *shard);
     if found.iter().any(|(_, shard)| Some(*shard) != beside) {
         let keys = found.into_iter().map(|(key, _)| key.clone()).collect();
-        return Ok(if is_synced { Location::SpansShards(keys) } else { Location::TableMayBeStale });
+        return if is_synced { Location::SpansShards(keys) } else { Location::TableMayBeStale };
     }
 
     // If nothing exists, shard 0 gets the request, and sends it back if its table knows better.
-    if !absent.is_empty() && !is_synced && (beside.is_some() || new_topic.is_some()) {
-        return Ok(Location::TableMayBeStale);
+    if !absent.is_empty() && !is_synced && (beside.is_some() || needs.new_topic.is_some()) {
+        return Location::TableMayBeStale;
     }
     absent.retain(|key| needs.keys.contains(key));
 
-    match placed {
-        None => Ok(Location::Found(beside.or(needs.shard).unwrap_or_default(), absent)),
-        Some(None) => Ok(Location::Unplaced(beside.or(needs.shard))),
-        // Another request has placed the name. It will either use the permit or let it expire.
-        Some(Some(shard)) if beside.is_some_and(|beside| beside != shard) => Err(shard),
-        Some(Some(shard)) => Ok(Location::Found(shard, absent)),
+    if needs.new_topic.is_none() {
+        return Location::Found { shard: beside.or(needs.shard).unwrap_or_default(), absent };
     }
+    let Some(shard) = placed_in else { return Location::Unplaced(beside.or(needs.shard)) };
+
+    // Another request has placed the name in a different shard, and will either use the permit or let it expire.
+    if beside.is_some_and(|beside| beside != shard) {
+        return Location::AwaitingMirror(shard);
+    }
+    Location::Found { shard, absent }
 }
 
 /// A new exchange starts in shard 0, even if its alternate is elsewhere. No message may enter before the two are together.

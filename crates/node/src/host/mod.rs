@@ -35,6 +35,7 @@ use self::leaders::LeaderBalancer;
 use self::mirrors::Mirrors;
 use self::pending_calls::{Caller, PendingCalls};
 use self::routers::{Routed, Routers};
+use self::scatter::Coverage;
 use self::ties::Ties;
 use crate::api::config::NodeConfig;
 use crate::api::output::UnfinishedCall;
@@ -119,20 +120,20 @@ impl Host {
     /// Accepts a call, or one that the node's replica of shard 0 has given up. Its reply arrives as [`HostOutput::Call`].
     pub fn handle_call(&mut self, now: MonotonicTime, id: u64, call: UnfinishedCall) {
         self.routers.now = now;
-        self.begin_call(Caller::Call(id), call, false);
+        self.begin_call(Caller::Call(id), call, Coverage::All);
     }
 
     /// As [`Self::handle_call`], but a query about all topics leaves out the shards that have no leader, and is then marked stale.
     pub fn handle_partial_query(&mut self, now: MonotonicTime, id: u64, query: Query) {
         self.routers.now = now;
-        self.begin_call(Caller::Call(id), UnfinishedCall::new(now, Call::Query(query)), true);
+        self.begin_call(Caller::Call(id), UnfinishedCall::new(now, Call::Query(query)), Coverage::Reachable);
     }
 
     /// Makes a call whose reply nobody waits for.
     pub fn handle_detached_call(&mut self, now: MonotonicTime, call: Call) {
         self.routers.now = now;
         let caller = self.pending_calls.next_detached();
-        self.begin_call(caller, UnfinishedCall::new(now, call), false);
+        self.begin_call(caller, UnfinishedCall::new(now, call), Coverage::All);
     }
 
     /// The caller has gone, and the call gets no reply.

@@ -18,9 +18,10 @@ use mortarmq_types::{ConnectionId, MonotonicTime, Position, ShardId, TopicIncarn
 use mortarmq_wire::Outcome;
 
 use super::controller::PAUSE_MS;
-use super::locate::{Location, locate, locate_key};
+use super::locate::{KeyLocation, Location, locate, locate_key};
 use super::mirrors::Presence;
-use super::scatter::{ScatterQuery, ScatterStep};
+use super::scatter::{AwaitedShard, Coverage, ScatterQuery, ScatterStep};
+use super::ties::TieStatus;
 use super::{Host, HostOutput, Purpose};
 use crate::api::output::UnfinishedCall;
 use crate::calls::origin::after_uncertain_attempt;
@@ -76,7 +77,10 @@ enum Progress {
     Parked(ShardId),
     /// It waits for a move, and gets this error if that takes too long.
     AwaitingMove(Failure),
-    Located(ShardId, Vec<Key>),
+    Located {
+        shard: ShardId,
+        absent: Vec<Key>,
+    },
     Done(CallReply),
 }
 
@@ -110,14 +114,14 @@ impl PendingCall {
 }
 
 impl Host {
-    pub(super) fn begin_call(&mut self, caller: Caller, call: UnfinishedCall, is_partial: bool) {
+    pub(super) fn begin_call(&mut self, caller: Caller, call: UnfinishedCall, coverage: Coverage) {
         if let Some(reply) = self.object_to_recovery(&call.call) {
             return self.finish(caller, reply);
         }
 
         let deadline = call.deadline(self.pending_calls.timeout_ms);
         let work = match (Scope::of(&call.call), &call.call) {
-            (Scope::Everywhere, Call::Query(query)) => Work::ScatterQuery(ScatterQuery::new(query.clone(), is_partial)),
+            (Scope::Everywhere, Call::Query(query)) => Work::ScatterQuery(ScatterQuery::new(query.clone(), coverage)),
             (Scope::Everywhere, Call::SyncTopic(topic)) => Work::Sync(Some(*topic)),
             (Scope::Everywhere, _) => Work::Sync(None),
             (Scope::Cluster, _) => Work::Locate(Needs::default(), Some(call)),
@@ -141,9 +145,10 @@ impl Host {
                 };
                 if is_retry { self.park(caller, pending) } else { self.advance(caller, pending) }
             }
-            HostQuery::Metadata(names) => {
-                self.advance(caller, urgent(Work::ScatterQuery(ScatterQuery::new(Query::Metadata { names }, false))))
-            }
+            HostQuery::Metadata(names) => self.advance(
+                caller,
+                urgent(Work::ScatterQuery(ScatterQuery::new(Query::Metadata { names }, Coverage::All))),
+            ),
         }
     }
 
@@ -198,7 +203,7 @@ impl Host {
                 pending.sync = Some(self.mirrors.begin_sync());
                 self.advance(caller, pending);
             }
-            (Work::ScatterQuery(ScatterQuery { is_partial: false, .. }) | Work::Locate(..), Err(failure)) => {
+            (Work::ScatterQuery(ScatterQuery { coverage: Coverage::All, .. }) | Work::Locate(..), Err(failure)) => {
                 self.abandon_calls(&mut pending);
                 self.finish(caller, pending.failed(Failure { outcome: Outcome::Refused, ..failure.clone() }));
             }
@@ -236,7 +241,7 @@ impl Host {
             }
             Progress::AwaitingMove(_) if self.routers.now < pending.deadline => self.park(caller, pending),
             Progress::AwaitingMove(failure) => self.finish(caller, pending.failed(failure)),
-            Progress::Located(shard, absent) => self.respond(caller, Ok(HostResponse::Shard(shard, absent))),
+            Progress::Located { shard, absent } => self.respond(caller, Ok(HostResponse::Shard { shard, absent })),
             Progress::Done(reply) => self.finish(caller, reply),
         }
     }
@@ -254,11 +259,11 @@ impl Host {
 
         match locate(&self.mirrors, needs, is_synced) {
             // Only shard 0 could confirm that something is absent.
-            Location::Found(shard, absent) if call.is_some() && shard != ShardId::ZERO && !absent.is_empty() => {
+            Location::Found { shard, absent } if call.is_some() && shard != ShardId::ZERO && !absent.is_empty() => {
                 Progress::Done(pending.failed(not_found(&absent[0])))
             }
-            Location::Found(shard, absent) => {
-                let Some(call) = call.take() else { return Progress::Located(shard, absent) };
+            Location::Found { shard, absent } => {
+                let Some(call) = call.take() else { return Progress::Located { shard, absent } };
 
                 pending.work = Work::Forwarded(std::mem::take(needs));
                 pending.router_calls.insert(shard, self.routers.resume(shard, Purpose::Caller(caller), call));
@@ -287,8 +292,8 @@ impl Host {
                 Progress::Parked(ShardId::ZERO)
             }
             Location::SpansShards(keys) => match self.ties.request(self.routers.now, keys) {
-                Ok(waiting) => Progress::AwaitingMove(waiting),
-                Err(failure) => Progress::Done(pending.failed(failure)),
+                TieStatus::Waiting(failure) => Progress::AwaitingMove(failure),
+                TieStatus::Failed(failure) => Progress::Done(pending.failed(failure)),
             },
             Location::AwaitingMirror(shard) => Progress::Parked(shard),
             Location::Refused(failure) => Progress::Done(pending.failed(failure)),
@@ -311,7 +316,7 @@ impl Host {
                 Progress::Sent
             }
             Ok(ScatterStep::Done(reply)) => Progress::Done(reply),
-            Err(awaited) => Progress::Parked(awaited),
+            Err(AwaitedShard(shard)) => Progress::Parked(shard),
         }
     }
 
@@ -328,8 +333,9 @@ impl Host {
         // The catalog has only the last known listing of a topic that is moving.
         if let Some(key) = topic.map(Key::Id)
             && self.mirrors.presence_of(&key) != Some(Presence::Gone)
+            && let KeyLocation::AwaitingMirror(shard) = locate_key(&self.mirrors, &key)
         {
-            awaited.extend(locate_key(&self.mirrors, &key).err());
+            awaited.push(shard);
         }
 
         let synced = CallReply { position: self.mirrors.position(), is_stale: false, result: Ok(CallResponse::Synced) };

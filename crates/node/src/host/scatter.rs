@@ -9,7 +9,7 @@ use mortarmq_calls::{CallReply, Needs, Query};
 use mortarmq_shard::family::Key;
 use mortarmq_types::ShardId;
 
-use super::locate::locate_key;
+use super::locate::{KeyLocation, locate_key};
 use super::mirrors::Mirrors;
 use super::routers::Routers;
 use super::{Purpose, merge};
@@ -18,14 +18,25 @@ use super::{Purpose, merge};
 #[derive(Debug)]
 pub(super) struct ScatterQuery {
     query: Query,
-    /// Whether it leaves out the shards that have no leader.
-    pub(super) is_partial: bool,
+    pub(super) coverage: Coverage,
     pub(super) parts: BTreeMap<ShardId, CallReply>,
     /// The sync that it waits for, before it asks or after all have answered.
     sync: Option<u64>,
     /// The number of decided moves when it asked; `None` if moves do not matter to it.
     decided_moves: Option<u64>,
 }
+
+/// The shards that must respond to a [`ScatterQuery`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Coverage {
+    /// The query waits for a shard without a leader, and fails if any shard fails.
+    All,
+    /// The query leaves out the shards without a leader, and those that fail.
+    Reachable,
+}
+
+/// A [`ScatterQuery`] cannot continue until the mirror or the leader of this shard changes.
+pub(super) struct AwaitedShard(pub(super) ShardId);
 
 /// The next step of a survey.
 pub(super) enum ScatterStep {
@@ -34,10 +45,10 @@ pub(super) enum ScatterStep {
 }
 
 impl ScatterQuery {
-    pub(super) fn new(query: Query, is_partial: bool) -> Self {
+    pub(super) fn new(query: Query, coverage: Coverage) -> Self {
         // The list of shards is how an operator finds those without a leader.
-        let is_partial = is_partial || query == Query::Shards;
-        Self { query, is_partial, parts: BTreeMap::new(), sync: None, decided_moves: None }
+        let coverage = if query == Query::Shards { Coverage::Reachable } else { coverage };
+        Self { query, coverage, parts: BTreeMap::new(), sync: None, decided_moves: None }
     }
 
     /// Continues while no call is in flight. The error is a shard whose news is needed first.
@@ -45,7 +56,7 @@ impl ScatterQuery {
         &mut self,
         mirrors: &mut Mirrors,
         routers: &Routers<Purpose>,
-    ) -> Result<ScatterStep, ShardId> {
+    ) -> Result<ScatterStep, AwaitedShard> {
         if !self.parts.is_empty() {
             if self.is_consistent(mirrors)? {
                 return Ok(ScatterStep::Done(merge::merge(
@@ -62,13 +73,13 @@ impl ScatterQuery {
             if keys.is_empty() { self.parts_for_all_shards(mirrors, routers)? } else { self.split(mirrors, keys)? };
 
         let is_leaderless = |shard: &ShardId| routers.leader(*shard).is_none();
-        if self.is_partial {
+        if self.coverage == Coverage::Reachable {
             queries.retain(|shard, _| !is_leaderless(shard));
         } else if let Some(awaited) = queries.keys().copied().find(is_leaderless) {
-            return Err(awaited);
+            return Err(AwaitedShard(awaited));
         }
         if queries.is_empty() {
-            return Err(ShardId::ZERO);
+            return Err(AwaitedShard(ShardId::ZERO));
         }
 
         self.sync = None;
@@ -79,11 +90,12 @@ impl ScatterQuery {
         &mut self,
         mirrors: &mut Mirrors,
         routers: &Routers<Purpose>,
-    ) -> Result<BTreeMap<ShardId, Query>, ShardId> {
+    ) -> Result<BTreeMap<ShardId, Query>, AwaitedShard> {
         // A shard that the table does not show yet could have topics.
         let sync = *self.sync.get_or_insert_with(|| mirrors.begin_sync());
-        if !mirrors.require(ShardId::ZERO, sync) && (!self.is_partial || routers.leader(ShardId::ZERO).is_some()) {
-            return Err(ShardId::ZERO);
+        let needs_table = self.coverage == Coverage::All || routers.leader(ShardId::ZERO).is_some();
+        if !mirrors.require(ShardId::ZERO, sync) && needs_table {
+            return Err(AwaitedShard(ShardId::ZERO));
         }
 
         let shards = mirrors.shards().filter(|shard| merge::concerns(&self.query, *shard, mirrors.placement()));
@@ -92,14 +104,22 @@ impl ScatterQuery {
         let is_whole = queries.keys().all(|shard| routers.leader(*shard).is_some());
         self.decided_moves =
             (is_whole && queries.len() > 1 && self.query != Query::Shards).then(|| decided_moves(mirrors));
-        if self.decided_moves.is_some() && !mirrors.are_families_live() { Err(ShardId::ZERO) } else { Ok(queries) }
+        if self.decided_moves.is_some() && !mirrors.are_families_live() {
+            Err(AwaitedShard(ShardId::ZERO))
+        } else {
+            Ok(queries)
+        }
     }
 
     /// Divides a lookup among the shards of its names.
-    fn split(&self, mirrors: &Mirrors, keys: Vec<Key>) -> Result<BTreeMap<ShardId, Query>, ShardId> {
+    fn split(&self, mirrors: &Mirrors, keys: Vec<Key>) -> Result<BTreeMap<ShardId, Query>, AwaitedShard> {
         let mut shares: BTreeMap<ShardId, Vec<String>> = BTreeMap::new();
         for key in keys {
-            let shard = locate_key(mirrors, &key)?.unwrap_or_default();
+            let shard = match locate_key(mirrors, &key) {
+                KeyLocation::In(shard) => shard,
+                KeyLocation::Absent => ShardId::ZERO,
+                KeyLocation::AwaitingMirror(shard) => return Err(AwaitedShard(shard)),
+            };
             if let Key::Name(name) | Key::Exchange(name) = key {
                 shares.entry(shard).or_default().push(name);
             }
@@ -116,7 +136,7 @@ impl ScatterQuery {
     }
 
     /// Whether no move has come between the responses. A stale result promises nothing.
-    fn is_consistent(&mut self, mirrors: &mut Mirrors) -> Result<bool, ShardId> {
+    fn is_consistent(&mut self, mirrors: &mut Mirrors) -> Result<bool, AwaitedShard> {
         if self.decided_moves.is_none() || self.parts.values().any(|part| part.is_stale || part.result.is_err()) {
             return Ok(true);
         }
@@ -124,7 +144,7 @@ impl ScatterQuery {
         let sync = *self.sync.get_or_insert_with(|| mirrors.begin_sync());
         let awaited: Vec<_> = self.parts.keys().filter(|shard| !mirrors.require(**shard, sync)).collect();
         match awaited.first() {
-            Some(shard) => Err(**shard),
+            Some(shard) => Err(AwaitedShard(**shard)),
             None => Ok(mirrors.are_families_live() && self.decided_moves == Some(decided_moves(mirrors))),
         }
     }

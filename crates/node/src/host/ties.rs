@@ -9,7 +9,7 @@ use mortarmq_shard::placement::{Decision, MoveTarget, NewMove};
 use mortarmq_types::{MonotonicTime, MoveId, ShardId};
 
 use super::Purpose;
-use super::locate::locate_key;
+use super::locate::{KeyLocation, locate_key};
 use super::mirrors::Mirrors;
 use super::routers::Routers;
 
@@ -49,15 +49,17 @@ enum Step {
     Failed(Failure, MonotonicTime),
 }
 
-impl Ties {
-    /// Asks for a tie. Returns the error for a request that cannot wait for it, as `Err` if waiting is of no use.
-    pub(super) fn request(&mut self, now: MonotonicTime, mut keys: Vec<Key>) -> Result<Failure, Failure> {
-        let waiting = |what: &str| {
-            back_pressure(&format!(
-                "the request ties topics of different shards, and waits for {what}; nothing was stored: retry"
-            ))
-        };
+/// The state of a requested tie.
+pub(super) enum TieStatus {
+    /// The tie is in progress. Holds the error for a request that reaches its deadline first.
+    Waiting(Failure),
+    /// Neither family can move, so the request fails now with this error.
+    Failed(Failure),
+}
 
+impl Ties {
+    /// Starts bringing the families of some keys into one shard, or reports how far that has come.
+    pub(super) fn request(&mut self, now: MonotonicTime, mut keys: Vec<Key>) -> TieStatus {
         keys.sort();
         keys.dedup();
         let Some(tie) = self.open.values_mut().find(|tie| tie.keys == keys) else {
@@ -65,14 +67,14 @@ impl Ties {
                 self.last_number += 1;
                 self.open.insert(self.last_number, Tie::new(now, keys));
             }
-            return Ok(waiting("a move"));
+            return waiting_for("a move");
         };
 
         tie.requested_at = now;
         match &tie.step {
-            Step::Failed(failure, _) => Err(failure.clone()),
-            Step::Moving(id) => Ok(waiting(&format!("move {id}, whose progress mortarmq shards list shows"))),
-            Step::Due(_) | Step::Calling => Ok(waiting("a move")),
+            Step::Failed(failure, _) => TieStatus::Failed(failure.clone()),
+            Step::Moving(id) => waiting_for(&format!("move {id}, whose progress mortarmq shards list shows")),
+            Step::Due(_) | Step::Calling => waiting_for("a move"),
         }
     }
 
@@ -114,7 +116,7 @@ impl Ties {
         let Some(QueryResponse::Move(MoveResponse::LooseTies(found))) = response_of(reply) else { return };
 
         for (entity, key) in found {
-            if matches!(locate_key(mirrors, &key), Ok(Some(_))) {
+            if matches!(locate_key(mirrors, &key), KeyLocation::In(_)) {
                 _ = self.request(now, vec![entity.into(), key]);
             }
         }
@@ -137,13 +139,21 @@ impl Tie {
     /// Returns whether it is still needed.
     fn advance(&mut self, number: u64, mirrors: &Mirrors, routers: &mut Routers<Purpose>) -> bool {
         let now = routers.now;
-        let located: Result<Option<Vec<_>>, _> = self.keys.iter().map(|key| locate_key(mirrors, key)).collect();
-        let shards = match located {
-            _ if now.since_ms(self.requested_at) >= IDLE_MS_MAX => return false,
-            Ok(Some(shards)) if shards.iter().any(|shard| *shard != shards[0]) => shards,
-            Ok(_) => return false,
-            Err(_) => return true,
-        };
+        if now.since_ms(self.requested_at) >= IDLE_MS_MAX {
+            return false;
+        }
+
+        let mut shards = Vec::new();
+        for key in &self.keys {
+            match locate_key(mirrors, key) {
+                KeyLocation::In(shard) => shards.push(shard),
+                KeyLocation::Absent => return false,
+                KeyLocation::AwaitingMirror(_) => return true,
+            }
+        }
+        if shards.iter().all(|shard| *shard == shards[0]) {
+            return false;
+        }
 
         match self.step {
             Step::Due(at) if at <= now && shards.iter().all(|shard| routers.leader(*shard).is_some()) => {
@@ -176,20 +186,27 @@ impl Tie {
     }
 
     fn follow_move(&mut self, now: MonotonicTime, id: MoveId, mirrors: &Mirrors) {
-        match mirrors.placement().moves().range(id..).next().map(|(found, row)| (*found == id, &row.decision)) {
-            None | Some((true, None)) => {}
-            Some((true, Some(Decision::Aborted(reason)))) if self.aborted.is_some() => {
+        // The mirror of the table may not show the move yet.
+        let Some((first, row)) = mirrors.placement().moves().range(id..).next() else { return };
+        if *first != id {
+            // The move ended so long ago that the table has dropped it.
+            return self.start_over(now);
+        }
+
+        match &row.decision {
+            None => {}
+            Some(Decision::Aborted(reason)) if self.aborted.is_some() => {
                 let text = format!("the request ties topics of different shards, and neither can move: {reason}");
                 self.step = Step::Failed(cannot_move(text), now.after_ms(self.backoff_ms));
                 self.backoff_ms = BACKOFF_MS_MAX.min(2 * self.backoff_ms);
                 self.aborted = None;
             }
-            Some((true, Some(Decision::Aborted(_)))) => {
+            Some(Decision::Aborted(_)) => {
                 self.aborted = Some(self.moving);
                 self.start_over(now);
             }
-            // A further family is apart, or the staying one has moved on.
-            Some(_) => self.start_over(now),
+            // Either a third family is in yet another shard, or the family that was to stay has moved since.
+            Some(Decision::Done) => self.start_over(now),
         }
     }
 
@@ -197,6 +214,11 @@ impl Tie {
         self.sizes.clear();
         self.step = Step::Due(now.after_ms(RETRY_MS));
     }
+}
+
+fn waiting_for(what: &str) -> TieStatus {
+    let text = format!("the request ties topics of different shards, and waits for {what}; nothing was stored: retry");
+    TieStatus::Waiting(back_pressure(&text))
 }
 
 fn response_of(reply: CallReply) -> Option<QueryResponse> {

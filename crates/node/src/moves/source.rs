@@ -27,8 +27,7 @@ pub(crate) struct OutgoingMoves {
     reads: BTreeMap<u64, Read>,
     exports: BTreeMap<MoveId, Export>,
     throttled: BTreeMap<MoveId, Allowance>,
-    /// The copied and the remaining bytes at the last read.
-    sizes: BTreeMap<MoveId, (u64, u64)>,
+    sizes: BTreeMap<MoveId, CopySizes>,
     #[cfg(feature = "mutants")]
     pub(crate) planted: super::planted::Planted,
 }
@@ -41,6 +40,14 @@ struct Read {
     live: Option<Family>,
     /// The part of the image that the target lacks.
     image: Bytes,
+}
+
+/// The progress of a copy when its last piece was read.
+#[derive(Clone, Copy, Debug)]
+struct CopySizes {
+    copied_bytes: u64,
+    /// The bytes that the target lacks, including those of that piece.
+    remaining_bytes: u64,
 }
 
 /// The way of an `Export` into the log.
@@ -115,7 +122,9 @@ impl OutgoingMoves {
 
         let begins_topic = |chunk: &Chunk| chunk.partition == Partition::ZERO && !progress.has_topic(chunk.topic);
         chunks.retain(|chunk| begins_topic(chunk) || chunk.end() != progress.cursor(chunk.key()));
-        self.sizes.insert(id, (progress.copied_bytes, remaining_bytes + chunks.iter().map(Chunk::bytes).sum::<u64>()));
+        let piece_bytes: u64 = chunks.iter().map(Chunk::bytes).sum();
+        let sizes = CopySizes { copied_bytes: progress.copied_bytes, remaining_bytes: remaining_bytes + piece_bytes };
+        self.sizes.insert(id, sizes);
 
         let rest = image.split_off(image.len().min(base.config.move_piece_bytes as usize));
         let mut import = BytesMut::new();
@@ -213,8 +222,11 @@ impl OutgoingMoves {
         let view = |(id, found): (&MoveId, &Move)| {
             let (holder, family) = outgoing(state, *id)?;
             let topics = family.topics().map(|id| &holder.topics[&id]).filter(|topic| !topic.holds_dead_letters());
-            let (copied_bytes, remaining_bytes) =
-                self.sizes.get(id).copied().unwrap_or_else(|| (0, holder.family_bytes(&family)));
+            let CopySizes { copied_bytes, remaining_bytes } = self
+                .sizes
+                .get(id)
+                .copied()
+                .unwrap_or_else(|| CopySizes { copied_bytes: 0, remaining_bytes: holder.family_bytes(&family) });
 
             Some(TopicMoveView {
                 id: id.get(),

@@ -48,7 +48,10 @@ fn sent(pipeline: &mut Pipeline) -> Vec<String> {
 fn answer(pipeline: &mut Pipeline, shard: u32) {
     pipeline.handle(
         ShardId::ZERO,
-        ToConnection::HostResponse(Box::new(Ok(HostResponse::Shard(ShardId::new(shard), Vec::new())))),
+        ToConnection::HostResponse(Box::new(Ok(HostResponse::Shard {
+            shard: ShardId::new(shard),
+            absent: Vec::new(),
+        }))),
     );
 }
 

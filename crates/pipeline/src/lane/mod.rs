@@ -23,7 +23,7 @@ use mortarmq_wire::ErrorCode;
 
 use super::budget::{ResendBudget, Reservation};
 pub(super) use displaced::Displaced;
-use subscription::Subscription;
+use subscription::{CreditChange, Subscription};
 
 /// The path from one connection or channel to whichever node leads a shard.
 #[derive(Debug, Default)]
@@ -341,7 +341,8 @@ impl Lane {
             }
             (Request::Credit { subscription, add, messages, bytes }, Ok(Response::Credit(granted))) => {
                 if let Some(found) = self.subscriptions.get_mut(&subscription) {
-                    found.note_credit((!add).then_some((messages, bytes)), granted);
+                    let change = if add { CreditChange::Add } else { CreditChange::Set { messages, bytes } };
+                    found.note_credit(change, granted);
                 }
             }
             (Request::Heartbeat { subscription, leave }, result) => {

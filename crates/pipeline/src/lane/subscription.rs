@@ -27,6 +27,15 @@ struct Ownership {
     is_revoked: bool,
 }
 
+/// The way in which a request has changed the credit window.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CreditChange {
+    /// The request has replaced the window with these limits.
+    Set { messages: u16, bytes: u32 },
+    /// The request has added to the window.
+    Add,
+}
+
 impl Subscription {
     pub(super) fn new(
         subscribe: Subscribe,
@@ -80,10 +89,13 @@ impl Subscription {
         request >= self.first_request
     }
 
-    /// Records a confirmed window. `set` holds the requested messages and bytes, unless they were added.
-    pub(super) fn note_credit(&mut self, set: Option<(u16, u32)>, granted: &CreditGranted) {
+    /// Records the credit window that the leader has confirmed.
+    pub(super) fn note_credit(&mut self, change: CreditChange, granted: &CreditGranted) {
         // Only the request shows whether the window follows the group's setting.
-        let (messages, bytes) = set.unwrap_or((granted.window_messages, granted.window_bytes));
+        let (messages, bytes) = match change {
+            CreditChange::Set { messages, bytes } => (messages, bytes),
+            CreditChange::Add => (granted.window_messages, granted.window_bytes),
+        };
         self.resume.credit_messages = messages;
         self.resume.credit_bytes = bytes;
         self.resume.credit_epoch = granted.credit_epoch;
