@@ -135,20 +135,24 @@ impl Needs {
     }
 
     fn of_exchange(command: &ExchangeCommand) -> Self {
-        let exchange = |name: &String| Self::default().with(Some(Key::Exchange(name.clone())));
-
         match command {
-            ExchangeCommand::Create(definition) => exchange(&definition.name),
-            ExchangeCommand::Delete { name, .. } | ExchangeCommand::Unbind { source: name, .. } => exchange(name),
-            ExchangeCommand::Bind { source, binding, .. } => exchange(source).with(Some(match &binding.destination {
-                Destination::Topic(name) => Key::Name(name.clone()),
-                Destination::Exchange(name) => Key::Exchange(name.clone()),
-            })),
+            ExchangeCommand::Create(definition) => Self::exchange(&definition.name),
+            ExchangeCommand::Delete { name, .. } | ExchangeCommand::Unbind { source: name, .. } => Self::exchange(name),
+            ExchangeCommand::Bind { source, binding, .. } => {
+                Self::exchange(source).with(Some(match &binding.destination {
+                    Destination::Topic(name) => Key::Name(name.clone()),
+                    Destination::Exchange(name) => Key::Exchange(name.clone()),
+                }))
+            }
         }
     }
 
     fn name(topic: &str) -> Self {
         Self::default().with(Some(Key::Name(topic.to_owned())))
+    }
+
+    fn exchange(name: &str) -> Self {
+        Self::default().with(Some(Key::Exchange(name.to_owned())))
     }
 
     fn creation(topic: &str) -> Self {
@@ -179,9 +183,10 @@ impl Needs {
     }
 
     fn with_settings(mut self, settings: &Settings) -> Self {
-        let text = |setting: Setting| settings.get(setting.key())?.as_str();
+        let exchange = settings.get(Setting::DeadLetterExchange.key()).and_then(|value| value.as_str());
+        let routing_key = settings.get(Setting::DeadLetterRoutingKey.key()).and_then(|value| value.as_str());
 
-        self.related.extend(Key::of_forward(text(Setting::DeadLetterExchange), text(Setting::DeadLetterRoutingKey)));
+        self.related.extend(Key::of_forward(exchange, routing_key));
         self
     }
 

@@ -123,9 +123,12 @@ impl Pipeline {
 
     /// The next input for the node.
     pub fn poll_input(&mut self) -> Option<FromConnection> {
-        let of_lane = |(shard, lane): (ShardId, &mut Lane)| Some(FromConnection::Stream(shard, lane.poll_input()?));
-        let input = self.lanes.iter_mut().find_map(of_lane);
-        input.or_else(|| self.routing.as_mut()?.poll_host_query().map(FromConnection::HostQuery))
+        for (shard, lane) in self.lanes.iter_mut() {
+            if let Some(input) = lane.poll_input() {
+                return Some(FromConnection::Stream(shard, input));
+            }
+        }
+        self.routing.as_mut()?.poll_host_query().map(FromConnection::HostQuery)
     }
 
     /// The next event for the client.

@@ -318,6 +318,12 @@ impl Routing {
     }
 
     fn dispatch(&mut self, lanes: &mut Lanes, request: &Request, slot: u64) -> Dispatch {
+        // The response belongs to this request, so it is consumed even if the request turns out not to need it.
+        let response = self.host_query.take_response();
+        if let Some(result) = self.local_result(request) {
+            return Dispatch::Reply(result);
+        }
+
         // A subscription stays in its lane until the leader cuts that.
         let subscribed = request.subscription().map(|used| (used, self.shard_of(used)));
         let lane = subscribed.map(|(_, shard)| shard);
@@ -328,31 +334,57 @@ impl Routing {
             needs.keys.extend(lanes.get(shard).topic_of(used).map(Key::Id));
         }
 
-        let send = |shard| Dispatch::Send { shard, absent: Vec::new(), is_exclusive: false };
-        match (request, self.host_query.take_response()) {
-            (Request::Ping, _) => Dispatch::Reply(Ok(Response::Pong)),
-            (Request::Refused(failure), _) => Dispatch::Reply(Err(failure.clone())),
-            _ if self.is_isolated => Dispatch::Reply(Err(isolated())),
-            _ if self.cuts > CUTS_MAX => Dispatch::Reply(Err(unplaced())),
-            (_, Some(Err(failure))) => Dispatch::Reply(Err(self.refused.insert((needs, failure)).1.clone())),
-            (_, Some(Ok(HostResponse::Metadata(view)))) => Dispatch::Reply(Ok(Response::Metadata(view))),
-            (_, Some(Ok(HostResponse::Shard { shard, absent }))) => {
+        match response {
+            Some(Ok(HostResponse::Shard { shard, absent })) => {
                 self.dispatch_to_located(needs.keys, lane.unwrap_or(shard), absent, slot)
             }
-            (Request::Metadata { names }, None) => {
-                self.host_query = QueryState::Due(HostQuery::Metadata(names.clone()));
-                Dispatch::Wait
+            Some(Ok(HostResponse::Metadata(view))) => Dispatch::Reply(Ok(Response::Metadata(view))),
+            Some(Err(failure)) => {
+                self.refused = Some((needs, failure.clone()));
+                Dispatch::Reply(Err(failure))
             }
-            (_, None) if needs == Needs::default() => send(lane.unwrap_or_default()),
-            (_, None) => match (self.shard_cache.shard_of(&needs.keys), &self.refused) {
-                (Some(shard), _) if !request.names_topic() && lane.is_none_or(|lane| lane == shard) => send(shard),
-                (_, Some((refused, failure))) if *refused == needs => Dispatch::Reply(Err(failure.clone())),
-                _ => {
-                    self.locate(needs, QuerySubject::Request);
-                    Dispatch::Wait
-                }
-            },
+            None => self.dispatch_unlocated(request, needs, lane),
         }
+    }
+
+    /// The result of a request that is not sent to any shard.
+    fn local_result(&self, request: &Request) -> Option<Result<Response, Failure>> {
+        if matches!(request, Request::Ping) {
+            return Some(Ok(Response::Pong));
+        }
+        if let Request::Refused(failure) = request {
+            return Some(Err(failure.clone()));
+        }
+        if self.is_isolated {
+            return Some(Err(isolated()));
+        }
+        (self.cuts > CUTS_MAX).then(|| Err(unplaced()))
+    }
+
+    /// Sends a request whose shard is known, or else queries the host. `lane` is the shard of the request's subscription.
+    fn dispatch_unlocated(&mut self, request: &Request, needs: Needs, lane: Option<ShardId>) -> Dispatch {
+        if let Request::Metadata { names } = request {
+            self.host_query = QueryState::Due(HostQuery::Metadata(names.clone()));
+            return Dispatch::Wait;
+        }
+
+        if needs == Needs::default() {
+            return Dispatch::Send { shard: lane.unwrap_or_default(), absent: Vec::new(), is_exclusive: false };
+        }
+        if let Some(shard) = self.shard_cache.shard_of(&needs.keys)
+            && !request.names_topic()
+            && lane.is_none_or(|lane| lane == shard)
+        {
+            return Dispatch::Send { shard, absent: Vec::new(), is_exclusive: false };
+        }
+
+        if let Some((refused, failure)) = &self.refused
+            && *refused == needs
+        {
+            return Dispatch::Reply(Err(failure.clone()));
+        }
+        self.locate(needs, QuerySubject::Request);
+        Dispatch::Wait
     }
 
     /// Takes the route that the host has named.

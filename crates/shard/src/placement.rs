@@ -220,28 +220,34 @@ impl Placement {
 
     /// Describes a violation of invariant 2 or of a limit, if there is one. `last` is the highest assigned incarnation.
     pub(crate) fn fault(&self, last: TopicIncarnation) -> Option<&'static str> {
-        let has_shard = |row: &TopicRow| self.shards.get(&row.shard).is_some_and(|shard| row.since <= shard.issued());
+        let are_ids_dense = (0..self.used_ids() as u32)
+            .map(ShardId::new)
+            .all(|id| self.shards.contains_key(&id) || self.removed.contains_key(&id));
+        if !are_ids_dense || self.used_ids() > SHARDS_MAX {
+            return Some("shard ids");
+        }
+        if !self.plan.is_valid() || self.removed.contains_key(&ShardId::ZERO) {
+            return Some("plan");
+        }
+        if !self.shards.values().all(ShardRow::has_valid_instructions) {
+            return Some("instructions");
+        }
+
+        // Only a decided move may name a shard that was removed.
         let moving = self.moves.values().flat_map(|row| {
             [row.from, row.to].into_iter().filter(|id| row.decision.is_none() || !self.removed.contains_key(id))
         });
         let mut named = moving.chain(self.exchanges.values().map(|row| row.shard));
-        let is_valid =
-            |row: &ShardRow| row.confirmed < NUMBER_MAX && row.instructions.iter().all(Instruction::is_valid);
-        let is_listed = |id: u32| self.shards.contains_key(&id.into()) || self.removed.contains_key(&id.into());
-
-        if !(0..self.used_ids() as u32).all(is_listed) || self.used_ids() > SHARDS_MAX {
-            Some("shard ids")
-        } else if !self.plan.is_valid() || self.removed.contains_key(&ShardId::ZERO) {
-            Some("plan")
-        } else if !self.shards.values().all(is_valid) {
-            Some("instructions")
-        } else if !named.all(|id| self.shards.contains_key(&id)) || self.moves.keys().any(|id| id.get() >= NUMBER_MAX) {
-            Some("moves")
-        } else if self.by_id.len() != 2 * self.topics.len() || self.by_id.get_max().is_some_and(|(id, _)| *id > last) {
-            Some("incarnations")
-        } else {
-            (!self.topics().all(has_shard)).then_some("shard of a topic")
+        if !named.all(|id| self.shards.contains_key(&id)) || self.moves.keys().any(|id| id.get() >= NUMBER_MAX) {
+            return Some("moves");
         }
+
+        if self.by_id.len() != 2 * self.topics.len() || self.by_id.get_max().is_some_and(|(id, _)| *id > last) {
+            return Some("incarnations");
+        }
+        let have_shards =
+            self.topics().all(|row| self.shards.get(&row.shard).is_some_and(|shard| row.since <= shard.issued()));
+        (!have_shards).then_some("shard of a topic")
     }
 }
 
@@ -267,6 +273,10 @@ impl ShardRow {
     pub(crate) fn issue(&mut self, instruction: Instruction) -> u64 {
         self.instructions.push(instruction);
         self.issued()
+    }
+
+    fn has_valid_instructions(&self) -> bool {
+        self.confirmed < NUMBER_MAX && self.instructions.iter().all(Instruction::is_valid)
     }
 }
 

@@ -156,18 +156,17 @@ impl Controller {
     }
 
     fn registrations(&mut self, mirrors: &Mirrors) -> TaskList {
-        let row = |shard| mirrors.placement().shards().get(&shard).filter(|row| row.replicas.contains_key(&self.node));
         self.unregistered.retain(|shard, incarnation| {
-            row(*shard).is_some_and(|row| row.latest_incarnation(self.node) < *incarnation)
+            let Some(row) = mirrors.placement().shards().get(shard) else { return false };
+            row.replicas.contains_key(&self.node) && row.latest_incarnation(self.node) < *incarnation
         });
 
-        let register = |(shard, incarnation): (&ShardId, &u32)| {
-            (
-                ControllerTask::Register(*shard),
-                TaskCall::Command(PlacementCommand::Register(*shard, self.node, *incarnation)),
-            )
-        };
-        self.unregistered.iter().map(register).collect()
+        let mut tasks = TaskList::new();
+        for (shard, incarnation) in &self.unregistered {
+            let command = PlacementCommand::Register(*shard, self.node, *incarnation);
+            tasks.push((ControllerTask::Register(*shard), TaskCall::Command(command)));
+        }
+        tasks
     }
 
     fn add_shard_tasks(
@@ -186,24 +185,29 @@ impl Controller {
             tasks.push((ControllerTask::Confirm(shard), TaskCall::Command(PlacementCommand::Confirm(shard, applied))));
         }
 
-        let has_left = |(node, number): &(&NodeId, &u64)| {
-            applied_placement.applied >= **number && !applied_placement.leaving.contains(node)
-        };
-        if let Some((node, number)) = row.leaving.iter().find(has_left) {
+        // The shard lists a replica as leaving until a majority no longer needs its vote.
+        let retirable = row
+            .leaving
+            .iter()
+            .find(|(node, number)| applied_placement.applied >= **number && !applied_placement.leaving.contains(node));
+        if let Some((node, number)) = retirable {
             tasks.push((
                 ControllerTask::Retire(shard),
                 TaskCall::Command(PlacementCommand::Retire(shard, *node, *number)),
             ));
         }
 
-        let votes = |node: NodeId| self.voters.get(&shard).is_some_and(|voters| voters.contains(&node.get()));
         if row.is_open {
             self.voters.remove(&shard);
-        } else if row.staying().all(votes) {
+        } else if row.staying().all(|node| self.is_voter(shard, node)) {
             tasks.push((ControllerTask::Open(shard), TaskCall::Command(PlacementCommand::Open(shard))));
         } else {
             tasks.push((ControllerTask::CountVoters(shard), TaskCall::QueryShards));
         }
+    }
+
+    fn is_voter(&self, shard: ShardId, node: NodeId) -> bool {
+        self.voters.get(&shard).is_some_and(|voters| voters.contains(&node.get()))
     }
 
     fn add_aborts(&mut self, mirrors: &Mirrors, routers: &Routers<Purpose>, tasks: &mut TaskList) {
@@ -235,13 +239,13 @@ impl Controller {
         let mut expired: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
 
         for row in mirrors.unlisted() {
-            let (name, id) = (&row.permit.name, row.permit.id);
+            let id = row.permit.id;
             match mirrors.presence(row) {
                 Presence::Gone => gone.push(row.clone()),
                 Presence::Permitted => {
                     let since = *self.permits.entry(id).or_insert(seen.get(&id).copied().unwrap_or(now));
                     if now.since_ms(since) >= PERMIT_MS {
-                        expired.entry(row.shard).or_default().push((name.clone(), id));
+                        expired.entry(row.shard).or_default().push((row.permit.name.clone(), id));
                     }
                 }
                 Presence::Unknown | Presence::AwaitingInstruction | Presence::Live | Presence::Moving => {}
@@ -257,9 +261,13 @@ impl Controller {
             tasks.push((ControllerTask::Forget, TaskCall::Command(PlacementCommand::Forget(gone))));
         }
 
-        let is_gone = |name: &String| mirrors.presence_of(&Key::Exchange(name.clone())) == Some(Presence::Gone);
-        let exchanges = mirrors.placement().exchanges().filter(|(name, _)| is_gone(name)).take(NAMES_MAX);
-        let exchanges: Vec<_> = exchanges.map(|(name, row)| (name.clone(), *row)).collect();
+        let exchanges: Vec<_> = mirrors
+            .placement()
+            .exchanges()
+            .filter(|(name, _)| mirrors.presence_of(&Key::Exchange((*name).clone())) == Some(Presence::Gone))
+            .take(NAMES_MAX)
+            .map(|(name, row)| (name.clone(), *row))
+            .collect();
         if !exchanges.is_empty() {
             tasks.push((
                 ControllerTask::ForgetExchanges,

@@ -71,11 +71,15 @@ impl Copier {
 
     /// Makes the calls that are due.
     pub(super) fn advance(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
-        let is_own = |(_, row): &(MoveId, &MoveRow)| {
-            routers.leader(row.from) == Some(self.node)
-                && [row.from, row.to].iter().all(|shard| mirrors.has_applied_move(*shard, row))
-        };
-        let own: BTreeMap<_, _> = mirrors.placement().undecided().filter(is_own).collect();
+        let mut own = BTreeMap::new();
+        for (id, row) in mirrors.placement().undecided() {
+            let is_open = mirrors.has_applied_move(row.from, row) && mirrors.has_applied_move(row.to, row);
+            if is_open && routers.leader(row.from) == Some(self.node) {
+                own.insert(id, row);
+            }
+        }
+
+        // A copy with a call in flight stays until the reply, even if its move has ended.
         self.copies.retain(|id, copy| own.contains_key(id) || copy.next.is_none());
         if !mirrors.are_families_live() {
             self.paused_at = routers.now;
@@ -194,12 +198,15 @@ impl FamilyCopy {
         self.start_over(now, id);
 
         let failing_ms = now.since_ms(*self.failing_since.get_or_insert(now));
-        let reason = match failure.code {
-            ErrorCode::LinkConflict => failure.message.clone(),
-            _ if failing_ms >= STALL_MS => {
-                format!("it made no progress for {} s: {}", STALL_MS / 1000, failure.message)
-            }
-            _ => return,
+        let is_permanent = failure.code == ErrorCode::LinkConflict;
+        if !is_permanent && failing_ms < STALL_MS {
+            return;
+        }
+
+        let reason = if is_permanent {
+            failure.message.clone()
+        } else {
+            format!("it made no progress for {} s: {}", STALL_MS / 1000, failure.message)
         };
         let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
         self.next = Some(AdminOperation::Placement(PlacementCommand::AbortMove(id, reason)));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{BalanceView, ShardsView, StatsView, TopicMoveView};
 use mortarmq_calls::refusal::not_leader;
-use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, TopicSelection};
+use mortarmq_calls::{CallReply, CallResponse, Query, QueryResponse, ScheduleList, ScheduleStatus, TopicSelection};
 use mortarmq_shard::Placement;
 use mortarmq_shard::placement::Instruction;
 use mortarmq_types::{NodeId, ShardId};
@@ -32,13 +32,15 @@ pub(super) fn part_of(query: &Query) -> Query {
 
 /// Merges the replies of the shards. The result has the position of the lowest one, and is stale if any is stale or missing.
 pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &Placement) -> CallReply {
-    let is_complete = |shard: &ShardId| parts.get(shard).is_some_and(|part| part.result.is_ok() && !part.is_stale);
     let is_stale = match query {
         // The list itself names the shards that have no leader.
-        Query::Shards => !is_complete(&ShardId::ZERO),
-        Query::Metadata { .. } | Query::Exchanges { .. } => !parts.keys().all(is_complete),
+        Query::Shards => !has_current_reply(&parts, ShardId::ZERO),
+        Query::Metadata { .. } | Query::Exchanges { .. } => {
+            !parts.keys().all(|shard| has_current_reply(&parts, *shard))
+        }
         _ => {
-            !parts.keys().chain(table.shards().keys().filter(|shard| concerns(query, **shard, table))).all(is_complete)
+            let required = table.shards().keys().filter(|shard| concerns(query, **shard, table));
+            !parts.keys().chain(required).all(|shard| has_current_reply(&parts, *shard))
         }
     };
 
@@ -51,12 +53,17 @@ pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &
         }
     }
 
-    let unanswered = || CallReply { position: Default::default(), is_stale, result: Err(not_leader(None)) };
-    let mut merged = merged.unwrap_or_else(unanswered);
+    let Some(mut merged) = merged else {
+        return CallReply { position: Default::default(), is_stale, result: Err(not_leader(None)) };
+    };
     if let Ok(CallResponse::Query(response)) = &mut merged.result {
         arrange(query, response, table, is_stale);
     }
     CallReply { is_stale, ..merged }
+}
+
+fn has_current_reply(parts: &BTreeMap<ShardId, CallReply>, shard: ShardId) -> bool {
+    parts.get(&shard).is_some_and(|part| part.result.is_ok() && !part.is_stale)
 }
 
 fn add_stats(all: &mut StatsView, more: StatsView) {
@@ -121,11 +128,15 @@ fn arrange(query: &Query, response: &mut QueryResponse, table: &Placement, is_st
 
 /// Ends the page where the first shard's page ends, or at the limit.
 fn cut_schedules(list: &mut ScheduleList, limit: usize) {
-    let place = |status: &mortarmq_calls::ScheduleStatus| (status.stored.topic.clone(), status.stored.name.clone());
-    list.schedules.sort_by_key(place);
+    list.schedules.sort_by_key(page_key);
 
-    list.next = list.next.take().into_iter().chain(list.schedules.get(limit).map(place)).min();
-    list.schedules.retain(|status| list.next.as_ref().is_none_or(|next| place(status) < *next));
+    list.next = list.next.take().into_iter().chain(list.schedules.get(limit).map(page_key)).min();
+    list.schedules.retain(|status| list.next.as_ref().is_none_or(|next| page_key(status) < *next));
+}
+
+/// The topic and the name of a schedule, by which pages are ordered.
+fn page_key(status: &ScheduleStatus) -> (String, String) {
+    (status.stored.topic.clone(), status.stored.name.clone())
 }
 
 /// Adds what only the table knows: whether each shard is open, its moving replicas, and the shards that did not answer.

@@ -152,9 +152,9 @@ impl Mirrors {
 
     pub(super) fn presence(&self, row: &TopicRow) -> Presence {
         let is_listed = self.listing(row, &row.permit.name, row.permit.id).is_some();
-        let applied_placement = self.shards.get(&row.shard).map(|mirror| &mirror.overview.applied_placement);
+        let mirror = self.shards.get(&row.shard);
 
-        match applied_placement.and_then(|applied_placement| applied_placement.permit(&row.permit.name)) {
+        match mirror.and_then(|mirror| mirror.overview.applied_placement.permit(&row.permit.name)) {
             Some(permit) if permit.id == row.permit.id => Presence::Permitted,
             Some(_) | None => self.presence_in(row.shard, row.since, &Entity::Topic(row.permit.id), is_listed),
         }
@@ -204,12 +204,11 @@ impl Mirrors {
 
     /// Whether every family is live, as far as the mirrors show.
     pub(super) fn are_families_live(&self) -> bool {
-        let are_families_live = |shard| {
+        self.shards().all(|shard| {
             self.applied_placement(shard).exported.is_empty()
                 && !self.is_ahead_of_table(shard)
                 && !self.is_adopting(shard)
-        };
-        self.shards().all(are_families_live)
+        })
     }
 
     fn is_adopting(&self, shard: ShardId) -> bool {
@@ -253,17 +252,20 @@ impl Mirrors {
         }
 
         let removed = self.merged.placement.removed();
-        for (shard, mirror) in
-            self.shards.iter_mut().filter(|(id, mirror)| !mirror.is_paused && !removed.contains_key(id))
-        {
-            let since = mirror.overview.version;
-            let query = |waits| Call::Query(Query::Overview { since, waits });
-
-            if !std::mem::replace(&mut mirror.is_watching, true) {
-                routers.call(*shard, Purpose::Watch, query(true));
+        for (shard, mirror) in &mut self.shards {
+            if mirror.is_paused || removed.contains_key(shard) {
+                continue;
             }
-            if mirror.wanted > mirror.synced && !std::mem::replace(&mut mirror.is_refreshing, true) {
-                routers.call(*shard, Purpose::Refresh(self.last_sync), query(false));
+
+            let since = mirror.overview.version;
+            if !mirror.is_watching {
+                mirror.is_watching = true;
+                routers.call(*shard, Purpose::Watch, Call::Query(Query::Overview { since, waits: true }));
+            }
+            if mirror.wanted > mirror.synced && !mirror.is_refreshing {
+                mirror.is_refreshing = true;
+                let query = Query::Overview { since, waits: false };
+                routers.call(*shard, Purpose::Refresh(self.last_sync), Call::Query(query));
             }
         }
         true
@@ -272,7 +274,11 @@ impl Mirrors {
     /// Handles the reply to a watch, or to the refresh for a sync. Returns whether it brought anything.
     pub(super) fn handle_changes(&mut self, shard: ShardId, sync: Option<u64>, reply: CallReply) -> bool {
         let mirror = self.shards.entry(shard).or_default();
-        *if sync.is_some() { &mut mirror.is_refreshing } else { &mut mirror.is_watching } = false;
+        if sync.is_some() {
+            mirror.is_refreshing = false;
+        } else {
+            mirror.is_watching = false;
+        }
         self.is_due = true;
 
         let response = if let Ok(CallResponse::Query(response)) = reply.result { Some(*response) } else { None };
@@ -365,9 +371,13 @@ impl Mirrors {
             Presence::Live | Presence::Gone => false,
         };
         for (name, id) in [(name, row.permit.id), (&dead_letter_name(name), row.permit.dead_letters)] {
-            let placeholder = || Arc::new(Listing { id, is_placeholder: true, ..Listing::default() });
-            let last_known = || may_exist.then(|| self.catalog.topic(name).cloned().unwrap_or_else(placeholder));
-            self.set_listing(name, self.listing(row, name, id).or_else(last_known));
+            let mut listing = self.listing(row, name, id);
+            if listing.is_none() && may_exist {
+                let last_known = self.catalog.topic(name).cloned();
+                listing =
+                    last_known.or_else(|| Some(Arc::new(Listing { id, is_placeholder: true, ..Listing::default() })));
+            }
+            self.set_listing(name, listing);
         }
 
         if presence != Presence::Live {

@@ -132,24 +132,21 @@ impl Host {
 
     pub(super) fn begin_host_query(&mut self, connection: ConnectionId, query: HostQuery) {
         let caller = Caller::Pipeline(connection);
-        let deadline = self.routers.now.after_ms(self.pending_calls.timeout_ms);
-        let urgent = |work| PendingCall { blocks_connection: true, ..PendingCall::new(work, deadline) };
-
-        match query {
-            HostQuery::Locate { needs, is_retry, is_resume } => {
-                let work = Work::Locate(needs, None);
-                let pending = if is_resume {
-                    PendingCall::new(work, self.routers.now.after_ms(PAUSE_MS + 2 * LEADERLESS_MS))
-                } else {
-                    urgent(work)
-                };
-                if is_retry { self.park(caller, pending) } else { self.advance(caller, pending) }
+        let (work, is_retry, is_resume) = match query {
+            HostQuery::Locate { needs, is_retry, is_resume } => (Work::Locate(needs, None), is_retry, is_resume),
+            HostQuery::Metadata(names) => {
+                let scatter = ScatterQuery::new(Query::Metadata { names }, Coverage::All);
+                (Work::ScatterQuery(scatter), false, false)
             }
-            HostQuery::Metadata(names) => self.advance(
-                caller,
-                urgent(Work::ScatterQuery(ScatterQuery::new(Query::Metadata { names }, Coverage::All))),
-            ),
-        }
+        };
+
+        // A failed resume ends its subscription, so it outwaits a paused move and the elections around it.
+        let timeout_ms = if is_resume { PAUSE_MS + 2 * LEADERLESS_MS } else { self.pending_calls.timeout_ms };
+        let deadline = self.routers.now.after_ms(timeout_ms);
+        let pending = PendingCall { blocks_connection: !is_resume, ..PendingCall::new(work, deadline) };
+
+        // Unchanged mirrors would only repeat the response that a leader has just rejected.
+        if is_retry { self.park(caller, pending) } else { self.advance(caller, pending) }
     }
 
     /// Ends a job without a reply, if it is open.
@@ -230,13 +227,7 @@ impl Host {
             Progress::Sent => _ = self.pending_calls.open.insert(caller, pending),
             Progress::Parked(shard) if self.may_wait(&pending, shard) => self.park(caller, pending),
             Progress::Parked(shard) => {
-                let failure = match self.routers.leader(shard) {
-                    _ if let Some(fence) = &self.routers.fence => fence.clone(),
-                    Some(_) if matches!(pending.work, Work::Locate(..)) || !self.mirrors.are_families_live() => {
-                        unplaced()
-                    }
-                    Some(_) | None => self.routers.leaderless(shard, not_leader(None)),
-                };
+                let failure = self.timeout_failure(&pending, shard);
                 self.finish(caller, pending.failed(failure));
             }
             Progress::AwaitingMove(_) if self.routers.now < pending.deadline => self.park(caller, pending),
@@ -244,6 +235,19 @@ impl Host {
             Progress::Located { shard, absent } => self.respond(caller, Ok(HostResponse::Shard { shard, absent })),
             Progress::Done(reply) => self.finish(caller, reply),
         }
+    }
+
+    /// The error for a call that has waited too long for a shard.
+    fn timeout_failure(&self, pending: &PendingCall, shard: ShardId) -> Failure {
+        if let Some(fence) = &self.routers.fence {
+            return fence.clone();
+        }
+
+        let awaits_placement = matches!(pending.work, Work::Locate(..)) || !self.mirrors.are_families_live();
+        if awaits_placement && self.routers.leader(shard).is_some() {
+            return unplaced();
+        }
+        self.routers.leaderless(shard, not_leader(None))
     }
 
     fn may_wait(&self, pending: &PendingCall, shard: ShardId) -> bool {
@@ -273,18 +277,17 @@ impl Host {
                 if (is_synced || pending.sync.is_none()) && self.routers.now < pending.deadline =>
             {
                 let reachable = self.leaders().filter_map(|(shard, leader)| leader.and(Some(shard)));
-                let fits =
-                    |shard: &ShardId| beside.is_none_or(|only| only == *shard) && self.mirrors.takes_permits(*shard);
-                let among: Vec<ShardId> = reachable.filter(fits).collect();
+                let among: Vec<ShardId> = reachable
+                    .filter(|shard| beside.is_none_or(|only| only == *shard) && self.mirrors.takes_permits(*shard))
+                    .collect();
                 if among.is_empty() {
                     return Progress::Parked(beside.unwrap_or_default());
                 }
 
                 let place = PlacementCommand::Place(needs.new_topic.clone().unwrap_or_default(), among);
                 let call = Call::Admin(AdminOperation::Placement(place));
-                pending
-                    .router_calls
-                    .insert(ShardId::ZERO, self.routers.call(ShardId::ZERO, Purpose::Caller(caller), call));
+                let id = self.routers.call(ShardId::ZERO, Purpose::Caller(caller), call);
+                pending.router_calls.insert(ShardId::ZERO, id);
                 Progress::Sent
             }
             Location::Unplaced(_) | Location::TableMayBeStale => {
@@ -309,9 +312,8 @@ impl Host {
             }
             Ok(ScatterStep::Send(parts)) => {
                 for (shard, part) in parts {
-                    pending
-                        .router_calls
-                        .insert(shard, self.routers.call(shard, Purpose::Caller(caller), Call::Query(part)));
+                    let id = self.routers.call(shard, Purpose::Caller(caller), Call::Query(part));
+                    pending.router_calls.insert(shard, id);
                 }
                 Progress::Sent
             }
@@ -322,11 +324,13 @@ impl Host {
 
     /// The sync of a topic waits for its shard alone. Any other waits for shard 0 and the shards whose leaders are in reach.
     fn advance_sync(&mut self, pending: &mut PendingCall, topic: Option<TopicIncarnation>) -> Progress {
-        let is_awaited =
-            |(shard, leader): (ShardId, Option<_>)| (shard == ShardId::ZERO || leader.is_some()).then_some(shard);
         let mut awaited: Vec<ShardId> = match topic.and_then(|topic| self.mirrors.placement().shard_of(topic)) {
             Some(shard) => vec![shard],
-            None => self.leaders().filter_map(is_awaited).collect(),
+            None => self
+                .mirrors
+                .shards()
+                .filter(|shard| *shard == ShardId::ZERO || self.routers.leader(*shard).is_some())
+                .collect(),
         };
         awaited.retain(|shard| !self.is_synced(pending, *shard));
 

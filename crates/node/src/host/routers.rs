@@ -246,14 +246,21 @@ impl<P> Routers<P> {
     }
 
     fn entry(&mut self, shard: ShardId) -> &mut ShardRouter {
-        let new = || ShardRouter { router: Router::new(&self.config), leader: None, silent_ticks: 0, recovered_as: 0 };
-        self.shards.entry(shard).or_insert_with(new)
+        self.shards.entry(shard).or_insert_with(|| ShardRouter {
+            router: Router::new(&self.config),
+            leader: None,
+            silent_ticks: 0,
+            recovered_as: 0,
+        })
     }
 
     fn with_router(&mut self, shard: ShardId, input: impl FnOnce(&mut Router, &View)) {
-        let remote = |Announcement { raft_id, epoch }| Leader::Remote { raft_id, epoch };
+        let leader = match self.entry(shard).current_leader() {
+            Some(Announcement { raft_id, epoch }) => Leader::Remote { raft_id, epoch },
+            None => Leader::Unknown,
+        };
         let view = View {
-            leader: self.entry(shard).current_leader().map_or(Leader::Unknown, remote),
+            leader,
             now: self.now,
             position: Position::default(),
             apply_version: APPLY_VERSION_MAX,

@@ -59,11 +59,8 @@ impl ScatterQuery {
     ) -> Result<ScatterStep, AwaitedShard> {
         if !self.parts.is_empty() {
             if self.is_consistent(mirrors)? {
-                return Ok(ScatterStep::Done(merge::merge(
-                    &self.query,
-                    std::mem::take(&mut self.parts),
-                    mirrors.placement(),
-                )));
+                let parts = std::mem::take(&mut self.parts);
+                return Ok(ScatterStep::Done(merge::merge(&self.query, parts, mirrors.placement())));
             }
             self.parts.clear();
         }
@@ -72,10 +69,9 @@ impl ScatterQuery {
         let mut queries =
             if keys.is_empty() { self.parts_for_all_shards(mirrors, routers)? } else { self.split(mirrors, keys)? };
 
-        let is_leaderless = |shard: &ShardId| routers.leader(*shard).is_none();
         if self.coverage == Coverage::Reachable {
-            queries.retain(|shard, _| !is_leaderless(shard));
-        } else if let Some(awaited) = queries.keys().copied().find(is_leaderless) {
+            queries.retain(|shard, _| routers.leader(*shard).is_some());
+        } else if let Some(awaited) = queries.keys().copied().find(|shard| routers.leader(*shard).is_none()) {
             return Err(AwaitedShard(awaited));
         }
         if queries.is_empty() {
@@ -125,14 +121,16 @@ impl ScatterQuery {
             }
         }
 
-        let part = |names| {
-            if matches!(self.query, Query::Exchanges { .. }) {
-                Query::Exchanges { names }
-            } else {
-                Query::Metadata { names }
-            }
-        };
-        Ok(shares.into_iter().map(|(shard, names)| (shard, part(names))).collect())
+        Ok(shares.into_iter().map(|(shard, names)| (shard, self.lookup_of(names))).collect())
+    }
+
+    /// The same lookup, limited to some of its names.
+    fn lookup_of(&self, names: Vec<String>) -> Query {
+        if matches!(self.query, Query::Exchanges { .. }) {
+            Query::Exchanges { names }
+        } else {
+            Query::Metadata { names }
+        }
     }
 
     /// Whether no move has come between the responses. A stale result promises nothing.

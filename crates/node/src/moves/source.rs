@@ -120,8 +120,11 @@ impl OutgoingMoves {
             }
         };
 
-        let begins_topic = |chunk: &Chunk| chunk.partition == Partition::ZERO && !progress.has_topic(chunk.topic);
-        chunks.retain(|chunk| begins_topic(chunk) || chunk.end() != progress.cursor(chunk.key()));
+        // The first chunk of a topic is sent even if it is empty, because it introduces the topic to the target.
+        chunks.retain(|chunk| {
+            let begins_topic = chunk.partition == Partition::ZERO && !progress.has_topic(chunk.topic);
+            begins_topic || chunk.end() != progress.cursor(chunk.key())
+        });
         let piece_bytes: u64 = chunks.iter().map(Chunk::bytes).sum();
         let sizes = CopySizes { copied_bytes: progress.copied_bytes, remaining_bytes: remaining_bytes + piece_bytes };
         self.sizes.insert(id, sizes);
@@ -144,8 +147,8 @@ impl OutgoingMoves {
         self.throttled.retain(|_, allowance| base.clock.last_turn() < allowance.until);
 
         for Allowance { family, bytes, .. } in self.throttled.values_mut() {
-            let is_member = |key: &Key| base.state().entity_of(key).is_some_and(|entity| family.0.contains(&entity));
-            if !Needs::of_request(request).keys.iter().any(is_member) {
+            let keys = Needs::of_request(request).keys;
+            if !keys.iter().filter_map(|key| base.state().entity_of(key)).any(|entity| family.0.contains(&entity)) {
                 continue;
             }
             if *bytes <= 0 {
@@ -219,25 +222,25 @@ impl OutgoingMoves {
 
     /// Describes what only the source knows of its moves. The host adds the rest from the placement table.
     pub(crate) fn views(&self, state: &State) -> Vec<TopicMoveView> {
-        let view = |(id, found): (&MoveId, &Move)| {
-            let (holder, family) = outgoing(state, *id)?;
-            let topics = family.topics().map(|id| &holder.topics[&id]).filter(|topic| !topic.holds_dead_letters());
-            let CopySizes { copied_bytes, remaining_bytes } = self
-                .sizes
-                .get(id)
-                .copied()
-                .unwrap_or_else(|| CopySizes { copied_bytes: 0, remaining_bytes: holder.family_bytes(&family) });
+        state.moves.keys().filter_map(|id| self.view(state, *id)).collect()
+    }
 
-            Some(TopicMoveView {
-                id: id.get(),
-                topics: topics.take(LISTED_TOPICS_MAX).map(|topic| topic.name.clone()).collect(),
-                phase: if found.image().is_some() { MovePhase::Paused } else { MovePhase::Copying },
-                copied_bytes,
-                total_bytes: copied_bytes + remaining_bytes,
-                ..TopicMoveView::default()
-            })
+    fn view(&self, state: &State, id: MoveId) -> Option<TopicMoveView> {
+        let (holder, family) = outgoing(state, id)?;
+        let topics = family.topics().map(|id| &holder.topics[&id]).filter(|topic| !topic.holds_dead_letters());
+        let CopySizes { copied_bytes, remaining_bytes } = match self.sizes.get(&id) {
+            Some(sizes) => *sizes,
+            None => CopySizes { copied_bytes: 0, remaining_bytes: holder.family_bytes(&family) },
         };
-        state.moves.iter().filter_map(view).collect()
+
+        Some(TopicMoveView {
+            id: id.get(),
+            topics: topics.take(LISTED_TOPICS_MAX).map(|topic| topic.name.clone()).collect(),
+            phase: if state.moves[&id].image().is_some() { MovePhase::Paused } else { MovePhase::Copying },
+            copied_bytes,
+            total_bytes: copied_bytes + remaining_bytes,
+            ..TopicMoveView::default()
+        })
     }
 }
 

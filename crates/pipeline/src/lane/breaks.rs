@@ -115,8 +115,12 @@ impl Lane {
         let mut kept = VecDeque::new();
 
         while let Some(pending) = self.queued.pop_front() {
+            if pending.is_internal {
+                kept.push_back(pending);
+                continue;
+            }
+
             match (&pending.request, refusal) {
-                _ if pending.is_internal => kept.push_back(pending),
                 (Request::Ping, _) => replies.push(Reply { position, result: Ok(Response::Pong) }),
                 (&Request::Pull { subscription, .. }, Some(failure)) => {
                     self.events.push_back(PipelineEvent::PullEnded {

@@ -41,12 +41,17 @@ impl Lane {
 
     /// Handles the notice that a subscription's queue is deleted, which can overtake the reply to its join.
     pub(super) fn handle_deletion(&mut self, subscription: u16) {
-        let is_its_join = |request: &Request| matches!(request, Request::Member(it) if it.subscription == subscription && it.new_session().is_some());
-
         if self.subscriptions.remove(&subscription).is_some() {
             self.events.push_back(PipelineEvent::Deleted(subscription));
-        } else if self.in_flight.iter().any(|pending| is_its_join(&pending.request)) {
+        } else if self.is_joining(subscription) {
             self.deleted_while_joining.insert(subscription);
         }
+    }
+
+    fn is_joining(&self, subscription: u16) -> bool {
+        self.in_flight.iter().any(|pending| {
+            let Request::Member(request) = &pending.request else { return false };
+            request.subscription == subscription && request.new_session().is_some()
+        })
     }
 }

@@ -118,11 +118,19 @@ impl Lane {
 
     /// The number of replies that the client has yet to get.
     pub(super) fn outstanding_replies(&self) -> u64 {
-        let is_ordered = |pending: &&Pending| !pending.is_internal && !matches!(pending.request, Request::Pull { .. });
-        let unanswered = self.in_flight.iter().chain(&self.queued).filter(is_ordered).map(|pending| pending.slots);
+        let mut count = 0;
+        for pending in self.in_flight.iter().chain(&self.queued) {
+            if !pending.is_internal && !matches!(pending.request, Request::Pull { .. }) {
+                count += pending.slots;
+            }
+        }
 
-        let count = |event: &PipelineEvent| if let PipelineEvent::Replies(all) = event { all.len() as u64 } else { 0 };
-        unanswered.chain(self.events.iter().map(count)).sum()
+        for event in &self.events {
+            if let PipelineEvent::Replies(replies) = event {
+                count += replies.len() as u64;
+            }
+        }
+        count
     }
 
     /// The topic of a subscription.
@@ -415,9 +423,9 @@ impl Pending {
 }
 
 fn releases(subscription: u16, unsent: &[Unsent]) -> impl Iterator<Item = Pending> {
-    let settle =
-        move |chunk: &[Unsent]| Request::Settle { subscription, items: chunk.iter().map(release_item).collect() };
-    unsent.chunks(ITEMS_MAX).map(settle).map(Pending::internal)
+    unsent.chunks(ITEMS_MAX).map(move |chunk| {
+        Pending::internal(Request::Settle { subscription, items: chunk.iter().map(release_item).collect() })
+    })
 }
 
 fn has_code<T>(result: &Result<T, Failure>, code: ErrorCode) -> bool {

@@ -111,18 +111,26 @@ fn check(table: &Placement, new: &MoveRow) -> Result<(), Refusal> {
     }
 
     // Two families that move toward each other would only swap their shards.
-    let needs =
-        |one: &MoveRow, other: &MoveRow| one.entity == other.entity || one.beside.as_ref() == Some(&other.entity);
-    if table.undecided().any(|(_, running)| needs(running, new) || needs(new, running)) {
+    if table.undecided().any(|(_, running)| depends_on(running, new) || depends_on(new, running)) {
         return Err(MoveError::Moving.into());
     }
 
-    let open_in = |shard| table.undecided().filter(|(_, row)| row.from == shard || row.to == shard).count();
+    let open = open_moves(table, new.from).max(open_moves(table, new.to));
     let unfinished = table.moves.values().filter(|row| !table.is_finished(row)).count();
-    if open_in(new.from).max(open_in(new.to)) >= MOVES_MAX || unfinished >= UNFINISHED_MAX {
+    if open >= MOVES_MAX || unfinished >= UNFINISHED_MAX {
         return Err(MoveError::TooMany.into());
     }
     Ok(())
+}
+
+/// Whether `other` moves the entity that `one` moves or is to join.
+fn depends_on(one: &MoveRow, other: &MoveRow) -> bool {
+    one.entity == other.entity || one.beside.as_ref() == Some(&other.entity)
+}
+
+/// The number of undecided moves from or to a shard.
+fn open_moves(table: &Placement, shard: ShardId) -> usize {
+    table.undecided().filter(|(_, row)| row.from == shard || row.to == shard).count()
 }
 
 fn finish(table: &mut Placement, row: &mut MoveRow) {

@@ -127,8 +127,8 @@ impl State {
         let mut unused: Vec<_> = self.reserved_incarnations().collect();
         unused.sort_unstable();
 
-        let is_free = |id: &TopicIncarnation| id.get() > 0 && *id <= self.last_topic && !self.topics.contains_key(id);
-        if !unused.is_sorted_by(|one, next| one < next) || !unused.iter().all(is_free) {
+        let are_free = unused.iter().all(|id| id.get() > 0 && *id <= self.last_topic && !self.topics.contains_key(id));
+        if !unused.is_sorted_by(|one, next| one < next) || !are_free {
             Some("reserved incarnation")
         } else if !self.dead_letter_ids.keys().all(|source| self.topics.contains_key(source)) {
             Some("source of a reserved incarnation")

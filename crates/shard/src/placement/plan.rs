@@ -126,8 +126,11 @@ impl Placement {
     /// The next action of the plan; `None` if it has ended, or waits for a move.
     #[must_use]
     pub fn next_action(&self) -> Option<Action> {
+        if !self.plan.is_running {
+            return None;
+        }
+
         let is_due = match (self.plan.steps.first(), self.plan.goal) {
-            _ if !self.plan.is_running => return None,
             (None, Goal::Balance) => return Some(Action::Finish),
             (None, Goal::Remove(shard)) if self.has_move(shard) => return None,
             (None, Goal::Remove(shard)) => return Some(self.leftover(shard).map_or(Action::Finish, Action::Add)),
@@ -139,11 +142,10 @@ impl Placement {
             (Some(Step::Family { key, from, .. }), _) => self.has_row_in(key, *from),
         };
 
-        Some(match self.plan.attempts {
-            _ if !is_due => Action::EndStep,
-            ..ATTEMPTS_MAX => Action::Begin,
-            _ => Action::GiveUp,
-        })
+        if !is_due {
+            return Some(Action::EndStep);
+        }
+        Some(if self.plan.attempts < ATTEMPTS_MAX { Action::Begin } else { Action::GiveUp })
     }
 
     /// Orders the shards by their fitness for another topic, the best first.
