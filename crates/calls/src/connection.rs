@@ -1,4 +1,4 @@
-//! What a connection's pipeline exchanges with the replicas and the host of its node.
+//! The messages between a connection's pipeline and the replicas and the host of its node.
 
 use mortarmq_shard::Notice;
 use mortarmq_shard::family::Key;
@@ -11,7 +11,7 @@ use crate::{Delivery, Failure, MetadataView, Needs, Reply, StreamInput};
 pub enum FromConnection {
     /// An input of the connection's stream to one shard.
     Stream(ShardId, StreamInput),
-    /// A question for the host. A connection has at most one open.
+    /// A query for the host. A connection sends the next one only after the response.
     HostQuery(HostQuery),
 }
 
@@ -28,40 +28,41 @@ pub enum ToConnection {
     PullEnded { subscription: u16, position: Position, result: Result<u16, Failure> },
     /// The stream to the leader has ended.
     Broken(Box<StreamEnd>),
-    /// The answer to the open question.
+    /// The host's response to the connection's open query.
     HostResponse(Box<Result<HostResponse, Failure>>),
 }
 
 /// How a stream ended.
 #[derive(Clone, Debug, Default)]
 pub struct StreamEnd {
-    /// The number of its requests that may have reached a leader. All later ones had no effect.
+    /// The number of the stream's requests that may have reached a leader. All later requests had no effect.
     pub admitted: u64,
-    /// The error for those later ones, if they have waited long enough for a leader.
+    /// The error for the requests that reached no leader, if they have waited long enough for one.
     pub refusal: Option<Failure>,
     /// Whether this node has been without a leader for so long that consumers should resume elsewhere.
     pub is_isolated: bool,
-    /// Whether the leader has cut it, because it needs another shard. Its unanswered requests then had no effect.
+    /// Whether the leader cut the stream at a request that needs another shard. The unanswered requests then had no effect.
     pub is_cut: bool,
 }
 
-/// Something that a pipeline cannot learn from a single shard.
+/// A pipeline's query for something that no single shard knows.
 #[derive(Debug)]
 pub enum HostQuery {
-    /// Where does a request belong? A new topic is given a place first.
+    /// Finds the shard of a request. A topic that the request creates gets its placement row first.
     Locate {
-        /// What the request names.
+        /// The topics and exchanges that the request names.
         needs: Needs,
-        /// Whether the last answer was wrong, so that the host should wait for news.
+        /// Whether a leader has cut a stream since the last query, so that the host should first wait for its mirrors to change.
         is_retry: bool,
-        /// Whether it is for a subscription, which would end with an error, and so waits as long as a move can take to abort.
+        /// Whether the query locates a subscription to resume. An error would end the subscription, so the host waits as long as a move
+        /// can take to abort.
         is_resume: bool,
     },
-    /// What are the topics with these names, or all topics if there are none?
+    /// Lists the topics with these names, or all topics if the list is empty.
     Metadata(Vec<String>),
 }
 
-/// The answer to a [`HostQuery`].
+/// The host's response to a [`HostQuery`].
 #[derive(Debug)]
 pub enum HostResponse {
     /// The location of a request.
@@ -71,6 +72,6 @@ pub enum HostResponse {
         /// The keys of the request that exist in no shard.
         absent: Vec<Key>,
     },
-    /// The topics.
+    /// The topics that [`HostQuery::Metadata`] named.
     Metadata(MetadataView),
 }

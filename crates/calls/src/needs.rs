@@ -1,4 +1,4 @@
-//! Which shard a call or request belongs to. The origin routes by this, and the leader checks it.
+//! The topics and exchanges that decide the shard of a call or request. The origin routes by them, and the leader checks them.
 
 use mortarmq_shard::exchange::Destination;
 use mortarmq_shard::family::Key;
@@ -19,14 +19,14 @@ pub enum Scope {
     One(Needs),
 }
 
-/// The things that a request names, which must all be in one shard.
+/// The topics and exchanges that a request names, which must all be in one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
-    /// The topic that it creates, unless that exists.
+    /// The topic that the request creates, unless the topic exists.
     pub new_topic: Option<String>,
-    /// The topics and exchanges that it uses. If none exists, shard 0 says so.
+    /// The topics and exchanges that the request uses. If none exists, shard 0 reports that.
     pub keys: Vec<Key>,
-    /// Those that its settings name. They need not exist.
+    /// The topics and exchanges that the request's settings name. They need not exist.
     pub related: Vec<Key>,
     /// The shard, if no key decides it.
     pub shard: Option<ShardId>,
@@ -59,7 +59,7 @@ impl Scope {
 }
 
 impl Needs {
-    /// What a stream's request names, apart from its subscription.
+    /// The needs of a stream's request, apart from the topic of its subscription.
     #[must_use]
     pub fn of_request(request: &Request) -> Self {
         match request {
@@ -91,7 +91,7 @@ impl Needs {
         }
     }
 
-    /// What a query about several shards names. Each shard is asked for its own part.
+    /// The names that a query about several shards looks up. Each shard receives only its own names.
     #[must_use]
     pub fn of_lookup(query: &Query) -> Self {
         let keys = match query {

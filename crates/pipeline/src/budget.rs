@@ -1,4 +1,5 @@
-//! Limits the payloads that pipelines keep for a break. Those of refused publishes count toward no other limit.
+//! Limits the payloads that pipelines keep in order to resend them after a break. The payloads of refused publishes count toward no
+//! other limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Clone, Debug, Default)]
 pub struct ResendBudget(Arc<AtomicUsize>);
 
-/// Returns its bytes to the budget when it is dropped.
+/// A share of a [`ResendBudget`], which is released when the reservation is dropped.
 #[derive(Debug)]
 pub(super) struct Reservation {
     budget: ResendBudget,
@@ -28,5 +29,5 @@ impl Drop for Reservation {
     }
 }
 
-/// This limit is in docs/operating/sizing.md.
+/// The most payload bytes that a node keeps for resending. docs/operating/sizing.md states this limit.
 const RESEND_BYTES_MAX: usize = 64 << 20;

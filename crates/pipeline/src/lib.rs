@@ -1,7 +1,7 @@
 //! One client's requests and subscriptions, which outlive the streams that carry them (docs/internals/pipelines.md).
 //!
-//! A `lane` follows the leader of one shard. In a cluster with several shards, `routing` sends each request down the right lane,
-//! by the `shard_cache` that it has learned, and `reorder` puts their replies back in order.
+//! A `lane` follows the leader of one shard. In a cluster with several shards, `routing` finds the lane of each request with the help
+//! of a `shard_cache`, and `reorder` puts the replies back in request order.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 

@@ -17,7 +17,7 @@ use crate::routing::Routing;
 #[derive(Debug, Default)]
 pub struct Pipeline {
     lanes: Lanes,
-    /// Absent while the cluster has one shard, as far as the pipeline knows.
+    /// The routing between shards; `None` while the cluster has one shard, as far as the pipeline knows.
     routing: Option<Box<Routing>>,
 }
 
@@ -43,7 +43,7 @@ impl Pipeline {
         }
     }
 
-    /// Sends requests of the client. Those for one topic keep their order.
+    /// Sends requests of the client. Requests for one topic keep their order.
     pub fn submit(&mut self, requests: Vec<Request>) {
         match &mut self.routing {
             Some(routing) => routing.add(requests),
@@ -98,10 +98,10 @@ impl Pipeline {
         }
     }
 
-    /// Handles an output of the stream to a shard, or an answer of the host.
+    /// Handles an output of the stream to a shard, or a response of the host.
     ///
     /// # Panics
-    /// If there are more replies or answers than the pipeline has asked for.
+    /// If there are more replies or responses than the pipeline has requested.
     pub fn handle(&mut self, shard: ShardId, output: ToConnection) {
         let lane = self.lanes.get(shard);
         match output {
@@ -115,7 +115,7 @@ impl Pipeline {
             }
             ToConnection::Broken(end) => self.handle_break(shard, *end),
             ToConnection::HostResponse(response) => {
-                self.routing.as_mut().expect("only routing asks").handle_host_response(*response)
+                self.routing.as_mut().expect("only routing queries the host").handle_host_response(*response)
             }
         }
         self.route();

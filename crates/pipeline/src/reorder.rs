@@ -11,9 +11,9 @@ use mortarmq_types::{ShardId, mutant};
 pub(super) struct Reorder {
     /// The first slot that the client still waits for.
     head: u64,
-    /// The slots from there on, with the replies that have arrived.
+    /// The slots from `head` on, with the replies that have arrived.
     slots: VecDeque<Option<Reply>>,
-    /// The slots that each shard has yet to fill, in the order in which it will.
+    /// The slots that each shard has yet to fill, in the order of its replies.
     expected: BTreeMap<ShardId, VecDeque<Range<u64>>>,
 }
 

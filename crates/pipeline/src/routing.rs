@@ -1,12 +1,13 @@
 //! Sends each request of a pipeline to the shard of its topic.
 //!
-//! Publishes and settles follow remembered routes. For any other topic, the pipeline asks the host, and later requests wait. When a
-//! stream breaks, its unanswered requests and its subscriptions are located again.
+//! Publishes and settles go to the cached shard of their topic. For any other topic, the pipeline queries the host, and later requests
+//! wait. When a stream breaks, its unanswered requests and its subscriptions are located again.
 //!
 //! # Invariants
 //! 1. Requests leave in the client's order, and after the resumes of all subscriptions.
-//! 2. A request that names a topic by name, or opens a subscription, runs alone, and so does one that changes a route. Its
-//!    reply therefore reaches the client before any delivery that follows from it.
+//! 2. A request is **exclusive** if it names a topic by name, opens a subscription or changes a cached shard. It leaves after the
+//!    replies to all earlier requests, and later requests wait for its reply. That reply therefore reaches the client before any
+//!    delivery that follows from it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,27 +22,28 @@ use super::pipeline::Lanes;
 use super::reorder::Reorder;
 use super::shard_cache::ShardCache;
 
-/// The requests of a pipeline that are not in a lane, and the routes that it knows.
+/// The requests of a pipeline that are not in a lane, and the state that decides their shards.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     waiting: VecDeque<Waiting>,
     replies: Reorder,
-    /// The end of the slots of the last request that runs alone, or that went to shard 0 before routing began.
+    /// The end of the slots of the last exclusive request, or of the last request that went to shard 0 before routing began.
     barrier: u64,
     /// The number of streams that were cut since the last reply.
     cuts: u32,
-    /// Whether one was cut since the last question.
+    /// Whether a stream was cut since the last host query.
     is_retry: bool,
     host_query: QueryState,
-    /// The question that has just failed. The same requests behind it fail at once, or each would wait as long.
+    /// The needs of the host query that has just failed, and its error. Later requests with the same needs fail at once, or each would
+    /// wait as long.
     refused: Option<(Needs, Failure)>,
     shard_cache: ShardCache,
-    /// The lane of each subscription. One from before routing began has no entry.
+    /// The lane of each subscription. A subscription from before routing began has no entry, and is in shard 0.
     subscriptions: BTreeMap<u16, ShardId>,
     displaced: BTreeMap<u16, Displaced>,
-    /// Whether no more requests follow.
+    /// Whether the client sends no more requests.
     has_ended: bool,
-    /// Whether the lanes have yet to learn that.
+    /// Whether the lanes have yet to be notified that no more requests follow.
     is_ending: bool,
     /// Whether a lane is isolated, and the client has yet to learn that.
     is_isolated: bool,
@@ -54,14 +56,14 @@ struct Waiting {
     slots: Range<u64>,
 }
 
-/// The state of the question about the first displaced subscription, or else the first waiting request.
+/// The state of the host query that locates the first displaced subscription, or else the first waiting request.
 #[derive(Debug, Default)]
 enum QueryState {
     #[default]
     None,
     Due(HostQuery),
     Open,
-    /// Something else has become the first since it was asked.
+    /// The query is in flight, but a break has put another subscription or request first, so the response is discarded.
     Outdated,
     Responded(Result<HostResponse, Failure>),
 }
@@ -73,7 +75,7 @@ enum QuerySubject {
     Subscription,
 }
 
-/// What to do with a request.
+/// The next step for a waiting request.
 enum Dispatch {
     Send {
         shard: ShardId,
@@ -81,12 +83,12 @@ enum Dispatch {
         is_exclusive: bool,
     },
     Reply(Result<Response, Failure>),
-    /// It needs an answer, or the replies to all earlier requests.
+    /// The request needs a response of the host, or the replies to all earlier requests.
     Wait,
 }
 
 impl Routing {
-    /// Takes over from a pipeline that has sent everything to shard 0.
+    /// Starts routing for a pipeline that has so far sent everything through this lane to shard 0.
     pub(super) fn after(lane: &Lane) -> Self {
         let mut routing = Self::default();
         let slots = routing.replies.reserve(lane.outstanding_replies());
@@ -122,7 +124,7 @@ impl Routing {
         }
     }
 
-    /// Takes everything out of a lane whose stream has broken.
+    /// Takes the requests and subscriptions out of a lane whose stream has broken.
     pub(super) fn reclaim(&mut self, shard: ShardId, lane: &mut Lane, is_cut: bool) {
         self.collect(shard, lane);
         self.shard_cache.forget(shard);
@@ -286,7 +288,7 @@ impl Routing {
         self.refused = None;
     }
 
-    /// Takes the first request if it may leave. Of a run of routes, it takes those that share a shard.
+    /// Takes the first waiting request, if it may leave. From a run of routes, takes only the leading routes that share a shard.
     fn next_waiting(&mut self) -> Option<Waiting> {
         let Waiting { request, slots } = self.waiting.front()?;
         let awaited = if needs_exclusive(request) { slots.start } else { self.barrier };
@@ -324,7 +326,7 @@ impl Routing {
             return Dispatch::Reply(result);
         }
 
-        // A subscription stays in its lane until the leader cuts that.
+        // A subscription stays in its lane until the leader cuts the stream.
         let subscribed = request.subscription().map(|used| (used, self.shard_of(used)));
         let lane = subscribed.map(|(_, shard)| shard);
         let mut needs = Needs::of_request(request);
@@ -387,7 +389,8 @@ impl Routing {
         Dispatch::Wait
     }
 
-    /// Takes the route that the host has named.
+    /// Caches the shard that the host has named, and sends the request there. If that changes an entry, the request first waits for all
+    /// earlier replies, or it could overtake a request in the old shard (P8).
     fn dispatch_to_located(&mut self, keys: Vec<Key>, shard: ShardId, absent: Vec<Key>, slot: u64) -> Dispatch {
         let mut is_exclusive =
             self.shard_cache.would_replace(&keys, shard) || (!absent.is_empty() && shard != ShardId::ZERO);
@@ -427,7 +430,7 @@ fn ordered_slots(request: &Request) -> u64 {
     if matches!(request, Request::Pull { .. }) { 0 } else { request.reply_slots() }
 }
 
-/// Whether invariant 2 applies to a request.
+/// Whether a request is exclusive by its kind (invariant 2).
 const fn needs_exclusive(request: &Request) -> bool {
     request.names_topic() || matches!(request, Request::Subscribe(_))
 }
@@ -440,5 +443,5 @@ fn opened_subscription(request: &Request) -> Option<u16> {
     }
 }
 
-/// The host delays each repeat by up to a tick, so a request gives up after about five seconds.
+/// The most cuts without a reply. The host delays each retry by up to a tick, so a request gives up after about five seconds.
 const CUTS_MAX: u32 = 100;

@@ -1,7 +1,7 @@
-//! The shards to which a pipeline has sent its requests.
+//! A pipeline's cache of the shard of each topic and exchange that it has used.
 //!
 //! # Invariants
-//! 1. A route is neither changed nor forgotten while a request that has followed it may still take effect or come back (P8).
+//! 1. An entry is neither changed nor dropped while a request that was sent by it may still take effect or be returned (P8).
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use mortarmq_shard::PublishRun;
 use mortarmq_shard::family::Key;
 use mortarmq_types::ShardId;
 
-/// The shard that answers for each key.
+/// The shard that serves requests for each key.
 #[derive(Debug, Default)]
 pub(super) struct ShardCache(BTreeMap<Key, ShardId>);
 
 impl ShardCache {
-    /// The shard of these keys, if all have the same route.
+    /// The shard of these keys, if all are cached with the same shard.
     pub(super) fn shard_of(&self, keys: &[Key]) -> Option<ShardId> {
         let shard = self.0.get(keys.first()?)?;
         keys[1..].iter().all(|key| self.0.get(key) == Some(shard)).then_some(*shard)
@@ -28,12 +28,12 @@ impl ShardCache {
         1 + shards.take_while(|shard| first.is_some() && *shard == first).count() as u32
     }
 
-    /// Whether [`Self::insert`] would change or forget a route.
+    /// Whether [`Self::insert`] would change or drop an entry.
     pub(super) fn would_replace(&self, keys: &[Key], shard: ShardId) -> bool {
         self.0.len() >= ENTRIES_MAX || keys.iter().any(|key| self.0.get(key).is_some_and(|known| *known != shard))
     }
 
-    /// Records the shard of some keys. Only shard 0 answers for those that are `absent`.
+    /// Records the shard of some keys. The `absent` keys get shard 0, which alone can report that they do not exist.
     pub(super) fn insert(&mut self, keys: Vec<Key>, shard: ShardId, absent: &[Key]) {
         if self.0.len() >= ENTRIES_MAX {
             self.0.clear();
@@ -45,11 +45,11 @@ impl ShardCache {
         }
     }
 
-    /// Forgets the routes to a shard whose stream has broken.
+    /// Drops the entries of a shard whose stream has broken.
     pub(super) fn forget(&mut self, shard: ShardId) {
         self.0.retain(|_, known| *known != shard);
     }
 }
 
-/// Bounds the memory of a client that keeps using new topics.
+/// The most entries, which bounds the memory of a client that keeps using new topics.
 const ENTRIES_MAX: usize = 4096;

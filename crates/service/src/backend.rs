@@ -29,7 +29,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Opens a stream to the leader of shard 0, and returns its id and its output.
     fn open_stream(&self) -> (ConnectionId, ConnectionReceiver);
 
-    /// Lets a connection send to shards other than 0, and ask questions. `sender` takes their output.
+    /// Lets a connection send to shards other than 0, and query the host. `sender` takes their output.
     fn join_host(&self, connection: ConnectionId, sender: ConnectionSender);
 
     /// Passes on an input of a connection. The inputs of one stream keep their order.

@@ -31,7 +31,7 @@ pub struct Overview {
     pub nodes: Arc<NodeTable>,
     /// Its placement table.
     pub placement: Arc<Placement>,
-    /// The result of its instructions.
+    /// The result of the placement instructions that the shard has applied.
     pub applied_placement: Arc<AppliedPlacement>,
 }
 

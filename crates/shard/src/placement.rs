@@ -28,9 +28,9 @@ use crate::names::source_name;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     pub(crate) shards: BTreeMap<ShardId, ShardRow>,
-    /// By [`key_of`] their names.
+    /// The row of each topic, by the [`key_of`] its name.
     pub(crate) topics: OrdMap<String, TopicRow>,
-    /// The exchanges that have moved. Any other is in shard 0, which alone creates them.
+    /// The exchanges that have moved. Any other exchange is in shard 0, which alone creates exchanges.
     pub(crate) exchanges: OrdMap<String, ExchangeRow>,
     pub(crate) moves: BTreeMap<MoveId, MoveRow>,
     pub(crate) plan: Arc<Plan>,
@@ -44,44 +44,44 @@ pub struct Placement {
 /// One shard of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ShardRow {
-    /// The nodes that are to hold it, each with the incarnation of its replica, or 0 until that has registered. Shard 0 lists
-    /// none, because it follows the node table.
+    /// The nodes that are to hold the shard, each with the incarnation of its replica, or 0 until that replica has registered. Shard 0
+    /// lists none, because it follows the node table.
     pub replicas: BTreeMap<NodeId, u32>,
-    /// Those of them that are being replaced, each with the number of the instruction that says so.
+    /// The nodes in `replicas` that are being replaced, each with the number of its `Leave` instruction.
     pub leaving: BTreeMap<NodeId, u64>,
-    /// The last incarnation that has left on each node. Its directory can be deleted.
+    /// The last incarnation that has left on each node. The directory of that incarnation can be deleted.
     pub retired: BTreeMap<NodeId, u32>,
-    /// The first replica that registered. It alone may start the shard's log.
+    /// The first replica that registered. Only this replica may start the shard's log.
     pub founder: Option<(NodeId, u32)>,
-    /// Whether all its replicas have become voters, so that it takes topics.
+    /// Whether all replicas have become voters, so that the shard takes topics.
     pub is_open: bool,
-    /// The number of instructions that it is known to have applied.
+    /// The number of instructions that the shard is known to have applied.
     pub confirmed: u64,
-    /// The instructions after those.
+    /// The instructions that follow the `confirmed` ones, in order.
     pub instructions: Vec<Instruction>,
-    /// The number of its recoveries.
+    /// The number of times that the shard was recovered.
     pub recoveries: u8,
-    /// The incarnation of the replica from which it was last recovered, or 0. All lower ones are **abandoned**.
+    /// The incarnation of the replica from which the shard was last recovered, or 0. All lower incarnations are **abandoned**.
     pub recovered_as: u32,
-    /// Whether that replica has yet to be restored and started.
+    /// Whether the replica with the incarnation `recovered_as` has yet to be restored and started.
     pub awaits_restore: bool,
 }
 
-/// The place of one topic and its dead letters.
+/// The placement of one topic and its dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TopicRow {
-    /// Its name and incarnations.
+    /// The topic's name and incarnations.
     pub permit: Permit,
     pub shard: ShardId,
-    /// The number of the instruction with its permit or its adoption; 0 if it is older than the table.
+    /// The number of the instruction that permitted the topic or had the shard adopt it; 0 if the topic is older than the table.
     pub since: u64,
 }
 
-/// The place of an exchange outside shard 0.
+/// The placement of an exchange outside shard 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ExchangeRow {
     pub shard: ShardId,
-    /// The number of the instruction with its adoption.
+    /// The number of the instruction that had the shard adopt the exchange.
     pub since: u64,
 }
 
@@ -142,7 +142,7 @@ impl Placement {
         self.topics.get(&key_of(name))
     }
 
-    /// All rows.
+    /// The rows of all topics.
     pub fn topics(&self) -> impl Iterator<Item = &TopicRow> {
         self.topics.values()
     }
@@ -169,7 +169,7 @@ impl Placement {
         }
     }
 
-    /// The row of an exchange, unless that is in shard 0 or does not exist.
+    /// The row of an exchange, unless the exchange is in shard 0 or does not exist.
     #[must_use]
     pub fn exchange(&self, name: &str) -> Option<ExchangeRow> {
         self.exchanges.get(name).copied()
@@ -180,7 +180,7 @@ impl Placement {
         self.exchanges.iter()
     }
 
-    /// The shard that answers for a key. Shard 0 does for everything that does not exist.
+    /// The shard that serves requests for a key. Shard 0 serves every key that does not exist.
     #[must_use]
     pub fn shard_for(&self, key: &Key) -> ShardId {
         match key {
@@ -252,7 +252,7 @@ impl Placement {
 }
 
 impl ShardRow {
-    /// The number of its last instruction.
+    /// The number of the shard's last instruction.
     #[must_use]
     pub const fn issued(&self) -> u64 {
         self.confirmed + self.instructions.len() as u64

@@ -1,5 +1,5 @@
 //! Carries out the placement table: sends each shard its instructions, opens new shards, retires replicas, aborts moves that are
-//! stuck, and removes the rows of deleted topics.
+//! stalled, and removes the rows of deleted topics.
 //!
 //! Only the node that leads shard 0 does this, but nothing depends on that. Every command can be repeated or delayed without harm,
 //! and follows from the mirrors alone, so a new controller needs nothing from the previous one.
@@ -17,14 +17,14 @@ use super::copier::STALL_MS;
 use super::mirrors::{Mirrors, Presence};
 use super::routers::Routers;
 
-/// The work of a node on behalf of the table.
+/// Sends the commands that the placement table needs from this node.
 #[derive(Debug)]
 pub(super) struct Controller {
     node: NodeId,
     /// The incarnations of this node's replicas that the table may not have yet.
     pub(super) unregistered: BTreeMap<ShardId, u32>,
     running: BTreeSet<ControllerTask>,
-    /// The last call of each chore since the last tick. Repeating it sooner would only race with the mirror.
+    /// The last call of each task since the last tick. Repeating a call sooner would only race with the mirror.
     recent: BTreeMap<ControllerTask, TaskCall>,
     /// The voters of each shard that is not open yet.
     voters: BTreeMap<ShardId, BTreeSet<u16>>,
@@ -34,7 +34,7 @@ pub(super) struct Controller {
     stalled_since: BTreeMap<(MoveId, Stall), MonotonicTime>,
 }
 
-/// A kind of call, of which at most one is in flight.
+/// A step that the controller takes. Each task has at most one call in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ControllerTask {
     Register(ShardId),
@@ -86,7 +86,7 @@ impl Stall {
 }
 
 impl ControllerTask {
-    /// The shard that serves its call.
+    /// The shard that serves the task's call.
     const fn recipient(self) -> ShardId {
         match self {
             Self::Follow(shard) | Self::CountVoters(shard) | Self::Revoke(shard) => shard,
@@ -232,7 +232,7 @@ impl Controller {
         }
     }
 
-    /// Frees the names of deleted topics, and of those whose creation has failed.
+    /// Frees the names of deleted topics, and of topics whose creation has failed.
     fn add_cleanup(&mut self, mirrors: &Mirrors, now: MonotonicTime, tasks: &mut TaskList) {
         let seen = std::mem::take(&mut self.permits);
         let mut gone = Vec::new();
@@ -283,8 +283,8 @@ type TaskList = Vec<(ControllerTask, TaskCall)>;
 /// A move aborts once its family has been paused for this long.
 pub(super) const PAUSE_MS: u64 = 5000;
 
-/// A creation takes a few commits. One that takes longer than this is placed again.
+/// The time after which an unused permit is revoked. A creation takes a few commits, and a slower one is placed again.
 const PERMIT_MS: u64 = 2000;
 
-/// Keeps a command within a small part of a batch.
+/// The most names in one command, which keeps the command within a small part of a batch.
 const NAMES_MAX: usize = 1024;

@@ -1,6 +1,6 @@
 //! Drives the moves whose source this node leads, from the first piece to the decision.
 //!
-//! Each step follows from what the two shards report, so the host of the next leader simply continues.
+//! Each step follows from what the source and the target report, so the host of the next leader simply continues.
 
 use std::collections::BTreeMap;
 
@@ -31,29 +31,30 @@ pub(super) struct Copier {
 
 #[derive(Debug)]
 struct FamilyCopy {
-    /// The next call; `None` while one is in flight.
+    /// The next call of the copy; `None` while a call is in flight.
     next: Option<AdminOperation>,
     not_before: MonotonicTime,
-    /// What to do once the last piece is imported, in place of another read.
+    /// The call that replaces the next read, once the target has imported the current piece.
     after_piece: Option<MoveCall>,
     /// The number of pieces that the target had at its last reply.
     pieces: u64,
     /// Whether the rate limit applies, because much is left and the family is live.
     is_paced: bool,
-    /// Since when it could have exported.
+    /// The time at which the copy was first ready for the export.
     ready_since: Option<MonotonicTime>,
-    /// Since when its steps have failed.
+    /// The time of the first failed step since the copy last advanced.
     failing_since: Option<MonotonicTime>,
     growth: GrowthMonitor,
 }
 
-/// Compares the copy with the growth of its family.
+/// Detects a family that grows nearly as fast as it is copied, so that the source can throttle its publishes.
 #[derive(Debug, Default)]
 struct GrowthMonitor {
     /// The start of the current interval, and the bytes that remained then.
     start: Option<(MonotonicTime, u64)>,
     copied_bytes: u64,
-    /// The intervals in which the copy has gained too little. Each halves the family's publishes.
+    /// The number of intervals in which the remainder shrank by less than a quarter of the copied bytes. Each halves the allowance for
+    /// the family's publishes.
     slow_intervals: u32,
 }
 
@@ -113,7 +114,8 @@ impl Copier {
             }
             AdminOperation::Move(_, MoveCall::Read { .. }) => row.from,
             AdminOperation::Move(_, MoveCall::Export(_)) => {
-                // A client may wait for a tie. Other moves leave gaps between their pauses, in which all topics can be listed.
+                // A move for a tie exports at once, because a client may be waiting. Other moves leave time between their pauses, in
+                // which all topics can be listed.
                 let waited_ms = now.since_ms(*copy.ready_since.get_or_insert(now));
                 let may_pause = row.beside.is_some()
                     || now.since_ms(self.paused_at) >= PAUSE_SPACING_MS
@@ -212,7 +214,7 @@ impl FamilyCopy {
         self.next = Some(AdminOperation::Placement(PlacementCommand::AbortMove(id, reason)));
     }
 
-    /// Asks the target again at the next tick.
+    /// Discards the planned step, and queries the target's progress again at the next tick.
     fn start_over(&mut self, now: MonotonicTime, id: MoveId) {
         self.next = Some(AdminOperation::Move(id, MoveCall::Status));
         self.after_piece = None;
@@ -238,9 +240,10 @@ impl GrowthMonitor {
 
 /// A move that cannot continue for this long aborts. That leaves time for a restart, or for the repair of a record.
 pub(super) const STALL_MS: u64 = 30_000;
-/// Two ticks, so that the copy reaches its rate although it sleeps a tick at a time.
+/// The unused rate that a copy may save up: two ticks, so that it reaches its rate although it sleeps a tick at a time.
 const BURST_MS: u64 = 100;
 const GROWTH_INTERVAL_MS: u64 = 2000;
-/// The time without any pause that a move waits for, and how long it waits at most.
+/// An export waits until no family has been paused for this long.
 const PAUSE_SPACING_MS: u64 = 100;
+/// The longest that an export waits for [`PAUSE_SPACING_MS`].
 const EXPORT_WAIT_MS_MAX: u64 = 2000;

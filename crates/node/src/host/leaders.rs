@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mortarmq_shard::Placement;
 use mortarmq_types::{MonotonicTime, NodeId, ShardId};
 
-/// What the node that leads shard 0 remembers of the leaders.
+/// Chooses the leadership transfers. Only the node that leads shard 0 makes them.
 #[derive(Debug, Default)]
 pub(super) struct LeaderBalancer {
     seen: BTreeMap<ShardId, SeenLeader>,
@@ -33,7 +33,7 @@ impl LeaderBalancer {
         self.failed_at.insert(node, now);
     }
 
-    /// The next shard and its transferee, if a transfer is due. Its leader leads at least two more shards than the transferee.
+    /// The next shard and its transferee, if a transfer is due. The shard's leader leads at least two more shards than the transferee.
     pub(super) fn next_transfer(&mut self, now: MonotonicTime, table: &Placement) -> Option<(ShardId, NodeId)> {
         if now < self.not_before {
             return None;

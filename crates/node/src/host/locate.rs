@@ -8,7 +8,7 @@ use mortarmq_types::ShardId;
 
 use super::mirrors::{Mirrors, Presence};
 
-/// Where a request belongs.
+/// The shard of a request, or the reason why the request cannot be sent yet.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Location {
     /// The request can be sent.
@@ -17,13 +17,13 @@ pub(super) enum Location {
         /// The keys of the request that exist in no shard.
         absent: Vec<Key>,
     },
-    /// Its new topic needs a row first: in this shard, or else in any.
+    /// The topic to create has no placement row yet. Holds the shard that it must use, if any.
     Unplaced(Option<ShardId>),
-    /// These must be brought into one shard first.
+    /// The request names topics or exchanges in different shards, so some must move first.
     SpansShards(Vec<Key>),
-    /// The table may be too old to tell.
+    /// The mirror of the placement table may be too old to decide, and needs a sync.
     TableMayBeStale,
-    /// This shard or the table is about to change.
+    /// A key is being created, moved or deleted, or no table has arrived yet. Holds the shard whose mirror must change first.
     AwaitingMirror(ShardId),
     Refused(Failure),
 }
@@ -104,7 +104,7 @@ fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
         return if is_synced { Location::SpansShards(keys) } else { Location::TableMayBeStale };
     }
 
-    // If nothing exists, shard 0 gets the request, and sends it back if its table knows better.
+    // If nothing exists, shard 0 gets the request, and sends it back if its table has a key elsewhere.
     if !absent.is_empty() && !is_synced && (beside.is_some() || needs.new_topic.is_some()) {
         return Location::TableMayBeStale;
     }
@@ -122,7 +122,8 @@ fn locate_keys(mirrors: &Mirrors, needs: &Needs, is_synced: bool) -> Location {
     Location::Found { shard, absent }
 }
 
-/// A new exchange starts in shard 0, even if its alternate is elsewhere. No message may enter before the two are together.
+/// The alternate of an exchange. A new exchange starts in shard 0, even if its alternate is elsewhere, and no message may enter before
+/// the two are in one shard.
 fn alternate_of(mirrors: &Mirrors, key: &Key) -> Option<Key> {
     let Key::Exchange(name) = key else { return None };
     mirrors.catalog().exchanges.get(name)?.definition.settings.alternate.clone().map(Key::Exchange)

@@ -13,12 +13,12 @@ use crate::admin::summary;
 use crate::api::views::plans;
 use crate::api::views::shards::{topic_move, without_leader};
 
-/// Whether a shard has anything to add to a query. One that is not open yet has no topics.
+/// Whether a shard has anything to add to a query. A shard that is not open yet has no topics.
 pub(super) fn concerns(query: &Query, shard: ShardId, table: &Placement) -> bool {
     *query == Query::Shards || table.shards().get(&shard).is_none_or(|row| row.is_open)
 }
 
-/// The query for each shard. Any of them may hold all rows up to the end of a page.
+/// The query for each shard. Any shard may hold all rows up to the end of a page.
 pub(super) fn part_of(query: &Query) -> Query {
     match query {
         Query::Summary(selection) => Query::Summary(TopicSelection {
@@ -30,7 +30,7 @@ pub(super) fn part_of(query: &Query) -> Query {
     }
 }
 
-/// Merges the replies of the shards. The result has the position of the lowest one, and is stale if any is stale or missing.
+/// Merges the replies of the shards. The result has the position of the lowest shard, and is stale if any reply is stale or missing.
 pub(super) fn merge(query: &Query, parts: BTreeMap<ShardId, CallReply>, table: &Placement) -> CallReply {
     let is_stale = match query {
         // The list itself names the shards that have no leader.

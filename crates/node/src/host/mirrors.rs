@@ -29,11 +29,11 @@ pub(super) struct Mirrors {
     catalog: Arc<Catalog>,
     /// The overview of shard 0 that the catalog is based on.
     merged: Overview,
-    /// The keys of the topics that may have changed since then.
+    /// The keys of the topics that may have changed since the catalog was last updated.
     changed: BTreeSet<String>,
     /// The keys of the rows whose topics are not created yet, are moving, or are deleted.
     unlisted: BTreeSet<String>,
-    /// Whether any overview has changed since then.
+    /// Whether any overview has changed since the catalog was last updated.
     is_outdated: bool,
 }
 
@@ -67,12 +67,12 @@ struct Refreshed {
 pub(super) enum Presence {
     /// The shard was never reached.
     Unknown,
-    /// The shard has yet to receive the permit, or to adopt it.
+    /// The shard has yet to apply the instruction with the permit or the adoption.
     AwaitingInstruction,
     /// The shard has the permit, but not the topic.
     Permitted,
     Live,
-    /// The shard has exported it, or may have given it away since this version of the table.
+    /// The shard has exported the family, or may have completed a move that this version of the table lacks.
     Moving,
     /// The topic was deleted or its permit revoked. This is final.
     Gone,
@@ -100,7 +100,7 @@ impl Mirrors {
         }
     }
 
-    /// Starts over with a shard other than 0, whose calls were abandoned.
+    /// Discards the mirror of a shard other than 0. The caller has abandoned the mirror's calls.
     pub(super) fn forget(&mut self, shard: ShardId) {
         let dropped = self.shards.insert(shard, Mirror::default()).unwrap_or_default();
         self.changed.extend(dropped.overview.catalog.topics().map(|(name, _)| key_of(name)));
@@ -128,7 +128,7 @@ impl Mirrors {
         self.shards.keys().copied().filter(|shard| !self.placement().removed().contains_key(shard))
     }
 
-    /// What a shard of the table is known to have made of its instructions.
+    /// The result of the instructions that a shard of the table is known to have applied.
     pub(super) fn applied_placement(&self, shard: ShardId) -> &AppliedPlacement {
         &self.shards[&shard].overview.applied_placement
     }
@@ -229,8 +229,8 @@ impl Mirrors {
         self.last_sync
     }
 
-    /// Whether the mirror of a shard has everything that was committed before a sync began. If not, it will be refreshed.
-    /// A removed shard has nothing left to tell.
+    /// Whether the mirror of a shard has everything that was committed before a sync began. If not, the mirror will be refreshed. A
+    /// removed shard counts as synced.
     pub(super) fn require(&mut self, shard: ShardId, sync: u64) -> bool {
         let mirror = self.shards.entry(shard).or_default();
         self.is_due |= mirror.wanted < sync;
@@ -245,7 +245,7 @@ impl Mirrors {
         }
     }
 
-    /// Makes the calls that the mirrors need. Returns whether it looked for any.
+    /// Makes the calls that the mirrors need. Returns `false` if nothing has changed since the last check.
     pub(super) fn send_due(&mut self, routers: &mut Routers<Purpose>) -> bool {
         if !std::mem::take(&mut self.is_due) {
             return false;
@@ -271,7 +271,7 @@ impl Mirrors {
         true
     }
 
-    /// Handles the reply to a watch, or to the refresh for a sync. Returns whether it brought anything.
+    /// Handles the reply to a watch, or to the refresh for a sync. Returns whether the reply had an overview.
     pub(super) fn handle_changes(&mut self, shard: ShardId, sync: Option<u64>, reply: CallReply) -> bool {
         let mirror = self.shards.entry(shard).or_default();
         if sync.is_some() {
@@ -339,7 +339,8 @@ impl Mirrors {
         }
     }
 
-    /// Takes the users and exchanges of shard 0, and adds the exchanges of the others. One that is moving stays as it was.
+    /// Takes the users and exchanges of shard 0, and adds the exchanges of the others. An exchange that is moving keeps its last known
+    /// state.
     fn combine_exchanges(&mut self) {
         let mut catalog = self.tables().catalog.with_topics_of(&self.catalog);
 
@@ -363,7 +364,7 @@ impl Mirrors {
         let name = &row.permit.name;
         let presence = self.presence(row);
 
-        // A shard that cannot be asked may have the topic. Requests must then fail for that reason, not find the topic missing.
+        // A shard that cannot be reached may have the topic. Requests must then fail for that reason, not find the topic missing.
         let may_exist = match presence {
             Presence::Unknown | Presence::Moving => true,
             Presence::AwaitingInstruction if self.is_adopting(row.shard) => true,
@@ -397,8 +398,8 @@ impl Mirrors {
 }
 
 impl Mirror {
-    /// Completes the syncs whose versions the overview has reached. It may get there through the watch, whose reply can make that
-    /// of a refresh useless.
+    /// Completes the syncs whose versions the overview has reached. A watch's reply can advance the overview first, so that the changes
+    /// of a refresh no longer apply and its sync has to wait for the next watch.
     fn note_refreshes(&mut self, latest: Option<Refreshed>) {
         for refreshed in self.awaited.take().into_iter().chain(latest) {
             if refreshed.version <= self.overview.version {

@@ -2,9 +2,10 @@
 //! (docs/internals/shards.md).
 //!
 //! A [`Host`] talks to all leaders through frames, even to those on its own node. Its `routers` carry calls and streams to them, and
-//! its `mirrors` copy their catalogs. `pending_calls` finds the shard of each call with `locate`, and `scatter` combines the responses of all shards
-//! with `merge`. On the node that leads shard 0, the `controller` carries out the placement table, and `leaders` spreads the
-//! leaderships. `ties` starts the moves that requests need, and the `copier` on the node that leads a move's source drives it.
+//! its `mirrors` copy their catalogs. `pending_calls` finds the shard of each call with `locate`, and `scatter` queries several shards
+//! and combines their responses with `merge`. On the node that leads shard 0, the `controller` carries out the placement table, and
+//! `leaders` spreads the leaderships. `ties` starts the moves that requests need, and the `copier` on the node that leads a move's
+//! source drives the move.
 //!
 //! A node with a replica of shard 0 needs no host until a shard is added.
 
@@ -74,17 +75,17 @@ pub enum HostOutput {
 /// The reason for a call to a leader.
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
-    /// It waits for changes of the overview.
+    /// Waits at the leader for the next change of the shard's overview.
     Watch,
-    /// It brings the mirror up to date, for all syncs up to this one.
+    /// Brings the shard's mirror up to date, for all syncs up to the one with this number.
     Refresh(u64),
     Caller(Caller),
     Controller(ControllerTask),
     Copy(MoveId),
     Tie(u64),
-    /// It looks for loose ties.
+    /// Lists the shard's settings that name a topic or exchange which the shard lacks.
     Search,
-    /// It makes this node a leader.
+    /// Transfers the shard's leadership to the given node.
     Transfer(NodeId),
 }
 
@@ -105,7 +106,7 @@ impl Host {
         }
     }
 
-    /// Whether a call depends on the placement of topics. Any other is for shard 0.
+    /// Whether a call depends on the placement of topics. Any other call is for shard 0.
     #[must_use]
     pub fn is_needed_for(call: &Call) -> bool {
         !matches!(Scope::of(call), Scope::Cluster)
@@ -117,7 +118,7 @@ impl Host {
         self.is_retry_due = true;
     }
 
-    /// Accepts a call, or one that the node's replica of shard 0 has given up. Its reply arrives as [`HostOutput::Call`].
+    /// Accepts a call, or one that the node's replica of shard 0 has sent back. The reply arrives as [`HostOutput::Call`].
     pub fn handle_call(&mut self, now: MonotonicTime, id: u64, call: UnfinishedCall) {
         self.routers.now = now;
         self.begin_call(Caller::Call(id), call, Coverage::All);
@@ -136,7 +137,7 @@ impl Host {
         self.begin_call(caller, UnfinishedCall::new(now, call), Coverage::All);
     }
 
-    /// The caller has gone, and the call gets no reply.
+    /// Cancels a call whose caller has gone. The call gets no reply.
     pub fn handle_call_abandoned(&mut self, now: MonotonicTime, id: u64) {
         self.routers.now = now;
         self.cancel_call(Caller::Call(id));
@@ -151,7 +152,7 @@ impl Host {
         }
     }
 
-    /// A connection has closed, and with it all its streams.
+    /// Closes the streams of a connection that has closed, and cancels its query.
     pub fn handle_disconnected(&mut self, now: MonotonicTime, connection: ConnectionId) {
         self.routers.now = now;
         self.cancel_call(Caller::Pipeline(connection));
@@ -176,12 +177,12 @@ impl Host {
         }
     }
 
-    /// Replaces the driver's findings.
+    /// Records what the driver has learned from peers, such as that this node was removed.
     pub fn handle_peer_findings(&mut self, findings: &PeerFindings) {
         self.routers.fence = findings.removed();
     }
 
-    /// Has the incarnation of this node's new replica of a shard registered in the placement table.
+    /// Starts registering the incarnation of this node's new replica of a shard in the placement table.
     pub fn handle_new_replica(&mut self, shard: ShardId, incarnation: u32) {
         self.controller.unregistered.insert(shard, incarnation);
         self.is_retry_due = true;
@@ -209,7 +210,7 @@ impl Host {
                 Some(Routed::Output(output)) => return Some(output),
                 Some(Routed::Reply(shard, purpose, reply)) => self.handle_reply(shard, purpose, reply),
                 Some(Routed::Misrouted(Purpose::Caller(caller), call)) => self.handle_misrouted(caller, *call),
-                Some(Routed::Misrouted(..)) => unreachable!("only the call of a job names a topic"),
+                Some(Routed::Misrouted(..)) => unreachable!("only the call of a caller names a topic"),
                 None if std::mem::take(&mut self.is_retry_due) => self.retry_waiting_work(),
                 None if self.mirrors.send_due(&mut self.routers) => {}
                 None => return self.routers.poll_frame(),
@@ -246,7 +247,7 @@ impl Host {
         self.routers.fence.as_ref()
     }
 
-    /// Whether a call of the driver or a question is not finished.
+    /// Whether a call of the driver or a query of a pipeline is not finished.
     #[must_use]
     pub fn has_calls(&self) -> bool {
         !self.pending_calls.is_empty()

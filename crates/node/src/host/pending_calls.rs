@@ -1,8 +1,8 @@
-//! The calls of the driver and the questions of pipelines, from their arrival until their reply.
+//! The calls of the driver and the queries of pipelines, from their arrival until their reply.
 //!
 //! # Invariants
-//! 1. A job gets exactly one reply, unless it is dropped.
-//! 2. A job either has calls in the routers, which end by their own deadlines, or is in `parked`.
+//! 1. A pending call gets exactly one reply, unless it is canceled.
+//! 2. A pending call either has calls in the routers, which end by their own deadlines, or is in `parked`, but never both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,17 +27,17 @@ use crate::api::output::UnfinishedCall;
 use crate::calls::origin::after_uncertain_attempt;
 use crate::calls::streams::LEADERLESS_MS;
 
-/// The unfinished jobs.
+/// The calls and pipeline queries that the host has accepted and not replied to.
 #[derive(Debug)]
 pub(super) struct PendingCalls {
     timeout_ms: u64,
     open: BTreeMap<Caller, PendingCall>,
-    /// The jobs that wait for news.
+    /// The callers whose calls are retried when a mirror or a leader changes, and at each tick.
     parked: BTreeSet<Caller>,
     last_detached: u64,
 }
 
-/// Identifies a job by the recipient of its reply.
+/// Identifies a pending call by the recipient of its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Caller {
     Call(u64),
@@ -49,33 +49,33 @@ pub(super) enum Caller {
 struct PendingCall {
     work: Work,
     deadline: MonotonicTime,
-    /// Whether it waits for a leader no longer than a request of a stream does, because it holds up a whole connection.
+    /// Whether the call holds up a whole connection. It then waits for a leader no longer than a request of a stream does.
     blocks_connection: bool,
-    /// The sync that it has started, if any.
+    /// The number of the mirror sync that the call has started, if any.
     sync: Option<u64>,
-    /// The ids of its calls in the routers, by shard.
+    /// The id of the router call that is in flight to each shard.
     router_calls: BTreeMap<ShardId, u64>,
 }
 
 #[derive(Debug)]
 enum Work {
-    /// Finds a shard. Then it sends a call there, or else names it to a pipeline.
+    /// Finds the shard of a request. Sends the call there, or without a call, responds to a pipeline with the shard.
     Locate(Needs, Option<UnfinishedCall>),
-    /// Waits for the reply to that call.
+    /// Waits for the reply of the shard that the call was sent to. Keeps the needs in case the shard sends the call back.
     Forwarded(Needs),
-    /// Asks several shards, and merges their responses.
+    /// Queries several shards, and merges their responses.
     ScatterQuery(ScatterQuery),
     /// Brings the catalog up to date: for one topic, or for all.
     Sync(Option<TopicIncarnation>),
 }
 
-/// The result of trying to advance a job.
+/// The result of trying to advance a pending call.
 enum Progress {
-    /// It waits for its calls.
+    /// The call waits for the replies to its router calls.
     Sent,
-    /// It waits for news of this shard.
+    /// The call waits for the mirror or the leader of this shard to change.
     Parked(ShardId),
-    /// It waits for a move, and gets this error if that takes too long.
+    /// The call waits for a move, and gets this error at its deadline.
     AwaitingMove(Failure),
     Located {
         shard: ShardId,
@@ -93,7 +93,7 @@ impl PendingCalls {
         self.open.is_empty()
     }
 
-    /// A new asker that takes no reply.
+    /// A new caller id for a call whose reply nobody waits for.
     pub(super) const fn next_detached(&mut self) -> Caller {
         self.last_detached += 1;
         Caller::Detached(self.last_detached)
@@ -105,7 +105,7 @@ impl PendingCall {
         Self { work, deadline, blocks_connection: false, sync: None, router_calls: BTreeMap::new() }
     }
 
-    /// Its error, which is `unknown` if an earlier attempt may have taken effect (P2).
+    /// The reply for a failure. The outcome is `unknown` if an earlier attempt may have taken effect (P2).
     fn failed(&self, failure: Failure) -> CallReply {
         let is_uncertain = matches!(&self.work, Work::Locate(_, Some(call)) if call.is_uncertain);
         let failure = if is_uncertain { after_uncertain_attempt(&failure) } else { failure };
@@ -149,7 +149,7 @@ impl Host {
         if is_retry { self.park(caller, pending) } else { self.advance(caller, pending) }
     }
 
-    /// Ends a job without a reply, if it is open.
+    /// Ends a caller's pending call without a reply, if there is one.
     pub(super) fn cancel_call(&mut self, caller: Caller) {
         self.pending_calls.parked.remove(&caller);
         if let Some(mut pending) = self.pending_calls.open.remove(&caller) {
@@ -159,21 +159,22 @@ impl Host {
 
     pub(super) fn retry_parked_calls(&mut self) {
         for caller in std::mem::take(&mut self.pending_calls.parked) {
-            let pending = self.pending_calls.open.remove(&caller).expect("invariant 2: a parked job is open");
+            let pending = self.pending_calls.open.remove(&caller).expect("invariant 2: a parked call is open");
             self.advance(caller, pending);
         }
     }
 
-    /// Restarts the jobs that wait for a removed shard, which will never reply.
+    /// Restarts the calls that wait for a removed shard, which will never reply.
     pub(super) fn leave_removed_shards(&mut self) {
         for shard in self.mirrors.placement().removed().keys() {
             self.routers.recall_all(*shard, |purpose| matches!(purpose, Purpose::Caller(_)));
         }
     }
 
-    /// A shard has sent a job's call back, so the job starts over once the mirrors have news.
+    /// Handles a call that a shard has sent back because it lacks the topic. The call is located again once the mirrors change.
     pub(super) fn handle_misrouted(&mut self, caller: Caller, call: UnfinishedCall) {
-        let mut pending = self.pending_calls.open.remove(&caller).expect("the calls of a job end with it");
+        let mut pending =
+            self.pending_calls.open.remove(&caller).expect("router calls are abandoned when their pending call ends");
         self.abandon_calls(&mut pending);
 
         match &mut pending.work {
@@ -190,7 +191,8 @@ impl Host {
     }
 
     pub(super) fn handle_call_reply(&mut self, caller: Caller, shard: ShardId, reply: CallReply) {
-        let mut pending = self.pending_calls.open.remove(&caller).expect("the calls of a job end with it");
+        let mut pending =
+            self.pending_calls.open.remove(&caller).expect("router calls are abandoned when their pending call ends");
         pending.router_calls.remove(&shard);
 
         match (&mut pending.work, &reply.result) {
@@ -322,7 +324,8 @@ impl Host {
         }
     }
 
-    /// The sync of a topic waits for its shard alone. Any other waits for shard 0 and the shards whose leaders are in reach.
+    /// Advances a sync. The sync of a topic waits only for that topic's shard. Any other waits for shard 0 and each shard with a
+    /// leader.
     fn advance_sync(&mut self, pending: &mut PendingCall, topic: Option<TopicIncarnation>) -> Progress {
         let mut awaited: Vec<ShardId> = match topic.and_then(|topic| self.mirrors.placement().shard_of(topic)) {
             Some(shard) => vec![shard],
@@ -346,7 +349,7 @@ impl Host {
         awaited.first().map_or(Progress::Done(synced), |shard| Progress::Parked(*shard))
     }
 
-    /// Whether the mirror of a shard is as new as a job needs it. This starts the job's sync, if it has none.
+    /// Whether the mirror of a shard has everything that was committed before the call's sync began. Starts that sync if necessary.
     fn is_synced(&mut self, pending: &mut PendingCall, shard: ShardId) -> bool {
         let sync = *pending.sync.get_or_insert_with(|| self.mirrors.begin_sync());
         self.mirrors.require(shard, sync)

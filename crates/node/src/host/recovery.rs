@@ -1,4 +1,4 @@
-//! The host's part in the recovery of a shard: it refuses one that is not needed, and forgets the abandoned replicas.
+//! The host's part in the recovery of a shard: it refuses a recovery that is not needed, and forgets the abandoned replicas.
 
 use mortarmq_admin_api::Objection;
 use mortarmq_calls::{AdminOperation, Call, CallReply, CallResponse, QueryResponse};
@@ -7,7 +7,7 @@ use mortarmq_types::ShardId;
 use super::{Host, Purpose};
 
 impl Host {
-    /// The reply to a call that would recover a shard which works, or may only be electing a leader.
+    /// The objection to recovering a shard that has a leader, may only be electing one, or does not exist; `None` for any other call.
     pub(super) fn object_to_recovery(&self, call: &Call) -> Option<CallReply> {
         let &Call::Admin(AdminOperation::RecoverShard { shard, .. }) = call else { return None };
         let awaits_restore = self.mirrors.placement().shards().get(&shard).map(|row| row.awaits_restore);
@@ -26,7 +26,7 @@ impl Host {
         Some(CallReply { position: self.mirrors.position(), is_stale: false, result })
     }
 
-    /// Starts over with each shard that was recovered, because its epochs and versions may have gone back.
+    /// Discards the leader and the mirror of each shard that was recovered, because its epochs and versions may have gone back.
     pub(super) fn follow_recoveries(&mut self) {
         let rows = self.mirrors.placement().shards().iter();
         let recovered = rows.filter(|(shard, row)| self.routers.abandon_below(**shard, row.recovered_as));

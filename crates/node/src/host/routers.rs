@@ -17,7 +17,7 @@ use crate::api::peer_frame::PeerFrame;
 use crate::calls::Effect;
 use crate::calls::router::{Leader, Router, View};
 
-/// The ways to all shards. Each call carries a purpose of type `P`, which returns with its reply.
+/// The routers of all shards. Each call carries a purpose of type `P`, which returns with its reply.
 #[derive(Debug)]
 pub(super) struct Routers<P> {
     config: NodeConfig,
@@ -32,13 +32,13 @@ pub(super) struct Routers<P> {
     effects: VecDeque<(ShardId, Effect)>,
 }
 
-/// The way to one shard.
+/// The router of one shard, and the leader that it follows.
 #[derive(Debug)]
 struct ShardRouter {
     router: Router,
     /// The announcement with the highest epoch.
     leader: Option<Announcement>,
-    /// The ticks since it was last repeated.
+    /// The number of ticks since the leader last announced itself.
     silent_ticks: u32,
     /// Replicas with a lower incarnation are abandoned, and must not be followed.
     recovered_as: u32,
@@ -77,7 +77,7 @@ impl<P> Routers<P> {
         self.shards.get(&shard).map_or(0, |entry| u64::from(entry.silent_ticks) * TICK_MS)
     }
 
-    /// Stops following the replicas of a shard whose incarnations are below this one. Returns whether that is news.
+    /// Stops following the replicas of a shard whose incarnations are below this one. Returns whether the bound has risen.
     pub(super) fn abandon_below(&mut self, shard: ShardId, incarnation: u32) -> bool {
         let entry = self.entry(shard);
         if incarnation <= entry.recovered_as {
@@ -140,7 +140,7 @@ impl<P> Routers<P> {
         }
     }
 
-    /// Has the matching calls that wait for a shard's leader return as [`Routed::Misrouted`].
+    /// Cancels the matching calls that wait for a shard's leader. They return as [`Routed::Misrouted`].
     pub(super) fn recall_all(&mut self, shard: ShardId, matches: impl Fn(&P) -> bool) {
         if self.shards.get(&shard).is_some_and(|entry| entry.router.has_calls()) {
             for id in self.calls_to(shard, matches) {
@@ -287,5 +287,5 @@ impl ShardRouter {
     }
 }
 
-/// One second, in which a leader announces itself five times.
+/// The silence after which a leader counts as lost: one second, in which a leader announces itself five times.
 const SILENT_TICKS_MAX: u32 = 20;

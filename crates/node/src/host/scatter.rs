@@ -1,7 +1,7 @@
-//! The jobs that ask several shards, and merge their responses.
+//! Scatter-gather queries, which go to several shards and merge their responses.
 //!
-//! The shards answer at different moments, so a topic that moves in between would be missing or repeated. A list therefore counts
-//! only if no family was paused from before its first response until after its last.
+//! The shards respond at different moments, so a topic that moves in between would be missing or repeated. A list therefore counts only
+//! if no family was paused from before its first response until after its last.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +20,9 @@ pub(super) struct ScatterQuery {
     query: Query,
     pub(super) coverage: Coverage,
     pub(super) parts: BTreeMap<ShardId, CallReply>,
-    /// The sync that it waits for, before it asks or after all have answered.
+    /// The mirror sync that the query waits for, either before it is sent or after all shards have responded.
     sync: Option<u64>,
-    /// The number of decided moves when it asked; `None` if moves do not matter to it.
+    /// The number of decided moves when the query was sent; `None` if a move cannot distort the result.
     decided_moves: Option<u64>,
 }
 
@@ -38,7 +38,7 @@ pub(super) enum Coverage {
 /// A [`ScatterQuery`] cannot continue until the mirror or the leader of this shard changes.
 pub(super) struct AwaitedShard(pub(super) ShardId);
 
-/// The next step of a survey.
+/// The next step of a [`ScatterQuery`].
 pub(super) enum ScatterStep {
     Send(BTreeMap<ShardId, Query>),
     Done(CallReply),
@@ -51,7 +51,7 @@ impl ScatterQuery {
         Self { query, coverage, parts: BTreeMap::new(), sync: None, decided_moves: None }
     }
 
-    /// Continues while no call is in flight. The error is a shard whose news is needed first.
+    /// Returns the next step. None of the query's calls may be in flight.
     pub(super) fn advance(
         &mut self,
         mirrors: &mut Mirrors,
@@ -133,7 +133,7 @@ impl ScatterQuery {
         }
     }
 
-    /// Whether no move has come between the responses. A stale result promises nothing.
+    /// Whether no move has come between the responses. A stale or partial result passes, because it makes no such guarantee.
     fn is_consistent(&mut self, mirrors: &mut Mirrors) -> Result<bool, AwaitedShard> {
         if self.decided_moves.is_none() || self.parts.values().any(|part| part.is_stale || part.result.is_err()) {
             return Ok(true);

@@ -1,4 +1,4 @@
-//! Brings families into one shard when a request or a setting ties them. The largest one stays, unless another cannot move.
+//! Brings families into one shard when a request or a setting ties them. The largest family stays, unless another cannot move.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use super::locate::{KeyLocation, locate_key};
 use super::mirrors::Mirrors;
 use super::routers::Routers;
 
-/// The ties that this node has been asked for lately.
+/// The ties that were requested on this node lately.
 #[derive(Debug, Default)]
 pub(super) struct Ties {
     open: BTreeMap<u64, Tie>,
     last_number: u64,
-    /// When the controller next asks the shards for their loose ties.
+    /// When the controller next queries the shards for their loose ties.
     next_search: MonotonicTime,
-    /// The number of shards that have yet to answer that.
+    /// The number of shards that have yet to respond to the current search for loose ties.
     searching: usize,
 }
 
@@ -29,13 +29,13 @@ struct Tie {
     keys: Vec<Key>,
     requested_at: MonotonicTime,
     step: Step,
-    /// The sizes of their families, as far as they are known.
+    /// The size in bytes of each key's family, in the order of `keys`, as far as the shards have reported them.
     sizes: Vec<u64>,
-    /// The index of the key that was last asked to move.
+    /// The index of the key whose move was last requested.
     moving: usize,
     /// The index of a key whose move has aborted.
     aborted: Option<usize>,
-    /// The wait after its next failure. It doubles, because each attempt may copy whole families.
+    /// The delay after the tie's next failure. The delay doubles, because each attempt may copy whole families.
     backoff_ms: u64,
 }
 
@@ -96,7 +96,7 @@ impl Ties {
         }
     }
 
-    /// Asks each shard for the settings that name something elsewhere. Such a name may have been created after its setting.
+    /// Queries each shard for the settings that name something elsewhere. Such a name may have been created after its setting.
     pub(super) fn search(&mut self, mirrors: &Mirrors, routers: &mut Routers<Purpose>) {
         if routers.now < self.next_search || self.searching > 0 {
             return;
@@ -136,7 +136,7 @@ impl Tie {
         }
     }
 
-    /// Returns whether it is still needed.
+    /// Makes the tie's next call if one is due. Returns whether the tie is still needed.
     fn advance(&mut self, number: u64, mirrors: &Mirrors, routers: &mut Routers<Purpose>) -> bool {
         let now = routers.now;
         if now.since_ms(self.requested_at) >= IDLE_MS_MAX {
@@ -228,11 +228,11 @@ fn response_of(reply: CallReply) -> Option<QueryResponse> {
     }
 }
 
-/// Further requests wait for a free place.
+/// The most ties in progress on a node. Further requests wait until one ends.
 const TIES_MAX: usize = 64;
 const RETRY_MS: u64 = 100;
 const SEARCH_INTERVAL_MS: u64 = 1000;
-/// Longer than the pause before a client's retry.
+/// A tie is dropped if nothing has requested it for this long, which exceeds the delay before a client's retry.
 const IDLE_MS_MAX: u64 = 10_000;
 const BACKOFF_MS: u64 = 30_000;
 const BACKOFF_MS_MAX: u64 = 3_600_000;

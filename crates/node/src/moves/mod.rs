@@ -1,4 +1,4 @@
-//! A leader's part in moving families between shards (docs/internals/families.md). A host calls it for each step.
+//! A leader's part in moving families between shards (docs/internals/families.md). A host requests each step with a call.
 
 #[cfg(feature = "mutants")]
 mod planted;

@@ -1,4 +1,4 @@
-//! The source of a move: reads the pieces of the copy, slows the family's publishes if they outrun it, and exports the family.
+//! The source of a move: reads the pieces of the copy, throttles the family's publishes if they outrun it, and exports the family.
 //!
 //! # Invariants
 //! 1. No request for a family is in the batch of its `Export` or in a later one, where it would find its topics missing.
@@ -23,7 +23,7 @@ use crate::engine::Engine;
 /// The moves of which this leader is the source.
 #[derive(Debug, Default)]
 pub(crate) struct OutgoingMoves {
-    /// By read ticket.
+    /// The reads of pieces that are in flight, by read ticket.
     reads: BTreeMap<u64, Read>,
     exports: BTreeMap<MoveId, Export>,
     throttled: BTreeMap<MoveId, Allowance>,
@@ -50,23 +50,23 @@ struct CopySizes {
     remaining_bytes: u64,
 }
 
-/// The way of an `Export` into the log.
+/// The progress of an `Export` into the log.
 #[derive(Clone, Copy, Debug)]
 enum Export {
-    /// The open batch may have requests for the family. This query waits.
+    /// The export waits for the next batch, because the open one may have requests for the family. Holds the id of the query.
     Waiting(u64),
     InOpenBatch,
-    /// It has this log index.
+    /// The export is in the batch with this log index.
     Proposed(u64),
 }
 
-/// The publishes that a family may still take.
+/// The publish budget of a throttled family.
 #[derive(Debug)]
 struct Allowance {
     family: Family,
-    /// Negative after a publish that was larger.
+    /// The bytes that may still be published; negative after a publish that exceeded them.
     bytes: i64,
-    /// When it lapses, in case the copy has stopped.
+    /// The time at which the throttling ends, in case the copy has stopped.
     until: MonotonicTime,
 }
 
@@ -141,7 +141,7 @@ impl OutgoingMoves {
         None
     }
 
-    /// Charges a publish to its family's allowance, if that has one.
+    /// Charges a publish to its family's allowance, if the family is throttled.
     pub(crate) fn charge(&mut self, base: &Base, request: &Request) -> Result<(), Failure> {
         let Some(run) = request.run() else { return Ok(()) };
         self.throttled.retain(|_, allowance| base.clock.last_turn() < allowance.until);
@@ -179,7 +179,7 @@ impl OutgoingMoves {
         Ok(())
     }
 
-    /// A batch was proposed, and the open one is empty.
+    /// Advances the exports after a batch was proposed. The new open batch has no requests yet.
     pub(crate) fn batch_proposed(&mut self, engine: &mut Engine) {
         for (id, export) in &mut self.exports {
             match *export {
@@ -193,7 +193,7 @@ impl OutgoingMoves {
         }
     }
 
-    /// A batch was applied. From here on, the state shows whether its exports have succeeded.
+    /// Ends the exports up to an applied batch. From here on, the state shows whether each has succeeded.
     pub(crate) fn batch_applied(&mut self, base: &mut Base, log_index: u64) {
         for (id, _) in
             self.exports.extract_if(.., |_, export| matches!(export, Export::Proposed(at) if *at <= log_index))
@@ -283,7 +283,7 @@ fn empty_chunks(state: &State, family: &Family, progress: &Progress) -> Vec<Chun
 }
 
 const NOT_SENT: &str = "the topic was deleted, or another move has taken its family";
-/// Longer than the time between two pieces at any useful rate.
+/// The lifetime of an allowance, which exceeds the time between two pieces at any useful rate.
 const ALLOWANCE_MS: u64 = 2000;
 const ENTITY_BYTES: u64 = 4096;
 const LISTED_TOPICS_MAX: usize = 100;

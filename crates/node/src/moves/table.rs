@@ -30,7 +30,7 @@ fn propose(engine: &mut Engine, query: u64, command: PlacementCommand, canceled:
     engine.writes.add_command(&Command::Placement(Box::new(command)), waiter);
 }
 
-/// The response to either request once its command is applied.
+/// The response to a request that begins or cancels a move, once its command is applied.
 pub(crate) fn applied(state: &State, canceled: Option<MoveId>, outcome: Outcome) -> Result<QueryResponse, Failure> {
     let id = match outcome {
         Outcome::MoveBegun(id) => id,

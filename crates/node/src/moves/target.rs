@@ -1,4 +1,4 @@
-//! The target of a move: commits the pieces of the copy, and reports how far that has come.
+//! The target of a move: commits the pieces of the copy, and reports the copy's progress.
 
 use bytes::Bytes;
 use mortarmq_calls::refusal::{back_pressure, cannot_move, failure};
@@ -31,7 +31,7 @@ pub(crate) fn prepare(engine: &mut Engine, query: u64, id: MoveId) {
     propose(engine, query, id, MoveStep::Prepare);
 }
 
-/// The response to a step of either shard whose command is applied.
+/// The response to a step of the source or the target, once its command is applied.
 pub(crate) fn step_applied(state: &State, id: MoveId, outcome: &Outcome) -> Result<QueryResponse, Failure> {
     match outcome {
         // Another attempt was faster, or the family has changed.

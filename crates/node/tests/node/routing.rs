@@ -22,7 +22,7 @@ fn sharded() -> Pipeline {
     pipeline
 }
 
-/// The requests and questions since the last call, in words.
+/// The requests and host queries since the last call, in words.
 fn sent(pipeline: &mut Pipeline) -> Vec<String> {
     let describe = |shard: ShardId, request: &Request| match request {
         Request::Publish(run) => format!("publish {} in {shard}", run.topic.get()),

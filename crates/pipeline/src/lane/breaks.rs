@@ -108,7 +108,7 @@ impl Lane {
         others
     }
 
-    /// Answers the client's queued requests up to the first that needs a leader. With a refusal, it answers all.
+    /// Answers the client's queued requests up to the first that needs a leader. With a refusal, answers all of them.
     fn reply_to_queued(&mut self, refusal: Option<&Failure>) {
         let position = self.reported;
         let mut replies = Vec::new();

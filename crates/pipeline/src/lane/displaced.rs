@@ -13,9 +13,9 @@ use super::{Lane, Pending, Pull, releases};
 #[derive(Debug)]
 pub(crate) struct Displaced {
     subscription: Subscription,
-    /// The pull that its resume ends, if any.
+    /// The pull that the subscription's resume ends, if any.
     pulls: Option<VecDeque<Pull>>,
-    /// The pipeline's own requests for it.
+    /// The pipeline's own requests for the subscription, such as releases.
     queued: Vec<Pending>,
 }
 
@@ -28,14 +28,14 @@ impl Displaced {
         self.pulls.is_some()
     }
 
-    /// See [`Lane::release`].
+    /// Queues the release of deliveries that the adapter did not write, until the subscription is in a lane again.
     pub(crate) fn release(&mut self, id: u16, unsent: &[Unsent]) {
         self.queued.extend(releases(id, unsent));
     }
 }
 
 impl Lane {
-    /// Adds its subscriptions to `displaced`, and returns the client's unanswered requests in order.
+    /// Moves the lane's subscriptions to `displaced`, and returns the client's unanswered requests in order.
     pub(crate) fn evacuate(&mut self, displaced: &mut BTreeMap<u16, Displaced>) -> Vec<Request> {
         for (id, subscription) in take(&mut self.subscriptions) {
             displaced.insert(id, Displaced { subscription, pulls: self.pulls.remove(&id), queued: Vec::new() });
@@ -52,7 +52,7 @@ impl Lane {
         requests
     }
 
-    /// Resumes a subscription here.
+    /// Resumes a displaced subscription in this lane.
     pub(crate) fn adopt(&mut self, id: u16, displaced: Displaced) {
         self.subscriptions.insert(id, displaced.subscription);
         self.pulls.extend(displaced.pulls.map(|pulls| (id, pulls)));

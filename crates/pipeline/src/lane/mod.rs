@@ -37,7 +37,7 @@ pub(super) struct Lane {
     pulls: BTreeMap<u16, VecDeque<Pull>>,
     /// The number of resumes in flight.
     resumes: usize,
-    /// The requests that wait for those resumes.
+    /// The requests that wait for the resumes in flight.
     queued: VecDeque<Pending>,
     subscriptions: BTreeMap<u16, Subscription>,
     deleted_while_joining: BTreeSet<u16>,
@@ -51,7 +51,7 @@ pub(super) struct Lane {
     events: VecDeque<PipelineEvent>,
 }
 
-/// What a pipeline has for its client.
+/// An output of a pipeline for its client.
 #[derive(Debug)]
 pub enum PipelineEvent {
     /// Replies, in request order.
@@ -59,7 +59,7 @@ pub enum PipelineEvent {
     /// Leased messages.
     Deliveries {
         subscription: u16,
-        /// The epoch of their partition's ownership; 0 in a shared group.
+        /// The ownership epoch of the messages' partition; 0 in a shared group.
         ownership_epoch: u64,
         /// The messages, in lease order.
         messages: Vec<Delivery>,
@@ -87,22 +87,23 @@ pub enum PipelineEvent {
 #[derive(Debug)]
 struct Pending {
     request: Request,
-    /// The number of requests before it on its stream, once it is sent.
+    /// The number of earlier requests on the stream; set when the request is sent.
     number: u64,
-    /// The number of replies that it still needs.
+    /// The number of replies that the request still needs.
     slots: u64,
-    /// Whether the pipeline made it, so that the client expects no reply.
+    /// Whether the pipeline created the request, so that the client expects no reply.
     is_internal: bool,
-    /// A publish or transaction without one has lost its payload.
+    /// The budget for the request's payload. A publish or transaction without a reservation has dropped its payload and cannot be
+    /// resent.
     reservation: Option<Reservation>,
 }
 
 #[derive(Debug)]
 struct Pull {
     pending: Pending,
-    /// The messages that were passed on while it was its subscription's oldest pull.
+    /// The number of messages that were passed on while this pull was its subscription's oldest.
     received: usize,
-    /// Whether its stream broke. The resume then ends it.
+    /// Whether the pull's stream broke. The resume then ends the pull.
     is_interrupted: bool,
 }
 
@@ -138,7 +139,7 @@ impl Lane {
         self.subscriptions.get(&subscription).map(Subscription::topic)
     }
 
-    /// Tells the leader that these keys of the next request exist in no shard.
+    /// Notifies the leader that these keys of the next request exist in no shard.
     pub(super) fn declare_absent(&mut self, keys: Vec<Key>) {
         self.queued.push_back(Pending::internal(Request::Absent(keys)));
         self.send_queued();
@@ -318,7 +319,7 @@ impl Lane {
     /// Matches a reply to the oldest request. Returns whether it is for the client.
     fn match_reply(&mut self, reply: &mut Reply) -> bool {
         if matches!(reply.result, Err(_) | Ok(Response::Pong)) {
-            // P10: these need no commit, so they can come from a node that is behind an earlier leader.
+            // P10: errors and pongs need no commit, so they can come from a node that is behind an earlier leader.
             reply.position = reply.position.max(self.floor);
         }
         self.reported = self.reported.max(reply.position);
@@ -386,7 +387,7 @@ impl Pending {
         Self { slots: request.reply_slots(), request, number: 0, is_internal: false, reservation: None }
     }
 
-    /// Keeps a request, but its payload only if the budget has room.
+    /// Keeps a request, but its payload only if the budget has capacity.
     fn with_budget(budget: &ResendBudget, request: Request) -> Self {
         let mut pending = Self::new(request);
         if let Some(run) = pending.request.run_mut() {

@@ -1,4 +1,4 @@
-//! What a pipeline remembers of a subscription in order to resume it.
+//! The state that a pipeline keeps in order to resume a subscription.
 
 use std::collections::BTreeMap;
 
@@ -79,12 +79,12 @@ impl Subscription {
         self.is_resumable
     }
 
-    /// Whether it joined in a role. Its adapter then repeats a refused change of credit.
+    /// Whether the member joined in a role. The adapter then repeats a refused change of credit.
     pub(super) const fn has_role(&self) -> bool {
         self.resume.client.is_some()
     }
 
-    /// Whether it was confirmed when the request with this number was sent.
+    /// Whether the subscription was confirmed when the request with this number was sent.
     pub(super) const fn was_open_for(&self, request: u64) -> bool {
         request >= self.first_request
     }
@@ -126,7 +126,7 @@ impl Subscription {
         is_new
     }
 
-    /// Moves it to a new stream, and returns the request for that.
+    /// Moves the subscription to a new stream, and returns the request that resumes it there.
     pub(super) fn resume(&mut self) -> Box<Resume> {
         self.first_request = 0;
 

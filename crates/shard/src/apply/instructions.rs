@@ -59,7 +59,7 @@ pub(super) fn follow(
     Ok(())
 }
 
-/// An instruction has no result. A move that a shard cannot open aborts at its next step.
+/// Applies a command and discards its result, because an instruction has none. A move that a shard cannot open aborts at its next step.
 fn apply_unreported(state: &mut State, command: FamilyCommand, effects: &mut Vec<Effect>) {
     _ = family::apply(state, command, effects);
 }
@@ -85,7 +85,7 @@ pub(super) fn check_permit(state: &State, name: &str) -> Result<(), Refusal> {
     }
 }
 
-/// The incarnation of a topic that is being created. This uses up its permit, if it has one.
+/// The incarnation of a topic that is being created. Uses up the topic's permit, if there is one.
 pub(super) fn take_incarnation(state: &mut State, name: &str) -> TopicIncarnation {
     let Some(&Permit { id, dead_letters, .. }) = state.applied_placement.permit(name) else {
         return state.next_incarnation();
@@ -96,7 +96,7 @@ pub(super) fn take_incarnation(state: &mut State, name: &str) -> TopicIncarnatio
     id
 }
 
-/// Ignores a permit whose incarnations the shard may have seen. The table issues none, but any command must apply (P11).
+/// Stores a permit, unless the shard may have seen its incarnations. The table issues no such permit, but any command must apply (P11).
 fn add_permit(state: &mut State, permit: Permit) {
     let is_new = if state.placement.is_in_use() {
         let expected =

@@ -197,7 +197,8 @@ fn confirm(row: &mut ShardRow, applied: u64) {
     row.awaits_restore &= count == 0;
 }
 
-/// A row that has changed since belongs to a topic that has moved, or to a new one.
+/// Removes the rows that are unchanged. A row that has changed since the controller saw it belongs to a topic that has moved, or to a
+/// new topic.
 fn forget(state: &mut State, rows: &[TopicRow]) {
     for row in rows {
         if state.placement.topic(&row.permit.name) == Some(row) {

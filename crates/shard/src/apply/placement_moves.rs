@@ -1,4 +1,4 @@
-//! Begins and decides the moves of the placement table. Both shards learn of either through instructions.
+//! Begins and decides the moves of the placement table. The source and the target learn of both steps through instructions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(super) fn begin(state: &mut State, request: &NewMove) -> Result<MoveId, Refu
     Ok(id)
 }
 
-/// Routes the family to the target. Requests then wait for its adoption, as those for a new topic do for its permit.
+/// Routes the family to the target. Requests then wait for the adoption, as requests for a new topic do for its permit.
 pub(super) fn commit(state: &mut State, id: MoveId, family: &Family) -> Result<(), PlacementError> {
     let table = Arc::make_mut(&mut state.placement);
     let mut row = table.moves.get(&id).ok_or(PlacementError::UnknownMove(id))?.clone();
@@ -156,5 +156,5 @@ fn forget_oldest(table: &mut Placement) {
 
 /// The finished moves whose results an operator can still look up.
 const FINISHED_KEPT: usize = 64;
-/// Bounds the table while shards are down.
+/// The most unfinished moves, which bounds the table while shards are down.
 const UNFINISHED_MAX: usize = 1024;

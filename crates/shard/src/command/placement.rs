@@ -1,6 +1,6 @@
 //! The commands that change the [placement table](crate::placement), and those that bring its instructions to a shard.
 //!
-//! They are rare and nested, so they are encoded as MessagePack with positional fields.
+//! These commands are rare and nested, so they are encoded as MessagePack with positional fields.
 
 use std::collections::BTreeSet;
 
@@ -60,10 +60,10 @@ pub enum PlacementCommand {
     Revoke(Vec<(String, TopicIncarnation)>),
 }
 
-/// What a [restored](crate::restore::rejoining) shard must know to continue under the placement table.
+/// The state that a [restored](crate::restore::rejoining) shard needs to continue under the placement table.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Rejoin {
-    /// The node and incarnation of its only replica.
+    /// The node and incarnation of the shard's only replica.
     pub replica: (NodeId, u32),
     /// The cluster's lineage.
     pub lineage: Lineage,
@@ -76,7 +76,7 @@ pub struct Rejoin {
 }
 
 impl PlacementCommand {
-    /// Whether its numbers are in range, as they must be in the log (P11).
+    /// Whether the command's numbers are in range, as they must be in the log (P11).
     #[must_use]
     pub fn is_valid(&self) -> bool {
         match self {

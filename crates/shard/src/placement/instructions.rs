@@ -1,4 +1,4 @@
-//! The instructions of the placement table, and what a shard keeps of them.
+//! The instructions of the placement table, and the state that results from them in a shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub enum Instruction {
     Limits([u64; 6]),
     /// Changes the defaults.
     Defaults(DefaultsPatch),
-    /// Adds, keeps or replaces the replica on a node. With incarnation 0, it announces one that has yet to register.
+    /// Adds, keeps or replaces the replica on a node. Incarnation 0 announces a replica that has yet to register.
     Replica(NodeId, u32),
     /// Removes a replica, once all others have caught up.
     Leave(NodeId),
@@ -37,7 +37,7 @@ pub enum Instruction {
     Receive(MoveId),
     /// Ends a move in the shard that is to serve the family.
     Adopt(MoveId),
-    /// Ends a move in the other shard.
+    /// Ends a move in the shard that is not to serve the family.
     Close(MoveId),
 }
 
@@ -46,16 +46,16 @@ pub enum Instruction {
 pub struct Permit {
     /// The topic's exact name.
     pub name: String,
-    /// Its incarnation.
+    /// The topic's incarnation.
     pub id: TopicIncarnation,
-    /// The incarnation of its dead-letter topic, once that exists.
+    /// The incarnation that is reserved for the topic's dead-letter topic.
     pub dead_letters: TopicIncarnation,
 }
 
 /// The result of the instructions that a shard has applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct AppliedPlacement {
-    /// Their number.
+    /// The number of placement instructions that this shard has applied.
     pub applied: u64,
     /// The wanted replicas, each with its incarnation.
     pub replicas: BTreeMap<NodeId, u32>,
@@ -63,14 +63,15 @@ pub struct AppliedPlacement {
     pub leaving: BTreeSet<NodeId>,
     /// The families that the shard has exported, until their moves end. This follows from [`State::moves`].
     pub exported: BTreeMap<MoveId, Family>,
-    /// The number of the last instruction that ended a move. A table that lacks it may have outdated rows for this shard.
+    /// The number of the last instruction that ended a move. A table that has not issued this instruction may have outdated rows for
+    /// this shard.
     pub last_move_end: u64,
     /// The permits that are neither used nor revoked, by [`key_of`] their names.
     pub(crate) permits: BTreeMap<String, Permit>,
 }
 
 impl Instruction {
-    /// Whether its numbers are in range.
+    /// Whether the instruction's numbers are in range.
     pub(crate) fn is_valid(&self) -> bool {
         match self {
             Self::Lineage(lineage) => lineage.is_valid(),
@@ -90,7 +91,7 @@ impl Instruction {
 }
 
 impl AppliedPlacement {
-    /// The unused permit for a name, in any case.
+    /// The unused permit for a name, ignoring case.
     #[must_use]
     pub fn permit(&self, name: &str) -> Option<&Permit> {
         self.permits.get(&key_of(name))

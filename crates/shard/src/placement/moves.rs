@@ -1,4 +1,4 @@
-//! The moves in the placement table. The table alone decides how one ends, and its first decision is final.
+//! The moves in the placement table. The table alone decides how a move ends, and its first decision is final.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::family::{Entity, Key};
 pub struct NewMove {
     /// A topic or exchange of the family.
     pub key: Key,
-    /// Its destination.
+    /// The destination of the family.
     pub to: MoveTarget,
     /// Whether the topic first forgets its recorded ties.
     pub unties: bool,
@@ -22,7 +22,7 @@ pub struct NewMove {
 /// The destination of a move.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum MoveTarget {
-    /// This shard.
+    /// The shard with this id.
     Shard(ShardId),
     /// The shard of this topic or exchange. Two topics are then tied.
     Beside(Key),
@@ -31,19 +31,19 @@ pub enum MoveTarget {
 /// A running or recent move.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct MoveRow {
-    /// The topic or exchange whose family it moves.
+    /// The topic or exchange whose family moves.
     pub entity: Entity,
-    /// The name of that entity.
+    /// The name of `entity`.
     pub name: String,
-    /// The entity that it is to join, if any.
+    /// The topic or exchange that the family is to join, if any.
     pub beside: Option<Entity>,
-    /// The source.
+    /// The shard that the family leaves.
     pub from: ShardId,
-    /// The target.
+    /// The shard that receives the family.
     pub to: ShardId,
-    /// How it ends; `None` while the family is being copied.
+    /// The outcome of the move; `None` while the family is being copied.
     pub decision: Option<Decision>,
-    /// The number of its latest instruction to each of the two shards.
+    /// The number of the move's latest instruction to the source, and to the target.
     pub instructions: BTreeMap<ShardId, u64>,
 }
 
@@ -65,7 +65,7 @@ impl MoveRow {
 }
 
 impl Placement {
-    /// The unfinished moves, and the latest finished ones.
+    /// The unfinished moves, and the latest finished moves.
     #[must_use]
     pub const fn moves(&self) -> &BTreeMap<MoveId, MoveRow> {
         &self.moves

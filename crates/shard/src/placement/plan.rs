@@ -1,6 +1,6 @@
 //! The plan of a rebalance or of the removal of a shard: a list of moves that begin one after another.
 //!
-//! It is made once and recorded, so it ends however the load changes, and a new leader continues it.
+//! A plan is computed once and recorded, so it ends even if the load keeps changing, and a new leader continues it.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +13,20 @@ use crate::family::Key;
 /// The latest plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Plan {
-    /// Its number; 0 before the first.
+    /// The plan's number; 0 before the first plan.
     pub id: u64,
     pub goal: Goal,
-    /// Whether it has yet to end.
+    /// Whether the plan has yet to end.
     pub is_running: bool,
     /// The steps that have not ended, in order.
     pub steps: Vec<Step>,
-    /// The number of those that have.
+    /// The number of steps that have ended.
     pub done: u64,
-    /// The moves that were begun for the first step.
+    /// The number of moves that were begun for the first step.
     pub attempts: u8,
-    /// The last of them.
+    /// The latest move that was begun for the first step.
     pub last_move: Option<MoveId>,
-    /// The reason why it has stopped early or left out a step.
+    /// The reason why the plan has stopped early or left out a step.
     pub failure: Option<String>,
     /// The number of actions that all plans have taken.
     pub actions: u64,
@@ -42,7 +42,7 @@ pub enum Goal {
     Remove(ShardId),
 }
 
-/// One move of a plan. It is skipped if its subject is no longer at its source.
+/// One move of a plan. The step is skipped if its replica or family is no longer at its source.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Step {
     /// Moves a replica to another node.
@@ -55,13 +55,13 @@ pub enum Step {
     },
     /// Moves a family to another shard.
     Family {
-        /// One of its topics or exchanges.
+        /// One of the family's topics or exchanges.
         key: Key,
         /// The source.
         from: ShardId,
         /// The target.
         to: ShardId,
-        /// Its size when the plan was made; 0 if that is unknown.
+        /// The family's size when the plan was made; 0 if that is unknown.
         bytes: u64,
     },
 }
@@ -93,7 +93,7 @@ pub enum Action {
 }
 
 impl Plan {
-    /// Whether it is emptying this shard.
+    /// Whether the plan is emptying this shard.
     #[must_use]
     pub fn removes(&self, shard: ShardId) -> bool {
         self.is_running && self.goal == Goal::Remove(shard)
@@ -123,7 +123,7 @@ impl Placement {
         self.shards.len() + self.removed.len()
     }
 
-    /// The next action of the plan; `None` if it has ended, or waits for a move.
+    /// The next action of the plan; `None` if the plan has ended, or waits for a move.
     #[must_use]
     pub fn next_action(&self) -> Option<Action> {
         if !self.plan.is_running {
@@ -177,5 +177,5 @@ impl Placement {
 pub const STEPS_MAX: usize = 512;
 /// In a cluster with more shards, shard 0 is kept free for the table.
 pub const SHARDS_WITH_TOPICS_IN_ZERO_MAX: usize = 8;
-/// A crash can abort a move, but one that fails this often has a lasting cause.
+/// The most moves for one step. A crash can abort a move, but a step that fails this often has a lasting cause.
 const ATTEMPTS_MAX: u8 = 3;
