@@ -49,7 +49,9 @@ impl Reorder {
     pub(super) fn fill(&mut self, slot: u64, reply: Reply) {
         let mut index = (slot - self.head) as usize;
         mutant!(RepliesByArrival, index = self.slots.iter().take_while(|slot| slot.is_some()).count());
-        self.slots[index] = Some(reply);
+
+        let previous = self.slots[index].replace(reply);
+        assert!(previous.is_none(), "slot {slot} received two replies");
     }
 
     /// Takes the replies that wait for no earlier one.
@@ -57,6 +59,11 @@ impl Reorder {
         let count = self.slots.iter().take_while(|slot| slot.is_some()).count();
         self.head += count as u64;
         self.slots.drain(..count).flatten().collect()
+    }
+
+    /// Whether a shard has yet to fill any slot.
+    pub(super) fn awaits(&self, shard: ShardId) -> bool {
+        self.expected.get(&shard).is_some_and(|slots| !slots.is_empty())
     }
 
     /// Whether the client has all replies before this slot.

@@ -110,6 +110,9 @@ impl Routing {
     }
 
     pub(super) fn handle_host_response(&mut self, response: Result<HostResponse, Failure>) {
+        let is_open = matches!(self.host_query, QueryState::Open | QueryState::Outdated);
+        assert!(is_open, "the host responded while the query was {:?}", self.host_query);
+
         self.host_query = if matches!(self.host_query, QueryState::Outdated) {
             QueryState::None
         } else {
@@ -144,6 +147,8 @@ impl Routing {
             }
             self.waiting.push_back(Waiting { request, slots: end - count..end });
         }
+        assert!(!self.replies.awaits(shard), "cache invariant 1: shard {shard} is forgotten, but still has requests");
+
         self.waiting.extend(later);
         self.waiting.make_contiguous().sort_by_key(|waiting| (waiting.slots.start, waiting.slots.end));
 
@@ -258,7 +263,11 @@ impl Routing {
     /// Sends the requests that can go to a shard, and answers those that need none.
     fn send_waiting(&mut self, lanes: &mut Lanes) {
         let mut batches: BTreeMap<ShardId, Vec<Request>> = BTreeMap::new();
+        let mut last_slot = 0;
         while let Some(Waiting { request, slots }) = self.next_waiting() {
+            assert!(slots.start >= last_slot, "invariant 1: slots {slots:?} follow slot {last_slot}");
+            last_slot = slots.start;
+
             match self.dispatch(lanes, &request, slots.start) {
                 Dispatch::Wait => {
                     self.waiting.push_front(Waiting { request, slots });
@@ -266,12 +275,20 @@ impl Routing {
                 }
                 Dispatch::Reply(result) => self.reply(&request, slots, &result),
                 Dispatch::Send { shard, absent, is_exclusive } => {
+                    let is_exclusive = is_exclusive || needs_exclusive(&request);
+                    let awaited = if is_exclusive { slots.start } else { self.barrier };
+                    assert!(self.displaced.is_empty(), "invariant 1: slots {slots:?} leave before a resume");
+                    assert!(
+                        self.replies.has_reached(awaited),
+                        "invariant 2: slots {slots:?} leave before reply {awaited}"
+                    );
+
                     let batch = batches.entry(shard).or_default();
                     if !absent.is_empty() && shard != ShardId::ZERO {
                         lanes.get(shard).submit(std::mem::take(batch));
                         lanes.get(shard).declare_absent(absent);
                     }
-                    if is_exclusive || needs_exclusive(&request) {
+                    if is_exclusive {
                         self.barrier = slots.end;
                     }
 
@@ -421,6 +438,7 @@ impl QueryState {
     }
 
     fn take_response(&mut self) -> Option<Result<HostResponse, Failure>> {
+        assert!(!self.is_pending(), "a second query would be sent while the first is {self:?}");
         if let Self::Responded(response) = std::mem::take(self) { Some(response) } else { None }
     }
 }

@@ -339,6 +339,23 @@ impl Mirrors {
         }
     }
 
+    /// Checks both invariants. The catalog must be up to date with the overviews.
+    pub(super) fn check(&self) {
+        let table = self.placement();
+        if !table.is_in_use() {
+            return;
+        }
+
+        for (name, _) in self.catalog.topics() {
+            assert!(table.topic(name).is_some(), "invariant 1: the catalog lists {name} without a row");
+        }
+        for row in table.topics() {
+            let name = &row.permit.name;
+            let is_listed = self.listing(row, name, row.permit.id).is_some();
+            assert!(is_listed || self.unlisted.contains(&key_of(name)), "invariant 2: {row:?} is not tracked");
+        }
+    }
+
     /// Takes the users and exchanges of shard 0, and adds the exchanges of the others. An exchange that is moving keeps its last known
     /// state.
     fn combine_exchanges(&mut self) {

@@ -253,6 +253,20 @@ impl Host {
         !self.pending_calls.is_empty()
     }
 
+    /// Checks the invariants of the pending calls and the mirrors. This is for the simulator: it visits every topic, and trusts the
+    /// overviews that peers have sent.
+    ///
+    /// # Panics
+    /// If an invariant is violated.
+    pub fn check(&self) {
+        self.pending_calls.check();
+
+        // The catalog lags behind the overviews until the next poll.
+        if !self.is_retry_due {
+            self.mirrors.check();
+        }
+    }
+
     fn handle_reply(&mut self, shard: ShardId, purpose: Purpose, reply: CallReply) {
         match purpose {
             Purpose::Watch => self.is_retry_due |= self.mirrors.handle_changes(shard, None, reply),

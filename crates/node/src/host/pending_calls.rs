@@ -93,6 +93,29 @@ impl PendingCalls {
         self.open.is_empty()
     }
 
+    /// Checks invariant 2 for every pending call.
+    pub(super) fn check(&self) {
+        for (caller, pending) in &self.open {
+            assert_eq!(
+                self.parked.contains(caller),
+                pending.router_calls.is_empty(),
+                "invariant 2: {caller:?} {pending:?}"
+            );
+        }
+        assert!(self.parked.iter().all(|caller| self.open.contains_key(caller)), "invariant 2: a parked call is open");
+    }
+
+    /// Stores a call that waits for the replies to its router calls.
+    fn await_replies(&mut self, caller: Caller, pending: PendingCall) {
+        assert!(!pending.router_calls.is_empty(), "invariant 2: nothing would wake {caller:?}");
+        self.insert(caller, pending);
+    }
+
+    fn insert(&mut self, caller: Caller, pending: PendingCall) {
+        let previous = self.open.insert(caller, pending);
+        assert!(previous.is_none(), "invariant 1: {caller:?} has two pending calls, and one would get no reply");
+    }
+
     /// A new caller id for a call whose reply nobody waits for.
     pub(super) const fn next_detached(&mut self) -> Caller {
         self.last_detached += 1;
@@ -211,7 +234,7 @@ impl Host {
                 if pending.router_calls.is_empty() {
                     self.advance(caller, pending);
                 } else {
-                    self.pending_calls.open.insert(caller, pending);
+                    self.pending_calls.await_replies(caller, pending);
                 }
             }
         }
@@ -226,7 +249,7 @@ impl Host {
         };
 
         match progress {
-            Progress::Sent => _ = self.pending_calls.open.insert(caller, pending),
+            Progress::Sent => self.pending_calls.await_replies(caller, pending),
             Progress::Parked(shard) if self.may_wait(&pending, shard) => self.park(caller, pending),
             Progress::Parked(shard) => {
                 let failure = self.timeout_failure(&pending, shard);
@@ -356,7 +379,8 @@ impl Host {
     }
 
     fn park(&mut self, caller: Caller, pending: PendingCall) {
-        self.pending_calls.open.insert(caller, pending);
+        assert!(pending.router_calls.is_empty(), "invariant 2: {caller:?} is parked with {:?}", pending.router_calls);
+        self.pending_calls.insert(caller, pending);
         self.pending_calls.parked.insert(caller);
     }
 
@@ -367,6 +391,8 @@ impl Host {
     }
 
     fn finish(&mut self, caller: Caller, reply: CallReply) {
+        assert!(!self.pending_calls.open.contains_key(&caller), "invariant 1: {caller:?} would get a second reply");
+
         match (caller, reply.result) {
             (Caller::Call(id), result) => self.outputs.push_back(HostOutput::Call(id, CallReply { result, ..reply })),
             (_, Err(failure)) => self.respond(caller, Err(failure)),

@@ -174,7 +174,8 @@ impl OutgoingMoves {
         }
 
         self.exports.insert(id, Export::Waiting(query));
-        engine.base.exporting.insert(id, family);
+        let previous = engine.base.exporting.insert(id, family);
+        assert!(previous.is_none(), "invariant 1: move {id} blocked its family without an export");
         engine.writes.proposer_mut().force_batch();
         Ok(())
     }
@@ -182,6 +183,8 @@ impl OutgoingMoves {
     /// Advances the exports after a batch was proposed. The new open batch has no requests yet.
     pub(crate) fn batch_proposed(&mut self, engine: &mut Engine) {
         for (id, export) in &mut self.exports {
+            assert!(engine.base.exporting.contains_key(id), "invariant 1: move {id} admits requests while {export:?}");
+
             match *export {
                 Export::Waiting(query) => {
                     propose(engine, query, *id, MoveStep::Export(engine.base.exporting[id].clone()));
@@ -198,7 +201,8 @@ impl OutgoingMoves {
         for (id, _) in
             self.exports.extract_if(.., |_, export| matches!(export, Export::Proposed(at) if *at <= log_index))
         {
-            base.exporting.remove(&id);
+            let family = base.exporting.remove(&id);
+            assert!(family.is_some(), "invariant 1: move {id} admitted requests before its export was applied");
         }
 
         self.sizes.retain(|id, _| base.state().moves.contains_key(id));

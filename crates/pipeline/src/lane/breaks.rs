@@ -51,6 +51,7 @@ impl Lane {
 
     /// Handles the reply to a resume.
     pub(super) fn finish_resume(&mut self, subscription: u16, reply: &Reply) {
+        assert!(self.resumes > 0, "invariant 3: the resume of subscription {subscription} was not counted");
         self.resumes -= 1;
         let Err(failure) = &reply.result else { return };
 

@@ -280,6 +280,9 @@ impl Lane {
     }
 
     fn note_sent(&mut self, mut pending: Pending) {
+        let is_resume = matches!(pending.request, Request::Resume(_));
+        assert!(is_resume || self.resumes == 0, "invariant 3: a request is sent during {} resumes", self.resumes);
+
         pending.number = self.sent;
         self.sent += 1;
         if let Request::Member(request) = &pending.request {
@@ -326,6 +329,7 @@ impl Lane {
 
         let oldest = self.in_flight.front_mut().expect("invariant 1: the node replies once per slot");
         let is_for_client = !oldest.is_internal;
+        assert!(oldest.slots > 0, "invariant 1: request {} has all its replies", oldest.number);
         oldest.slots -= 1;
         if oldest.slots == 0
             && let Some(answered) = self.in_flight.pop_front()

@@ -88,6 +88,7 @@ pub(super) fn check_permit(state: &State, name: &str) -> Result<(), Refusal> {
 /// The incarnation of a topic that is being created. Uses up the topic's permit, if there is one.
 pub(super) fn take_incarnation(state: &mut State, name: &str) -> TopicIncarnation {
     let Some(&Permit { id, dead_letters, .. }) = state.applied_placement.permit(name) else {
+        assert!(!state.is_sharded(), "placement, invariant 1: topic {name:?} is created without a permit");
         return state.next_incarnation();
     };
 

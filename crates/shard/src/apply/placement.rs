@@ -185,6 +185,10 @@ fn place(state: &mut State, name: String, among: &[ShardId]) -> Result<(), Refus
     let shard = emptiest.ok_or(PlacementError::NoShard)?;
 
     let permit = Permit { name, id: state.next_incarnation(), dead_letters: state.next_incarnation() };
+    for id in [permit.id, permit.dead_letters] {
+        assert_eq!(state.placement.topic_by_id(id), None, "placement, invariant 2: incarnation {id} is assigned twice");
+    }
+
     let since = row_of(state, shard)?.issue(Instruction::Permit(permit.clone()));
     Arc::make_mut(&mut state.placement).insert(TopicRow { permit, shard, since });
     Ok(())

@@ -142,6 +142,7 @@ impl Fleet {
         let applied = first_tables(self.first_replica(node), None);
         let Machine { host: Some(host), next_tick, disk, saved_version, .. } = &mut self.machines[node] else { return };
         *next_tick = now.after_ms(TICK_MS);
+        host.check();
         applied.into_iter().for_each(|tables| host.handle_tables(tables));
         host.handle_tick(now);
 
