@@ -255,6 +255,15 @@ impl Response {
         response
     }
 
+    /// Asserts that the body is exactly this line of JSON, in which `*` stands for any one value. Returns the parsed body.
+    #[track_caller]
+    pub(crate) fn expect_line(self, status: u16, pattern: &str) -> Value {
+        let response = self.expect(status);
+        let request = &response.request;
+        assert!(matches_line(&response.text, pattern), "{request}\nexpected {pattern}\nreceived {}", response.text);
+        response.json()
+    }
+
     /// Parses the body and checks the headers that every JSON response has.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
@@ -273,6 +282,20 @@ impl std::fmt::Display for Response {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{} returned {} {:.600}", self.request, self.status, self.text)
     }
+}
+
+fn matches_line(mut text: &str, pattern: &str) -> bool {
+    for (index, literal) in pattern.split('*').enumerate() {
+        if index > 0 {
+            let mut values = serde_json::Deserializer::from_str(text).into_iter::<Value>();
+            let Some(Ok(_)) = values.next() else { return false };
+            text = &text[values.byte_offset()..];
+        }
+
+        let Some(rest) = text.strip_prefix(literal) else { return false };
+        text = rest;
+    }
+    text == "\n"
 }
 
 /// Reads the status and body from a connection of [`Api::open`]. Returns `None` if it closed without a response.

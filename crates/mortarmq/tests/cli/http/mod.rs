@@ -2,6 +2,7 @@
 
 mod access;
 mod ack;
+mod admin;
 mod bad_input;
 pub(crate) mod client;
 mod console;
