@@ -14,9 +14,12 @@
 //! ```
 
 mod v0_2_0;
+mod v0_3_0;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use serde_json::Value;
 
 use crate::support::{Broker, run};
 
@@ -33,14 +36,43 @@ fn unpack_release(version: &str, directory: &Path) -> PathBuf {
     directory.join("data")
 }
 
+/// As [`unpack_release`], and asserts that the data directory passes `verify`.
+fn verified_data(version: &str, directory: &Path) -> PathBuf {
+    let data = unpack_release(version, directory);
+    assert_succeeds(&["verify", text(&data)]);
+    data
+}
+
+/// Verifies and restores the backup in the archive of a release, and returns the path of the new data directory.
+fn restored_backup(version: &str, directory: &Path) -> PathBuf {
+    unpack_release(version, directory);
+    let backup = directory.join("backup");
+    let restored = directory.join("restored");
+
+    assert_succeeds(&["verify", text(&backup)]);
+    assert_succeeds(&["restore", text(&backup), "--data-dir", text(&restored)]);
+    restored
+}
+
+/// The response with which the release granted the live lease of a topic or queue.
+fn receipt(data: &Path, name: &str) -> Value {
+    let response = std::fs::read(data.with_file_name("receipts").join(name)).expect("it was unpacked");
+    serde_json::from_slice(&response).expect("JSON")
+}
+
+fn assert_succeeds(args: &[&str]) {
+    let done = run(args);
+    assert_eq!(done.code, Some(0), "{args:?}: {done:?}");
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("temporary paths are text")
+}
+
 #[test]
 fn a_data_directory_of_release_0_1_0_opens_whole() {
     let directory = tempfile::tempdir().expect("a directory");
-    let data = unpack(directory.path());
-    let verified = run(&["verify", data.to_str().expect("text")]);
-    assert_eq!(verified.code, Some(0), "{}{}", verified.stdout, verified.stderr);
-
-    let broker = Broker::start(&data);
+    let broker = Broker::start(&verified_data("0.1.0", directory.path()));
     let balance = "orders\tbilling\t5\t1\t0\t1\t3\t0\n$dlq.orders\tdefault\t1\t0\t0\t0\t1\t0\n";
     assert_eq!(broker.rows(&["balance"]), balance);
     let messages = "0\t1\tanna\torder 1\n0\t2\tanna\torder 2\n0\t3\tanna\torder 3\n0\t4\t\tlater\n0\t5\t\torder 5\n";

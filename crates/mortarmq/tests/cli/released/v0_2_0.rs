@@ -8,31 +8,21 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::unpack_release;
+use super::{receipt, restored_backup, unpack_release, verified_data};
 use crate::http::client::{Api, assert_fields, column};
 use crate::sqs;
-use crate::support::{Broker, run, wait_for};
+use crate::support::{Broker, wait_for};
 
 #[test]
 fn data_opens_whole() {
     let directory = tempfile::tempdir().expect("a directory");
-    let data = unpack_release("0.2.0", directory.path());
-    assert_succeeds(&["verify", text(&data)]);
-
-    assert_contents(&data, &["checkpoint", "journal"]);
+    assert_contents(&verified_data("0.2.0", directory.path()), &["checkpoint", "journal"]);
 }
 
 #[test]
 fn backup_restores() {
     let directory = tempfile::tempdir().expect("a directory");
-    unpack_release("0.2.0", directory.path());
-    let backup = directory.path().join("backup");
-    let restored = directory.path().join("restored");
-
-    assert_succeeds(&["verify", text(&backup)]);
-    assert_succeeds(&["restore", text(&backup), "--data-dir", text(&restored)]);
-
-    assert_contents(&restored, &["checkpoint"]);
+    assert_contents(&restored_backup("0.2.0", directory.path()), &["checkpoint"]);
 }
 
 #[test]
@@ -182,17 +172,6 @@ fn assert_user(broker: &Broker, prefix: &str) {
     api.login(&user, "another password").get("/v1/topics").expect(401);
 }
 
-fn assert_succeeds(args: &[&str]) {
-    let done = run(args);
-    assert_eq!(done.code, Some(0), "{args:?}: {done:?}");
-}
-
-/// The response with which the release granted the live lease of a topic or queue.
-fn receipt(data: &Path, name: &str) -> Value {
-    let response = std::fs::read(data.with_file_name("receipts").join(name)).expect("it was unpacked");
-    serde_json::from_slice(&response).expect("JSON")
-}
-
 fn receive(broker: &Broker, queue: &str) -> Value {
     let input = json!({"QueueUrl": queue, "MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"]});
     sqs::call(broker, "ReceiveMessage", input)["Messages"].take()
@@ -201,10 +180,6 @@ fn receive(broker: &Broker, queue: &str) -> Value {
 fn delete(broker: &Broker, queue: &str, received: &Value) {
     let handle = &received["Messages"][0]["ReceiptHandle"];
     sqs::call(broker, "DeleteMessage", json!({"QueueUrl": queue, "ReceiptHandle": handle}));
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary paths are text")
 }
 
 /// The output of `peek` for the parent topic and its child.
