@@ -26,6 +26,7 @@ pub mod idempotency;
 pub mod ledger;
 pub mod lineage;
 pub mod link_event;
+pub mod message_pack;
 pub mod move_task;
 pub mod names;
 pub mod nodes;

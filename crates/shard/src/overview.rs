@@ -178,7 +178,7 @@ impl Changes {
     /// Decodes the output of [`Self::encode`].
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        rmp_serde::from_slice(bytes).ok()
+        crate::message_pack::decode(bytes).ok()
     }
 }
 

@@ -6,8 +6,10 @@
 mod packed;
 
 use bytes::{BufMut as _, BytesMut};
+use mortarmq_shard::message_pack;
+pub use mortarmq_shard::message_pack::DecodeError;
 use mortarmq_types::{ConnectionId, MonotonicTime};
-pub use rmp_serde::decode::Error as DecodeError;
+use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
 use crate::{Call, CallReply, StreamInput, StreamOutput};
@@ -97,7 +99,7 @@ impl Item for ToLeader {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        rmp_serde::from_slice(bytes)
+        message_pack::decode(bytes)
     }
 }
 
@@ -115,12 +117,12 @@ impl Item for ToFollower {
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         match bytes {
-            [packed::DELIVERIES, rest @ ..] => packed::decode_deliveries(rest).map_err(DecodeError::InvalidDataRead),
+            [packed::DELIVERIES, rest @ ..] => packed::decode_deliveries(rest).map_err(DecodeError::custom),
             [kind @ (packed::PUBLISHED | packed::ROUTED), rest @ ..] => {
-                packed::decode_replies(*kind, rest).map_err(DecodeError::InvalidDataRead)
+                packed::decode_replies(*kind, rest).map_err(DecodeError::custom)
             }
-            [PAIR, ..] => rmp_serde::from_slice(bytes).map(|(id, reply)| Self::Reply(id, reply)),
-            _ => rmp_serde::from_slice(bytes),
+            [PAIR, ..] => message_pack::decode(bytes).map(|(id, reply)| Self::Reply(id, reply)),
+            _ => message_pack::decode(bytes),
         }
     }
 }

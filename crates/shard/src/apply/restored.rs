@@ -8,9 +8,9 @@
 use super::placement::{new_row, row_of};
 use super::{end_member, instructions};
 use crate::command::EndMember;
-use crate::command::placement::pack;
 use crate::effect::Effect;
 use crate::lineage::Lineage;
+use crate::message_pack::pack;
 use crate::nodes::NodeStatus;
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::{Instruction, PlacementError};

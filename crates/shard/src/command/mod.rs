@@ -21,7 +21,7 @@ mod links;
 pub mod members;
 mod move_tasks;
 mod owner;
-pub(crate) mod placement;
+mod placement;
 pub mod publish;
 mod recurring;
 mod route;

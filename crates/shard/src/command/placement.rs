@@ -4,9 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use bytes::{BufMut, BytesMut};
 use mortarmq_types::{MoveId, NodeId, ShardId, TopicIncarnation};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::field::message_pack;
@@ -111,17 +109,3 @@ impl PlacementCommand {
 }
 
 message_pack!(PlacementCommand, PlacementCommand::is_valid);
-
-/// Appends a value as MessagePack.
-pub(crate) fn pack(out: &mut BytesMut, value: &impl Serialize) {
-    rmp_serde::encode::write(&mut out.writer(), value).expect("the value serializes");
-}
-
-/// Decodes the output of [`pack`]; `None` for any other bytes, so that equal values have equal encodings.
-pub(crate) fn unpack<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Option<T> {
-    let value = rmp_serde::from_slice(bytes).ok()?;
-
-    let mut canonical = BytesMut::new();
-    pack(&mut canonical, &value);
-    (canonical == bytes).then_some(value)
-}

@@ -33,9 +33,9 @@ use mortarmq_types::{MoveId, TopicIncarnation};
 
 use super::section::{self, Body, Reader, Section};
 use super::{SnapshotError, take_state};
-use crate::command::placement::{pack, unpack};
 use crate::family::ties::Ties;
 use crate::family::{Entity, IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError, Progress};
+use crate::message_pack::{pack, unpack};
 use crate::state::clock::ClockOffsets;
 use crate::state::{State, Topic};
 

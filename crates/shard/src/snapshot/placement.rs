@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::section::{self, Reader, Section};
 use super::{SnapshotError, StateSnapshot};
-use crate::command::placement::{pack, unpack};
+use crate::message_pack::{pack, unpack};
 use crate::placement::plan::Plan;
 use crate::placement::{AppliedPlacement, ExchangeRow, MoveRow, Permit, Placement, ShardRow, TopicRow, key_of};
 use crate::state::State;

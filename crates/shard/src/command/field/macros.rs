@@ -98,12 +98,12 @@ macro_rules! message_pack {
 
             impl Field for $type {
                 fn write(&self, out: &mut bytes::BytesMut) {
-                    $crate::command::placement::pack(out, self);
+                    $crate::message_pack::pack(out, self);
                 }
 
                 fn read(fields: &mut Fields, name: &'static str) -> Result<Self, CommandError> {
                     let bytes = fields.take_rest();
-                    let value = $crate::command::placement::unpack(&bytes)$(.filter($is_valid))?;
+                    let value = $crate::message_pack::unpack(&bytes)$(.filter($is_valid))?;
                     value.ok_or(CommandError::Field { field: name, found: bytes.len() as u64 })
                 }
             }
