@@ -33,10 +33,10 @@ def connect(url: str) -> Any:
     return pika.BlockingConnection(parameters)
 
 
-def encode_publish(exchange: str, key: str) -> bytes:
+def encode_publish(exchange: str, key: str, body: bytes = bytes(256)) -> bytes:
     method = pika.frame.Method(1, pika.spec.Basic.Publish(exchange=exchange, routing_key=key))
-    header = pika.frame.Header(1, 256, pika.BasicProperties(delivery_mode=2))
-    return b"".join(frame.marshal() for frame in (method, header, pika.frame.Body(1, bytes(256))))
+    header = pika.frame.Header(1, len(body), pika.BasicProperties(delivery_mode=2))
+    return b"".join(frame.marshal() for frame in (method, header, pika.frame.Body(1, body)))
 
 
 class Client:
