@@ -37,6 +37,7 @@ pub use connection::{FromConnection, HostQuery, HostResponse, StreamEnd, ToConne
 pub use delivery::Delivery;
 pub use fold::{SingleSettle, fold};
 pub use item::{DecodeError, Item, ToFollower, ToLeader};
+pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use needs::{Needs, Scope, entries_of};
 pub use reply::{Failure, FromResponse, QueryReply, QueryResponse};
 pub use request::members::{MemberAction, MemberRequest, NewQueue, QueueOperation, QueueStatus};

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_ENCODING, TRANSFER_ENCODING};
 use bytes::Bytes;
-use mortarmq_wire::ErrorCode;
+use mortarmq_calls::ErrorCode;
 
 use crate::body::{BATCH_BYTES, too_large};
 use crate::refusal::Refusal;

@@ -8,7 +8,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri};
-use mortarmq_wire::ErrorCode;
+use mortarmq_calls::ErrorCode;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 

@@ -4,8 +4,7 @@ use axum::http::header::{CACHE_CONTROL, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::{ErrorBody, JobView, Objection};
-use mortarmq_calls::Failure;
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_calls::{ErrorCode, Failure, Outcome};
 
 use crate::response::json_line;
 
@@ -268,7 +267,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
 #[cfg(test)]
 mod tests {
     use super::{Outcome, cut, status};
-    use mortarmq_wire::ErrorCode;
+    use mortarmq_calls::ErrorCode;
 
     #[test]
     fn p2_an_unknown_outcome_never_has_a_status_that_promises_a_refusal() {

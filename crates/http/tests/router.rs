@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortarmq_admin_api::{BrokerStatus, Role, SqsConfig};
-use mortarmq_calls::{Call, CallReply, Failure, FromConnection};
+use mortarmq_calls::{Call, CallReply, ErrorCode, Failure, FromConnection, Outcome};
 use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
 use mortarmq_service::access::Access;
 use mortarmq_service::pipeline::channel::{ConnectionReceiver, ConnectionSender};
 use mortarmq_service::{Backend, Limits, Queue, QueueEdit, Responder};
 use mortarmq_shard::{Catalog, NodeAddresses};
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position};
-use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::watch;
 use ureq::http::{Request, Response};
 

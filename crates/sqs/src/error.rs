@@ -1,8 +1,7 @@
 //! The errors of the API, and their relation to the broker's own.
 
 use axum::http::StatusCode;
-use mortarmq_calls::Failure;
-use mortarmq_wire::{ErrorCode, Outcome};
+use mortarmq_calls::{ErrorCode, Failure, Outcome};
 
 /// An error of a request, or of one entry of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! `POST /v1/topics/{topic}/children`: links a child to the topic.
 
 use mortarmq_admin_api::{AttachRequest, Committed, TopicView};
+use mortarmq_calls::ErrorCode;
 use mortarmq_service::Parent;
-use mortarmq_wire::ErrorCode;
 
 use super::topic_fields::TopicFields;
 use crate::body::RawBody;

@@ -5,10 +5,9 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{BackupView, ShardBackupView};
-use mortarmq_calls::{AdminOperation, BackupId, BackupOperation, FromResponse as _, PinnedBackup};
+use mortarmq_calls::{AdminOperation, BackupId, BackupOperation, ErrorCode, FromResponse as _, PinnedBackup};
 use mortarmq_service::BackupScope;
 use mortarmq_types::ShardId;
-use mortarmq_wire::ErrorCode;
 
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};

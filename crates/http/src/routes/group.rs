@@ -1,8 +1,7 @@
 //! `GET /v1/topics/{topic}/groups/{group}`: describes one consumer group.
 
 use mortarmq_admin_api::GroupView;
-use mortarmq_calls::queries;
-use mortarmq_wire::ErrorCode;
+use mortarmq_calls::{ErrorCode, queries};
 
 use crate::intake::Context;
 use crate::parameters::Segments;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use mortarmq_admin_api::{Ready, Role};
-use mortarmq_wire::ErrorCode;
+use mortarmq_calls::ErrorCode;
 
 use crate::api::Api;
 use crate::parameters::Parameters;

@@ -3,10 +3,9 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{ScheduleMessage, SchedulePage, ScheduleView};
-use mortarmq_calls::{ScheduleList, ScheduleSelection, ScheduleStatus, queries};
+use mortarmq_calls::{ErrorCode, ScheduleList, ScheduleSelection, ScheduleStatus, queries};
 use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timing};
 use mortarmq_types::Partition;
-use mortarmq_wire::ErrorCode;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;

@@ -1,8 +1,7 @@
 //! `GET /v1/topics/{topic}[?partition=]`: one topic with its settings and partitions.
 
 use mortarmq_admin_api::TopicView;
-use mortarmq_calls::queries;
-use mortarmq_wire::ErrorCode;
+use mortarmq_calls::{ErrorCode, queries};
 
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};

@@ -1,11 +1,10 @@
 //! The body of a request that creates or changes a topic: settings, and the fields of the work queue API.
 
 use mortarmq_admin_api::UniqueKeys;
-use mortarmq_calls::Settings;
+use mortarmq_calls::{ErrorCode, Settings};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::{LEASE_MAX_MS, Range, Scope};
 use mortarmq_text::units;
-use mortarmq_wire::ErrorCode;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, SchemaType, Type};

@@ -1,10 +1,9 @@
 //! `CreateQueue`.
 
-use mortarmq_calls::Settings;
+use mortarmq_calls::{ErrorCode, Outcome, Settings};
 use mortarmq_service::access::Action;
 use mortarmq_service::{NewTopic, QueueEdit};
 use mortarmq_shard::Profile;
-use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::Value;
 
 use crate::error::{Code, Error};

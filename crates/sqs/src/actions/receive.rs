@@ -3,13 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest as _, Md5};
-use mortarmq_calls::{Delivery, GroupName, Received};
+use mortarmq_calls::{Delivery, ErrorCode, GroupName, Outcome, Received};
 use mortarmq_http::identify_worker;
 use mortarmq_service::access::Action;
 use mortarmq_service::{Contents, Messages, Permit, Receive, Visibility};
 use mortarmq_shard::MessageLocation;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::api::Api;
 use crate::error::Error;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use mortarmq_calls::Failure;
+use mortarmq_calls::{ErrorCode, Failure, Outcome};
 use mortarmq_service::access::Action;
 use mortarmq_service::{Message, Publish};
 use mortarmq_shard::{IdempotencyKey, Listing, MessageLocation, Published};
-use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::batch::{self, Entry};
 use crate::error::{Code, Error};

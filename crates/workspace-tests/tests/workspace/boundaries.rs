@@ -40,7 +40,9 @@ fn an_arrow_that_points_up_is_found_in_every_section() {
 
 #[test]
 fn an_arrow_down_that_nobody_agreed_on_is_found() {
-    for (name, target) in [("http", "wire"), ("http", "replica"), ("http", "storage"), ("client", "types-of-others")] {
+    for (name, target) in
+        [("http", "wire"), ("http", "node"), ("http", "replica"), ("http", "storage"), ("client", "types-of-others")]
+    {
         let manifest = format!("[dependencies]\nmortarmq-{target}.workspace = true");
         let findings = check_manifest(name, "Cargo.toml", &manifest);
         assert_eq!(findings.len(), 1, "{name} → {target}");

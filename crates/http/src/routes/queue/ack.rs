@@ -2,10 +2,9 @@
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use mortarmq_calls::{Failure, Settlement};
+use mortarmq_calls::{ErrorCode, Failure, Outcome, Settlement};
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
-use mortarmq_wire::{ErrorCode, Outcome};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -6,10 +6,9 @@ use axum::http::header::ALLOW;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use mortarmq_calls::{Delivery, GroupName, Received};
+use mortarmq_calls::{Delivery, ErrorCode, GroupName, Received};
 use mortarmq_service::{Messages, Permit, Receive};
 use mortarmq_types::{MonotonicTime, Partition, Seq};
-use mortarmq_wire::ErrorCode;
 use serde::Serialize;
 use utoipa::ToSchema;
 

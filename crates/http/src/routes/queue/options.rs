@@ -105,7 +105,7 @@ pub(super) fn refuse_if_draining(node: &Context) -> Result<(), Refusal> {
         let text = format!(
             "this node is being decommissioned and takes no new produce{state}; nothing was stored: use another node"
         );
-        return Err(Refusal::new(mortarmq_wire::ErrorCode::ReadOnlyDegraded, text));
+        return Err(Refusal::new(mortarmq_calls::ErrorCode::ReadOnlyDegraded, text));
     }
     Ok(())
 }

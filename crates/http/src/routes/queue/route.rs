@@ -3,10 +3,10 @@
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::Routed;
+use mortarmq_calls::ErrorCode;
 use mortarmq_service::{Copies, Message};
 use mortarmq_shard::IdempotencyKey;
 use mortarmq_types::Position;
-use mortarmq_wire::ErrorCode;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;

@@ -1,9 +1,8 @@
 //! `POST /v1/topics/{topic}/transaction`: acks leases and stores messages in one commit.
 
 use bytes::Bytes;
-use mortarmq_calls::Receipt;
+use mortarmq_calls::{ErrorCode, Receipt};
 use mortarmq_service::{Acks, Transacted};
-use mortarmq_wire::ErrorCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
