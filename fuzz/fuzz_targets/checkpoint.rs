@@ -3,7 +3,7 @@
 #![no_main]
 
 #[path = "../../crates/shard/tests/shard/random/mod.rs"]
-#[allow(dead_code, reason = "the shard's tests use more of it")]
+#[allow(dead_code, unfulfilled_lint_expectations, reason = "the shard's tests use more of it, under stricter lints")]
 mod random;
 
 use std::path::Path;
