@@ -157,7 +157,8 @@ table! {
 
     /// The names of the topics in the family of one topic.
     Family(topic: String) -> Vec<String> {
-        apply_version: 3, target: Target::Topic(topic), audience: Audience::AnyGrant
+        // It is sent only once the leader has reported shards, and the origin may not have caught up with that version.
+        apply_version: 1, target: Target::Topic(topic), audience: Audience::AnyGrant
     }
 }
 
