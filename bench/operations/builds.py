@@ -1,7 +1,7 @@
 """Compares the rates of two builds on one node, under each protocol, with TLS and with a schema.
 
-The builds take turns, each time on a new node. For HTTP and SQS each runs its own `mortarmq bench`, and otherwise both get
-the same client.
+The builds take turns, each time on a new node. For HTTP and SQS each runs its own `mortarmq bench`, and
+otherwise both get the same client.
 """
 
 import argparse
