@@ -38,6 +38,7 @@ macro_rules! mutants {
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
             /// The mutant's name.
+            #[inline]
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => $word,)+ }
@@ -389,7 +390,7 @@ impl Mutant {
     #[inline]
     #[must_use]
     pub fn is_on(self) -> bool {
-        is_on(self.name())
+        Self::ARE_BUILT && is_on(self.name())
     }
 }
 
