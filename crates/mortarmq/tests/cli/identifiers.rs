@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::http::client::{Api, Topic, column, handle};
 use crate::sqs::{LISTEN, call, try_call};
-use crate::support::{Broker, run};
+use crate::support::{Broker, run, wait_for};
 
 #[test]
 fn p6_foreign_handles_settle_nothing() {
@@ -200,7 +201,14 @@ fn restore(source: &str, name: &str) -> Broker {
     let data = Path::new(source).with_file_name(name);
     let done = run(&["restore", source, "--data-dir", data.to_str().expect("text")]);
     assert_eq!(done.code, Some(0), "{done:?}");
-    Broker::start_with(&data, &LISTEN)
+    let broker = Broker::start_with(&data, &LISTEN);
+
+    // A node is ready before its further shards have elected their leaders.
+    let queue = json!({"QueueUrl": "dead", "AttributeNames": ["All"]});
+    wait_for(Duration::from_secs(30), || {
+        (try_call(&broker, "GetQueueAttributes", queue.clone()).0 == 200).then_some(())
+    });
+    broker
 }
 
 fn orders(broker: &Broker) -> Topic {
