@@ -4,11 +4,12 @@
 use mortarmq_sim::plan::Plan;
 use mortarmq_sim::{Keep, Tally, draw, play};
 use mortarmq_types::{Mutant, mutants};
+use mortarmq_util::testing::is_full_search;
 
 #[test]
 fn guarantees_hold() {
     let mut tally = Tally::default();
-    for plan in plans().take(6) {
+    for plan in plans().take(if is_full_search() { 6 } else { 3 }) {
         let outcome = play(&plan, Keep::default());
         assert_eq!(outcome.failure, None, "seed {}", plan.settings.seed);
         tally.add(&outcome.tally);

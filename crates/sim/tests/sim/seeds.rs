@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use mortarmq_sim::{Keep, Tally, draw, play};
+use mortarmq_util::testing::is_full_search;
 
 /// The first retries an extend behind its own ack. In the second, an empty batch assigns partitions in the same millisecond as the
 /// batch before it, and a new node installs that state.
@@ -86,7 +87,9 @@ fn play_seeds(next: &AtomicU64, end: u64) -> Tally {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    let text = std::env::var("MORTARMQ_SIM_SEEDS").unwrap_or_else(|_| "1..61".to_owned());
+    // The full search has enough seeds that together they must reach every rare state.
+    let default = if is_full_search() { "1..221" } else { "1..17" };
+    let text = std::env::var("MORTARMQ_SIM_SEEDS").unwrap_or_else(|_| default.to_owned());
     let (first, end) = text.split_once("..").expect("MORTARMQ_SIM_SEEDS is FIRST..END");
     first.parse().expect("a number")..end.parse().expect("a number")
 }

@@ -11,7 +11,7 @@ use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::{Load, Script};
 use mortarmq_types::{ConnectionId, DeliveryId, Partition, PathId, Seq, TopicIncarnation};
-use mortarmq_util::testing::Sample;
+use mortarmq_util::testing::{Sample, is_full_search};
 
 use crate::support::{followers, idle, message, message_with, node_id, subscribe};
 
@@ -100,7 +100,7 @@ fn p12_planned_transfers_fail_no_publish() {
     // Version 2 has no `Drain`, so only the count of admitted requests prevents unknown outcomes.
     for apply_version in [2, 3] {
         let mut sim = loaded_everywhere(Settings { apply_version, ..Script::settings(50) });
-        for _ in 0..9 {
+        for _ in 0..if is_full_search() { 9 } else { 3 } {
             sim.run_for(301);
             let leader = sim.wait_for_leader();
             let id = sim.admin(leader, AdminOperation::Transfer { to: node_id(followers(leader)[0]) });

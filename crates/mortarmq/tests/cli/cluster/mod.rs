@@ -236,8 +236,9 @@ async fn catches_up_by_files(mut cluster: Cluster) {
     let [away, third] = others(leader)[..] else { unreachable!("of three nodes two do not lead") };
     cluster.nodes[away].kill();
     let producer = client.producer("orders", ProducerOptions::default()).await.expect("the topic exists");
+    let padding = " ".repeat(LARGE_BYTES);
+    let padded = |number: u64| format!("{number}{padding}");
     for from in (10..10 + LARGE).step_by(10) {
-        let padded = |number: u64| format!("{number}{}", " ".repeat(LARGE_BYTES));
         let values: Vec<Vec<u8>> = (from..from + 10).map(|number| padded(number).into_bytes()).collect();
         let messages: Vec<Message<'_>> = values.iter().map(|value| Message::of(value)).collect();
         producer.publish_batch(&messages).await.expect("a majority is up");
@@ -259,7 +260,7 @@ async fn catches_up_by_files(mut cluster: Cluster) {
         let delivery =
             tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("goes on").expect("sound");
         let value = String::from_utf8(delivery.value.to_vec()).expect("a number");
-        seen.push(value.trim().parse::<u64>().expect("a number"));
+        seen.push(value.strip_suffix(&padding).unwrap_or(&value).parse::<u64>().expect("a number"));
         delivery.ack().await.expect("its lease is live");
     }
     seen.sort_unstable();

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::BalanceView;
 use mortarmq_client::{Client, ConsumerOptions, Message, TopicOptions};
+use mortarmq_util::testing::is_full_search;
 use tokio::runtime::Runtime;
 
 use super::LONG;
 use super::machines::{Machines, connect};
 use crate::support::wait_for;
 
-const MESSAGES: u64 = 50_000;
 const STAGES: usize = 3;
 /// If set to `STAGE SERVERS`, the test runs as a worker of that stage.
 const WORKER: &str = "MORTARMQ_TEST_WORKER";
@@ -40,8 +40,14 @@ fn topic(stage: usize) -> String {
     format!("stage-{stage}")
 }
 
+fn messages() -> u64 {
+    if is_full_search() { 50_000 } else { 4000 }
+}
+
 fn group() -> ConsumerOptions {
-    ConsumerOptions::default().set("max_attempts", 0).set("lease_ms", 2000).set("session_ms", 2000)
+    // The small window makes few messages last for as many kills as many do.
+    let options = ConsumerOptions { credit_messages: (!is_full_search()).then_some(16), ..Default::default() };
+    options.set("max_attempts", 0).set("lease_ms", 2000).set("session_ms", 2000)
 }
 
 async fn work(stage: usize, servers: &str) {
@@ -65,7 +71,7 @@ async fn work(stage: usize, servers: &str) {
 async fn read_output(client: &Client) -> Vec<u64> {
     let mut consumer = client.consumer(&topic(STAGES), "reader", Default::default()).await.expect("the topic exists");
     let (mut found, mut acks) = (Vec::new(), Vec::new());
-    for _ in 0..MESSAGES {
+    for _ in 0..messages() {
         let next = tokio::time::timeout(LONG, consumer.next()).await.expect("no message is missing");
         let delivery = next.expect("the client is open").expect("the consumer goes on");
         found.push(String::from_utf8_lossy(&delivery.value).parse().expect("a number"));
@@ -97,7 +103,7 @@ fn p1_p6_a_pipeline_delivers_each_message_once_while_workers_and_leaders_are_kil
             client.declare_topic(&topic(stage), TopicOptions::partitions(8)).await.expect("a majority is up");
         }
         let producer = client.producer(&topic(0), Default::default()).await.expect("the topic exists");
-        let numbers: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
+        let numbers: Vec<_> = (0..messages()).map(|number| number.to_string()).collect();
         for batch in numbers.chunks(500) {
             let batch: Vec<_> = batch.iter().map(|number| Message::of(number.as_bytes())).collect();
             producer.publish_batch(&batch).await.expect("a majority is up");
@@ -106,7 +112,7 @@ fn p1_p6_a_pipeline_delivers_each_message_once_while_workers_and_leaders_are_kil
 
     let mut workers: Vec<_> = (0..2 * STAGES).map(|slot| Worker::start(slot % STAGES, &machines)).collect();
     let (random, begun, mut kills) = (RandomState::new(), Instant::now(), 0);
-    while acked(&machines).is_none_or(|acked| acked.iter().any(|count| *count < MESSAGES)) {
+    while acked(&machines).is_none_or(|acked| acked.iter().any(|count| *count < messages())) {
         assert!(begun.elapsed() < 10 * LONG, "stuck at {:?}", acked(&machines));
         let draw = usize::try_from(random.hash_one(kills) >> 32).expect("32 bits");
         std::thread::sleep(Duration::from_millis(200 + draw as u64 % 601));
@@ -121,11 +127,11 @@ fn p1_p6_a_pipeline_delivers_each_message_once_while_workers_and_leaders_are_kil
     drop(workers);
     println!("{kills} kills in {:?}", begun.elapsed());
     assert!(kills >= 12, "only {kills} kills");
-    assert_eq!(wait_for(LONG, || acked(&machines)), [MESSAGES; STAGES]);
+    assert_eq!(wait_for(LONG, || acked(&machines)), [messages(); STAGES]);
 
     let mut found = runtime.block_on(read_output(&client));
     let depth = |view: BalanceView| view.paths.iter().map(|path| path.depth).sum::<u64>();
     assert_eq!(depth(wait_for(LONG, || machines.balance())), 0, "messages are left over");
     found.sort_unstable();
-    assert!(found.iter().copied().eq(0..MESSAGES), "a message is duplicated");
+    assert!(found.iter().copied().eq(0..messages()), "a message is duplicated");
 }

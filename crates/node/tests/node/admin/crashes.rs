@@ -13,6 +13,7 @@ use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, CommitIndex, DeliveryId, Partition, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
+use mortarmq_util::testing::is_full_search;
 
 use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
 
@@ -334,7 +335,7 @@ impl RandomRun {
 
 #[test]
 fn p4_p6_p7_p9_random_operations_survive_crashes() {
-    let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 60));
+    let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", if is_full_search() { 60 } else { 15 }));
     let (mut crashes, mut responses, mut replays) = (0, 0, 0);
     for seed in first..first + runs {
         println!("seed {seed}");
@@ -357,7 +358,10 @@ fn p4_p6_p7_p9_random_operations_survive_crashes() {
             (crashes + run.crashes, responses + run.record.responses, replays + run.replays);
     }
     println!("{runs} lives, {crashes} deaths, {responses} acts answered, {replays} seeks back");
-    assert!(runs < 60 || (crashes > 200 && responses > 1500 && replays > 500), "the lives do little");
+    // The bounds are those of 60 runs. A single run, which replays a failure, may do less than its share.
+    let has_share = |count: u32, bound: u64| u64::from(count) * 60 > bound * runs;
+    let is_busy = has_share(crashes, 200) && has_share(responses, 1500) && has_share(replays, 500);
+    assert!(runs < 15 || is_busy, "the lives do little");
 }
 
 #[expect(clippy::disallowed_methods, reason = "the seed of a test comes from outside")]

@@ -14,6 +14,7 @@ use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
+use mortarmq_util::testing::is_full_search;
 use serde_json::Value;
 
 use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
@@ -427,7 +428,7 @@ impl RandomRun {
 
 #[test]
 fn p4_p6_p7_p9_random_redrives_keep_guarantees() {
-    let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 150));
+    let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", if is_full_search() { 150 } else { 30 }));
     let mut reached: BTreeMap<String, u64> = BTreeMap::new();
     for seed in first..first + runs {
         println!("seed {seed}");

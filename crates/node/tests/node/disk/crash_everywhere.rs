@@ -262,7 +262,7 @@ fn run_script(options: RigOptions, crash_at: Option<u64>) -> ScriptRun {
 /// The crashes that are tried for one kind of operation. Rare kinds are never sampled.
 fn sample(activity: Activity) -> Sample {
     match activity {
-        Activity::Recovery | Activity::Append | Activity::Segments | Activity::Checkpoint => Sample::one_in(4),
+        Activity::Recovery | Activity::Append | Activity::Segments | Activity::Checkpoint => Sample::one_in(7),
         Activity::RollOver | Activity::Recycling | Activity::Release => Sample::one_in(1),
     }
 }

@@ -171,6 +171,9 @@ const CASES_THAT_MATTER: &[&str] = &[
 const LEAST: u64 = 100;
 /// The number of histories in the full search.
 const FULL_CASES: u64 = 1500;
+/// The fewest and the most histories of a [`search`] in the default run.
+const SAMPLE_MIN: u64 = 20;
+const SAMPLE_MAX: u64 = 100;
 
 /// One batch: a clock advance and the operations that follow it.
 #[derive(Clone, Debug)]
@@ -476,7 +479,30 @@ fn history() -> impl Strategy<Value = (u64, Vec<Vec<Step>>)> {
     (any::<u64>(), vec(step, 0..=120))
 }
 
-fn live(seed: u64, steps: &[Vec<Step>]) -> Result<BTreeMap<&'static str, u64>, String> {
+/// How often a history reached each case, or where the shard and the model disagreed.
+type Reached = Result<BTreeMap<&'static str, u64>, String>;
+
+/// Runs the histories of consecutive seeds, which must reach each of the cases `least` times. The default run stops once they have.
+fn search(history: fn(u64) -> Reached, least: u64, cases: &[&str]) {
+    let first = from_environment("MORTARMQ_SEED", 1);
+    let wanted = from_environment("MORTARMQ_CASES", if is_full_search() { FULL_CASES } else { SAMPLE_MIN });
+    let mut missing: BTreeMap<_, _> = cases.iter().map(|case| (*case, least)).collect();
+
+    for seed in first..first + wanted.max(SAMPLE_MAX) {
+        if seed >= first + wanted && missing.is_empty() {
+            break;
+        }
+
+        let reached = history(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
+        missing.retain(|case, times| {
+            *times = times.saturating_sub(reached.get(case).copied().unwrap_or(0));
+            *times > 0
+        });
+    }
+    assert!(missing.is_empty(), "these cases fell short of {least} by so many times: {missing:?}");
+}
+
+fn live(seed: u64, steps: &[Vec<Step>]) -> Reached {
     let mut life = begin(seed)?;
     for (number, step) in steps.iter().flatten().enumerate() {
         life.step(step).map_err(|text| format!("step {number}: {text}"))?;
@@ -485,7 +511,7 @@ fn live(seed: u64, steps: &[Vec<Step>]) -> Result<BTreeMap<&'static str, u64>, S
 }
 
 /// Runs a history on topics with priorities.
-fn live_with_priorities(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+fn live_with_priorities(seed: u64) -> Reached {
     let random = &mut Rng::new(seed);
     let at_once = |op| vec![Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops: vec![op] }];
     let mut history: Vec<_> = Op::priority_beginning(random).into_iter().map(at_once).collect();
@@ -502,17 +528,9 @@ fn live_with_priorities(seed: u64) -> Result<BTreeMap<&'static str, u64>, String
 
 #[test]
 fn priorities_match_the_model() {
-    let first = from_environment("MORTARMQ_SEED", 1);
-    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 100 });
-    let run = |seed| live_with_priorities(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
-    let reached: Vec<_> = seeds.map(run).collect();
-
-    for case in
-        ["priority without index entries", "several priorities in one delivery", "isolated message with a priority"]
-    {
-        let times: u64 = reached.iter().filter_map(|cases| cases.get(case)).sum();
-        assert!(times >= 10, "{case}: reached {times} times");
-    }
+    let cases =
+        ["priority without index entries", "several priorities in one delivery", "isolated message with a priority"];
+    search(live_with_priorities, 10, &cases);
 }
 
 #[test]
@@ -525,7 +543,7 @@ fn roles_match_the_model() {
     builder.add(&Command::RaiseApplyVersion { version: 3 });
     run.batch(5, 0, &mut builder).expect("the defaults are written");
 
-    for number in 0..if is_full_search() { 200_000 } else { 40_000 } {
+    for number in 0..if is_full_search() { 200_000 } else { 15_000 } {
         let step = Step {
             advance: Advance::Ms(*random.pick(&[0, 0, 50, 250])),
             gap_ms: *random.pick(&[0, 0, 0, 200]),
@@ -549,7 +567,7 @@ fn roles_match_the_model() {
 }
 
 /// Runs a history whose topics move between shards.
-fn live_with_moves(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+fn live_with_moves(seed: u64) -> Reached {
     let random = &mut Rng::new(seed);
     let history: Vec<_> = (0..80).map(|_| steps(random.next_u64(), &[random.next_u64()])).collect();
     live(seed * 10, &history)
@@ -557,15 +575,8 @@ fn live_with_moves(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 
 #[test]
 fn moves_match_the_model() {
-    let first = from_environment("MORTARMQ_SEED", 1);
-    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 60 });
-    let run = |seed| live_with_moves(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
-    let reached: Vec<_> = seeds.map(run).collect();
-
-    for case in ["family of one moved", "family of several moved", "move that aborts", "batch in another shard"] {
-        let times: u64 = reached.iter().filter_map(|cases| cases.get(case)).sum();
-        assert!(times >= LEAST, "{case}: reached {times} times");
-    }
+    let cases = ["family of one moved", "family of several moved", "move that aborts", "batch in another shard"];
+    search(live_with_moves, LEAST, &cases);
 }
 
 #[test]
@@ -598,7 +609,7 @@ pub(crate) fn from_environment(name: &str, default: u64) -> u64 {
 #[test]
 fn p3_to_p10_the_shard_and_the_model_agree_on_every_answer_delivery_and_counter() {
     let seed = from_environment("MORTARMQ_SEED", 1);
-    let cases = from_environment("MORTARMQ_CASES", if is_full_search() { FULL_CASES } else { FULL_CASES / 5 });
+    let cases = from_environment("MORTARMQ_CASES", if is_full_search() { FULL_CASES } else { FULL_CASES / 10 });
     let config = ProptestConfig {
         cases: u32::try_from(cases).expect("fewer than 2^32 cases"),
         failure_persistence: None,
@@ -637,7 +648,7 @@ fn p3_to_p10_the_shard_and_the_model_agree_on_every_answer_delivery_and_counter(
 }
 
 /// Runs a history that alternates between work on a limited group and arbitrary steps.
-fn live_with_limits(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+fn live_with_limits(seed: u64) -> Reached {
     let random = &mut Rng::new(seed);
     let mut history = Vec::new();
     for _ in 0..3 {
@@ -652,13 +663,8 @@ fn live_with_limits(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 
 #[test]
 fn limits_match_the_model() {
-    let cases = if is_full_search() { FULL_CASES } else { 100 };
-    let run = |seed| live_with_limits(seed).unwrap_or_else(|text| panic!("seed {seed}: {text}"));
-    let runs: Vec<_> = (0..cases).map(run).collect();
-
-    for case in ["deliver to a paused group", "rate_limit reached", "max_leases reached"] {
-        assert!(runs.iter().filter_map(|reached| reached.get(case)).sum::<u64>() >= LEAST, "{case}");
-    }
+    let cases = ["deliver to a paused group", "rate_limit reached", "max_leases reached"];
+    search(live_with_limits, LEAST, &cases);
 }
 
 #[test]
@@ -672,7 +678,7 @@ fn model_detects_broken_limits() {
 }
 
 /// Runs a history in which routes and changes to exchanges come between the other steps.
-fn live_with_routes(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+fn live_with_routes(seed: u64) -> Reached {
     let random = &mut Rng::new(seed);
     let at_once = |op| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops: vec![op] };
     let routing = |random: &mut Rng| Op::Routing { seed: random.next_u64() };
@@ -700,12 +706,7 @@ fn retry_goes_behind_a_dead_letter_of_the_same_timestamp() {
 
 #[test]
 fn routes_match_the_model() {
-    let first = from_environment("MORTARMQ_SEED", 1);
-    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 100 });
-    let run = |seed| live_with_routes(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
-    let reached: Vec<_> = seeds.map(run).collect();
-
-    let mut missed = vec![
+    let cases = [
         "direct",
         "fanout",
         "topic",
@@ -729,8 +730,7 @@ fn routes_match_the_model() {
         "change of a bound topic",
         "topic that cannot be bound",
     ];
-    missed.retain(|case| reached.iter().filter_map(|cases| cases.get(case)).sum::<u64>() < 10);
-    assert!(missed.is_empty(), "hardly reached: {missed:?}");
+    search(live_with_routes, 10, &cases);
 }
 
 #[test]
@@ -745,7 +745,7 @@ fn model_detects_broken_routes() {
 }
 
 /// Runs a history in which changes to single jobs come between the other steps.
-fn live_with_jobs(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+fn live_with_jobs(seed: u64) -> Reached {
     let random = &mut Rng::new(seed);
     let at_once = |ops| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops };
     let mut history = vec![at_once(vec![Op::job(random), Op::RaiseApplyVersion]); 2];
@@ -775,9 +775,7 @@ fn groups_that_expire_together_go_in_the_order_of_their_topics() {
 
 #[test]
 fn p4_jobs_match_the_model() {
-    let first = from_environment("MORTARMQ_SEED", 1);
-    let cases = from_environment("MORTARMQ_CASES", if is_full_search() { FULL_CASES } else { FULL_CASES / 5 });
-    let mut missed = vec![
+    let cases = [
         "job changed",
         "delayed job changed",
         "hidden job changed",
@@ -788,12 +786,7 @@ fn p4_jobs_match_the_model() {
         "job postponed",
         "deferral ended",
     ];
-
-    for seed in first..first + cases {
-        let reached = live_with_jobs(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
-        missed.retain(|case| !reached.contains_key(case));
-    }
-    assert!(missed.is_empty(), "never reached: {missed:?}");
+    search(live_with_jobs, 1, &cases);
 }
 
 #[test]
@@ -840,7 +833,7 @@ fn schedules_agree_with_the_model() {
 }
 
 /// Runs a history in which operations on packed messages come between the other steps.
-fn live_with_packed_messages(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
+fn live_with_packed_messages(seed: u64) -> Reached {
     let random = &mut Rng::new(seed);
     let at_once = |op, snapshot| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot, ops: vec![op] };
     let mut history = vec![at_once(Op::RaiseApplyVersion, false); 2];
@@ -858,12 +851,7 @@ fn live_with_packed_messages(seed: u64) -> Result<BTreeMap<&'static str, u64>, S
 
 #[test]
 fn p8_packed_messages_match_the_model() {
-    let first = from_environment("MORTARMQ_SEED", 1);
-    let seeds = first..first + from_environment("MORTARMQ_CASES", if is_full_search() { 1000 } else { 100 });
-    let run = |seed| live_with_packed_messages(seed).unwrap_or_else(|text| panic!("MORTARMQ_SEED={seed}: {text}"));
-    let reached: Vec<_> = seeds.map(run).collect();
-
-    for case in [
+    let cases = [
         "purge of packed messages",
         "seek over packed messages",
         "trim of packed messages",
@@ -871,11 +859,8 @@ fn p8_packed_messages_match_the_model() {
         "job change that unpacks",
         "settle that unpacks",
         "snapshot with packed messages",
-    ] {
-        let times: u64 = reached.iter().filter_map(|cases| cases.get(case)).sum();
-        println!("{times:>8}  {case}");
-        assert!(times >= 10, "{case}: reached {times} times");
-    }
+    ];
+    search(live_with_packed_messages, 10, &cases);
 }
 
 #[test]

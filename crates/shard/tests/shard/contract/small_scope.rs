@@ -735,9 +735,9 @@ fn join(member: u64) -> Command {
     })
 }
 
-/// The most commands in a history. The default run has one fewer than the full search.
+/// The most commands in a history. The default run has two fewer than the full search.
 fn steps() -> u64 {
-    from_environment("MORTARMQ_STEPS", if is_full_search() { 10 } else { 9 })
+    from_environment("MORTARMQ_STEPS", if is_full_search() { 10 } else { 8 })
 }
 
 /// Searches a world exhaustively and prints its size.
@@ -790,7 +790,8 @@ fn p8_holds_in_every_history_in_which_a_message_is_delayed() {
     let world = World {
         messages: &[(b"a", 500), (b"a", 0), (b"b", 0)],
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 0), (Setting::RetryBackoffBaseMs, 300)],
-        steps: steps(),
+        // No shorter history acks all three messages.
+        steps: steps().max(9),
         deliveries: 4,
         words: &[SettleVerb::Ack, SettleVerb::Nack],
         asks: &[1, 2],

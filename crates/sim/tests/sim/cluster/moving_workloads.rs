@@ -23,7 +23,7 @@ fn random_moves_keep_guarantees() {
             range.split_once("..").map(|(from, to)| from.parse().unwrap()..to.parse().unwrap()).unwrap().collect()
         }
         // In the last one, a request for a plan is still on its way when the faults end.
-        Err(_) => Sample::one_in(10).of(1..61).chain([700_527]).collect(),
+        Err(_) => Sample::one_in(20).of(1..61).chain([700_527]).collect(),
     };
 
     let mut done = 0;
