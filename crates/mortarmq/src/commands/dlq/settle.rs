@@ -19,7 +19,7 @@ pub(super) struct SettleArgs {
     /// Only this sequence from `dlq list`; repeatable. Needs --partition if the topic has several
     #[arg(long = "sequence", value_name = "SEQ")]
     sequences: Vec<u64>,
-    /// Only this reason: lease_expired, nacked, consumer_lost or rejected
+    /// Only this reason: lease_expired, nacked, consumer_lost, rejected, ttl or overflow
     #[arg(long, value_name = "REASON", value_parser = DeadLetterRequest::parse_reason)]
     reason: Option<String>,
     /// Maximum number of dead letters
