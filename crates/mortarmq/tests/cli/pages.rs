@@ -157,8 +157,6 @@ fn run_transcript(steps: &[Step]) {
     let mut handle = String::new();
     for (index, step) in steps.iter().enumerate() {
         match step.command.as_str() {
-            // The terminal has already done this.
-            command if command.starts_with("export PATH=") => {}
             "kill -9 PID" => {
                 terminal.broker.kill();
                 is_killed = true;
