@@ -85,7 +85,7 @@ impl Fields {
     }
 
     /// Reads a value of any type. `name` identifies the field in an error.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read<T: Field>(&mut self, name: &'static str) -> Result<T, CommandError> {
         T::read(self, name)
     }

@@ -351,6 +351,8 @@ impl Field for Publish {
         panic!("a publish is added as a run");
     }
 
+    // Inlining saves a copy of every publish.
+    #[inline(always)]
     fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
         Ok(Self {
             topic: TopicIncarnation::new(fields.u64()?),
