@@ -161,11 +161,11 @@ fn backups_succeed_while_instructions_keep_coming() {
 #[test]
 fn p1_restore_aborts_a_move_that_can_then_be_repeated() {
     let folder = tempfile::tempdir().unwrap();
-    let original = single_with_two_shards(&folder, &["--catch-up-bytes-per-s", "100KiB"]);
+    let original = single_with_two_shards(&folder, &["--catch-up-bytes-per-s", "200KiB"]);
     let topics = ["new", "old"];
     original.rows(&["topics", "create", "new"]);
     let leases = topics.map(|topic| {
-        original.rows(&["pub", topic, &"x".repeat(50_000), "--count", "120"]);
+        original.rows(&["pub", topic, &"x".repeat(50_000), "--count", "240"]);
         Api::new(&original.http_addr).topic(topic).take("lease_ms=600000")
     });
 
