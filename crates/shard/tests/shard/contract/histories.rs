@@ -171,9 +171,8 @@ const CASES_THAT_MATTER: &[&str] = &[
 const LEAST: u64 = 100;
 /// The number of histories in the full search.
 const FULL_CASES: u64 = 1500;
-/// The fewest and the most histories of a [`search`] in the default run.
+/// The fewest histories of a [`search`] in the default run.
 const SAMPLE_MIN: u64 = 20;
-const SAMPLE_MAX: u64 = 100;
 
 /// One batch: a clock advance and the operations that follow it.
 #[derive(Clone, Debug)]
@@ -482,13 +481,14 @@ fn history() -> impl Strategy<Value = (u64, Vec<Vec<Step>>)> {
 /// How often a history reached each case, or where the shard and the model disagreed.
 type Reached = Result<BTreeMap<&'static str, u64>, String>;
 
-/// Runs the histories of consecutive seeds, which must reach each of the cases `least` times. The default run stops once they have.
-fn search(history: fn(u64) -> Reached, least: u64, cases: &[&str]) {
+/// Runs the histories of consecutive seeds, which must reach each of the cases `least` times. The default run stops once they have,
+/// and fails if `sample_max` histories do not suffice.
+fn search(history: fn(u64) -> Reached, sample_max: u64, least: u64, cases: &[&str]) {
     let first = from_environment("MORTARMQ_SEED", 1);
     let wanted = from_environment("MORTARMQ_CASES", if is_full_search() { FULL_CASES } else { SAMPLE_MIN });
     let mut missing: BTreeMap<_, _> = cases.iter().map(|case| (*case, least)).collect();
 
-    for seed in first..first + wanted.max(SAMPLE_MAX) {
+    for seed in first..first + wanted.max(sample_max) {
         if seed >= first + wanted && missing.is_empty() {
             break;
         }
@@ -530,7 +530,7 @@ fn live_with_priorities(seed: u64) -> Reached {
 fn priorities_match_the_model() {
     let cases =
         ["priority without index entries", "several priorities in one delivery", "isolated message with a priority"];
-    search(live_with_priorities, 10, &cases);
+    search(live_with_priorities, 100, 10, &cases);
 }
 
 #[test]
@@ -576,7 +576,7 @@ fn live_with_moves(seed: u64) -> Reached {
 #[test]
 fn moves_match_the_model() {
     let cases = ["family of one moved", "family of several moved", "move that aborts", "batch in another shard"];
-    search(live_with_moves, LEAST, &cases);
+    search(live_with_moves, 60, LEAST, &cases);
 }
 
 #[test]
@@ -664,7 +664,7 @@ fn live_with_limits(seed: u64) -> Reached {
 #[test]
 fn limits_match_the_model() {
     let cases = ["deliver to a paused group", "rate_limit reached", "max_leases reached"];
-    search(live_with_limits, LEAST, &cases);
+    search(live_with_limits, 100, LEAST, &cases);
 }
 
 #[test]
@@ -730,7 +730,7 @@ fn routes_match_the_model() {
         "change of a bound topic",
         "topic that cannot be bound",
     ];
-    search(live_with_routes, 10, &cases);
+    search(live_with_routes, 100, 10, &cases);
 }
 
 #[test]
@@ -786,7 +786,7 @@ fn p4_jobs_match_the_model() {
         "job postponed",
         "deferral ended",
     ];
-    search(live_with_jobs, 1, &cases);
+    search(live_with_jobs, 100, 1, &cases);
 }
 
 #[test]
@@ -860,7 +860,7 @@ fn p8_packed_messages_match_the_model() {
         "settle that unpacks",
         "snapshot with packed messages",
     ];
-    search(live_with_packed_messages, 10, &cases);
+    search(live_with_packed_messages, 100, 10, &cases);
 }
 
 #[test]
