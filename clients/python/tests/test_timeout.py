@@ -2,13 +2,14 @@
 
 import asyncio
 import threading
+import time
 from contextlib import suppress
 from datetime import timedelta
 
 import pytest
 
 from harness import until
-from mortarmq import Outgoing, Publish
+from mortarmq import AsyncClient, Outgoing, Publish
 
 
 async def ignore_stop_until(condition):
@@ -41,6 +42,34 @@ def test_timeout_costs_an_attempt(client, topic, drain, returns):
     (letter,) = client.list_dead_letters(topic)
     assert (letter.attempts, letter.error) == (2, "HandlerTimeoutError: the handler exceeded its timeout of 0.1 s")
     assert len(client.peek(topic)) == 1
+
+
+@pytest.mark.parametrize("style", ["asyncio"])
+def test_blocking_handler_times_out_alone(client, topic, drain):
+    client.update_group(topic, max_attempts=1)
+    client.publish_batch(topic, ["waits", "blocks"])
+
+    async def handle(message):
+        await asyncio.sleep(0.1 if message.text == "waits" else 0)
+        if message.text == "blocks":
+            time.sleep(2.5)
+
+    drain(topic, handle, handler_timeout=1, concurrency=2)
+    assert [letter.message.text for letter in client.list_dead_letters(topic)] == ["blocks"]
+
+
+@pytest.mark.parametrize("turns", [2, 6, 12])
+def test_blocked_loop_fails_no_request(broker, topic, turns):
+    async def publish():
+        async with AsyncClient(broker.url, timeout=0.6) as client:
+            published = asyncio.create_task(client.publish(topic, 1))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            time.sleep(0.7)
+            await published
+            return await client.peek(topic)
+
+    assert len(asyncio.run(publish())) == 1
 
 
 def test_hung_handler_frees_its_slot(client, topic, start, unblocked):

@@ -19,6 +19,7 @@ import {
 } from "./errors.js";
 import type { Delivery } from "./message.js";
 import type { Nodes } from "./nodes.js";
+import { Timeout } from "./timeout.js";
 import type { Job } from "./views.js";
 
 export interface Request {
@@ -170,7 +171,7 @@ async function attempt(
   const abort = (): void => {
     controller.abort(new Error("timed out"));
   };
-  const timer = limitMs < 2 ** 31 ? setTimeout(abort, limitMs) : undefined;
+  const timeout = new Timeout(limitMs, abort);
   signal?.addEventListener("abort", abort);
   let response: Response, text: string;
   try {
@@ -180,7 +181,7 @@ async function attempt(
     signal?.throwIfAborted();
     return { error: errorWithoutResponse(url, error as SystemError) };
   } finally {
-    clearTimeout(timer);
+    timeout.clear();
     signal?.removeEventListener("abort", abort);
   }
   const body = parseJson(target.includes("payload_encoding=base64") ? quoteLongIds(text) : text);

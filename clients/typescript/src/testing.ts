@@ -13,6 +13,7 @@ import { join, resolve } from "node:path";
 import { checkNames } from "./checks.js";
 import { Client } from "./client.js";
 import type { ClientOptions } from "./nodes.js";
+import { Timeout } from "./timeout.js";
 
 export interface BrokerOptions {
   /** The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`. */
@@ -100,12 +101,12 @@ export class Broker {
 function urlOnceReady(child: ChildProcess): Promise<string> {
   return new Promise((resolve, reject) => {
     let output = "";
-    const timer = setTimeout(() => child.kill("SIGKILL"), START_TIMEOUT_MS).unref();
+    const timeout = new Timeout(START_TIMEOUT_MS, () => child.kill("SIGKILL")).unref();
     const read = (data: Buffer): void => {
       output = (output + data.toString()).slice(-OUTPUT_MAX);
       const url = /^http +(\S+).*^ready$/ms.exec(output)?.[1];
       if (url === undefined) return;
-      clearTimeout(timer);
+      timeout.clear();
       resolve(url);
     };
     child.stdout?.on("data", read);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 import { LeaseLostError, NotFoundError, Publish, Reject, Retry, Worker } from "mortarmq";
 import { Broker } from "mortarmq/testing";
@@ -121,6 +121,33 @@ test("a blocked event loop keeps its leases", async (t) => {
   assert.equal(causes.length, 210);
   // Later messages may have arrived during the first block.
   assert.deepEqual(causes.slice(0, 100), Array(100).fill("first"));
+});
+
+test("a late timeout first reads the response", async () => {
+  const topic = await newTopic();
+  const hasty = broker.client({ timeoutMs: 600 });
+
+  // The block begins before the connection, before the response, or after it.
+  for (const pause of [() => {}, nextTurn, () => sleep(1)]) {
+    const published = hasty.publish(topic, 1);
+    await pause();
+    block(700);
+    await published;
+  }
+  assert.equal((await client.peek(topic)).length, 3);
+});
+
+test("a blocking handler does not time out another", async (t) => {
+  const topic = await newTopic({ max_attempts: 1 });
+  await client.publishBatch(topic, batchOf(2));
+
+  const handle = async (message) => {
+    if (message.json() === 0) return client.listTopics().then(() => {});
+    await nextTurn();
+    block(700);
+  };
+  await drain(t, topic, handle, { concurrency: 2, handlerTimeoutMs: 400 });
+  assert.deepEqual(await counters(topic), { delivered: 2 });
 });
 
 test("a hung event loop loses its leases", async (t) => {

@@ -20,6 +20,9 @@ from .message import Delivery, log
 # The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again.
 _REPEAT_WINDOW = 50.0
 _FIRST_PAUSE = 0.02
+_PUNCTUAL = 0.05
+"""A timeout that fires later than this was held up by a blocked event loop."""
+_LATE_REPEATS_MAX = 3
 
 
 class Sending(NamedTuple):
@@ -71,6 +74,7 @@ class Attempts:
         if (size := len(self._content or b"")) > request.size_max:
             raise errors.InvalidRequestError(f"the request has {size} bytes, and the limit is {request.size_max}")
         self._count = 0
+        self._late_repeats = 0
         self._retry_after = 0.0
         self._failures: dict[str, errors.MortarMQError] = {}
         self._unknown: errors.MortarMQError | None = None
@@ -89,6 +93,23 @@ class Attempts:
             headers={**self._nodes.headers, **self._request.headers},
             extensions={"timeout": timeout.as_dict()},
         )
+
+    def discount_if_late(self, result: httpx.Response | httpx.RequestError) -> bool:
+        """Whether a blocked event loop has made the connection time out. That attempt and its time then do not count.
+
+        A read needs no such care: asyncio polls its sockets before it runs overdue timers. A connection takes several
+        turns of the loop.
+        """
+        elapsed = time.monotonic() - self._sent_at
+        is_late = isinstance(result, httpx.ConnectTimeout) and elapsed > self._timeout / 3 + _PUNCTUAL
+        # After an unknown outcome, the deadline also keeps a repeat within the broker's window (P3).
+        if not is_late or self._unknown or self._late_repeats == _LATE_REPEATS_MAX:
+            return False
+
+        self._late_repeats += 1
+        self._count -= 1
+        self._deadline += elapsed
+        return True
 
     def accept(self, result: httpx.Response | httpx.RequestError) -> bool:
         """Whether the request has succeeded, and `body` is set. Raises its error if a retry cannot help."""

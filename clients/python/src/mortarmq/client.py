@@ -279,6 +279,8 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
                 await result.aread()
             except httpx.RequestError as error:
                 result = error
+            if attempts.discount_if_late(result):
+                continue
             if attempts.accept(result):
                 return attempts.body
             await asyncio.sleep(attempts.pause())

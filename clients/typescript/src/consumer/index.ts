@@ -18,6 +18,7 @@ import { encodeBatch, type Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { isTransient, path, send, transaction, UPGRADE_REMEDY, type Request } from "../request.js";
 import { Standby } from "../standby/index.js";
+import { Timeout } from "../timeout.js";
 import type { Group, Topic } from "../views.js";
 
 export interface Options {
@@ -82,11 +83,11 @@ export class Consumer {
     const poll = this.#stopOnFailure(this.#poll(untilEmpty), this.#polling);
     const others = [this.#settle(), this.#renew(), this.#expire()].map((it) => this.#stopOnFailure(it, this.#running));
     await this.#until(() => this.#isStopping);
-    const lastPoll = setTimeout(() => {
+    const lastPoll = new Timeout(2 * POLL_WAIT_MS, () => {
       this.#polling.abort();
-    }, 2 * POLL_WAIT_MS);
+    });
     await poll;
-    clearTimeout(lastPoll);
+    lastPoll.clear();
     await this.#finishHandlers();
     const isSettled = (): boolean => this.leases.committing === 0 && this.leases.settlements.length === 0;
     await this.#until(() => !this.#isSettling || isSettled(), this.#nodes.timeoutMs);
@@ -291,7 +292,7 @@ export class Consumer {
       for (;;) {
         await this.#until(() => this.#running.signal.aborted || this.leases.settlements.length > 0);
         this.#running.signal.throwIfAborted();
-        await this.#until(() => this.leases.isBatchComplete(), LINGER_MS);
+        await this.#until(() => this.leases.isBatchComplete(), LINGER_MS, { extensions: 0 });
         const batch = this.leases.nextBatch();
         const settlement = batch[0]?.settlement;
         try {
@@ -414,14 +415,14 @@ export class Consumer {
   }
 
   /** Resolves when the condition holds, or after the timeout. */
-  async #until(condition: () => boolean, timeoutMs = Infinity): Promise<void> {
+  async #until(condition: () => boolean, timeoutMs = Infinity, options?: { extensions: number }): Promise<void> {
     if (condition()) return;
-    let timer: NodeJS.Timeout | undefined;
+    let timeout: Timeout | undefined;
     await new Promise<void>((resolve) => {
-      if (timeoutMs < 2 ** 31) timer = setTimeout(resolve, timeoutMs);
+      timeout = new Timeout(timeoutMs, resolve, options);
       this.#waiters.set(condition, resolve);
     });
-    clearTimeout(timer);
+    timeout?.clear();
     this.#waiters.delete(condition);
   }
 
@@ -433,9 +434,9 @@ export class Consumer {
 /** Its timer does not keep the process alive after the worker has stopped. */
 function endsWithin(running: Promise<unknown>, limitMs: number): Promise<boolean> {
   return new Promise((resolve) => {
-    const timer = limitMs < Infinity ? setTimeout(resolve, Math.max(limitMs, 0), false).unref() : undefined;
+    const timeout = new Timeout(limitMs, resolve.bind(null, false)).unref();
     const end = (): void => {
-      clearTimeout(timer);
+      timeout.clear();
       resolve(true);
     };
     running.then(end, end);

@@ -327,19 +327,24 @@ class Consumer:
             await self._threads.sleep(_TICK)
 
     def _enforce_timeout(self, timeout: float) -> None:
-        cutoff = time.monotonic() - timeout
-        for lease in self.leases.running_before(cutoff - _CANCELLATION):
+        for lease in self._running_for(timeout + _CANCELLATION):
             if self.leases.abandon(lease):
                 self._warn_of_handler(lease, "has not stopped; its message is nacked while it keeps running")
                 assert lease.replace is not None
                 lease.replace()
 
-        for lease in self.leases.running_before(cutoff):
+        for lease in self._running_for(timeout):
             if self.leases.time_out(lease, timeout):
                 self._warn_of_handler(lease, f"exceeded its timeout of {timeout:g} s")
 
         if (count := self.leases.abandoned) >= self._options.concurrency + _ABANDONED_MAX:
             self.stop(RuntimeError(f"{count} handlers have not stopped after their timeout; restart the process"))
+
+    def _running_for(self, seconds: float) -> list[Lease]:
+        """The leases whose handlers have run this long, except those that only wait for a blocked event loop."""
+        overdue = self.leases.running_before(time.monotonic() - seconds)
+        certain = set(self.leases.running_before(self._runtime.caught_up_to() - seconds)) if overdue else set()
+        return [lease for lease in overdue if lease in certain or (lease.holds_loop and lease.holds_loop())]
 
     def _report_slow_handlers(self) -> None:
         limit = _SLOW_LEASES * self._lease

@@ -45,6 +45,8 @@ class Lease:
     """The next message of its key in the same response. The broker ends that lease if this one ends without an ack."""
     cancel: Callable[[], object] | None = None
     """Interrupts its handler."""
+    holds_loop: Callable[[], bool] | None = None
+    """Whether the event loop is executing its handler right now."""
     running_since: float | None = None
     """When its handler was called, until that returns."""
     is_reported_slow: bool = False

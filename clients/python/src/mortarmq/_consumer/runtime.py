@@ -6,6 +6,7 @@ in one step. An event loop beside the handler threads would cost a quarter of th
 
 import asyncio
 import functools
+import itertools
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
@@ -19,6 +20,8 @@ T = TypeVar("T")
 Condition = Callable[[], object]
 
 _HEARTBEAT = 0.25
+_CATCH_UP_BEATS = 3
+"""After a block, handlers get this many heartbeats to read what has arrived."""
 
 
 class Threads:
@@ -74,6 +77,9 @@ class Threads:
         """A handler on a thread blocks no other."""
         return 0
 
+    def caught_up_to(self) -> float:
+        return time.monotonic()
+
 
 class Tasks:
     """The running event loop, with `threads` for the work that must continue while handlers block it."""
@@ -83,6 +89,7 @@ class Tasks:
         self._blocking_client = client._to_blocking()
         self._loop = asyncio.get_running_loop()
         self.threads = Threads(self._blocking_client)
+        self._beats: tuple[float, ...] = ()
         self._beat()
 
     def call_soon(self, callback: Callable[..., object], *arguments: object) -> None:
@@ -111,11 +118,18 @@ class Tasks:
         """Seconds since the event loop was last seen to make progress."""
         return time.monotonic() - self._progress_at
 
+    def caught_up_to(self) -> float:
+        """The time up to which waiting handlers could read what has arrived. It lags during and after a block."""
+        times = (*self._beats, time.monotonic())
+        was_blocked = any(later - earlier > 2 * _HEARTBEAT for earlier, later in itertools.pairwise(times))
+        return times[0] if was_blocked else times[-1]
+
     def close(self) -> None:
         self._heartbeat.cancel()
         self._blocking_client.close()
 
     def _beat(self) -> None:
         self.record_progress()
+        self._beats = (*self._beats[-_CATCH_UP_BEATS:], time.monotonic())
         self.threads.notify()
         self._heartbeat = self._loop.call_later(_HEARTBEAT, self._beat)
