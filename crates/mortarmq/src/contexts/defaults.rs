@@ -22,7 +22,10 @@ pub(crate) fn parse() -> Result<Cli, Failure> {
     let words = crate::arguments::reorder(&root, std::env::args_os());
     let given = root.clone().get_matches_from(&words);
     let (path, flags) = leaf(&given);
-    let used = used_listeners(&declared, &path, flags);
+    let command = path.iter().fold(&declared, |outer, name| outer.find_subcommand(name).expect("clap has matched it"));
+    crate::values::warn_of_missing_units(command, flags, &words);
+
+    let used = used_listeners(command, &path, flags);
     if used.is_empty() {
         return Ok(typed(&given));
     }
@@ -60,8 +63,7 @@ fn with_both_addresses(mut command: Command) -> Command {
 }
 
 /// The listeners that a command line connects to, at the addresses that a context can supply.
-fn used_listeners(root: &Command, path: &[String], flags: &ArgMatches) -> &'static [Listener] {
-    let command = path.iter().fold(root, |command, name| command.find_subcommand(name).expect("clap has matched it"));
+fn used_listeners(command: &Command, path: &[String], flags: &ArgMatches) -> &'static [Listener] {
     match path.join(" ").as_str() {
         _ if !has_argument(command, "context") => &[],
         "doctor" if flags.contains_id("config") || flags.contains_id("data_dir") => &[],

@@ -32,7 +32,7 @@ These forms also work in the configuration, in settings and in a topology.
 
 | Value | Forms |
 |---|---|
-| Duration | `500ms`, `30s`, `2h`, `1h30m`, `7d`. A plain number has the unit in the name of its flag or key, or else seconds. |
+| Duration | `500ms`, `30s`, `2h`, `1h30m`, `7d`. A plain number has the unit in the name of its flag or key. If the name has none, it gets a warning, and is milliseconds for a value shown as `MS` and seconds for `DURATION`. |
 | Size | `4096`, `64KiB` or `1GiB` (powers of 1024), `10MB` (powers of 1000) |
 | Address | `HOST:PORT`, or `HOST` for the default port. A URL without a port has the port of its scheme. |
 | Text file | UTF-8, with or without a byte order mark, with LF or CRLF. Other encodings are rejected. |
