@@ -40,6 +40,16 @@ def test_schedule_lifecycle(page, node):
     expect(page.get_by_role("dialog")).to_have_count(0)
 
 
+def test_cron_warning_is_shown(page, node):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders/schedules")
+    page.get_by_role("button", name="Create a schedule").click()
+    page.get_by_label("Name").fill("report")
+    page.get_by_label("Cron expression").fill("0 0 */2 * SAT")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("Vixie cron")
+
+
 @pytest.mark.parametrize("data", [b"\xff\x00", b'{"n":\r\n9007199254740993}'], ids=["binary", "JSON"])
 def test_new_timing_keeps_the_message(page, node, data):
     create(node, "orders", partitions=4, max_priority=3)

@@ -1,12 +1,13 @@
 //! A cron expression in a time zone.
 
 use croner::parser::{CronParser, FixedTimeRule};
-use croner::{Cron, CronError};
+use croner::{Cron, CronError, JobType};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use crate::CalendarError;
-use crate::horizon::WithHorizon;
+use crate::dialects::{parse_field, range_remedy, zone_remedy};
+use crate::horizon::{HORIZON_YEARS, WithHorizon};
 
 #[derive(Debug)]
 pub(crate) struct ZonedCron {
@@ -19,7 +20,7 @@ pub(crate) struct ZonedCron {
 impl ZonedCron {
     pub(crate) fn new(expression: &str, zone_name: &str) -> Result<Self, CalendarError> {
         let invalid = |cause| CalendarError::Expression { expression: expression.to_owned(), cause };
-        let cron = parse(expression).map_err(invalid)?;
+        let cron = parse(expression).map_err(|cause| invalid(zone_remedy(expression).unwrap_or(cause)))?;
 
         let zone = TimeZoneDatabase::bundled().get(zone_name).ok().filter(|zone| !zone.is_unknown());
         let zone = zone.ok_or_else(|| CalendarError::Zone(zone_name.to_owned()))?;
@@ -33,17 +34,37 @@ impl ZonedCron {
     }
 
     pub(crate) fn first_after(&self, time_ms: u64) -> Option<u64> {
-        let start = WithHorizon(whole_second(time_ms)?.to_zoned_datetime(self.zone.clone()));
-        let next = self.cron.find_next_occurrence(&start, false).ok()?;
+        let start = whole_second(time_ms)?;
+        let found = self.cron.find_next_occurrence(&WithHorizon(start.to_zoned_datetime(self.zone.clone())), false);
+        let found = found.ok().map(|time| time.0.timestamp());
 
-        next.0.timestamp().as_millisecond().try_into().ok()
+        let horizon_s = start.as_second() + i64::from(HORIZON_YEARS) * 365 * DAY_S;
+        let end_s = found.map_or(horizon_s, Timestamp::as_second);
+        let changes = self.zone.following(start).map(|change| change.timestamp());
+        let gap_end = changes.take_while(|at| at.as_second() < end_s).find(|at| self.skips_late_match(*at));
+
+        gap_end.or(found)?.as_millisecond().try_into().ok()
+    }
+
+    /// Whether this change of the zone's offset skips the end of a day, and with it a fixed time. The library moves a skipped time to
+    /// the end of its gap only if the date there matches too.
+    fn skips_late_match(&self, change: Timestamp) -> bool {
+        let Ok(before) = Timestamp::from_second(change.as_second() - 1) else { return false };
+        let gap_s = self.local_second(before) + 1..self.local_second(change);
+        let midnight_s = gap_s.start - gap_s.start.rem_euclid(DAY_S);
+        if gap_s.end < midnight_s + DAY_S || self.cron.determine_job_type() != JobType::FixedTime {
+            return false;
+        }
+
+        let index = self.matches_before(gap_s.start - midnight_s);
+        index < self.matches_before(DAY_S) && self.matches(midnight_s + self.time_of_match(index))
     }
 
     /// The number of occurrences after the one at `first_ms`, and the last of them; `None` if there are none. It looks as far as
     /// `now_ms`, local midnight or the next change of the zone's offset. Up to there, only the time of day decides.
     pub(crate) fn rest_of_day(&self, first_ms: u64, now_ms: u64) -> Option<(u64, u64)> {
         let first = whole_second(first_ms)?;
-        let local_s = first.as_second() + i64::from(self.zone.to_offset(first).seconds());
+        let local_s = self.local_second(first);
         let midnight_s = first.as_second() - local_s.rem_euclid(DAY_S);
 
         let change_s = self.zone.following(first).next().map_or(i64::MAX, |change| change.timestamp().as_second());
@@ -51,7 +72,21 @@ impl ZonedCron {
 
         let later = self.matches_before(first.as_second() + 1 - midnight_s)..self.matches_before(end_s - midnight_s);
         let last_s = midnight_s + self.time_of_match(later.clone().next_back()?);
-        Some((later.len() as u64, u64::try_from(last_s).ok()? * 1000))
+        let last_ms = u64::try_from(last_s).ok()? * 1000;
+
+        // An occurrence at the end of a gap can lie on a day that does not match.
+        self.matches(local_s + last_s - first.as_second()).then_some((later.len() as u64, last_ms))
+    }
+
+    /// The wall clock's reading at an instant, in seconds since its own start of 1970.
+    fn local_second(&self, instant: Timestamp) -> i64 {
+        instant.as_second() + i64::from(self.zone.to_offset(instant).seconds())
+    }
+
+    /// Whether a reading of the wall clock matches every field, even if the zone skips it.
+    fn matches(&self, local_s: i64) -> bool {
+        Timestamp::from_second(local_s)
+            .is_ok_and(|time| self.cron.is_time_matching(&time.to_zoned_datetime(TimeZone::UTC)) == Ok(true))
     }
 
     /// The number of a day's matches before this second of it.
@@ -113,11 +148,9 @@ fn check_steps(fields: &[&str]) -> Result<(), String> {
 /// Describes the first field that is invalid by itself. The library's errors do not name it.
 fn blame_field(parser: &CronParser, fields: &[&str]) -> Option<String> {
     for (index, field) in (FIELDS.len() - fields.len()..).zip(fields) {
-        let mut alone = ["*"; FIELDS.len()];
-        alone[index] = field;
-
-        if let Err(error) = parser.parse(&alone.join(" ")) {
-            return Some(format!("the {} is {field:?}: {}", FIELDS[index], cause(error)));
+        if let Err(error) = parse_field(parser, index, field) {
+            let cause = range_remedy(parser, index, field).unwrap_or_else(|| cause(error));
+            return Some(format!("the {} is {field:?}: {cause}", FIELDS[index]));
         }
     }
     None

@@ -5,6 +5,8 @@
 
 mod calendar;
 mod cron;
+mod dialects;
 mod horizon;
 
 pub use calendar::{Calendar, CalendarError, DEFAULT_ZONE, Occurrences};
+pub use dialects::cron_warning;

@@ -41,6 +41,25 @@ fn spring_forward_runs_fixed_time_once() {
 }
 
 #[test]
+fn gap_may_end_at_midnight() {
+    // Nuuk skips from Saturday, March 27 at 23:00 to Sunday at 0:00.
+    let gap_end = "2027-03-28T00:00-01";
+    for (expression, after, next) in [
+        ("30 23 * 3 SAT#4", "2027-01-01T00:00Z", gap_end),
+        ("0 23 * * SAT", "2027-03-27T22:59:59.5-02", gap_end),
+        ("0 23 * * SAT", gap_end, "2027-04-03T23:00-01"),
+        ("30 22 * * SAT", "2027-03-27T22:30-02", "2027-04-03T22:30-01"),
+        ("30 23 * * SUN", "2027-03-27T12:00-02", "2027-03-28T23:30-01"),
+        ("*/30 23 * * SAT", "2027-03-27T12:00-02", "2027-04-03T23:00-01"),
+    ] {
+        assert_eq!(cron(expression, "America/Nuuk").first_after(ms(after)), Ok(ms(next)), "{expression} after {after}");
+    }
+
+    let (passed, _) = count(&cron("30 23 * * SAT", "America/Nuuk"), ms(gap_end) - DAY_MS, ms(gap_end) + 2 * DAY_MS);
+    assert_eq!((passed.count, passed.last_ms), (1, ms(gap_end)), "Sunday has no occurrence of its own");
+}
+
+#[test]
 fn fall_back_runs_fixed_time_once() {
     assert_sequence("30 2 * * *", &["2027-10-30T02:30+02", "2027-10-31T02:30+02", "2027-11-01T02:30+01"]);
     assert_sequence("30 2,14 * * *", &["2027-10-31T02:10+01", "2027-10-31T14:30+01"]);
@@ -82,6 +101,7 @@ fn count_agrees_with_iteration() {
         ("Australia/Lord_Howe", "2027-04-03T15:00Z"),
         ("America/Santiago", "2024-04-07T03:00Z"),
         ("America/Santiago", "2024-09-08T04:00Z"),
+        ("America/Nuuk", "2027-03-28T01:00Z"),
         ("Pacific/Apia", "2011-12-30T10:00Z"),
     ];
     let random = &mut Rng::new(1);
@@ -121,6 +141,28 @@ fn impossible_times_never_occur() {
             Err(CalendarError::Never)
         );
     }
+}
+
+#[test]
+fn errors_name_the_working_form() {
+    for (expression, remedy) in [
+        ("0 22-6 * * *", r#"write "22-23,0-6""#),
+        ("0 12,23-0 * * *", r#"write "12,23,0""#),
+        ("0 0 28-3 * *", r#"write "28-31,1-3""#),
+        ("0 0 * nov-feb *", r#"write "nov-DEC,JAN-feb""#),
+        ("0 0 * * FRI-MON", r#"write "FRI-SAT,SUN-MON""#),
+        ("0 0 1 * +5-1", r#"write "+5-7,0-1""#),
+        ("0 22-6/2 * * *", "list the values"),
+        ("0 5 * * * America/Chicago", r#"give "0 5 * * *" as the expression, and "America/Chicago" as"#),
+        ("0 0 5 * * * UTC", r#"give "0 0 5 * * *" as the expression, and "UTC" as"#),
+        ("CRON_TZ=Asia/Tokyo @daily", r#"give "@daily" as the expression, and "Asia/Tokyo" as"#),
+    ] {
+        let error = Calendar::new(Some(expression), None, None).unwrap_err().to_string();
+        assert!(error.contains(remedy), "{error}");
+    }
+
+    let error = Calendar::new(Some("0 25-6 * * *"), None, None).unwrap_err().to_string();
+    assert!(!error.contains("wrap"), "{error}");
 }
 
 #[test]

@@ -42,4 +42,4 @@ pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
-pub use warnings::{attempts_warning, backoff_warning};
+pub use warnings::{attempts_warning, backoff_warning, timing_warning};

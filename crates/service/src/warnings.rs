@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
 use mortarmq_calls::{Settings, queries};
 use mortarmq_shard::Setting;
+use mortarmq_shard::recurring::Timing;
 use mortarmq_shard::settings::{Scope, Source};
 
 use crate::queue::Queue;
@@ -79,6 +80,12 @@ pub fn attempts_warning(given: &Settings, current: &Settings, sources: &BTreeMap
     (attempts > 1 && lacks_backoff).then(|| {
         format!("the preset simple has no backoff, so a brief failure can use up all {attempts} attempts; set {base}")
     })
+}
+
+/// Warns if another scheduler would run a schedule on other days.
+#[must_use]
+pub fn timing_warning(timing: &Timing) -> Option<String> {
+    mortarmq_calendar::cron_warning(timing.cron.as_deref()?)
 }
 
 fn override_warning(topic: &TopicView, group: &GroupView, changed: &[Setting]) -> Option<String> {

@@ -4,6 +4,7 @@ import { actionButton, changeDialog, durationField, NAME_HINT, nameIn, nameInput
 import { button, field } from "../components/widgets.js";
 import { ApiError, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { readable } from "../lib/format.js";
 import { needs } from "../lib/session.js";
 import { messageFields } from "./publish.js";
 
@@ -58,7 +59,7 @@ async function editDialog(topic, name) {
   changeDialog(`Change schedule ${name}`, fields, "Save", () => save(path));
 }
 
-/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<undefined> }} */
+/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<Child> }} */
 function editor(topic, current) {
   const kind = select(
     { cron: "By a cron expression", interval: "At an interval" },
@@ -87,13 +88,15 @@ function editor(topic, current) {
   kind.onchange = showTiming;
   showTiming();
 
-  /** @type {(path: string) => Promise<undefined>} */
+  /** @type {(path: string) => Promise<Child>} */
   const save = async (path) => {
     const times =
       kind.value === "cron"
         ? { cron: cron.value.trim(), time_zone: zone.value.trim() }
         : { interval_ms: interval.ms() };
-    await request("PUT", path, { body: { ...times, message: message.read() } });
+    /** @type {ScheduleView} */
+    const { warnings = [] } = await request("PUT", path, { body: { ...times, message: message.read() } });
+    return warnings.length > 0 && ["Saved.", warnings.map((text) => h("b", {}, `Warning: ${readable(text)}`))];
   };
   return { fields: [field("Repeat", kind), timing, message.fields], save };
 }

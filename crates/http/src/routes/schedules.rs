@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::{ScheduleMessage, SchedulePage, ScheduleView};
 use mortarmq_calls::{ErrorCode, ScheduleList, ScheduleSelection, ScheduleStatus, queries};
+use mortarmq_service::timing_warning;
 use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timing};
 use mortarmq_types::Partition;
 use serde::Deserialize;
@@ -99,8 +100,10 @@ pub(crate) async fn set_schedule(
     }
     let message = parse_item(body.bytes()?, message)?;
 
+    let warnings = Vec::from_iter(timing_warning(&timing));
     let (status, existed) = node.queue().set_schedule(&node.caller, &topic, &name, timing, message).await?;
-    json_with_status(if existed { StatusCode::OK } else { StatusCode::CREATED }, &view(status, encoding))
+    let response = ScheduleView { warnings, ..view(status, encoding) };
+    json_with_status(if existed { StatusCode::OK } else { StatusCode::CREATED }, &response)
 }
 
 /// Delete a schedule
@@ -159,6 +162,7 @@ fn view(ScheduleStatus { stored, blocked }: ScheduleStatus, encoding: Encoding) 
         missed: stored.missed,
         blocked,
         message: message(&stored.definition, encoding),
+        warnings: Vec::new(),
     }
 }
 

@@ -23,6 +23,8 @@ fn commands_warn_of_mistakes() {
         ("topics create s", "", ""),
         ("schedules set s a --payload 1 --interval 3600", "", "--interval 3600 has no unit, so it means 3s 600ms"),
         ("schedules set s a --payload 1 --interval 1h --ttl 5", "", "--ttl 5 has no unit"),
+        ("schedules set s a --payload 1 --cron 0\t0\t*/2\t*\tSAT", "", "Vixie cron"),
+        ("topology apply -", "[topics.s.schedules.a]\ncron = '0 9 ? * 2'\npayload = '1'", "schedule a: "),
         ("groups set t/g lease_ms=1m", "", ""),
         ("groups set t/g retry_backoff_max_ms=5s", "", "at most 5000 ms"),
         ("groups set t/g retry_backoff_max_ms=1m", "", ""),
@@ -39,6 +41,30 @@ fn commands_warn_of_mistakes() {
         let done = cluster.nodes[0].run_with_stdin(&Vec::from_iter(line.split(' ')), input.as_bytes());
         assert!(done.code == Some(0) && done.stderr.contains(warning), "{line}: {done:?}");
         assert_eq!(done.stderr.contains("warning: "), !warning.is_empty(), "{line}: {done:?}");
+    }
+}
+
+#[test]
+fn other_cron_dialects_get_a_warning() {
+    let (_cluster, api) = Cluster::single();
+    api.create("t", json!({}));
+    for (cron, warning) in [
+        ("0 0 */2 * SAT", r#"Vixie cron requires both; for that, write "+SAT""#),
+        ("0 0 0 1-7 * */7", r#"write "+*/7""#),
+        ("0 0 9 ? * 2-6", "Quartz"),
+        ("0 9 ? * 6#3", "Quartz"),
+        ("0 0 */2 * +SAT", ""),
+        ("0 0 */2 * *", ""),
+        ("0 0 */2 * ?", ""),
+        ("0 0 1-31/2 * SAT", ""),
+        ("0 0 9 ? * FRI#3", ""),
+        ("0 9 * * 2-6", ""),
+        ("@daily", ""),
+    ] {
+        let body = json!({"cron": cron, "message": {"payload": 1}});
+        let response = api.put("/v1/topics/t/schedules/s", body).expect_any(&[200, 201]).json();
+        let found = response["warnings"][0].as_str().unwrap_or_default();
+        assert!(found.contains(warning) && found.is_empty() == warning.is_empty(), "{cron}: {response}");
     }
 }
 
