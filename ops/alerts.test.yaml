@@ -421,3 +421,100 @@ tests:
           - exp_labels: {move: "7", shard: "0", severity: ticket, runbook: RB-9}
             exp_annotations: {summary: "move 7 out of shard 0 makes no progress"}
       - {eval_time: 33m, alertname: MortarMQMoveStuck}
+
+  - name: retry queues in use raise no alert, unlike queues whose workers or targets are gone
+    interval: 1m
+    input_series:
+      # One message waits for a TTL of an hour.
+      - {series: 'mortarmq_topic_forward_after_seconds{instance="a", topic="hourly"}', values: '3600x120'}
+      - {series: 'mortarmq_group_lag{instance="a", topic="hourly", group="default"}', values: '1x120'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="hourly", group="default"}', values: '0x120'}
+      - {series: 'mortarmq_group_consumers{instance="a", topic="hourly", group="default"}', values: '0x120'}
+      - {series: 'mortarmq_group_oldest_ready_seconds{instance="a", topic="hourly", group="default"}', values: '0+60x120'}
+      - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="hourly", group="default"}', values: '0x120'}
+      # The messages have their own TTLs. After an hour, their target is deleted.
+      - {series: 'mortarmq_group_lag{instance="a", topic="busy", group="default"}', values: '5x120'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="busy", group="default"}', values: '0x120'}
+      - {series: 'mortarmq_group_consumers{instance="a", topic="busy", group="default"}', values: '0x120'}
+      - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="busy", group="default"}', values: '0x120'}
+      - {series: 'mortarmq_topic_messages_dlq_total{instance="a", topic="busy", group="default"}', values: '7+10x120'}
+      - {series: 'mortarmq_topic_dead_letters_unforwarded{instance="a", topic="busy"}', values: '7x60 17+10x60'}
+      # This queue has the settings of a retry queue, but it had workers.
+      - {series: 'mortarmq_topic_forward_after_seconds{instance="a", topic="work"}', values: '86400x120'}
+      - {series: 'mortarmq_group_lag{instance="a", topic="work", group="default"}', values: '1x120'}
+      - {series: 'mortarmq_group_scheduled{instance="a", topic="work", group="default"}', values: '0x120'}
+      - {series: 'mortarmq_group_consumers{instance="a", topic="work", group="default"}', values: '0x120'}
+      - {series: 'mortarmq_topic_messages_delivered_total{instance="a", topic="work", group="default"}', values: '9x120'}
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: MortarMQGroupDoesNotMove
+        exp_alerts:
+          - exp_labels: {instance: a, topic: work, group: default, severity: ticket}
+            exp_annotations: {summary: "work/default has unsettled messages but is not acking any; run mortarmq groups describe work/default"}
+      - {eval_time: 1h, alertname: MortarMQOldestReady}
+      - {eval_time: 1h, alertname: MortarMQDeadLetters}
+      - eval_time: 70m
+        alertname: MortarMQOldestReady
+        exp_alerts:
+          - exp_labels: {instance: a, topic: hourly, group: default, severity: ticket}
+            exp_annotations: {summary: "hourly/default: the oldest ready message has waited for 1h 10m 0s"}
+      - eval_time: 62m
+        alertname: MortarMQDeadLetters
+        exp_alerts:
+          - exp_labels: {topic: busy, group: default, severity: ticket}
+            exp_annotations: {summary: "busy/default has new dead letters; run mortarmq dlq list busy"}
+
+  - name: a stopped shard hides only its own topics
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_quorum_state{instance="a", shard="0"}', values: '0 0'}
+      - {series: 'mortarmq_leader_epoch{instance="a", shard="0"}', values: '7 4'}
+      - {series: 'mortarmq_topic_shard_info{instance="a", topic="healthy", shard="0"}', values: '1 1'}
+      - {series: 'mortarmq_topic_incarnation{instance="a", topic="healthy"}', values: '1 1'}
+      - {series: 'mortarmq_partition_last_seq{instance="a", topic="healthy", partition="0"}', values: '100 60'}
+      - {series: 'mortarmq_quorum_state{instance="a", shard="1"}', values: '0 2'}
+      - {series: 'mortarmq_leader_epoch{instance="a", shard="1"}', values: '7 4'}
+      - {series: 'mortarmq_topic_shard_info{instance="a", topic="stopped", shard="1"}', values: '1 1'}
+      - {series: 'mortarmq_topic_incarnation{instance="a", topic="stopped"}', values: '2 2'}
+      - {series: 'mortarmq_partition_last_seq{instance="a", topic="stopped", partition="0"}', values: '100 60'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: MortarMQSequenceFell
+        exp_alerts:
+          - exp_labels: {topic: healthy, partition: "0", severity: page, runbook: RB-2}
+            exp_annotations: {summary: "a last sequence of healthy fell: confirmed messages are gone"}
+      - eval_time: 1m
+        alertname: MortarMQEpochFell
+        exp_alerts:
+          - exp_labels: {shard: "0", severity: page, runbook: RB-2}
+            exp_annotations: {summary: "the leader epoch fell to 4: the cluster serves older or other data"}
+
+  - name: an exchange loses messages, and a stale node's lower counters do not count
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_exchange_unroutable_total{instance="a", exchange="events"}', values: '5x4 stale _x4 5x10 6x20'}
+      - {series: 'mortarmq_exchange_rejected_total{instance="a", exchange="events"}', values: '5x4 stale _x4 5x10 6x20'}
+      - {series: 'mortarmq_exchange_unroutable_total{instance="b", exchange="events"}', values: '_x5 3x4 stale'}
+      - {series: 'mortarmq_exchange_rejected_total{instance="b", exchange="events"}', values: '_x5 3x4 stale'}
+      - {series: 'mortarmq_exchange_shard_info{instance="b", exchange="events", shard="0"}', values: '_x5 1x4 stale'}
+      - {series: 'mortarmq_quorum_state{instance="b", shard="0"}', values: '_x5 2x4 stale'}
+      - {series: 'mortarmq_default_exchange_unroutable_total{instance="a", shard="0"}', values: '0x40 1x10'}
+    alert_rule_test:
+      - {eval_time: 12m, alertname: MortarMQUnroutableMessages}
+      - {eval_time: 12m, alertname: MortarMQRejectedMessages}
+      - eval_time: 25m
+        alertname: MortarMQUnroutableMessages
+        exp_alerts:
+          - exp_labels: {exchange: events, severity: ticket}
+            exp_annotations: {summary: "messages to the exchange events reach no topic; check their routing keys and the bindings"}
+      - eval_time: 25m
+        alertname: MortarMQRejectedMessages
+        exp_alerts:
+          - exp_labels: {exchange: events, severity: ticket}
+            exp_annotations: {summary: "a topic refuses messages from the exchange events; look for a full queue"}
+      - {eval_time: 35m, alertname: MortarMQUnroutableMessages}
+      - eval_time: 45m
+        alertname: MortarMQUnroutableMessages
+        exp_alerts:
+          - exp_labels: {exchange: (default), shard: "0", severity: ticket}
+            exp_annotations: {summary: "messages to the exchange (default) reach no topic; check their routing keys and the bindings"}

@@ -35,20 +35,46 @@ groups:
         labels: {severity: page, runbook: RB-2}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} differs by {{ $value }} from the messages that the topic has stored"
+      # The topics and exchanges whose shard has no quorum on a node, so that its figures may be old. Releases up to 0.3.0 do not export
+      # the shard, so all those of such a node count.
+      - record: mortarmq:stale_topic
+        expr: >-
+          (mortarmq_topic_shard_info and on(instance, shard) mortarmq_quorum_state == 2)
+          or (mortarmq_topic_incarnation and on(instance) mortarmq_quorum_state == 2 unless on(instance) mortarmq_topic_shard_info)
+      - record: mortarmq:stale_exchange
+        expr: >-
+          (mortarmq_exchange_shard_info and on(instance, shard) mortarmq_quorum_state == 2)
+          or (mortarmq_exchange_bindings and on(instance) mortarmq_quorum_state == 2 unless on(instance) mortarmq_exchange_shard_info)
       # These rules follow a cluster across failovers, and ignore the stale state of a node without a quorum. If one Prometheus scrapes
       # several clusters, give each a label of its own. Add to "without" every target label that differs between the nodes of a cluster.
       - record: mortarmq:leader_epoch:max
-        expr: max without(instance, pod, node) (mortarmq_leader_epoch unless on(instance) mortarmq_quorum_state == 2)
+        expr: max without(instance, pod, node) (mortarmq_leader_epoch unless on(instance, shard) mortarmq_quorum_state == 2)
       - record: mortarmq:topic_incarnation:max
-        expr: max without(instance, pod, node) (mortarmq_topic_incarnation unless on(instance) mortarmq_quorum_state == 2)
+        expr: max without(instance, pod, node) (mortarmq_topic_incarnation unless on(instance, topic) mortarmq:stale_topic)
       - record: mortarmq:dead_letters:max
-        expr: max without(instance, pod, node) (mortarmq_topic_messages_dlq_total unless on(instance) mortarmq_quorum_state == 2)
+        expr: max without(instance, pod, node) (mortarmq_topic_messages_dlq_total unless on(instance, topic) mortarmq:stale_topic)
+      - record: mortarmq:dead_letters_unforwarded:max
+        expr: max without(instance, pod, node) (mortarmq_topic_dead_letters_unforwarded unless on(instance, topic) mortarmq:stale_topic)
+      - record: mortarmq:unroutable:max
+        expr: >-
+          max without(instance, pod, node) (
+          (mortarmq_exchange_unroutable_total unless on(instance, exchange) mortarmq:stale_exchange)
+          or label_replace(
+          mortarmq_default_exchange_unroutable_total unless on(instance, shard) mortarmq_quorum_state == 2,
+          "exchange", "(default)", "", ""))
+      - record: mortarmq:rejected:max
+        expr: >-
+          max without(instance, pod, node) (
+          (mortarmq_exchange_rejected_total unless on(instance, exchange) mortarmq:stale_exchange)
+          or label_replace(
+          mortarmq_default_exchange_rejected_total unless on(instance, shard) mortarmq_quorum_state == 2,
+          "exchange", "(default)", "", ""))
       # Without metrics_per_partition, this is the sum of a topic's last sequences.
       - record: mortarmq:last_seq:max
         expr: >-
           max without(instance, pod, node) (
           (mortarmq_partition_last_seq or ignoring(partition) mortarmq_topic_messages_produced_total)
-          unless on(instance) mortarmq_quorum_state == 2)
+          unless on(instance, topic) mortarmq:stale_topic)
       - alert: MortarMQEpochFell
         expr: mortarmq:leader_epoch:max < max_over_time(mortarmq:leader_epoch:max[1h])
         labels: {severity: page, runbook: RB-2}
@@ -141,18 +167,30 @@ groups:
         labels: {severity: ticket, runbook: RB-4}
         annotations:
           summary: "{{ $labels.instance }} has not written a checkpoint for a day, and its journal exceeds 2 GB"
-      # Delayed messages, dead letters and the messages of a paused group are meant to wait.
+      # A retry queue has a TTL and a dead-letter exchange, and nobody consumes it. It is on time while no message outlasts the TTL.
+      - record: mortarmq:retry_queue_on_time
+        expr: >-
+          mortarmq_group_oldest_ready_seconds <= ignoring(group) group_left() (mortarmq_topic_forward_after_seconds + 60)
+          and mortarmq_group_consumers == 0
+          and mortarmq_topic_messages_delivered_total == 0
+      # Delayed messages, dead letters and the messages of a paused group or a retry queue are meant to wait. A group without consumers
+      # also moves when its messages expire into dead letters.
       - alert: MortarMQGroupDoesNotMove
         expr: >-
           mortarmq_group_lag{topic!~"[$]dlq[.].*"} - mortarmq_group_scheduled > 0
           and rate(mortarmq_topic_messages_delivered_total[15m]) == 0
           unless mortarmq_group_paused == 1
+          unless mortarmq:retry_queue_on_time
+          unless (rate(mortarmq_topic_messages_dlq_total[15m]) > 0 and mortarmq_group_consumers == 0)
         for: 15m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} has unsettled messages but is not acking any; run mortarmq groups describe {{ $labels.topic }}/{{ $labels.group }}"
       - alert: MortarMQOldestReady
-        expr: mortarmq_group_oldest_ready_seconds{topic!~"[$]dlq[.].*"} > 15 * 60 unless mortarmq_group_paused == 1
+        expr: >-
+          mortarmq_group_oldest_ready_seconds{topic!~"[$]dlq[.].*"} > 15 * 60
+          unless mortarmq_group_paused == 1
+          unless mortarmq:retry_queue_on_time
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -176,11 +214,25 @@ groups:
         labels: {severity: ticket, runbook: RB-6}
         annotations:
           summary: "the link from {{ $labels.parent }} to {{ $labels.child }} is stalled or more than a minute behind"
+      # With a dead-letter exchange, only the dead letters that stay count.
       - alert: MortarMQDeadLetters
-        expr: increase(mortarmq:dead_letters:max[10m]) > 0
+        expr: >-
+          increase(mortarmq:dead_letters:max[10m]) > 0
+          unless ignoring(group) mortarmq:dead_letters_unforwarded:max == min_over_time(mortarmq:dead_letters_unforwarded:max[10m])
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }} has new dead letters; run mortarmq dlq list {{ $labels.topic }}"
+      # A publisher without confirms notices neither of these. Exclude the exchanges whose messages need no subscriber.
+      - alert: MortarMQUnroutableMessages
+        expr: increase(mortarmq:unroutable:max[10m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "messages to the exchange {{ $labels.exchange }} reach no topic; check their routing keys and the bindings"
+      - alert: MortarMQRejectedMessages
+        expr: increase(mortarmq:rejected:max[10m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "a topic refuses messages from the exchange {{ $labels.exchange }}; look for a full queue"
       - alert: MortarMQConnectionsRefused
         expr: increase(mortarmq_connections_refused_total[10m]) > 0
         labels: {severity: ticket}

@@ -64,7 +64,9 @@ pub use shards::{
     ShardsView, TopicMoveView,
 };
 pub use sqs::{SqsConfig, SqsView};
-pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats};
+pub use stats::{
+    ForwardingStats, GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, StatsView, TopicStats,
+};
 pub use summary::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};

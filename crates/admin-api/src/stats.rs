@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::exchanges::ExchangeBalance;
+use crate::exchanges::{ExchangeBalance, ExchangeCounters};
 use crate::links::LinkBalance;
 use crate::schedules::ScheduleStats;
 
@@ -34,6 +34,9 @@ pub struct StatsView {
     /// One row per exchange; omitted if there are none, or if the request names a topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exchanges: Vec<ExchangeBalance>,
+    /// The counters of the shard's default exchange. For metrics only.
+    #[serde(skip)]
+    pub default_exchange: ExchangeCounters,
     /// In a cluster with several shards, the position of each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<crate::ShardPosition>,
@@ -64,6 +67,18 @@ pub struct TopicStats {
     /// Its shard, in a cluster with several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
+    /// Present if it has a dead-letter exchange. For metrics only.
+    #[serde(skip)]
+    pub forwarding: Option<ForwardingStats>,
+}
+
+/// The forwarding of a topic's dead letters to an exchange.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ForwardingStats {
+    /// The topic's `ttl_ms`; 0 without one.
+    pub ttl_ms: u64,
+    /// Dead letters that the forwarder has left in the dead-letter topic, less those that were redriven since.
+    pub unforwarded: u64,
 }
 
 /// A group, or a topic's delayed messages, keeping data past `retention_ms`.

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use mortarmq_admin_api::{
-    BrokerStatus, GroupPartitionStats, GroupStats, LinkBalance, PartitionStats, PeerStatus, Replication, StatsView,
-    TopicStats,
+    BrokerStatus, ForwardingStats, GroupPartitionStats, GroupStats, LinkBalance, PartitionStats, PeerStatus,
+    Replication, StatsView, TopicStats,
 };
 use mortarmq_node::ErrorCode;
 use mortarmq_server::metrics::{Metrics, Scrape};
@@ -106,6 +106,7 @@ fn stats() -> StatsView {
         retention_holds: vec![Default::default()],
         schedules: vec![Default::default()],
         shard: None,
+        forwarding: Some(ForwardingStats { ttl_ms: 1, unforwarded: 0 }),
     };
     let (parent, child) = ("t".to_owned(), "c".to_owned());
     let link = LinkBalance { parent, child, attached: true, enqueued: 1, copied: 1, dropped: 0, lag: 0, due: 0 };
@@ -121,6 +122,7 @@ fn stats() -> StatsView {
         topics: vec![topic],
         links: vec![link],
         exchanges: vec![Default::default()],
+        default_exchange: Default::default(),
         shards: Vec::new(),
     }
 }

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use mortarmq_util::testing::skip_test;
 use serde_json::{Value, json};
 
-use crate::support::{Broker, Cluster};
+use crate::support::{Broker, Cluster, wait_for};
 
 const OPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ops");
 
@@ -89,6 +90,31 @@ fn p10_lost_data_raises_alerts() {
     wiped.rows(&create);
     scrapes.add(&wiped);
     scrapes.expect_alerts("EpochFell|SequenceFell", 2);
+    scrapes.check();
+}
+
+#[test]
+fn only_dead_letters_that_stay_raise_an_alert() {
+    let (cluster, api) = Cluster::single();
+    let broker = &cluster.nodes[0];
+    let work = api.create("work", json!({}));
+    let retry =
+        api.create("retry", json!({"ttl_ms": 1, "dead_letter_exchange": "", "dead_letter_routing_key": "work"}));
+    let mut scrapes = Scrapes::default();
+    scrapes.add(broker);
+
+    retry.fill(3);
+    wait_for(Duration::from_secs(30), || (work.stored() == 3).then_some(()));
+    scrapes.add(broker);
+    scrapes.expect("sum(mortarmq_topic_messages_dlq_total)", 3);
+    scrapes.expect_alerts("DeadLetters", 0);
+
+    work.delete().expect(204);
+    retry.fill(2);
+    let kept = r#"mortarmq_topic_dead_letters_unforwarded{topic="retry"}"#;
+    wait_for(Duration::from_secs(30), || (broker.metric(kept) == Some(2)).then_some(()));
+    scrapes.add(broker);
+    scrapes.expect_alerts("DeadLetters", 1);
     scrapes.check();
 }
 

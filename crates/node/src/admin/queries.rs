@@ -3,6 +3,7 @@
 use mortarmq_admin_api::StatsView;
 use mortarmq_calls::refusal::check_partition;
 use mortarmq_calls::{Failure, PeekView, PeekedMessage, QueryResponse};
+use mortarmq_shard::exchange::ExchangeId;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
 use mortarmq_shard::{State, Topic};
@@ -117,6 +118,7 @@ impl Admin {
             topics: shown.into_iter().map(row).collect(),
             links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), engine.base.time()),
             exchanges: if only.is_none() { exchanges::balances(state) } else { Vec::new() },
+            default_exchange: exchanges::counters(state, ExchangeId::DEFAULT),
         }
     }
 

@@ -15,16 +15,19 @@ use super::series::Series;
 
 /// All series of one snapshot per shard. `per_partition` adds those that have a row per partition.
 pub(super) fn series(mut shards: Vec<StatsView>, per_partition: bool) -> Vec<Series> {
+    let mut all = Vec::from(shard_series(&shards));
+    all.extend(placement_series(&shards));
+
     let topics: Vec<_> = shards.iter_mut().flat_map(|shard| shard.topics.drain(..)).collect();
     let links: Vec<_> = shards.iter_mut().flat_map(|shard| shard.links.drain(..)).collect();
     let exchanges: Vec<_> = shards.iter_mut().flat_map(|shard| shard.exchanges.drain(..)).collect();
 
-    let mut all = Vec::from(shard_series(&shards));
     all.extend(topic_series(&topics));
     all.push(unread_series(&topics));
     all.extend(path_series(&topics));
     all.extend(enqueue_series(&topics));
     all.push(held_series(&topics));
+    all.extend(forwarding_series(&topics));
     all.extend(link_series(&links));
     all.extend(exchange_series(&exchanges));
     all.extend(schedule_series(&topics));
@@ -34,21 +37,62 @@ pub(super) fn series(mut shards: Vec<StatsView>, per_partition: bool) -> Vec<Ser
     all
 }
 
-fn shard_series(shards: &[StatsView]) -> [Series; 4] {
+fn shard_series(shards: &[StatsView]) -> [Series; 6] {
     let mut all = [
         Series::gauge("mortarmq_leader_epoch", "Current leader epoch (Raft term)"),
         Series::gauge("mortarmq_commit_index", "Commit index of the state snapshot used for this scrape"),
         Series::gauge("mortarmq_quorum_state", QUORUM_STATE),
         Series::counter("mortarmq_groups_expired", "Groups deleted after being idle for expire_idle_ms"),
+        Series::counter("mortarmq_default_exchange_unroutable", "Messages to the default exchange that named no topic"),
+        Series::counter("mortarmq_default_exchange_rejected", "Messages to the default exchange that a topic refused"),
     ];
 
     for stats in shards {
-        let values = [stats.epoch, stats.commit_index, stats.quorum_state.into(), stats.groups_expired];
+        let ExchangeCounters { unroutable, rejected, .. } = stats.default_exchange;
+        let values =
+            [stats.epoch, stats.commit_index, stats.quorum_state.into(), stats.groups_expired, unroutable, rejected];
         for (series, value) in all.iter_mut().zip(values) {
             series.add(&[("shard", &stats.shard.to_string())], value);
         }
     }
     all
+}
+
+/// Lets a query join the series of a topic or an exchange with those of its shard.
+fn placement_series(shards: &[StatsView]) -> [Series; 2] {
+    let mut topics = Series::gauge("mortarmq_topic_shard_info", "Always 1; the label is the topic's shard");
+    let mut exchanges = Series::gauge("mortarmq_exchange_shard_info", "Always 1; the label is the exchange's shard");
+
+    for stats in shards {
+        let shard = stats.shard.to_string();
+        for topic in &stats.topics {
+            topics.add(&[("topic", &topic.topic), ("shard", &shard)], 1);
+        }
+        for row in &stats.exchanges {
+            exchanges.add(&[("exchange", &row.exchange), ("shard", &shard)], 1);
+        }
+    }
+    [topics, exchanges]
+}
+
+fn forwarding_series(topics: &[TopicStats]) -> [Series; 2] {
+    let mut unforwarded = Series::gauge(
+        "mortarmq_topic_dead_letters_unforwarded",
+        "Dead letters that were neither forwarded nor redriven, purged ones included; only with a dead-letter exchange",
+    );
+    let mut ttl = Series::gauge(
+        "mortarmq_topic_forward_after_seconds",
+        "The topic's ttl_ms, rounded up; only with a TTL and a dead-letter exchange",
+    );
+
+    for topic in topics {
+        let Some(forwarding) = topic.forwarding else { continue };
+        unforwarded.add(&[("topic", &topic.topic)], forwarding.unforwarded);
+        if forwarding.ttl_ms > 0 {
+            ttl.add(&[("topic", &topic.topic)], forwarding.ttl_ms.div_ceil(1000));
+        }
+    }
+    [unforwarded, ttl]
 }
 
 fn topic_series(topics: &[TopicStats]) -> Vec<Series> {

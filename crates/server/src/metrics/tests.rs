@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mortarmq_admin_api::{
-    BrokerStatus, GroupPartitionStats, GroupStats, LinkBalance, PartitionStats, StatsView, TopicStats,
+    BrokerStatus, ExchangeCounters, GroupPartitionStats, GroupStats, LinkBalance, PartitionStats, StatsView, TopicStats,
 };
 use mortarmq_node::ErrorCode;
 use mortarmq_types::NodeId;
@@ -63,6 +63,7 @@ fn stats() -> StatsView {
             group("audit", [800, 0, 0, 800], &[]),
         ],
         shard: None,
+        forwarding: None,
     };
     let quiet = TopicStats { topic: "quiet".to_owned(), produced: 0, groups: vec![], ..orders.clone() };
     let (parent, child) = ("orders".to_owned(), "quiet".to_owned());
@@ -78,6 +79,7 @@ fn stats() -> StatsView {
         topics: vec![orders, quiet],
         links: vec![link],
         exchanges: Vec::new(),
+        default_exchange: ExchangeCounters { received: 5, unroutable: 2, rejected: 3, ..Default::default() },
         shards: Vec::new(),
     }
 }
@@ -183,6 +185,9 @@ fn the_scrape_has_the_documented_names_types_and_labels() {
     let rows = [
         ("mortarmq_leader_epoch{shard=\"0\"}", 3),
         ("mortarmq_commit_index{shard=\"0\"}", 8123),
+        ("mortarmq_default_exchange_unroutable_total{shard=\"0\"}", 2),
+        ("mortarmq_default_exchange_rejected_total{shard=\"0\"}", 3),
+        ("mortarmq_topic_shard_info{topic=\"orders\",shard=\"0\"}", 1),
         ("mortarmq_topic_messages_produced_total{topic=\"orders\"}", 2000),
         ("mortarmq_topic_messages_produced_total{topic=\"quiet\"}", 0),
         ("mortarmq_topic_bytes_total{topic=\"orders\"}", 140_000),

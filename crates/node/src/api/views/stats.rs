@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_admin_api::{GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, TopicStats};
+use mortarmq_admin_api::{ForwardingStats, GroupPartitionStats, GroupStats, PartitionStats, RetentionHold, TopicStats};
 use mortarmq_delivery::DropReason;
+use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::retention::holds::HoldReason;
-use mortarmq_shard::{Path, State, Topic};
+use mortarmq_shard::{Path, Setting, State, Topic};
 use mortarmq_types::{Cause, ClusterTime, Partition, TopicIncarnation};
 
 pub(crate) fn topic_stats(
@@ -38,7 +39,24 @@ pub(crate) fn topic_stats(
         partitions,
         unread: super::topics::unread_messages(topic),
         groups: topic.paths.values().map(|id| group_stats(state, &state.paths[id])).collect(),
+        forwarding: topic.settings.dead_letter_exchange().map(|_| ForwardingStats {
+            ttl_ms: topic.settings.get(Setting::TtlMs),
+            unforwarded: state.dead_letters_of(id).map_or(0, |dead_letters| unforwarded(state, dead_letters)),
+        }),
     }
+}
+
+/// The messages of a dead-letter topic that the forwarder has passed, and that were neither forwarded nor redriven.
+fn unforwarded(state: &State, id: TopicIncarnation) -> u64 {
+    let topic = &state.topics[&id];
+    let mut passed = 0;
+    for (number, partition) in (0..).zip(&topic.partitions) {
+        let position = state.forwarding.get(&(id, Partition::new(number)));
+        passed += position.map_or(partition.last_seq.get(), |next| next.get() - 1);
+    }
+
+    let partitions = topic.paths.get(QUEUE_GROUP).into_iter().flat_map(|queue| state.paths[queue].partitions.made());
+    passed.saturating_sub(partitions.map(|(_, partition)| partition.dropped_by(DropReason::Redriven)).sum())
 }
 
 pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
