@@ -10,6 +10,7 @@ mod numbers;
 
 pub mod cause;
 pub mod identity;
+#[doc(hidden)]
 pub mod mutants;
 pub mod position;
 pub mod priority;
@@ -19,6 +20,7 @@ pub use cause::{Cause, DropReason};
 pub use identity::{
     ConnectionId, KeyHash, MemberId, MoveId, NodeId, Partition, PathId, ProducerId, ShardId, TopicIncarnation,
 };
+#[doc(hidden)]
 pub use mutants::Mutant;
 pub use position::{Attempt, CommitIndex, DeliveryId, Epoch, Position, ProducerSeq, Seq};
 pub use time::{ClusterTime, LeaseTime, MonotonicTime, TopicTime, WallTime};

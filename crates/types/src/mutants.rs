@@ -10,6 +10,7 @@
 use std::cell::Cell;
 
 /// Runs a statement only if the named mutant is selected, which keeps the bug apart from the rule that it breaks.
+#[doc(hidden)]
 #[macro_export]
 macro_rules! mutant {
     ($name:ident, $statement:expr) => {
