@@ -17,6 +17,8 @@ export interface TopicSummary {
 export interface Topic extends TopicSummary {
   settings: Record<string, string | number | boolean>;
   sources?: Record<string, Source>;
+  /** The most that a failing message waits in all backoffs. Absent if attempts are unlimited. */
+  total_backoff_ms?: number;
   preset?: Preset;
   /** The messages that wait for the topic's first group, if there are any. */
   unread?: number;
@@ -52,6 +54,8 @@ export interface Group extends Counters {
   retries_by: Record<string, number>;
   settings: Record<string, string | number | boolean>;
   sources?: Record<string, Source>;
+  /** The most that a failing message waits in all backoffs. Absent if attempts are unlimited. */
+  total_backoff_ms?: number;
   waiting?: Wait[];
   paused?: boolean;
   consumers?: number;

@@ -26,6 +26,9 @@ pub struct GroupView {
     /// The source of each setting: `group`, `topic`, `cluster`, `preset` or `stored`. Absent until every node is newer than 0.2.0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<String, String>,
+    /// The most that a failing message waits in all backoffs before it becomes a dead letter. Absent if attempts are unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_backoff_ms: Option<u64>,
     /// Its consumers on the wire protocol.
     pub members: Vec<MemberView>,
     /// Up to 100 of its HTTP, SQS and AMQP workers, most leases first. Only admins and the topic's owner see them.

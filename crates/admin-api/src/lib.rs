@@ -18,6 +18,7 @@ mod links;
 mod message_id;
 mod messages;
 mod plans;
+mod retries;
 mod schedules;
 mod schemas;
 mod shards;
@@ -57,6 +58,7 @@ pub use messages::{
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,
 };
 pub use plans::{PlanSteps, PlanView, RebalanceRequest, StepView};
+pub use retries::total_backoff_ms;
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use shards::{

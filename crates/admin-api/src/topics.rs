@@ -87,6 +87,9 @@ pub struct TopicView {
     /// `standard`, `simple` or `amqp`. Absent whenever `sources` is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preset: Option<String>,
+    /// The most that a failing message waits in all backoffs before it becomes a dead letter, by `settings`. Absent if attempts are unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_backoff_ms: Option<u64>,
     /// The version of its schema; 0 without one.
     #[serde(default)]
     pub schema_version: u32,

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
+use std::time::Duration;
 
-use mortarmq_admin_api::UniqueKeys;
+use mortarmq_admin_api::{UniqueKeys, total_backoff_ms};
 use serde_json::{Map, Value};
 
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, warn};
+use crate::output::{Cell, RowArgs, Rows, note, warn};
 
 /// One `KEY=VALUE`.
 #[derive(Clone, Debug, PartialEq)]
@@ -103,6 +104,19 @@ pub(crate) fn warn_of_conflicts(given: &[Setting], current: &Map<String, Value>)
     {
         warn(warning);
     }
+}
+
+/// Says how long the attempts of a failing message last under these settings, if they are limited. `condition` ends the sentence.
+pub(crate) fn note_attempts(settings: &Map<String, Value>, condition: &str) {
+    let Some(total_ms) = total_backoff_ms(settings) else { return };
+
+    let total = humantime::format_duration(Duration::from_millis(total_ms));
+    let attempts = match &settings["max_attempts"] {
+        one if one == 1 => "its first attempt".to_owned(),
+        count if total_ms == 0 => format!("{count} attempts without a backoff"),
+        count => format!("{count} attempts and at most {total} of backoff"),
+    };
+    note(format_args!("a failing message becomes a dead letter after {attempts}{condition}"));
 }
 
 /// The columns of [`push_all`].

@@ -27,6 +27,8 @@ class PartitionStats(TypedDict):
 class Topic(TopicSummary):
     settings: dict[str, Any]
     sources: NotRequired[dict[str, Source]]
+    total_backoff_ms: NotRequired[int]
+    """The most that a failing message waits in all backoffs. Absent if attempts are unlimited."""
     preset: NotRequired[Preset]
     unread: NotRequired[int]
     """The messages that wait for the topic's first group, if there are any."""
@@ -64,6 +66,8 @@ class Group(Counters):
     retries_by: dict[str, int]
     settings: dict[str, Any]
     sources: NotRequired[dict[str, Source]]
+    total_backoff_ms: NotRequired[int]
+    """The most that a failing message waits in all backoffs. Absent if attempts are unlimited."""
     waiting: NotRequired[list[Wait]]
     paused: NotRequired[bool]
     consumers: NotRequired[int]

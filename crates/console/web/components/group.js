@@ -9,7 +9,7 @@ import { waitReasons } from "./waiting.js";
 import { badge, facts, figure, muted } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { GroupView } from "#api" */
+/** @import { GroupView, TopicView } from "#api" */
 
 /** @type {(topic: string, group: GroupView) => Child} */
 export function groupFigures(topic, group) {
@@ -21,6 +21,7 @@ export function groupFigures(topic, group) {
     ["Oldest lease", age(group.oldest_leased_s ?? 0, in_flight > 0)],
     ["Delayed or backing off", figure(scheduled)],
     ["Consumers", figure(consumerCount(group))],
+    ["Attempts", attempts(group)],
     Boolean(settings.rate_limit) && [
       "Rate limit",
       `${count(Number(settings.rate_limit))} per ${duration(Number(settings.rate_interval_ms))}`,
@@ -33,6 +34,14 @@ export function groupFigures(topic, group) {
   );
   reasons.classList.add("wide");
   return [balanceBar(group), equation(group), figures, reasons, waitReasons(topic, group.group, group.waiting ?? [])];
+}
+
+/** The attempts before a message becomes a dead letter, and how long they last. @type {(view: GroupView | TopicView) => string} */
+export function attempts({ settings, total_backoff_ms }) {
+  if (!settings.max_attempts) return "no limit";
+
+  const limit = count(Number(settings.max_attempts));
+  return total_backoff_ms ? `${limit}, with up to ${duration(total_backoff_ms)} of backoff` : limit;
 }
 
 /** A leader of release 0.2.0 knows only connected consumers. @type {(group: GroupView) => number} */

@@ -1,7 +1,7 @@
 // A topic's first tab: its size, its groups and its children.
 
 import { newGroupButton } from "../components/create.js";
-import { groupFigures, groupState } from "../components/group.js";
+import { attempts, groupFigures, groupState } from "../components/group.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
 import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
@@ -72,6 +72,7 @@ function description(topic) {
     ["Size", size(sum((partition) => partition.size_bytes))],
     topic.max_priority ? ["Priorities", `0 to ${topic.max_priority}`] : ["Partitions", count(partitions.length)],
     preset !== undefined && ["Preset", preset],
+    ["Attempts", attempts(topic)],
     ["Retention", retention_ms ? duration(retention_ms) : "forever"],
     schema_version > 0 && ["Schema", `version ${count(schema_version)}`],
     topic.shard !== undefined && ["Shard", String(topic.shard)],

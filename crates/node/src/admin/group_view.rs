@@ -1,6 +1,6 @@
 //! Builds `GET /v1/topics/{topic}/groups` from the state: the consumer groups of a topic.
 
-use mortarmq_admin_api::{AssignmentView, GroupView, GroupsView, MemberView, OwnerView};
+use mortarmq_admin_api::{AssignmentView, GroupView, GroupsView, MemberView, OwnerView, total_backoff_ms};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Assignment, Path, Setting, State, Topic};
 use mortarmq_types::PathId;
@@ -42,6 +42,7 @@ pub(crate) fn group(id: PathId, ages: &Ages, diagnosis: &Diagnosis<'_>) -> Group
         .collect();
     GroupView {
         stats,
+        total_backoff_ms: total_backoff_ms(&settings),
         settings,
         sources,
         members,

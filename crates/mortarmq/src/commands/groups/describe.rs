@@ -57,6 +57,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     if !args.rows.json {
         // An unwritable stderr must not suppress the rows.
         _ = print_settings(&found, Rows::table(stderr(), settings::COLUMNS));
+        settings::note_attempts(&found.settings, "");
         note("");
         _ = print_counters(&found.stats, Rows::table(stderr(), COUNTER_COLUMNS));
         note("");

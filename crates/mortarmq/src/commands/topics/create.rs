@@ -3,6 +3,7 @@
 use clap::builder::NonEmptyStringValueParser;
 use mortarmq_admin_api::TopicView;
 use mortarmq_client::{Client, ErrorCode, TopicOptions};
+use mortarmq_server::Setting as Key;
 use serde_json::Value;
 
 use crate::admin::{Admin, BothArgs, Method, Route};
@@ -84,8 +85,29 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             Err(error) => return Err(session::failure(&error)),
         };
         print(word, id.as_deref(), args.rows)?;
+        if word == "created" {
+            note_standard_attempts(&settings::to_object(&args.all_settings())?);
+        }
         failure.map_or(Ok(()), Err)
     })
+}
+
+/// Says how long the attempts in a new `standard` topic last. The wire protocol reports neither its settings nor the cluster's defaults.
+fn note_standard_attempts(given: &Value) {
+    if !(given["preset"].is_null() || given["preset"] == "standard") {
+        return;
+    }
+
+    let mut expected = serde_json::Map::new();
+    let mut condition = "";
+    for setting in [Key::MaxAttempts, Key::RetryBackoffBaseMs, Key::RetryBackoffMaxMs] {
+        let value = given[setting.key()].as_u64();
+        if value.is_none() {
+            condition = ", unless the cluster's defaults differ";
+        }
+        expected.insert(setting.key().to_owned(), value.unwrap_or(setting.default_value()).into());
+    }
+    settings::note_attempts(&expected, condition);
 }
 
 /// Creates and attaches a topic in one change, which the wire protocol cannot do.
@@ -105,7 +127,11 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
         body["partitions"] = args.partitions.into();
     }
     let conflict = match post(&admin, &body) {
-        Ok(topic) => return print("created", Some(&topic.summary.id), args.rows),
+        Ok(topic) => {
+            print("created", Some(&topic.summary.id), args.rows)?;
+            settings::note_attempts(&topic.settings, "");
+            return Ok(());
+        }
         Err(failure) if failure.code() == Some(ErrorCode::TopicExistsMismatch) => failure,
         Err(failure) => return Err(failure),
     };

@@ -60,6 +60,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     rows.finish()?;
 
+    crate::settings::note_attempts(&topic.settings, "");
     if topic.unread > 0 {
         note(format_args!("the topic has no group yet; unread messages: {}", topic.unread));
     }

@@ -69,6 +69,31 @@ fn other_cron_dialects_get_a_warning() {
 }
 
 #[test]
+fn views_say_how_long_attempts_last() {
+    let (cluster, api) = Cluster::single();
+    for (line, note) in [
+        ("topics create t", "after 5 attempts and at most 15s of backoff"),
+        ("topics create u --set max_attempts=8", "after 8 attempts and at most 1m 31s of backoff"),
+        ("topics create v --preset simple", ""),
+        ("topics create w --set max_attempts=0", ""),
+        ("topics create child --parent t", "after 5 attempts and at most 15s of backoff"),
+        ("groups create t/g --set max_attempts=3", ""),
+        ("topics describe t", "after 5 attempts and at most 15s of backoff"),
+        ("topics describe v", ""),
+        ("groups describe t/g", "after 3 attempts and at most 3s of backoff"),
+    ] {
+        let done = cluster.nodes[0].run(&Vec::from_iter(line.split(' ')));
+        assert!(done.code == Some(0) && done.stderr.contains(note), "{line}: {done:?}");
+        assert_eq!(done.stderr.contains("of backoff"), !note.is_empty(), "{line}: {done:?}");
+    }
+
+    let created = api.post("/v1/topics", json!({"name": "x", "preset": "standard"})).expect(201).json();
+    assert_eq!(created["total_backoff_ms"], 15_000);
+    assert_eq!(api.get("/v1/topics/t/groups/g").json()["total_backoff_ms"], 3000);
+    assert_eq!(api.get("/v1/topics/v").json().get("total_backoff_ms"), None);
+}
+
+#[test]
 fn responses_warn_of_mistakes() {
     let (cluster, api) = Cluster::single();
     cluster.nodes[0].rows(&["topics", "create", "bare"]);

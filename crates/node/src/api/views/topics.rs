@@ -1,6 +1,6 @@
 //! Builds `GET /v1/topics` and `GET /v1/topics/{topic}` from the state.
 
-use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView};
+use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView, total_backoff_ms};
 use mortarmq_calls::{Settings, TopicsView};
 use mortarmq_shard::family::Entity;
 use mortarmq_shard::settings::Scope;
@@ -53,6 +53,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         summary: summary(state, id, topic),
         preset: state.defaults().has_presets().then(|| preset.as_str().unwrap_or_default().to_owned()),
         sources: super::defaults::sources(state, &settings, |setting| state.topic_setting_source(topic, setting)),
+        total_backoff_ms: total_backoff_ms(&settings),
         settings,
         schema_version,
         schema,
