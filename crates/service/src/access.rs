@@ -8,6 +8,7 @@
 
 pub mod audit;
 pub mod headers;
+mod locks;
 pub(crate) mod login;
 pub(crate) mod ownership;
 mod passwords;

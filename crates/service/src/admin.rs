@@ -68,16 +68,27 @@ impl Queue {
             (Audience::Consumers, Some(topic)) => caller.require(Action::Consume, topic),
             (Audience::Consumers, None) | (Audience::Admins, _) => caller.require_admin(),
         };
+        let guarded = query.topic().filter(|_| !is_description(&query)).map(str::to_owned);
         let may_consume = query.topic().is_some_and(|topic| caller.rights.may(Action::Consume, topic));
         let hides_workers = matches!(&query, Query::Groups { topic } if !caller.manages(&self.catalog(), topic));
-        let mut reply = match allowed {
-            Ok(()) => self.run_survey(query, is_partial).await,
-            Err(failure) => QueryReply { position: Position::default(), is_stale: false, result: Err(failure) },
+
+        let run = async {
+            allowed?;
+            let Some(topic) = guarded else { return Ok(self.run_survey(query, is_partial).await) };
+
+            self.check_lock(caller, &topic).await?;
+            let reply = self.run_survey(query, is_partial).await;
+            // A query names its topic, and the name may have passed to an exclusive queue in the meantime.
+            caller.check_lock(&self.catalog(), &topic)?;
+            Ok(reply)
         };
+        let refused = |failure| QueryReply { position: Position::default(), is_stale: false, result: Err(failure) };
+        let mut reply = run.await.unwrap_or_else(refused);
+
         // A link is part of the description of both its topics.
         let is_visible = |link: &LinkBalance| [&link.parent, &link.child].iter().any(|end| caller.rights.may_see(end));
         match &mut reply.result {
-            Ok(QueryResponse::Schedules(list)) => hide_messages(caller, &mut list.schedules),
+            Ok(QueryResponse::Schedules(list)) => hide_messages(caller, &self.catalog(), &mut list.schedules),
             Ok(QueryResponse::Exchanges(views)) => views.retain(|view| caller.rights.may_see(&view.name)),
             Ok(QueryResponse::Family(names)) => names.retain(|name| caller.rights.may_see(name)),
             Ok(QueryResponse::Shards(view)) if !caller.rights.is_admin() => crate::shards::hide_names(caller, view),
@@ -191,6 +202,22 @@ pub(crate) fn typed<R: FromResponse>(
     (position, response): (Position, QueryResponse),
 ) -> Result<(Position, R), Failure> {
     Ok((position, R::from_response(response)?))
+}
+
+/// Whether a query about one topic shows only its settings and counters, which a lock does not hide.
+const fn is_description(query: &Query) -> bool {
+    matches!(
+        query,
+        Query::Stats { .. }
+            | Query::Balance { .. }
+            | Query::Topic { .. }
+            | Query::Queue { .. }
+            | Query::Groups { .. }
+            | Query::Children { .. }
+            | Query::Family(_)
+            | Query::Schedules(_)
+            | Query::DeadLetterProgress { .. }
+    )
 }
 
 fn has_changed(response: &QueryResponse) -> bool {

@@ -191,6 +191,8 @@ impl Queue {
         let mut permit = self.consumes.admit(caller, if visibility.is_some() { 1 } else { max_messages as usize })?;
         let wait_until = self.backend.now().after_ms(wait_ms);
         let attempt = |listing: Arc<Listing>| async move {
+            caller.check_lock(&self.catalog(), topic)?;
+
             let mut uses = 0;
             loop {
                 let attempt_id = visibility.and_then(|it| it.attempt_id).filter(|_| uses < ATTEMPT_ID_USES_MAX);
@@ -262,6 +264,8 @@ impl Queue {
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
         self.with_listing(topic, |listing| async move {
+            caller.check_lock(&self.catalog(), topic)?;
+
             let group = GroupName { topic: listing.id, name: group.to_owned() };
             let reply = self.call(Call::Settle { group, items: items.to_vec() }, Outcome::Unknown).await;
             let CallResponse::Settled(results) = reply.result? else { return Err(unexpected_response()) };
@@ -282,6 +286,8 @@ impl Queue {
         seq: Seq,
     ) -> Result<Option<PeekedMessage>, Failure> {
         caller.require(Action::Consume, topic)?;
+        self.check_lock(caller, topic).await?;
+
         // The bounds come first: a message that they include and that the peek then misses is gone, not in the future.
         let view = self.run_query(queries::Topic { name: topic.to_owned() }).await.result?;
         let stats = view.partition_stats.get(partition.index());
@@ -289,7 +295,7 @@ impl Queue {
             return Ok(None);
         }
         let found = match self
-            .run_query(queries::Peek { topic: topic.to_owned(), partition, from: seq, max: 1 })
+            .query(caller, queries::Peek { topic: topic.to_owned(), partition, from: seq, max: 1 })
             .await
             .result
         {

@@ -206,6 +206,7 @@ fn may_be_outdated(failure: &Failure) -> bool {
         && matches!(
             failure.code,
             ErrorCode::UnknownTopic
+                | ErrorCode::QueueLocked
                 | ErrorCode::SchemaRefused
                 | ErrorCode::SchemaConflict
                 | ErrorCode::MalformedPayload

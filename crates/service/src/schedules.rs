@@ -10,10 +10,10 @@ use mortarmq_calls::{
     AdminOperation, Call, CatalogChange, Failure, FromResponse as _, Query, QueryResponse, ScheduleChange,
     ScheduleList, ScheduleSelection, ScheduleStatus,
 };
-use mortarmq_shard::Listing;
 use mortarmq_shard::command::Editor;
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::recurring::{Definition, Recurring, Timing, Validation};
+use mortarmq_shard::{Catalog, Listing};
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -61,7 +61,7 @@ impl Queue {
             return Err(unexpected_response());
         };
 
-        hide_messages(caller, std::slice::from_mut(&mut status));
+        hide_messages(caller, &self.catalog(), std::slice::from_mut(&mut status));
         Ok((status, existed))
     }
 
@@ -85,7 +85,10 @@ impl Queue {
     }
 
     async fn editor(&self, caller: &Caller, topic: &str) -> Result<Editor, Failure> {
-        let is_manager = caller.manages(&*self.current_catalog().await?, topic);
+        let catalog = self.current_catalog().await?;
+        caller.check_lock(&catalog, topic)?;
+
+        let is_manager = caller.manages(&catalog, topic);
         Ok(Editor { name: caller.rights.name().unwrap_or_default().to_owned(), is_manager })
     }
 
@@ -146,9 +149,9 @@ impl Queue {
 }
 
 /// Empties the messages that the caller could not consume. A stored message is never empty.
-pub(crate) fn hide_messages(caller: &Caller, schedules: &mut [ScheduleStatus]) {
+pub(crate) fn hide_messages(caller: &Caller, catalog: &Catalog, schedules: &mut [ScheduleStatus]) {
     for ScheduleStatus { stored, .. } in schedules {
-        if !caller.rights.may(Action::Consume, &stored.topic) {
+        if !caller.rights.may(Action::Consume, &stored.topic) || caller.check_lock(catalog, &stored.topic).is_err() {
             let timing = stored.definition.timing.clone();
             Arc::make_mut(stored).definition = Arc::new(Definition { timing, ..Definition::default() });
         }

@@ -172,6 +172,7 @@ impl Queue {
         if !is_manager {
             caller.require(Action::Consume, name)?;
         }
+        caller.check_lock(&catalog, name)?;
         let topic = catalog.topic(name).ok_or_else(|| unknown_topic(name))?.id;
         check_group(&group)?;
 

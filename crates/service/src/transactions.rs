@@ -57,6 +57,8 @@ impl Queue {
         let _permit = self.produces.admit(caller, publish.messages.len())?;
         let bodies = &encode_bodies(caller, publish)?;
         let attempt = |source: Arc<Listing>, listing: Arc<Listing>| async move {
+            caller.check_lock(&self.catalog(), acks.topic)?;
+
             let run = self.validated_run(target, &listing, publish, bodies).await?;
             let group = GroupName { topic: source.id, name: acks.group.to_owned() };
             let reply =

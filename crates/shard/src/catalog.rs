@@ -44,6 +44,9 @@ pub struct Listing {
     /// Its highest priority; 0 if it has no priorities.
     pub max_priority: u8,
     pub profile: Arc<Profile>,
+    /// Whether it is an exclusive queue, which it then is for its whole incarnation. Release 0.3.0 does not send this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_locked: bool,
     /// Whether it has only the incarnation, because the node has yet to reach the topic's shard. No shard stores such a listing.
     #[serde(skip)]
     pub is_placeholder: bool,

@@ -5,6 +5,7 @@
 
 use mortarmq_calls::{Failure, Settings, queries};
 use mortarmq_shard::Setting;
+use mortarmq_shard::exchange::Destination;
 use mortarmq_shard::names::{prefix_of, qualified};
 use serde_json::Value;
 
@@ -47,24 +48,32 @@ impl Caller {
     pub(crate) fn require_visible_exchange(&self, name: &str) -> Result<(), Failure> {
         if self.rights.may_see(name) { Ok(()) } else { Err(forbidden(&format!("no grant on exchange {name:?}"))) }
     }
-
-    /// Checks the grants to add or remove a binding. Returns the owner that its destination must have; `None` if any will do.
-    pub(crate) fn require_binding(&self, source: &str, destination: &str) -> Result<Option<String>, Failure> {
-        self.require_on_exchange(Action::Consume, source)?;
-        if self.rights.may(Action::Produce, destination) {
-            return Ok(None);
-        }
-
-        let owner = self.rights.required_owner(destination).map_err(|_| {
-            forbidden(&format!(
-                "a binding to {destination:?} needs a produce grant on it, or its ownership and any grant"
-            ))
-        })?;
-        Ok(owner.map(str::to_owned))
-    }
 }
 
 impl Queue {
+    /// Checks that the caller may add or remove a binding. Returns the owner that its destination must have; `None` if any will do.
+    pub(crate) async fn authorize_binding(
+        &self,
+        caller: &Caller,
+        source: &str,
+        destination: &Destination,
+    ) -> Result<Option<String>, Failure> {
+        caller.require_on_exchange(Action::Consume, source)?;
+
+        let name = destination.name();
+        if !caller.rights.may(Action::Produce, name) {
+            let owner = caller.rights.required_owner(name).map_err(|_| {
+                forbidden(&format!("a binding to {name:?} needs a produce grant on it, or its ownership and any grant"))
+            })?;
+            return Ok(owner.map(str::to_owned));
+        }
+
+        if let Destination::Topic(topic) = destination {
+            self.check_lock(caller, topic).await?;
+        }
+        Ok(None)
+    }
+
     /// Checks the dead-letter route that a topic has after a change. A change of only the exchange or only the key gets the current
     /// value of the other, so that two concurrent changes cannot combine into a route that neither may set.
     pub(crate) async fn authorize_dead_letter_change(

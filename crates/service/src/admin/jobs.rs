@@ -41,6 +41,10 @@ impl Queue {
             })?;
         }
 
+        if !caller.rights.is_admin() {
+            caller.check_lock(&*self.current_catalog().await?, &job.topic)?;
+        }
+
         let operation = AdminOperation::Job(JobChange { job, action, request_id: random_id()? });
         let audit = Audit::from_operation(&caller.rights, &operation);
         let (position, mut response) = typed::<Box<JobResponse>>(self.run_operation(operation, audit).await?)?;

@@ -21,7 +21,7 @@ impl Queue {
     /// `UNKNOWN_EXCHANGE` or `UNKNOWN_TOPIC` if an end is missing; `LINK_CONFLICT` if the topic cannot be bound.
     pub async fn bind(&self, caller: &Caller, source: &str, binding: api::Binding) -> Result<(Position, ()), Failure> {
         let binding = parse(binding)?;
-        let owner = caller.require_binding(source, binding.destination.name())?;
+        let owner = self.authorize_binding(caller, source, &binding.destination).await?;
 
         let is_in_effect = |catalog: &Catalog| {
             catalog.exchanges.get(source).is_some_and(|exchange| exchange.has_binding(&binding))
@@ -50,7 +50,7 @@ impl Queue {
         binding: api::Binding,
     ) -> Result<(Position, ()), Failure> {
         let binding = parse(binding)?;
-        let owner = caller.require_binding(source, binding.destination.name())?;
+        let owner = self.authorize_binding(caller, source, &binding.destination).await?;
 
         let command = ExchangeCommand::Unbind { source: source.to_owned(), binding, owner };
         Ok((self.change_exchange(caller, command).await?.0, ()))

@@ -49,9 +49,10 @@ impl Pipeline {
     /// Opens a session. Returns the subscription's id, which later requests can use before the reply arrives.
     ///
     /// # Errors
-    /// `FORBIDDEN`, options that are too long or not text, or too many subscriptions.
+    /// `FORBIDDEN`, `QUEUE_LOCKED`, options that are too long or not text, or too many subscriptions.
     pub fn subscribe(&mut self, topic: TopicIncarnation, join: Join<'_>, credit: Credit) -> Result<u16, Failure> {
         self.require(Action::Consume, topic)?;
+        self.check_lock(topic)?;
         let Some(subscription) = self.last_subscription.checked_add(1) else {
             let text = "this connection has used all 65535 subscription ids; open a new connection";
             return Err(Failure::new(ErrorCode::GroupAssignmentLimit, text));

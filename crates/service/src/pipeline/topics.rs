@@ -1,12 +1,14 @@
 //! The topics of a pipeline: lookup, declare and delete, and the caller's grants on each.
 
 use mortarmq_calls::{Failure, Reply, Request, Response};
+use mortarmq_shard::names::source_name;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::{DecodeError, ErrorCode};
 
 use super::{OPEN_BYTES_MAX, Pipeline};
 use crate::access::Action;
 use crate::access::audit::Audit;
+use crate::queue::out_of_reach;
 
 /// A topic that the pipeline has returned. The grants are cached, because every publish needs them.
 pub(super) struct Topic {
@@ -81,6 +83,22 @@ impl Pipeline {
             Action::Create | Action::Admin => false,
         };
         if is_allowed { Ok(()) } else { Err(forbidden(action, &topic.name)) }
+    }
+
+    /// Checks the lock of a topic that this pipeline has returned. Apply does so for a queue, but not for its dead letters.
+    pub(super) fn check_lock(&self, topic: TopicIncarnation) -> Result<(), Failure> {
+        let name = &self.topics[&topic].name;
+        if source_name(name).is_none() || self.caller.rights.is_admin() {
+            return Ok(());
+        }
+
+        // The catalog may lag the lookup, and would then miss the lock.
+        let catalog = self.queue.catalog();
+        match catalog.topic(name).filter(|listing| listing.id == topic) {
+            Some(listing) if listing.is_placeholder => Err(out_of_reach(name)),
+            Some(_) => self.caller.check_lock(&catalog, name),
+            None => Err(Failure::new(ErrorCode::UnknownTopic, "the topic was deleted, or is too new for this node")),
+        }
     }
 
     /// Audits a reply, removes the topics that the caller may not see from it, and remembers the others.

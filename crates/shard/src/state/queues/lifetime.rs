@@ -4,9 +4,13 @@
 //!
 //! # Invariants
 //! 1. A topic has a deletion timer exactly if [`State::deletion_due`] returns a time.
+//! 2. A topic's listing is marked as locked exactly if the topic has a lock.
+
+use std::sync::Arc;
 
 use mortarmq_types::{ClusterTime, LeaseTime, MemberId, TopicIncarnation};
 
+use crate::catalog::Listing;
 use crate::outcome::Refusal;
 use crate::queue::QUEUE_GROUP;
 use crate::settings::Setting;
@@ -123,13 +127,18 @@ impl State {
     pub(crate) fn set_lifetime(&mut self, id: TopicIncarnation, lifetime: Lifetime) {
         topic_of(&mut self.topics, id).expect("looked up by the caller").lifetime = lifetime;
         self.retime_deletion(id);
+
+        if lifetime.lock.is_some() && !self.listing(id).is_locked {
+            let listing = Listing { is_locked: true, ..self.listing(id).clone() };
+            Arc::make_mut(&mut self.catalog).list(self.topics[&id].name.clone(), listing);
+        }
     }
 
     pub(crate) fn retime_deletion(&mut self, id: TopicIncarnation) {
         self.deletions.set(id, self.deletion_timer(&self.topics[&id]));
     }
 
-    /// Asserts invariant 1.
+    /// Asserts the invariants.
     pub(crate) fn check_lifetimes(&self) {
         self.deletions.check();
         assert!(
@@ -138,6 +147,7 @@ impl State {
         );
         for (id, topic) in &self.topics {
             assert_eq!(self.deletions.time(*id), self.deletion_timer(topic), "lifetimes, invariant 1: {id}");
+            assert_eq!(self.listing(*id).is_locked, topic.lifetime.lock.is_some(), "lifetimes, invariant 2: {id}");
         }
     }
 
