@@ -3,7 +3,9 @@
 import json
 import os
 import signal
+from base64 import b64encode
 from collections.abc import Callable, Iterator
+from itertools import product
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -13,7 +15,7 @@ import pytest
 from pika.spec import Connection
 
 from harness.nodes import Node, running, token, token_entry
-from support import drain, exists, ready, refused
+from support import drain, exists, get, ready, refused
 from support.frames import Peer
 
 pytestmark = pytest.mark.skipif("AMQP_URL" in os.environ, reason="specific to MortarMQ")
@@ -27,6 +29,7 @@ TOKENS = [
     token_entry("writer", produce=["events"]),
     token_entry("reader", consume=["orders"]),
     token_entry("builder", create=["own*"], consume=["own*"]),
+    token_entry("web", produce=["*"]),
 ]
 
 
@@ -104,7 +107,14 @@ def test_open_node_stays_on_loopback(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("user", "vhost"),
-    [("shop", "/"), ("shop", "sho"), ("shop", "shop:a"), ("reader", "shop"), ("tenants", "ten"), ("admin", "v" * 65)],
+    [
+        ("shop", "/"),
+        ("shop", "sho"),
+        ("shop", "shop:a"),
+        ("reader", "shop"),
+        ("tenants", "ten"),
+        ("admin", "v" * 65),
+    ],
 )
 def test_refused_vhost(log_in: LogIn, user: str, vhost: str) -> None:
     with pytest.raises(pika.exceptions.AMQPConnectionError, match=r"530.*NOT_ALLOWED"):
@@ -175,6 +185,43 @@ def test_only_a_reply_queue_needs_no_grant(secured: Node, log_in: LogIn) -> None
 
     with pytest.raises(AssertionError, match="reserved for AMQP"):
         secured.http("POST", "/v1/topics", {"name": "amq.rabbitmq.reply-to.@1"})
+
+
+# Neither an HTTP header nor a command's argument can hold the zero bytes of the form `header`.
+@pytest.mark.parametrize(
+    ("form", "route"),
+    [*product(["header", "prefix"], ["batch", "exchange", "schedule"]), ("prefix", "produce"), ("prefix", "wire")],
+)
+@pytest.mark.parametrize(("claimed", "stored"), [("admin", None), ("web", "web")])
+def test_user_id_from_other_protocols(
+    secured: Node, channel: Any, queue: str, form: str, route: str, claimed: str, stored: str | None
+) -> None:
+    # Every kind of property precedes `user_id`. These flags and values are valid UTF-8.
+    others = {"headers": {"a": "b"}, "delivery_mode": 2, "priority": 1, "timestamp": 7, "type": "t", "app_id": "app"}
+    encoded = b"".join(pika.BasicProperties(user_id=claimed, **others).encode()).decode()
+    headers = {"mortarmq-amqp": encoded} if form == "header" else {"mortarmq-amqp-bytes": str(len(encoded))}
+    value = "body" if form == "header" else f"{encoded}body"
+    message = {"payload": b64encode(value.encode()).decode(), "payload_encoding": "base64", "headers": headers}
+    login = {"Authorization": f"Bearer {token('web')}"}
+
+    if route == "produce":
+        login["Mortar-Header-mortarmq-amqp-bytes"] = str(len(encoded))
+        secured.http("POST", f"/v1/topics/{queue}/produce", value.encode(), login)
+    elif route == "batch":
+        secured.http("POST", f"/v1/topics/{queue}/produce/batch", {"messages": [message]}, login)
+    elif route == "exchange":
+        channel.queue_bind(queue, "amq.direct")
+        secured.http("POST", "/v1/exchanges/amq.direct/route", {"routing_key": queue, "message": message}, login)
+    elif route == "schedule":
+        secured.http("PUT", f"/v1/topics/{queue}/schedules/s", {"interval_ms": 1000, "message": message}, login)
+    else:
+        (secured.directory / queue).write_text(value)
+        header = f"mortarmq-amqp-bytes={len(encoded)}"
+        secured.rows("pub", queue, "--file", queue, "--header", header, "--token", token("web"))
+
+    _, properties, body = get(channel, queue)
+    channel.queue_delete(queue)
+    assert (properties, body) == (pika.BasicProperties(user_id=stored, **others), b"body")
 
 
 def test_removed_token(secured: Node, log_in: LogIn, channel: Any) -> None:

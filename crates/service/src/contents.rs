@@ -26,8 +26,7 @@ impl<'a> Contents<'a> {
     /// Removes AMQP properties from the start of a value, and hides the keys of blind copies.
     pub fn new(key: &'a [u8], value: &'a [u8], stored: impl Iterator<Item = Header<'a>>) -> Self {
         let mut headers: Vec<_> = stored.collect();
-        let length = headers.iter().rfind(|(name, _)| *name == PROPERTY_BYTES_HEADER.as_bytes());
-        let (_, value) = split_value(value, length.map(|(_, length)| *length));
+        let (_, value) = split_properties(value, headers.iter().copied());
 
         headers.retain(|(name, _)| *name != PROPERTY_BYTES_HEADER.as_bytes() && *name != BCC_HEADER.as_bytes());
         Self { key, value, headers }
@@ -39,6 +38,12 @@ impl<'a> Contents<'a> {
 pub fn stored_body(record: &Record) -> RecordBody<'_> {
     let parsed = RecordBody::parse_stored(record.body(), record.has_headers);
     parsed.expect("P11: the body was valid when it was published, and its checksum matches").0
+}
+
+/// Splits a value into its AMQP properties, which are empty unless they precede the body, and the body.
+pub(crate) fn split_properties<'a>(value: &'a [u8], headers: impl Iterator<Item = Header<'a>>) -> (&'a [u8], &'a [u8]) {
+    let length = headers.filter(|(name, _)| *name == PROPERTY_BYTES_HEADER.as_bytes()).last();
+    split_value(value, length.map(|(_, length)| length))
 }
 
 /// Splits a value into metadata and body, given the header with the metadata's length. Without a valid one, all of it is the body.

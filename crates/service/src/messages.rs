@@ -19,7 +19,6 @@ use mortarmq_types::priority::partition_for;
 use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
 use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
-use crate::access::headers::strip_reserved;
 use crate::access::login::Caller;
 use crate::access::{Action, digest_of};
 use crate::limits::Permit;
@@ -343,12 +342,12 @@ pub(crate) fn encode_bodies(caller: &Caller, publish: &Publish) -> Result<Vec<By
     let encode = |message: &Message| {
         check_times(message.times)?;
 
-        let given = message.headers.iter().map(|(name, value)| (&**name, &**value));
-        let headers = strip_reserved(&caller.rights, given.clone()).unwrap_or_else(|| given.collect());
+        let stored = message.stripped(&caller.rights);
+        let headers: Vec<_> = stored.header_slices().collect();
 
         let mut body = BytesMut::new();
         let headers = (!message.headers.is_empty()).then_some(&*headers);
-        write_body(&mut body, &message.key, headers, &message.value).map_err(|error| invalid(error.to_string()))?;
+        write_body(&mut body, &message.key, headers, &stored.value).map_err(|error| invalid(error.to_string()))?;
         Ok(body.freeze())
     };
     let numbered =

@@ -20,7 +20,6 @@ use tokio::task::JoinSet;
 
 use crate::access::Action;
 use crate::access::audit::Audit;
-use crate::access::headers::strip_reserved;
 use crate::access::login::Caller;
 use crate::messages::Message;
 use crate::queue::Queue;
@@ -44,7 +43,7 @@ impl Queue {
 
         // The search for an occurrence that never comes is too slow for a socket thread, or for the leader's loop.
         let timing = self.schemas.run(move || checked_timing(timing)).await?;
-        let definition = &Arc::new(definition(caller, timing, message)?);
+        let definition = &Arc::new(definition(caller, timing, &message)?);
         let editor = &self.editor(caller, topic).await?;
 
         let attempt = |listing: Arc<Listing>| async move {
@@ -170,7 +169,7 @@ fn checked_timing(mut timing: Timing) -> Result<Timing, Failure> {
     Ok(timing)
 }
 
-fn definition(caller: &Caller, timing: Timing, message: Message) -> Result<Definition, Failure> {
+fn definition(caller: &Caller, timing: Timing, message: &Message) -> Result<Definition, Failure> {
     if message.times.delay_ms != 0 {
         return Err(invalid("a schedule's message cannot have delay_ms; schedule it for the later time"));
     }
@@ -178,10 +177,10 @@ fn definition(caller: &Caller, timing: Timing, message: Message) -> Result<Defin
         return Err(invalid("a schedule's message cannot have an idempotency_key; each occurrence is published once"));
     }
 
-    let given = message.headers.iter().map(|(name, value)| (&**name, &**value));
+    let message = message.stripped(&caller.rights).into_owned();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| invalid("headers must be UTF-8"));
     let mut headers = BTreeMap::new();
-    for (name, value) in strip_reserved(&caller.rights, given.clone()).unwrap_or_else(|| given.collect()) {
+    for (name, value) in message.header_slices() {
         if headers.insert(text(name)?, text(value)?).is_some() {
             return Err(invalid(format!("the header {:?} is given twice", text(name)?)));
         }

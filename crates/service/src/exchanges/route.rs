@@ -12,7 +12,6 @@ use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
 use super::{refused, unknown_exchange};
 use crate::access::Action;
-use crate::access::headers::strip_reserved;
 use crate::access::login::Caller;
 use crate::messages::{Message, check_times, sizes};
 use crate::queue::Queue;
@@ -95,8 +94,8 @@ fn encode_body(caller: &Caller, message: &Message, route: [(&str, &str); 2]) -> 
         return Err(Failure::new(ErrorCode::MalformedPayload, text));
     }
 
-    let given = message.headers.iter().map(|(name, value)| (&**name, &**value));
-    let mut headers = strip_reserved(&caller.rights, given.clone()).unwrap_or_else(|| given.collect());
+    let message = message.stripped(&caller.rights);
+    let mut headers: Vec<_> = message.header_slices().collect();
     headers.extend(route.map(|(name, value)| (name.as_bytes(), value.as_bytes())));
 
     let mut body = BytesMut::new();

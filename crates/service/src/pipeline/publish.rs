@@ -189,12 +189,14 @@ impl NewMessage<'_> {
     }
 }
 
-/// Encodes a body without the headers that its producer may not set; `None` if it has none of them.
+/// Encodes a body without the parts that its producer may not set; `None` if it has none of them.
 fn stripped_body(rights: &Rights, body: &RecordBody<'_>) -> Option<BytesMut> {
-    let headers = strip_reserved(rights, body.headers()?)?;
+    let stripped = strip_reserved(rights, body.headers()?, body.value())?;
+    let headers: Vec<_> = stripped.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+    let value = stripped.value.as_deref().unwrap_or(body.value());
 
     let mut bytes = BytesMut::new();
-    write_body(&mut bytes, body.key(), Some(&headers), body.value()).expect("it is smaller than a valid body");
+    write_body(&mut bytes, body.key(), Some(&headers), value).expect("it is smaller than a valid body");
     Some(bytes)
 }
 
