@@ -15,12 +15,13 @@ import pytest
 from pika.spec import Connection
 
 from harness.nodes import Node, running, token, token_entry
-from support import drain, exists, get, ready, refused
+from support import Consumer, drain, exists, get, ready, refused
 from support.frames import Peer
 
 pytestmark = pytest.mark.skipif("AMQP_URL" in os.environ, reason="specific to MortarMQ")
 
 LogIn = Callable[..., Any]
+REPLY_TO = "amq.rabbitmq.reply-to"
 PASSWORD = "a password for tests"
 TOKENS = [
     token_entry("admin", admin=[]),
@@ -185,6 +186,58 @@ def test_only_a_reply_queue_needs_no_grant(secured: Node, log_in: LogIn) -> None
 
     with pytest.raises(AssertionError, match="reserved for AMQP"):
         secured.http("POST", "/v1/topics", {"name": "amq.rabbitmq.reply-to.@1"})
+
+
+def request_reply(log_in: LogIn, channel: Any) -> tuple[Consumer, str]:
+    """Sends a request to the queue `orders`, and returns the consumer and the address for its reply."""
+    requester = log_in("writer").channel()
+    replies = Consumer(requester, REPLY_TO, auto_ack=True)
+    requester.basic_publish("events", "", b"", pika.BasicProperties(reply_to=REPLY_TO))
+    return replies, get(channel, "orders", auto_ack=True)[1].reply_to
+
+
+def test_reply_address_is_secret(secured: Node, log_in: LogIn, confirming: Any, orders: None) -> None:
+    replies, address = request_reply(log_in, confirming)
+    topics = secured.http("GET", "/v1/topics").body.decode()
+    metrics = secured.http("GET", "/metrics").body.decode()
+    assert address[-32:] not in topics + (secured.directory / "log").read_text()
+    assert REPLY_TO + ".@" not in metrics
+
+    forger = log_in("reader").channel()
+    forger.confirm_delivery()
+    (stored,) = (topic["name"] for topic in json.loads(topics)["topics"] if topic["name"].startswith(REPLY_TO + ".@"))
+    for name in (stored, stored.replace("sha256", "secret"), stored.replace("sha256-", "")):
+        forger.basic_publish("", name, b"forged")
+
+    assert ready(forger, address) == 0
+    forger.basic_publish("", address, b"amqp")
+    secured.http("POST", f"/v1/topics/{address}/produce", b"http")
+    assert [body for _, _, body in replies.take(2)] == [b"amqp", b"http"]
+
+
+def test_unread_replies_are_limited(log_in: LogIn, confirming: Any, orders: None) -> None:
+    _, address = request_reply(log_in, confirming)
+
+    # The requester does not read, but the socket and the broker's buffers take some replies.
+    def send_replies() -> None:
+        for _ in range(30):
+            confirming.basic_publish("", address, bytes(4 << 20))
+
+    with pytest.raises(pika.exceptions.NackError):
+        send_replies()
+
+
+def test_reply_queues_are_limited(log_in: LogIn) -> None:
+    connections = [log_in("reader") for _ in range(2)]
+    for index in range(1024):
+        Consumer(connections[index % 2].channel(), REPLY_TO, auto_ack=True)
+
+    with refused(406, "1024 reply consumers"):
+        Consumer(connections[0].channel(), REPLY_TO, auto_ack=True)
+    Consumer(log_in("writer").channel(), REPLY_TO, auto_ack=True)
+
+    connections[1].close()
+    Consumer(connections[0].channel(), REPLY_TO, auto_ack=True)
 
 
 # Neither an HTTP header nor a command's argument can hold the zero bytes of the form `header`.

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use mortarmq_shard::names::{qualified, vhost_prefix};
+use mortarmq_service::resolve_reply_address;
+use mortarmq_shard::names::{is_reply_queue, qualified, vhost_prefix};
 
 use crate::Exception;
 
@@ -34,7 +35,8 @@ impl Vhost {
     /// The stored name of one of its queues or exchanges.
     #[must_use]
     pub fn qualify(&self, name: &str) -> String {
-        qualified(&self.prefix, name.as_bytes())
+        let stored = qualified(&self.prefix, name.as_bytes());
+        if is_reply_queue(&stored) { resolve_reply_address(&stored).into_owned() } else { stored }
     }
 
     /// Names a queue or exchange in a reply text as RabbitMQ does, because some clients search for that.

@@ -44,6 +44,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Whether every node of the cluster supports calls and the catalog.
     fn is_upgraded(&self) -> bool;
 
+    /// Whether the highest apply version of this build is in force, so that no node of an earlier release remains.
+    fn is_fully_upgraded(&self) -> bool {
+        self.is_upgraded()
+    }
+
     /// Whether the cluster has several shards.
     fn is_sharded(&self) -> bool {
         false

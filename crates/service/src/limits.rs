@@ -39,6 +39,12 @@ enum Identity {
     Address(IpAddr),
 }
 
+impl Identity {
+    fn of(caller: &Caller) -> Self {
+        caller.rights.name().map_or(Self::Address(caller.address), |name| Self::Name(name.to_owned()))
+    }
+}
+
 impl InFlight {
     pub(crate) fn new(kind: &'static str, limit: u32) -> Self {
         Self { kind, limit, counts: Counts::default() }
@@ -51,8 +57,7 @@ impl InFlight {
             return Ok(Permit(None));
         }
         let weight = u32::try_from(messages).unwrap_or(u32::MAX).clamp(1, *limit);
-        let identity =
-            caller.rights.name().map_or(Identity::Address(caller.address), |name| Identity::Name(name.to_owned()));
+        let identity = Identity::of(caller);
         let mut all = lock(counts);
         let count = all.entry(identity.clone()).or_default();
         if *count + weight > *limit {
@@ -61,6 +66,11 @@ impl InFlight {
         }
         *count += weight;
         Ok(Permit(Some((Arc::clone(counts), identity, weight))))
+    }
+
+    /// The total of a caller's permits.
+    pub(crate) fn count(&self, caller: &Caller) -> usize {
+        lock(&self.counts).get(&Identity::of(caller)).map_or(0, |count| *count as usize)
     }
 }
 

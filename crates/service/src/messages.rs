@@ -23,6 +23,7 @@ use crate::access::login::Caller;
 use crate::access::{Action, digest_of};
 use crate::limits::Permit;
 use crate::queue::{Queue, stopping};
+use crate::replies::resolve_reply_address;
 use crate::schemas::in_message;
 
 /// A publish: its messages are stored atomically.
@@ -121,6 +122,7 @@ impl Queue {
         topic: &str,
         publish: &Publish,
     ) -> Result<(Position, Vec<Published>), Failure> {
+        let topic = &*resolve_reply_address(topic);
         caller.require(Action::Produce, topic)?;
         self.refuse_if_stopping()?;
         let _permit = self.produces.admit(caller, publish.messages.len())?;

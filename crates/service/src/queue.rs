@@ -16,6 +16,7 @@ use crate::admin::Slots;
 use crate::backend::Responder;
 use crate::backend::{self, Backend};
 use crate::limits::{InFlight, Limits};
+use crate::replies::REPLY_QUEUES_MAX;
 use crate::schemas::Schemas;
 
 /// The queue service of one node.
@@ -25,6 +26,8 @@ pub struct Queue {
     pub(crate) schemas: Schemas,
     pub(crate) produces: InFlight,
     pub(crate) consumes: InFlight,
+    /// The reply queues that are being created.
+    pub(crate) new_reply_queues: InFlight,
     pub(crate) slots: Slots,
     pub(crate) resend_budget: ResendBudget,
     /// Held during a change of a profile, so that this node's changes do not conflict with each other.
@@ -47,6 +50,7 @@ impl Queue {
             schemas: Schemas::new(),
             produces: InFlight::new("produce", limits.produces_per_identity),
             consumes: InFlight::new("consume", limits.consumes_per_identity),
+            new_reply_queues: InFlight::new("reply queue", REPLY_QUEUES_MAX),
             slots: Slots::new(),
             resend_budget: ResendBudget::default(),
             editing: tokio::sync::Mutex::default(),

@@ -12,6 +12,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 use crate::access::login::Caller;
 use crate::messages::{Publish, check_group, encode_bodies};
 use crate::queue::Queue;
+use crate::replies::resolve_reply_address;
 
 /// The leases that a transaction acks.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +47,7 @@ impl Queue {
         target: &str,
         publish: &Publish,
     ) -> Result<Transacted, Failure> {
+        let target = &*resolve_reply_address(target);
         caller.require_move(acks.topic, target)?;
         check_group(acks.group)?;
         if acks.receipts.is_empty() || acks.receipts.len() + publish.messages.len() > ITEMS_MAX {

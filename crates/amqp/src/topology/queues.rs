@@ -5,7 +5,6 @@ use amq_protocol::protocol::queue::{AMQPMethod, Declare, DeclareOk, Delete, Dele
 use amq_protocol::types::ShortString;
 use mortarmq_calls::{Failure, NewQueue, QueueStatus, Settings};
 use mortarmq_service::{NewTopic, random_id};
-use mortarmq_shard::names::REPLY_QUEUE_PREFIX;
 use mortarmq_shard::{DeleteIf, Profile, Setting};
 use mortarmq_wire::ErrorCode;
 
@@ -38,14 +37,15 @@ impl Topology {
         }
 
         check_unreserved(name)?;
-        let name = if name.is_empty() { random_name("amq.gen-")? } else { name.to_owned() };
+        let name = if name.is_empty() { random_name()? } else { name.to_owned() };
         self.ensure_queue(self.wanted_queue(name, declare)?).await
     }
 
     pub(super) fn reply_queue(&self) -> Result<ExclusiveQueue, Exception> {
-        let name = random_name(REPLY_QUEUE_PREFIX)?;
         let declare = Declare { exclusive: true, auto_delete: true, ..Declare::default() };
-        Ok(self.wanted_queue(name, &declare)?.into_exclusive())
+        // The declaration is stored, so it must not hold the address.
+        let queue = self.wanted_queue(REPLY_TO.to_owned(), &declare)?.into_exclusive();
+        Ok(ExclusiveQueue { name: self.queue.new_reply_address()?, ..queue })
     }
 
     pub(super) async fn find_queue(&self, name: &str) -> Result<FoundQueue, Exception> {
@@ -180,8 +180,8 @@ fn declare_ok(name: &str, ready: u64, consumers: u64) -> TopologyReply {
     TopologyReply::Method(AMQPClass::Queue(AMQPMethod::DeclareOk(reply)))
 }
 
-fn random_name(prefix: &str) -> Result<String, Failure> {
-    Ok(format!("{prefix}{:016x}{:016x}", random_id()?, random_id()?))
+fn random_name() -> Result<String, Failure> {
+    Ok(format!("amq.gen-{:016x}{:016x}", random_id()?, random_id()?))
 }
 
 fn saturate(count: u64) -> u32 {

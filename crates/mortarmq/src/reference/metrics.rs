@@ -28,6 +28,7 @@ dashboard, see [monitoring](../operating/monitoring.md).
 - Only the leader exports the `mortarmq_replication_*` series. For a shard other than 0, they also have the label `shard`.
 - The two `oldest` ages are sampled. They can be low by a quarter or three seconds, and lower after a restart.
 - `metrics_per_partition = false` omits the series with a `partition` label.
+- The queues of AMQP's direct reply-to have no series.
 
 This page is generated from a scrape.
 

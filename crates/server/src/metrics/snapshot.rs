@@ -9,6 +9,7 @@
 
 use mortarmq_admin_api::{ExchangeBalance, ExchangeCounters, GroupStats, LinkBalance, StatsView, TopicStats};
 use mortarmq_shard::DropReason;
+use mortarmq_shard::names::{is_reply_queue, source_name};
 use mortarmq_types::Cause;
 
 use super::series::Series;
@@ -18,7 +19,9 @@ pub(super) fn series(mut shards: Vec<StatsView>, per_partition: bool) -> Vec<Ser
     let mut all = Vec::from(shard_series(&shards));
     all.extend(placement_series(&shards));
 
-    let topics: Vec<_> = shards.iter_mut().flat_map(|shard| shard.topics.drain(..)).collect();
+    let mut topics: Vec<_> = shards.iter_mut().flat_map(|shard| shard.topics.drain(..)).collect();
+    // A reply queue has a random name and may serve a single request, so its series would only fill the monitoring system.
+    topics.retain(|topic| !is_reply_queue(source_name(&topic.topic).unwrap_or(&topic.topic)));
     let links: Vec<_> = shards.iter_mut().flat_map(|shard| shard.links.drain(..)).collect();
     let exchanges: Vec<_> = shards.iter_mut().flat_map(|shard| shard.exchanges.drain(..)).collect();
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mortarmq_node::{Call, FromConnection, Host, Query, StreamInput, UnfinishedCall};
 use mortarmq_service::pipeline::channel::{BacklogBudget, ConnectionReceiver, ConnectionSender, connection_channel};
 use mortarmq_service::{Backend, Responder};
-use mortarmq_shard::Catalog;
+use mortarmq_shard::{APPLY_VERSION_MAX, Catalog};
 use mortarmq_types::{ConnectionId, MonotonicTime, ShardId};
 use tokio::sync::watch;
 
@@ -145,6 +145,10 @@ impl Backend for LoopBackend {
 
     fn is_upgraded(&self) -> bool {
         self.status.is_upgraded.load(Ordering::Relaxed)
+    }
+
+    fn is_fully_upgraded(&self) -> bool {
+        self.status.apply_version.load(Ordering::Relaxed) >= APPLY_VERSION_MAX
     }
 
     fn is_sharded(&self) -> bool {

@@ -79,7 +79,7 @@ impl Pipeline {
     /// Adds a request of a member with a role. The caller chooses its subscription, so do not mix it with [`Self::subscribe`].
     ///
     /// # Errors
-    /// `FORBIDDEN`.
+    /// `FORBIDDEN`, or `QUOTA_EXCEEDED` for too many reply queues.
     pub fn member(&mut self, mut request: MemberRequest) -> Result<(), Failure> {
         let needed = match request.action {
             MemberAction::Join { .. } | MemberAction::CountReady => Some(Action::Consume),
@@ -96,8 +96,15 @@ impl Pipeline {
         if let MemberAction::Lock(queue) = &mut request.action {
             self.caller.require_dead_letter_route(&request.topic, &queue.settings)?;
             queue.owner = self.caller.rights.name().map(str::to_owned);
+
             let topic = request.topic.clone();
+            let mut permit = None;
+            if is_reply_queue(&topic) {
+                permit = self.queue.admit_reply_queue(&self.caller, &topic, &mut queue.settings)?;
+            }
+
             self.push_audited(Request::Member(Box::new(request)), "create topic", &topic);
+            self.open.back_mut().expect("the request was pushed").permit = permit.map(Box::new);
         } else {
             self.push(Request::Member(Box::new(request)), 0);
         }

@@ -26,6 +26,7 @@ use self::topics::Topic;
 use self::validation::Validation;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
+use crate::limits::Permit;
 use crate::queue::Queue;
 
 /// One client's path to the leader. Dropping it releases no lease, so that the client can resume.
@@ -58,6 +59,8 @@ pub struct Pipeline {
 struct OpenRequest {
     bytes: usize,
     audit: Option<Box<Audit>>,
+    /// Counts the reply queue that the request creates.
+    permit: Option<Box<Permit>>,
 }
 
 impl Queue {
@@ -239,7 +242,7 @@ impl Pipeline {
     }
 
     fn await_reply(&mut self, bytes: usize) {
-        self.open.push_back(OpenRequest { bytes, audit: None });
+        self.open.push_back(OpenRequest { bytes, audit: None, permit: None });
         self.open_bytes += bytes;
     }
 
@@ -270,7 +273,7 @@ impl Pipeline {
         match &mut event {
             PipelineEvent::Replies(replies) => {
                 for reply in replies {
-                    let OpenRequest { bytes, audit } = self.open.pop_front().expect("each request gets one reply");
+                    let OpenRequest { bytes, audit, .. } = self.open.pop_front().expect("each request gets one reply");
                     self.open_bytes -= bytes;
                     self.note_topics(reply, audit);
                 }

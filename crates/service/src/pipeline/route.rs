@@ -82,7 +82,7 @@ impl Pipeline {
             return self.caller.require_on_exchange(Action::Produce, route.exchange);
         }
 
-        // Only those who have received a request know the random name of its reply queue.
+        // The adapter derives the name of a reply queue from its address, which only the receivers of a request know.
         let is_allowed = |name: &str| self.caller.rights.may(Action::Produce, name) || is_reply_queue(name);
         match named_topics(route).find(|name| !is_allowed(name)) {
             Some(name) => Err(forbidden(Action::Produce, name)),

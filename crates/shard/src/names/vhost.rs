@@ -65,7 +65,7 @@ pub fn unqualified(name: &str) -> Option<Vec<u8>> {
 /// The start of the names of direct reply-to queues. No topic from before apply version 3 has an `@` in its name.
 pub const REPLY_QUEUE_PREFIX: &str = "amq.rabbitmq.reply-to.@";
 
-/// Whether a stored name is that of a direct reply-to queue. Its random suffix takes the place of grants.
+/// Whether a stored name is that of a direct reply-to queue. A secret takes the place of its grants.
 #[must_use]
 pub fn is_reply_queue(name: &str) -> bool {
     name[prefix_of(name).len()..].starts_with(REPLY_QUEUE_PREFIX)
