@@ -30,6 +30,8 @@ TOKENS = [
     token_entry("writer", produce=["events"]),
     token_entry("reader", consume=["orders"]),
     token_entry("builder", create=["own*"], consume=["own*"]),
+    token_entry("blind", create=["own*"], produce=["own*", "events"]),
+    token_entry("default", consume=["/*"]),
     token_entry("web", produce=["*"]),
 ]
 
@@ -109,6 +111,7 @@ def test_open_node_stays_on_loopback(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("user", "vhost"),
     [
+        ("default", "shop"),
         ("shop", "/"),
         ("shop", "sho"),
         ("shop", "shop:a"),
@@ -131,6 +134,14 @@ def test_vhosts_are_separate(secured: Node, log_in: LogIn, connection: Any, name
     assert not exists(log_in("tenants", "tenant1"), name)
     assert not exists(connection, name)
     assert not exists(connection, f"@shop:{name}")
+
+
+def test_pattern_for_the_default_vhost(secured: Node, log_in: LogIn, queue: str) -> None:
+    log_in("shop", "shop").channel().queue_declare(queue)
+    assert drain(log_in("default").channel(), queue) == []
+
+    topics = secured.http("GET", "/v1/topics", headers={"Authorization": f"Bearer {token('default')}"}).json()["topics"]
+    assert [topic["name"] for topic in topics if queue in topic["name"]] == [queue]
 
 
 def test_least_grants(log_in: LogIn, orders: None) -> None:
@@ -160,6 +171,11 @@ FORBIDDEN: dict[str, tuple[str, Callable[[Any], object]]] = {
     "unbind": ("reader", lambda it: it.queue_unbind("orders", "events")),
     "alternate": ("builder", lambda it: it.exchange_declare("own1", arguments={"alternate-exchange": "events"})),
     "dead_letters": ("builder", lambda it: it.queue_declare("own2", arguments={"x-dead-letter-exchange": "events"})),
+    "unread_alternate": ("blind", lambda it: it.exchange_declare("own4", arguments={"alternate-exchange": "events"})),
+    "unread_dead_letters": (
+        "blind",
+        lambda it: it.queue_declare("own5", arguments={"x-dead-letter-exchange": "events"}),
+    ),
     "exclusive_dead_letters": (
         "builder",
         lambda it: it.queue_declare("own3", exclusive=True, arguments={"x-dead-letter-exchange": ""}),

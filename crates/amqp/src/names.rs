@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use mortarmq_service::access::DEFAULT_VHOST_PATTERN;
 use mortarmq_service::resolve_reply_address;
 use mortarmq_shard::names::{is_reply_queue, qualified, vhost_prefix};
 
@@ -30,6 +31,12 @@ impl Vhost {
     #[must_use]
     pub fn prefix(&self) -> &str {
         &self.prefix
+    }
+
+    /// The grant pattern for all of its names, and no others.
+    #[must_use]
+    pub fn pattern(&self) -> String {
+        if self.prefix.is_empty() { DEFAULT_VHOST_PATTERN.to_owned() } else { format!("{}*", self.prefix) }
     }
 
     /// The stored name of one of its queues or exchanges.

@@ -33,6 +33,9 @@ pub use read::{read_tokens, read_users, without_values};
 /// The name of the root user: the configured user or token that may give the `admin` grant to others.
 pub const ROOT: &str = "admin";
 
+/// The pattern for all names in the vhost `/`. They have no prefix, so `*` would cover the other vhosts too.
+pub const DEFAULT_VHOST_PATTERN: &str = "/*";
+
 /// Delay before a wrong token is rejected, on every listener. It slows down guessing without affecting other clients.
 pub const WRONG_TOKEN_DELAY: Duration = Duration::from_millis(100);
 
@@ -304,8 +307,12 @@ impl Rights {
     }
 }
 
-/// Whether a pattern matches a topic, exactly or by prefix.
+/// Whether a pattern matches a topic, exactly, by prefix or by vhost.
 fn matches(pattern: &str, topic: &str) -> bool {
+    if pattern == DEFAULT_VHOST_PATTERN {
+        return mortarmq_shard::names::prefix_of(topic).is_empty();
+    }
+
     match pattern.strip_suffix('*') {
         Some(beginning) => topic.starts_with(beginning),
         None => pattern == topic,

@@ -31,8 +31,11 @@ export function signOut() {
  */
 export function may(action, topic) {
   /** @type {(pattern: string) => boolean} */
-  const matches = (pattern) =>
-    topic === undefined || (pattern.endsWith("*") ? topic.startsWith(pattern.slice(0, -1)) : topic === pattern);
+  const matches = (pattern) => {
+    if (topic === undefined) return true;
+    if (pattern === "/*") return !/^@.*:/.test(topic);
+    return pattern.endsWith("*") ? topic.startsWith(pattern.slice(0, -1)) : topic === pattern;
+  };
   return identity.admin || identity.grants.some((grant) => grant.action === action && grant.patterns?.some(matches));
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use super::passwords::is_usable;
-use super::{Action, Grant, Token, User};
+use super::{Action, DEFAULT_VHOST_PATTERN, Grant, Token, User};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -113,7 +113,7 @@ pub(crate) fn check_grant(Grant { action, patterns }: &Grant) -> Result<(), Stri
     match patterns.iter().find(|pattern| !is_pattern(pattern)) {
         Some(bad) => Err(format!(
             "invalid pattern {bad:?}: expected 1 to {PATTERN_BYTES_MAX} characters of A-Z a-z 0-9 . _ - @ : ~, optionally \
-             ending in *"
+             ending in *, or {DEFAULT_VHOST_PATTERN} for the vhost /"
         )),
         None => Ok(()),
     }
@@ -121,8 +121,8 @@ pub(crate) fn check_grant(Grant { action, patterns }: &Grant) -> Result<(), Stri
 
 fn is_pattern(pattern: &str) -> bool {
     let name = pattern.strip_suffix('*').unwrap_or(pattern);
-    (1..=PATTERN_BYTES_MAX).contains(&pattern.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@:~".contains(&byte))
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@:~".contains(&byte));
+    (is_name && (1..=PATTERN_BYTES_MAX).contains(&pattern.len())) || pattern == DEFAULT_VHOST_PATTERN
 }
 
 fn digest(hex: &str) -> Option<[u8; 32]> {

@@ -9,8 +9,8 @@ use mortarmq_shard::exchange::Destination;
 use mortarmq_shard::names::{prefix_of, qualified};
 use serde_json::Value;
 
-use crate::access::Action;
 use crate::access::login::{Caller, forbidden};
+use crate::access::{Action, DEFAULT_VHOST_PATTERN};
 use crate::queue::{Queue, no_majority};
 
 impl Caller {
@@ -25,7 +25,7 @@ impl Caller {
         Err(forbidden(&format!("{0} not allowed on exchange {name:?}; it needs a {0} grant", action.word())))
     }
 
-    /// Checks that the caller could itself publish to every place where these settings send a topic's dead letters.
+    /// Checks that the caller could itself consume a topic's dead letters, and publish them wherever these settings send them.
     ///
     /// # Errors
     /// `FORBIDDEN`.
@@ -35,14 +35,22 @@ impl Caller {
             (None, _) => return Ok(()),
             (Some(""), Some(key)) => qualified(prefix_of(topic), key.as_bytes()),
             // Each dead letter then goes to the topics that its own routing keys name.
-            (Some(""), None) => format!("{}*", prefix_of(topic)),
+            (Some(""), None) => match prefix_of(topic) {
+                "" => DEFAULT_VHOST_PATTERN.to_owned(),
+                prefix => format!("{prefix}*"),
+            },
             (Some(exchange), _) => exchange.to_owned(),
         };
 
-        if self.rights.may(Action::Produce, &pattern) {
-            return Ok(());
+        for (action, name) in [(Action::Produce, pattern.as_str()), (Action::Consume, topic)] {
+            if !self.rights.may(action, name) {
+                return Err(forbidden(&format!(
+                    "this dead-letter exchange needs a {} grant on {name:?}",
+                    action.word()
+                )));
+            }
         }
-        Err(forbidden(&format!("this dead-letter exchange needs a produce grant on {pattern:?}")))
+        Ok(())
     }
 
     pub(crate) fn require_visible_exchange(&self, name: &str) -> Result<(), Failure> {

@@ -76,6 +76,8 @@ impl Queue {
 
         caller.require_on_exchange(Action::Create, &definition.name)?;
         if let Some(alternate) = &definition.settings.alternate {
+            // An alternate takes messages out of the exchange, as a binding does.
+            caller.require_on_exchange(Action::Consume, &definition.name)?;
             caller.require_on_exchange(Action::Produce, alternate)?;
         }
 

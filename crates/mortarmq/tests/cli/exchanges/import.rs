@@ -115,3 +115,29 @@ fn export_of_one_vhost() {
     let file = imported(&format!("\u{feff}{text}\r\n"), &["--default-vhost", "v", "--ignore-argument", "x-custom"]);
     assert_eq!(file["topics"]["@v:b"]["max_ready"], 7);
 }
+
+#[test]
+fn subscriber_gets_no_produce_on_queues() {
+    let user = |name, write| json!({"user": name, "vhost": "/", "configure": "^$", "write": write, "read": ".*"});
+    let text = json!({
+        "queues": [{"name": "inbox", "vhost": "/"}, {"name": "events.log", "vhost": "/"}],
+        "exchanges": [{"name": "events", "vhost": "/", "type": "fanout"}],
+        "users": [{"name": "subscriber"}, {"name": "both"}, {"name": "sender"}],
+        "permissions": [
+            user("subscriber", r"^(inbox|amq\.gen.*|events)$"),
+            user("both", "^events"),
+            user("sender", r"^(inbox|amq\.default)$"),
+        ],
+    });
+
+    let done = import(&text.to_string(), &[]);
+    for text in [
+        "users create subscriber --produce events --consume '/*'\n",
+        "user \"subscriber\": --produce inbox is left out",
+        "user \"subscriber\": --produce 'amq.gen*' is left out",
+        "user \"both\": unlike in RabbitMQ, --produce 'events*' also allows publishing to queues",
+        "users create sender --produce inbox",
+    ] {
+        assert!(done.stderr.contains(text), "{text}: {}", done.stderr);
+    }
+}

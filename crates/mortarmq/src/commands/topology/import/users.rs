@@ -4,10 +4,11 @@ use std::fmt::Write as _;
 
 use fancy_regex::Regex;
 use mortarmq_amqp::Vhost;
+use mortarmq_amqp::topology::STANDARD_EXCHANGES;
 use mortarmq_wire::names::{NameKind, check_name};
 
 use super::Report;
-use super::definitions::{Definitions, Permission};
+use super::definitions::{Definitions, Object, Permission};
 use crate::output::shell_word;
 
 /// One command per user. The permissions that it lacks are reported.
@@ -15,15 +16,12 @@ pub(super) fn commands(file: &Definitions, report: &mut Report) -> Vec<String> {
     let mut commands = Vec::new();
     for user in &file.users {
         let permissions = file.permissions.iter().filter(|permission| permission.user == user.name);
-        let mut flags: String = permissions.map(|permission| grant_flags(permission, report)).collect();
+        let mut flags: String = permissions.map(|permission| grant_flags(file, permission, report)).collect();
         if flags.is_empty() {
             flags += " --no-grants";
         }
 
         let subject = format!("user {:?}", user.name);
-        if flags.contains("'*'") && file.vhosts.len() > 1 {
-            report.warn(format!("{subject}: the pattern * also covers the other vhosts"));
-        }
         if !user.limits.is_empty() {
             report.unsupported(&subject, "a user has no limits on connections or channels");
         }
@@ -38,9 +36,10 @@ pub(super) fn commands(file: &Definitions, report: &mut Report) -> Vec<String> {
     commands
 }
 
-fn grant_flags(permission: &Permission, report: &mut Report) -> String {
+fn grant_flags(file: &Definitions, permission: &Permission, report: &mut Report) -> String {
     let Permission { user, vhost, configure, write, read } = permission;
     let subject = super::subject("user", user, Some(vhost));
+    let may_write = |name: &str| Regex::new(write).is_ok_and(|regex| regex.is_match(name).unwrap_or(false));
 
     let mut flags = String::new();
     for (flag, expression) in [("--create", configure), ("--produce", write), ("--consume", read)] {
@@ -49,15 +48,50 @@ fn grant_flags(permission: &Permission, report: &mut Report) -> String {
             continue;
         };
         for pattern in patterns {
+            if flag == "--produce" && !may_write("amq.default") && !keeps_produce(file, permission, &pattern, report) {
+                continue;
+            }
             let _ = write!(flags, " {flag} {}", shell_word(pattern.as_ref()));
         }
     }
 
-    let may_write = |name: &str| Regex::new(write).is_ok_and(|regex| regex.is_match(name).unwrap_or(false));
     if may_write("amq.default") && !may_write("any name") {
         report.warn(format!("{subject}: for the default exchange, add --produce for each queue that it publishes to"));
     }
     flags
+}
+
+/// Decides whether to suggest a `produce` pattern for a user that may not use the default exchange, and warns about it.
+///
+/// In RabbitMQ, such a user can only bind the queues that it may write to. Here the same grant would let it publish to them.
+fn keeps_produce(file: &Definitions, permission: &Permission, pattern: &str, report: &mut Report) -> bool {
+    let Ok(vhost) = Vhost::new(&permission.vhost) else { return false };
+    let start = pattern.strip_suffix('*');
+    let covers = |name: &str| {
+        let stored = vhost.qualify(name);
+        start.map_or(stored == pattern, |start| stored.starts_with(start))
+    };
+    let covers_any = |objects: &[Object]| {
+        objects.iter().any(|object| object.vhost.as_ref() == Some(&permission.vhost) && covers(&object.name))
+    };
+
+    let has_exchange = covers_any(&file.exchanges) || STANDARD_EXCHANGES.iter().any(|(name, _)| covers(name));
+    let has_queue = covers_any(&file.queues) || covers("amq.gen-");
+    let subject = super::subject("user", &permission.user, Some(&permission.vhost));
+    let flag = format!("--produce {}", shell_word(pattern.as_ref()));
+
+    if has_queue && !has_exchange {
+        report.warn(format!(
+            "{subject}: {flag} is left out, because it would allow publishing to queues; to bind a queue that it has \
+             not declared, the user must own it: mortarmq topics set QUEUE owner=USER"
+        ));
+        return false;
+    }
+
+    if has_queue || !has_exchange || start.is_some() {
+        report.warn(format!("{subject}: unlike in RabbitMQ, {flag} also allows publishing to queues that match it"));
+    }
+    true
 }
 
 /// The grant patterns for a regular expression such as `^(orders|jobs\..*)$`, or `None` if it is more complex.
@@ -83,7 +117,7 @@ fn pattern(vhost: &Vhost, branch: &str) -> Option<String> {
     let mut rest = branch.trim_start_matches('^').chars();
     loop {
         match rest.as_str() {
-            "" | ".*" | ".*$" | ".+" | ".+$" if literal.is_empty() => return Some(format!("{}*", vhost.prefix())),
+            "" | ".*" | ".*$" | ".+" | ".+$" if literal.is_empty() => return Some(vhost.pattern()),
             "" | ".*" | ".*$" => return Some(format!("{}*", vhost.qualify(&literal))),
             "$" if !literal.is_empty() => return Some(vhost.qualify(&literal)),
             _ => {}
