@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use mortarmq_calls::refusal::settle_code;
 use mortarmq_calls::{Delivery, Failure, MetadataView, Reply, Response};
+use mortarmq_service::contents::{stored_body, without_blind_copies};
 use mortarmq_shard::{Notice, Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::{MAX_BATCH_ITEMS, WIRE_VERSION};
@@ -90,8 +91,12 @@ pub(crate) fn write_message(
     out: &mut BytesMut,
 ) {
     let record = &delivery.record;
-    let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers)
-        .expect("P11: a record with a valid checksum holds a body that was parsed before it was stored");
+    let mut body = stored_body(record);
+    let visible = without_blind_copies(&body);
+    if let Some(bytes) = &visible {
+        (body, _) = RecordBody::parse_stored(bytes, true).expect("it is a valid body with fewer headers");
+    }
+
     let message = Message {
         subscription_id: subscription,
         topic_id: handle,

@@ -40,6 +40,33 @@ pub fn stored_body(record: &Record) -> RecordBody<'_> {
     parsed.expect("P11: the body was valid when it was published, and its checksum matches").0
 }
 
+/// Encodes a stored body without the keys of its blind copies; `None` if it has none.
+///
+/// [`mortarmq_wire::write_body`] cannot do this, because a dead letter may exceed the limits of a publish.
+#[must_use]
+pub fn without_blind_copies(body: &RecordBody<'_>) -> Option<Vec<u8>> {
+    let headers = body.headers()?;
+    let is_hidden = |(name, _): &Header<'_>| *name == BCC_HEADER.as_bytes();
+    headers.clone().find(is_hidden)?;
+
+    // The key and each header follow their lengths, and the headers their count.
+    let (key, rest) = body.bytes().split_at(2 + body.key().len());
+    let mut rest = &rest[2..];
+    let mut out = [key, &[0; 2]].concat();
+    let mut count = 0_u16;
+    for header @ (name, value) in headers {
+        let encoded = rest.split_off(..1 + name.len() + 2 + value.len()).expect("the body was parsed");
+        if !is_hidden(&header) {
+            out.extend_from_slice(encoded);
+            count += 1;
+        }
+    }
+
+    out[key.len()..][..2].copy_from_slice(&count.to_be_bytes());
+    out.extend_from_slice(rest);
+    Some(out)
+}
+
 /// Splits a value into its AMQP properties, which are empty unless they precede the body, and the body.
 pub(crate) fn split_properties<'a>(value: &'a [u8], headers: impl Iterator<Item = Header<'a>>) -> (&'a [u8], &'a [u8]) {
     let length = headers.filter(|(name, _)| *name == PROPERTY_BYTES_HEADER.as_bytes()).last();
