@@ -1,11 +1,13 @@
 //! `users`: manages the HTTP users that the cluster stores.
 
+mod leftovers;
+
 use mortarmq_admin_api::{Grant, UserView};
 use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, utc};
+use crate::output::{Cell, RowArgs, Rows, utc, warn};
 use crate::password;
 use crate::tokens::{GrantLine, TopicGrantArgs};
 
@@ -34,7 +36,7 @@ pub(crate) enum Command {
     Describe(UserArgs),
     /// Delete a user
     ///
-    /// Prints `deleted`.
+    /// Prints `deleted`, and warns about the topics, exchanges, bindings and schedules that the user leaves behind.
     #[command(after_help = "Examples:\n  mortarmq users delete ada")]
     Delete {
         #[command(flatten)]
@@ -129,8 +131,15 @@ fn describe(args: &UserArgs) -> Result<(), Failure> {
 
 fn delete(args: &UserArgs) -> Result<(), Failure> {
     let route = Route { path: &["v1", "users", &args.name], query: &[] };
-    Admin::new(&args.admin)?.send::<()>(route, Method::Delete)?;
-    print_result("deleted", args.rows)
+    let admin = Admin::new(&args.admin)?;
+    admin.send::<()>(route, Method::Delete)?;
+    print_result("deleted", args.rows)?;
+
+    // The user is deleted, so a failure here must not change the exit code.
+    if let Err(failure) = leftovers::print(&admin, &args.name) {
+        warn(format_args!("cannot list what the user leaves behind: {}", failure.cause()));
+    }
+    Ok(())
 }
 
 fn set_grants(args: &GrantedArgs) -> Result<(), Failure> {

@@ -4,6 +4,9 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
+use serde_json::json;
+
+use crate::http::client::Api;
 use crate::support::{Broker, Done, mortarmq, run_with};
 
 /// A node with one token, which has the admin grant.
@@ -61,6 +64,35 @@ fn a_user_is_created_shown_changed_and_deleted() {
     assert_eq!(node.rows(&["delete", "ada"], ""), "deleted\n");
     assert_eq!(node.status_as("ada:second password"), 401);
     assert!(!node.rows(&["list"], "").contains("ada"));
+}
+
+#[test]
+fn delete_lists_leftovers() {
+    let node = Secured::start();
+    let admin = Api::new(&node.broker.admin_addr).with("authorization", &format!("Bearer {TOKEN}"));
+    let grants = ["create", "produce", "consume"].map(|action| json!({"action": action, "patterns": ["*"]}));
+    let ada = admin.create_user("ada", json!(grants));
+    admin.create_user("bob", json!(grants));
+
+    admin.create("shared", json!({}));
+    admin.post("/v1/exchanges", json!({"name": "events", "type": "fanout"})).expect(201);
+    admin.post("/v1/exchanges/events/bind", json!({"topic": "shared"})).expect(204);
+    ada.create("inbox", json!({}));
+    ada.post("/v1/exchanges", json!({"name": "own", "type": "fanout"})).expect(201);
+    ada.post("/v1/exchanges/events/bind", json!({"topic": "inbox"})).expect(204);
+    let schedule = json!({"interval_ms": 3_600_000, "message": {"payload": 1}});
+    ada.put("/v1/topics/shared/schedules/hourly", schedule).expect(201);
+
+    let done = node.users(&["delete", "ada"], "");
+    assert_eq!((done.code, done.stdout.as_str()), (Some(0), "deleted\n"));
+    let expected = [
+        "  topic inbox",
+        "  exchange own",
+        "  binding from exchange events to topic inbox, key \"\"",
+        "  schedule hourly of topic shared, which keeps publishing",
+    ];
+    assert_eq!(Vec::from_iter(done.stderr.lines().skip(1)), expected);
+    assert_eq!(node.users(&["delete", "bob"], "").stderr, "");
 }
 
 #[test]
