@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use mortarmq_wire::names::{NameKind, check_name};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use crate::output::{note, one_line};
+use crate::output::{one_line, styled_note};
 
 /// The reason why a command ended early or failed.
 #[derive(Debug)]
@@ -161,7 +161,7 @@ impl Failure {
             Self::PipeClosed => ExitCode::SUCCESS,
             Self::Verdict => ExitCode::from(Exit::Failed as u8),
             Self::Logged(exit) => ExitCode::from(exit as u8),
-            told @ Self::Told(_) => told.printed(note).report(),
+            told @ Self::Told(_) => told.printed(styled_note).report(),
         }
     }
 

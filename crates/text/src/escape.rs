@@ -1,11 +1,19 @@
 //! Escaping of untrusted text.
 
-/// Escapes control characters, so that the text stays on one line and cannot inject terminal escape sequences.
+/// Whether printing a character can do more than show it: a control character, a line separator, or a bidirectional control, which
+/// reorders the text around it.
+#[must_use]
+pub fn is_unprintable(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes [unprintable](is_unprintable) characters, so that the text stays on one line and cannot inject terminal escape sequences.
 #[must_use]
 pub fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
+        if is_unprintable(character) {
             line.extend(character.escape_default());
         } else {
             line.push(character);

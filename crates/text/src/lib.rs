@@ -10,5 +10,5 @@ mod lookalike;
 pub mod path;
 pub mod units;
 
-pub use escape::one_line;
+pub use escape::{is_unprintable, one_line};
 pub use lookalike::lookalike_hint;

@@ -106,7 +106,7 @@ fn print(args: &Args, report: &Report) -> Result<(), Failure> {
             let what = format!("a history file changed during the check: {error}");
             Failure::local(what, "run the check again after the writer has finished")
         })?;
-        writeln!(stdout, "{json}")
+        writeln!(stdout, "{}", crate::output::json_for_terminal(json.to_string()))
     } else {
         write!(stdout, "{}", AsText(report))
     };

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mortarmq_amqp::message::PROPERTIES_HEADER;
+use mortarmq_text::is_unprintable;
 use serde_json::Value;
 
 /// One value of a row.
@@ -100,13 +101,14 @@ pub(crate) fn json_line(row: impl IntoIterator<Item = Cell>, columns: &[&str]) -
     format!("{{{}}}\n", fields.join(","))
 }
 
-fn quoted(text: &str) -> String {
+/// A string in JSON, which is also one in TOML.
+pub(super) fn quoted(text: &str) -> String {
     json_for_terminal(Value::from(text).to_string())
 }
 
-/// Escapes DEL and the C1 controls, which JSON allows in a string but terminals act on.
+/// Escapes the unprintable characters that JSON allows in a string: DEL, the C1 controls and the bidirectional controls.
 pub(crate) fn json_for_terminal(json: String) -> String {
-    let is_unsafe = |character| matches!(character, '\x7f'..='\u{9f}');
+    let is_unsafe = |character| character > ' ' && is_unprintable(character);
     if !json.contains(is_unsafe) {
         return json;
     }
@@ -121,7 +123,7 @@ fn escaped(bytes: &[u8], also: impl Fn(char) -> bool) -> String {
                 '\t' => text.push_str("\\t"),
                 '\n' => text.push_str("\\n"),
                 '\\' => text.push_str("\\\\"),
-                other if other.is_control() || also(other) => {
+                other if is_unprintable(other) || also(other) => {
                     let mut buffer = [0; 4];
                     other.encode_utf8(&mut buffer).bytes().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
                 }

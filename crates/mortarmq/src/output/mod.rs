@@ -9,8 +9,10 @@ mod messages;
 mod numbers;
 mod progress;
 mod rows;
+mod toml;
 mod waiting;
 
+pub(crate) use self::toml::toml_for_terminal;
 pub(crate) use cell::{Cell, json_for_terminal, json_line};
 pub(crate) use file::check_not_input;
 pub(crate) use messages::{MessageArgs, MessageRow, Messages};
@@ -20,8 +22,13 @@ pub(crate) use progress::Progress;
 pub(crate) use rows::{RowArgs, Rows};
 pub(crate) use waiting::note_wait;
 
-/// Prints one line on stderr. Write errors are ignored, because they could not be reported anywhere.
-pub(crate) fn note(line: impl std::fmt::Display) {
+/// Prints a note on stderr. Unprintable characters other than its line breaks are escaped.
+pub(crate) fn note(text: impl std::fmt::Display) {
+    styled_note(text.to_string().split('\n').map(one_line).collect::<Vec<_>>().join("\n"));
+}
+
+/// Prints a line on stderr with its escape sequences. Write errors are ignored, because they could not be reported anywhere.
+pub(crate) fn styled_note(line: impl std::fmt::Display) {
     use std::io::Write;
     let _ = writeln!(std::io::stderr(), "{line}");
 }

@@ -22,7 +22,8 @@ Rows go to stdout and everything else to stderr. An error is two lines: the caus
 - A terminal gets an aligned table with a header, color (unless `NO_COLOR` is set) and progress bars. Commands that delete,
   purge, detach or seek ask for confirmation there, unless you pass `--yes`.
 - A pipe gets TSV without a header, flushed after each row. Tab, newline and backslash are escaped as `\t`, `\n` and
-  `\\`, and other control characters and bytes that are not UTF-8 as `\xNN`. A missing value is `-`. The column order is stable.
+  `\\`, and other control characters, bidirectional controls and bytes that are not UTF-8 as `\xNN`. A missing value is `-`.
+  The column order is stable.
 - `--json` prints one object per line, keyed by column. A key or value that is not UTF-8 becomes `key_base64` or
   `value_base64`.
 

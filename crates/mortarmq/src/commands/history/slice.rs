@@ -64,7 +64,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             None => {
                 text.clear();
                 write_marked_line(&mut text, &record, line.mark());
-                stdout.write_all(&text).map_err(Failure::from_stdout)?;
+                let json = crate::output::json_for_terminal(String::from_utf8_lossy(&text).into_owned());
+                stdout.write_all(json.as_bytes()).map_err(Failure::from_stdout)?;
             }
         }
         Ok(())

@@ -13,6 +13,7 @@ use crate::commands::schedules::{self, Spec};
 use crate::commands::schemas;
 use crate::commands::subscribe::DEAD_LETTERS;
 use crate::errors::nearest;
+use crate::output::toml_for_terminal;
 use crate::settings::normalize;
 
 /// Settings by key.
@@ -124,7 +125,8 @@ impl Topology {
     }
 
     pub(super) fn to_toml(&self) -> String {
-        toml::to_string_pretty(self).expect("settings are booleans, strings and integers below 2^63")
+        let text = toml::to_string_pretty(self).expect("settings are booleans, strings and integers below 2^63");
+        toml_for_terminal(text)
     }
 }
 

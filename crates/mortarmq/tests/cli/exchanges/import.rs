@@ -141,3 +141,33 @@ fn subscriber_gets_no_produce_on_queues() {
         assert!(done.stderr.contains(text), "{text}: {}", done.stderr);
     }
 }
+
+#[test]
+fn text_cannot_steer_the_terminal() {
+    let texts = ["a\u{9b}2J", "\"b\"\\\u{202e}", "c\n'\u{2066}"];
+    let bindings = texts
+        .map(|text| json!({"source": "x", "destination": "q", "destination_type": "queue", "arguments": {text: text}}));
+    let definitions = json!({
+        "queues": [{"name": "q"}],
+        "exchanges": [{"name": "x", "type": "headers"}],
+        "bindings": bindings,
+        "users": [{"name": "u"}],
+        "permissions": [{"user": "u", "vhost": "/", "configure": "\u{202e}+", "write": "", "read": ""}],
+    });
+
+    let (_folder, broker) = broker_with_topic(&[]);
+    let converted = import(&definitions.to_string(), &[]);
+    let applied = topology(&broker, "apply", &converted.stdout);
+    let exported = broker.run(&["topology", "export"]);
+    broker.rows(&["pub", "orders", texts[1]]);
+    let [plain, as_json] = [&["peek", "orders"][..], &["peek", "orders", "--json"]].map(|args| broker.run(args));
+
+    for done in [&converted, &applied, &exported, &plain, &as_json] {
+        assert!(done.code == Some(0) && done.stdout.is_ascii() && done.stderr.is_ascii(), "{done:?}");
+    }
+
+    let file = toml::from_str::<Value>(&exported.stdout).unwrap().to_string();
+    for text in texts {
+        assert!(file.contains(&json!({text: text}).to_string()), "{text:?}: {file}");
+    }
+}
