@@ -351,8 +351,6 @@ def test_tls(node: Node, tmp_path: Path) -> None:
 def test_shutdown_confirms_what_it_stores(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
     node = Node(tmp_path, amqp=True)
     with running(node), Peer(node.amqp_url) as peer:
-        # The listeners open a moment before the start is complete, and until then a signal ends the process at once.
-        until(lambda: "ready" in (tmp_path / "log").read_text().splitlines())
         peer.open().call(1, Queue.Declare(queue="kept"), Queue.DeclareOk)
         peer.call(1, Queue.Declare(queue="temporary", exclusive=True), Queue.DeclareOk)
         peer.call(1, Confirm.Select(), Confirm.SelectOk)
@@ -370,6 +368,27 @@ def test_shutdown_confirms_what_it_stores(node: Node, tmp_path: Path, connect: C
         until(node.is_ready)
         assert node.balance("kept")["depth"] == confirmed
         assert not exists(connect(node.amqp_url), "temporary")
+
+
+def test_shutdown_is_graceful_from_the_first_client_on(node: Node, tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True)
+
+    def is_served() -> bool:
+        with suppress(OSError), Peer(node.amqp_url) as peer:
+            peer.send(PROTOCOL_HEADER)
+            return bool(peer.input.read(1))
+        return False
+
+    with ExitStack() as stack:
+        stack.callback(node.kill)
+        for stops in range(1, 6):
+            node.start()
+            until(is_served, interval_s=0)
+            node.send_signal(signal.SIGTERM)
+
+            assert node.process
+            assert node.process.wait(30) == 0
+            assert (tmp_path / "log").read_text().count("finishing requests in flight") == stops
 
 
 @pytest.fixture

@@ -98,6 +98,15 @@ impl Server {
     /// # Source
     /// Failure rules 3, 4 and 10.
     pub fn start(config: Config) -> Result<Running, StartError> {
+        Self::start_with(config, || {})
+    }
+
+    /// As [`Self::start`], and calls `before_listening` after recovery. No client is served until that returns, and the rest of the
+    /// start does not wait for anything.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_with(config: Config, before_listening: impl FnOnce()) -> Result<Running, StartError> {
         // A bad certificate or a port in use must fail the start before anything is modified.
         let certificates = Certificates::read(&config)?;
         let lock = lock(&config)?;
@@ -166,7 +175,7 @@ impl Server {
         let listeners =
             Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits };
         let waited = if has_peers { Ok(()) } else { process.await_leadership(&config, &mut recovery) };
-        let mut addresses = match waited.and_then(|()| listeners.open(alive)) {
+        let mut addresses = match waited.map(|()| before_listening()).and_then(|()| listeners.open(alive)) {
             Ok(addresses) => addresses,
             Err(error) => return Err(process.end_with(error)),
         };

@@ -10,6 +10,7 @@ mod systemd;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Barrier};
 
 use mortarmq_server::{Config, ConfigError, Origin, Running, Server, Source, StartError};
 use tokio::runtime::Runtime;
@@ -143,23 +144,37 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
     Ok(())
 }
 
-/// Starts the node. Returns `None` if a stop signal arrives first, as it can while the node waits for its peers.
+/// Starts the node. Returns `None` if a stop signal arrives before it listens, as it can while the node waits for its peers.
 fn start(config: &Config, runtime: &Runtime, stop: &mut Stop) -> Result<Option<Result<Running, StartError>>, Failure> {
-    let (sender, started) = tokio::sync::oneshot::channel();
-    let config = config.clone();
-    let starting = std::thread::Builder::new().name("start".to_owned()).spawn(move || {
-        // If the receiver is gone, dropping the result stops the node.
-        drop(sender.send(Server::start(config)));
-    });
-    starting.map_err(|error| Failure::local(chain(&error), "raise the thread limit"))?;
-    runtime.block_on(async {
-        tokio::select! {
-            // A node that has started may already have clients, and must stop gracefully.
-            biased;
-            started = started => Ok(started.ok()),
-            () = stop.wanted() => Ok(None),
+    let (sender, recovered) = tokio::sync::oneshot::channel();
+    let may_listen = Arc::new(Barrier::new(2));
+    let starting = std::thread::Builder::new().name("start".to_owned()).spawn({
+        let config = config.clone();
+        let may_listen = Arc::clone(&may_listen);
+        move || {
+            Server::start_with(config, || {
+                // After a signal nobody receives this, and the thread waits here until the process exits.
+                _ = sender.send(());
+                may_listen.wait();
+            })
         }
-    })
+    });
+    let starting = starting.map_err(|error| Failure::local(chain(&error), "raise the thread limit"))?;
+
+    let recovered = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            recovered = recovered => Some(recovered),
+            () = stop.wanted() => None,
+        }
+    });
+    let Some(recovered) = recovered else { return Ok(None) };
+
+    // From here on the node may have clients, so a signal stays pending for the graceful stop.
+    if recovered.is_ok() {
+        may_listen.wait();
+    }
+    Ok(starting.join().ok())
 }
 
 /// Loads the configuration from the file, the environment and the flags.
