@@ -355,7 +355,7 @@ impl<U: Upstream> Channel<U> {
     fn send_requests(&mut self) {
         match self.publisher.send(self.now, &self.config.producers, &mut self.upstream) {
             Ok(count) => self.senders.extend(repeat_n(Sender::Publisher, count)),
-            Err(failure) => self.abort(Exception::internal_error(failure.message)),
+            Err(exception) => self.abort(exception),
         }
 
         let count = self.members.send(self.now, self.config.secret, &mut self.upstream);

@@ -6,8 +6,8 @@ use amq_protocol::protocol::basic;
 use amq_protocol::types::ShortString;
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{NewRoute, RecordSizes, Times};
-use mortarmq_types::ProducerSeq;
+use mortarmq_shard::{NewRoute, RecordSizes, Routed, Times};
+use mortarmq_types::{MonotonicTime, ProducerSeq};
 use mortarmq_wire::RecordBody;
 
 use super::producers::Producer;
@@ -32,6 +32,10 @@ pub(in crate::channel) struct Message {
     pub(super) headers_fit: bool,
     /// Whether another shard may have stored it after an earlier message had failed.
     pub(super) may_be_stored: bool,
+    /// The result that it got then, if any.
+    pub(super) early_result: Option<Routed>,
+    /// The time of its latest attempt, or of the first that may have stored it.
+    pub(super) attempted_at: MonotonicTime,
 }
 
 /// The destination that consecutive messages usually share.
@@ -103,6 +107,8 @@ impl Encoder {
             ttl_ms,
             headers_fit,
             may_be_stored: false,
+            early_result: None,
+            attempted_at: MonotonicTime::ZERO,
         })
     }
 

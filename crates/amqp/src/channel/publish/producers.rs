@@ -46,3 +46,5 @@ impl Producer {
 
 /// The shard remembers an idle stream for ten minutes. The difference is the time left for retries.
 const IDLE_MAX_MS: u64 = 60_000;
+/// How long a shard is certain to recognize a resend. The tenth minute is left for its way there.
+pub(super) const RESEND_MAX_MS: u64 = 540_000;

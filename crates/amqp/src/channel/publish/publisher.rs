@@ -4,6 +4,7 @@
 //! 1. The queued messages have consecutive numbers of one stream. The shard accepts no number after a gap, so a message cannot
 //!    overtake one that has failed. With several shards, that holds only among [related](Message::is_related) messages.
 //! 2. A message that may be stored keeps its number, and is never reported as refused (P2, P3).
+//! 3. Such a message is not sent again once its shard may have forgotten the stream (P3).
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::confirms::Confirms;
 use super::message::Message;
-use super::producers::{Producer, ProducerPool};
+use super::producers::{Producer, ProducerPool, RESEND_MAX_MS};
 use crate::Exception;
 use crate::channel::retry::Retry;
 use crate::channel::{ChannelConfig, Frames, Upstream};
@@ -98,7 +99,7 @@ impl Publisher {
         now: MonotonicTime,
         pool: &ProducerPool,
         upstream: &mut impl Upstream,
-    ) -> Result<usize, Failure> {
+    ) -> Result<usize, Exception> {
         if self.deadline().is_some_and(|due| due <= now) {
             self.flow = Flow::Probing;
         }
@@ -109,12 +110,26 @@ impl Publisher {
             self.retry = Retry::new(now);
         }
 
-        let producer = self.choose_producer(now, pool, upstream).inspect_err(|_| self.discard())?;
+        if self.in_flight == 0 && self.is_too_late(now, 0) {
+            self.discard();
+            return Err(Exception::connection_forced(
+                "unconfirmed publishes may or may not be stored: they have waited too long to be repeated safely",
+            ));
+        }
+
+        let chosen = self.choose_producer(now, pool, upstream).inspect_err(|_| self.discard());
+        let producer = chosen.map_err(|failure| Exception::internal_error(failure.message))?;
         let before = self.in_flight;
         if self.commit.is_some() {
             self.send_commit(&producer, upstream);
         } else {
-            self.send_routes(&producer, upstream);
+            self.send_routes(now, &producer, upstream);
+        }
+
+        for index in before..self.in_flight.min(self.queue.len()) {
+            if !self.may_be_stored(index) {
+                self.queue[index].attempted_at = now;
+            }
         }
         Ok(self.in_flight - before)
     }
@@ -129,10 +144,13 @@ impl Publisher {
     ) -> Result<(), Exception> {
         self.in_flight -= 1;
         if self.flow == Flow::Failed {
-            if result.err().is_none_or(|failure| failure.outcome == Outcome::Unknown)
+            if result.as_ref().err().is_none_or(|failure| failure.outcome == Outcome::Unknown)
                 && let Some(index) = self.failed_window.checked_sub(self.in_flight + 1)
             {
                 self.queue[index].may_be_stored = true;
+                if let Ok(Response::Routed(routed)) = result {
+                    self.queue[index].early_result = Some(routed);
+                }
             }
             return Ok(());
         }
@@ -159,6 +177,14 @@ impl Publisher {
         }
 
         self.unknown = self.unknown.saturating_sub(1);
+        while self.in_flight == 0
+            && self.is_too_late(now, 0)
+            && let Some(routed) = self.queue[0].early_result
+        {
+            self.resolve(now, routed, frames);
+            self.unknown = self.unknown.saturating_sub(1);
+        }
+
         self.flow = Flow::Open;
         self.retry = Retry::new(now);
         self.is_blocked = false;
@@ -185,6 +211,17 @@ impl Publisher {
         self.queue.shrink_to_fit();
     }
 
+    /// Whether an earlier attempt may have stored the message at `index`.
+    fn may_be_stored(&self, index: usize) -> bool {
+        index < self.unknown || self.queue.get(index).is_some_and(|message| message.may_be_stored)
+    }
+
+    /// Whether invariant 3 forbids sending the message at `index`.
+    fn is_too_late(&self, now: MonotonicTime, index: usize) -> bool {
+        self.may_be_stored(index)
+            && self.queue.get(index).is_some_and(|message| now.since_ms(message.attempted_at) >= RESEND_MAX_MS)
+    }
+
     /// Replaces a stream that the shard may forget, if invariant 2 allows it.
     fn choose_producer(
         &mut self,
@@ -208,7 +245,7 @@ impl Publisher {
         Ok(*self.producer.insert(producer))
     }
 
-    fn send_routes(&mut self, producer: &Producer, upstream: &mut impl Upstream) {
+    fn send_routes(&mut self, now: MonotonicTime, producer: &Producer, upstream: &mut impl Upstream) {
         let window = if self.flow == Flow::Probing { 1 } else { WINDOW };
         let is_sharded = upstream.is_sharded();
         let mut keys = Vec::new();
@@ -222,7 +259,7 @@ impl Publisher {
                 let earlier = self.queue.range(..self.in_flight).rev();
                 route.unrelated = earlier.take_while(|other| !other.is_related(message)).count() as u16;
             }
-            if !upstream.has_room() || upstream.route(&route).is_pending() {
+            if self.is_too_late(now, self.in_flight) || !upstream.has_room() || upstream.route(&route).is_pending() {
                 break;
             }
             self.in_flight += 1;
@@ -277,8 +314,7 @@ impl Publisher {
         self.is_blocked |= failure.code == ErrorCode::StorageHighWatermark;
 
         // A refusal describes only this attempt. If the message is stored, those after it may be too.
-        let may_be_stored = self.queue.front().is_some_and(|oldest| oldest.may_be_stored);
-        if failure.outcome == Outcome::Unknown || self.unknown > 0 || may_be_stored {
+        if failure.outcome == Outcome::Unknown || self.may_be_stored(0) {
             failure.outcome = Outcome::Unknown;
             self.unknown = self.unknown.max(self.in_flight + 1);
         }

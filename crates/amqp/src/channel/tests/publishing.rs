@@ -89,6 +89,48 @@ fn a_full_disk_holds_publishes_beyond_the_life_of_their_stream() {
     assert_eq!(rig.frames(), "Ack 1, Ack 2");
 }
 
+/// A channel whose publish `a` waited 700 s for disk space, while another shard gave `b` this answer.
+fn after_a_long_wait(answer: Answer) -> Rig {
+    let mut rig = confirming(&["a", "b"]);
+    rig.reply([DISK_FULL, answer]);
+    rig.publish(&["c"]);
+
+    rig.wait(700_000);
+    assert_eq!(rig.requests(), "a 1.1");
+    rig.reply([STORED]);
+    rig
+}
+
+#[test]
+fn p3_a_stored_publish_is_not_resent_to_a_forgotten_stream() {
+    let mut rig = after_a_long_wait(STORED);
+
+    assert_eq!(rig.requests(), "c 1.3");
+    assert_eq!(rig.frames() + &rig.outputs(), "Ack ..2");
+}
+
+#[test]
+fn p3_an_unknown_publish_is_not_resent_to_a_forgotten_stream() {
+    let mut rig = after_a_long_wait(UNKNOWN);
+
+    assert_eq!(rig.requests(), "");
+    assert_eq!(rig.frames(), "Ack 1");
+    assert_eq!(rig.outputs(), "320, Closed");
+}
+
+#[test]
+fn p3_a_long_publish_timeout_ends_before_the_stream() {
+    let mut rig = confirming(&["a"]);
+    rig.channel.config = Arc::new(ChannelConfig { publish_timeout_ms: 3_600_000, ..ChannelConfig::default() });
+
+    for expected in ["a 1.1", ""] {
+        rig.reply([UNKNOWN]);
+        rig.wait(300_000);
+        assert_eq!(rig.requests(), expected);
+    }
+    assert_eq!(rig.outputs(), "320, Closed");
+}
+
 #[test]
 fn acks_pass_held_publishes_but_methods_wait() {
     let mut rig = Rig::new();
