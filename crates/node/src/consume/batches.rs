@@ -72,8 +72,8 @@ pub(super) fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec
     held
 }
 
-/// Starts reading records that a batch lacks, and returns the ticket.
-pub(super) fn start_read(engine: &mut Engine, batch: &Batch, Missing { first, mut to }: Missing) -> u64 {
+/// Starts reading records that a batch lacks, and returns the ticket and the expected size.
+pub(super) fn start_read(engine: &mut Engine, batch: &Batch, Missing { first, mut to }: Missing) -> (u64, u64) {
     let Batch { mut topic, partition, .. } = *batch;
     let mut max_bytes = READ_BYTES;
     if first.in_dlq {
@@ -85,7 +85,16 @@ pub(super) fn start_read(engine: &mut Engine, batch: &Batch, Missing { first, mu
     }
 
     let job = ReadJob::Records { topic, partition, from: first.seq, to, max_bytes };
-    engine.read(engine.reads.recent().needed_ticket(topic, partition), job)
+    let needed_ticket = engine.reads.recent().needed_ticket(topic, partition);
+    // A read that waits for the segment writer must not hold up the others, whose acks may free the disk.
+    let bytes = if needed_ticket > 0 { 0 } else { read_bytes(batch) };
+    (engine.read(needed_ticket, job), bytes)
+}
+
+/// The size of a batch's next read. A read returns at least one record.
+fn read_bytes(batch: &Batch) -> u64 {
+    let first_bytes = batch.missing_sizes().next().unwrap_or(0);
+    batch.missing_sizes().sum::<u64>().min(READ_BYTES.max(first_bytes))
 }
 
 /// Whether a read from `first` should read ahead: the extra records would reach the path's position, and the missing
@@ -93,13 +102,9 @@ pub(super) fn start_read(engine: &mut Engine, batch: &Batch, Missing { first, mu
 fn reads_ahead(engine: &Engine, batch: &Batch, first: Seq) -> bool {
     let bytes = engine.base.config.read_ahead_bytes;
     let path = engine.base.state().paths.get(&batch.path);
-    let sizes = batch.messages.iter().map(|slot| match slot {
-        Slot::Missing(unread) => u64::from(unread.lease.size_bytes),
-        Slot::Ready(_) | Slot::Unreadable(_) => 0,
-    });
     let position = path.and_then(|path| path.partitions.get(batch.partition.index())).map(PathPartition::position);
     bytes > 0
-        && sizes.sum::<u64>() <= bytes / 4
+        && batch.missing_sizes().sum::<u64>() <= bytes / 4
         && position.is_some_and(|position| position.above(first) <= AHEAD_RECORDS)
         && engine.reads.ahead.has_capacity((batch.path, batch.partition))
 }

@@ -14,7 +14,7 @@ use crate::api::output::ReadResult;
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::consume::batches::{complete, drop_ended, fill, is_shared, ownership_epoch, ready, start_read};
-use crate::consume::sends::{Batch, Pending, Slot, Unread};
+use crate::consume::sends::{Batch, Pending, ReadTurn, Slot, Unread};
 use crate::consume::sessions::SessionKey;
 use crate::engine::Engine;
 use crate::read::Held;
@@ -168,7 +168,7 @@ impl Consumers {
         ticket: u64,
         result: ReadResult,
     ) -> Vec<(DamagedRange, Held)> {
-        let Some(destination) = self.sends.reads.remove(&ticket) else { return Vec::new() };
+        let Some(destination) = self.sends.end_read(ticket) else { return Vec::new() };
         // Sorted by sequence.
         let (mut found, reason): (VecDeque<Stored>, _) = match result {
             ReadResult::Records(records) => {
@@ -228,6 +228,19 @@ impl Consumers {
 
     /// Sends what is ready at the front of a subscription's queue, and starts the read that the next item needs.
     pub(crate) fn advance(&mut self, engine: &mut Engine, destination: Destination) {
+        self.advance_in_turn(engine, destination, self.sends.read_turn());
+    }
+
+    /// Advances the next queue that waits for its turn to read. Returns whether there was one.
+    pub(crate) fn poll_read_turn(&mut self, engine: &mut Engine) -> bool {
+        let next = self.sends.next_turn(|address| engine.connections.is_congested(address));
+        let Some(destination) = next else { return false };
+
+        self.advance_in_turn(engine, destination, ReadTurn::Now);
+        true
+    }
+
+    fn advance_in_turn(&mut self, engine: &mut Engine, destination: Destination, turn: ReadTurn) {
         let (address, subscription) = destination;
         if engine.connections.is_congested(address) || self.sends.is_gated(destination) {
             return;
@@ -244,9 +257,22 @@ impl Consumers {
                     let path = engine.base.state().paths.get(&batch.path);
                     held.push((batch.path, fill(batch, &mut engine.reads, is_shared(path))));
                     if let Some(missing) = batch.missing() {
-                        let ticket = start_read(engine, batch, missing);
+                        // A pull or a call counts its batches, so those stay whole.
+                        if batch.pull.is_none()
+                            && !matches!(address, Address::Call(_))
+                            && let Some(first_part) = batch.take_ready(PART_BYTES)
+                        {
+                            queue.push_front(Pending::Messages(first_part));
+                            continue;
+                        }
+                        if turn == ReadTurn::Later && batch.is_unread() {
+                            self.sends.await_turn(destination);
+                            break;
+                        }
+
+                        let (ticket, bytes) = start_read(engine, batch, missing);
                         batch.read = Some(ticket);
-                        self.sends.reads.insert(ticket, destination);
+                        self.sends.begin_read(ticket, destination, bytes);
                         break;
                     }
 
@@ -337,3 +363,6 @@ impl Consumers {
         self.dispatch_mut().retries.extend(held);
     }
 }
+
+/// The loaded part of a batch that is sent without waiting for the rest: half of a read.
+const PART_BYTES: usize = 512 << 10;

@@ -1,7 +1,10 @@
 //! Per-subscription send queues for leased messages, in lease order. A message whose record is in memory is sent
 //! immediately; the others wait for a read.
+//!
+//! Subscriptions take turns at reading. Otherwise all those of one connection would load their messages before the first
+//! delivery shows that it is congested (failure rule 9).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mortarmq_calls::{Delivery, Failure, Unsent};
 use mortarmq_shard::State;
@@ -16,11 +19,25 @@ use crate::read::unreadable::HeldBack;
 #[derive(Debug, Default)]
 pub(crate) struct Sends {
     queues: BTreeMap<Destination, VecDeque<Pending>>,
-    /// The queue that each in-flight read belongs to, by ticket.
-    pub(super) reads: BTreeMap<u64, Destination>,
+    /// The queue that each in-flight read belongs to, and its part of `reading_bytes`, by ticket.
+    pub(super) reads: BTreeMap<u64, (Destination, u64)>,
+    reading_bytes: u64,
+    /// The queues that wait for their turn to read, oldest first. A congested one keeps its position.
+    turns: VecDeque<Destination>,
+    /// The same queues, for lookup.
+    has_turn: BTreeSet<Destination>,
+    /// Whether a queue in `turns` may belong to a connection that is not congested.
+    has_open_turn: bool,
     /// Subscriptions that are blocked until their SUB response is sent, with the slot of that response. The client does
     /// not know a subscription before then.
     gates: BTreeMap<Destination, u64>,
+}
+
+/// When a queue may start a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadTurn {
+    Now,
+    Later,
 }
 
 /// One item in a subscription's queue.
@@ -120,6 +137,34 @@ impl Batch {
         self.messages.iter().filter_map(lease).map(unsent).collect()
     }
 
+    /// Whether its first record is missing, so that it can wait for a read without holding memory.
+    pub(super) fn is_unread(&self) -> bool {
+        matches!(self.messages.first(), Some(Slot::Missing(_)))
+    }
+
+    /// Splits off the messages at its start that are ready to send, if they have at least `min_bytes`.
+    pub(super) fn take_ready(&mut self, min_bytes: usize) -> Option<Self> {
+        let sizes = self.messages.iter().map_while(|slot| match slot {
+            Slot::Ready(delivery) => Some(delivery.record.body().len()),
+            Slot::Missing(_) | Slot::Unreadable(_) => None,
+        });
+        let count = sizes.clone().count();
+        if sizes.sum::<usize>() < min_bytes {
+            return None;
+        }
+
+        let messages = self.messages.drain(..count).collect();
+        Some(Self { messages, ..*self })
+    }
+
+    /// The sizes of the records that are missing.
+    pub(super) fn missing_sizes(&self) -> impl Iterator<Item = u64> {
+        self.messages.iter().filter_map(|slot| match slot {
+            Slot::Missing(unread) => Some(u64::from(unread.lease.size_bytes)),
+            Slot::Ready(_) | Slot::Unreadable(_) => None,
+        })
+    }
+
     /// The first run of consecutive records that are missing.
     pub(crate) fn missing(&self) -> Option<Missing> {
         let mut missing = self.messages.iter().filter_map(|slot| match slot {
@@ -147,6 +192,45 @@ impl Sends {
     /// The queue of a subscription.
     pub(crate) fn queue_mut(&mut self, destination: Destination) -> Option<&mut VecDeque<Pending>> {
         self.queues.get_mut(&destination)
+    }
+
+    /// Records a read of about this many bytes.
+    pub(super) fn begin_read(&mut self, ticket: u64, destination: Destination, bytes: u64) {
+        self.reads.insert(ticket, (destination, bytes));
+        self.reading_bytes += bytes;
+    }
+
+    /// Forgets a read, and returns the queue that it belongs to.
+    pub(super) fn end_read(&mut self, ticket: u64) -> Option<Destination> {
+        let (destination, bytes) = self.reads.remove(&ticket)?;
+        self.reading_bytes -= bytes;
+        Some(destination)
+    }
+
+    /// The turn of a queue that needs a read now.
+    pub(super) fn read_turn(&self) -> ReadTurn {
+        if self.turns.is_empty() && self.reading_bytes < READING_BYTES_MAX { ReadTurn::Now } else { ReadTurn::Later }
+    }
+
+    /// Makes a queue wait for its turn to read.
+    pub(super) fn await_turn(&mut self, destination: Destination) {
+        self.has_open_turn = true;
+        if self.has_turn.insert(destination) {
+            self.turns.push_back(destination);
+        }
+    }
+
+    /// Takes the queue that may read next, if there is capacity.
+    pub(super) fn next_turn(&mut self, is_congested: impl Fn(Address) -> bool) -> Option<Destination> {
+        if !self.has_open_turn || self.reading_bytes >= READING_BYTES_MAX {
+            return None;
+        }
+
+        let index = self.turns.iter().position(|(address, _)| !is_congested(*address));
+        self.has_open_turn = index.is_some();
+        let destination = self.turns.remove(index?)?;
+        self.has_turn.remove(&destination);
+        Some(destination)
     }
 
     /// Whether anything is queued for a connection.
@@ -224,3 +308,6 @@ impl Sends {
         unsent
     }
 }
+
+/// The reads in flight at which further ones wait: enough to keep a disk busy.
+const READING_BYTES_MAX: u64 = 8 << 20;

@@ -152,7 +152,7 @@ impl Node {
                     None => continue,
                 }
             }
-            if self.close_cut_stream(now) {
+            if self.close_cut_stream(now) || self.consumers.poll_read_turn(&mut self.engine) {
                 continue;
             }
             if let Some(output) = self.poll_links(now) {
