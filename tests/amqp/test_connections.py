@@ -248,17 +248,47 @@ def test_client_that_never_reads(node: Node, peer: Peer) -> None:
     assert "reads too slowly" in (node.directory / "log").read_text()
 
 
-def test_send_budget_covers_all_channels(node: Node, peer: Peer, confirming: Any, queue: str) -> None:
-    channels = 100
-    peer.open(channels)
-    for number in range(1, channels + 1):
-        peer.call(number, Basic.Qos(prefetch_count=1), Basic.QosOk)
-        peer.call(number, Basic.Consume(queue=queue), Basic.ConsumeOk)
+def test_send_budget_covers_all_channels(node: Node, url: str, confirming: Any, queue: str) -> None:
+    with ExitStack() as peers:
+        for _ in range(10):
+            peer = peers.enter_context(Peer(url)).open(channels=2)
+            for number in (1, 2):
+                peer.call(number, Basic.Qos(prefetch_count=1), Basic.QosOk)
+                peer.call(number, Basic.Consume(queue=queue), Basic.ConsumeOk)
 
-    for _ in range(channels):
-        confirming.basic_publish("", queue, bytes(3 * MIB))
-    until(lambda: confirming.queue_declare(queue, passive=True).method.consumer_count == 0, interval_s=1)
+        for _ in range(20):
+            confirming.basic_publish("", queue, bytes(15 * MIB))
+        until(lambda: confirming.queue_declare(queue, passive=True).method.consumer_count < 20, interval_s=1)
     confirming.queue_delete(queue)
+
+
+@pytest.mark.parametrize("channels", [1, 50])
+def test_backlog_of_many_consumers(node: Node, tmp_path: Path, connect: Callable[..., Any], channels: int) -> None:
+    node = Node(tmp_path, amqp=True)
+    with running(node):
+        channel = connect(node.amqp_url).channel()
+        channel.confirm_delivery()
+        queues = [declare(channel) for _ in range(50)]
+        for queue in queues:
+            channel.queue_bind(queue, "amq.fanout")
+        for _ in range(40):
+            channel.basic_publish("amq.fanout", "", bytes(100_000))
+
+        # A restart frees the memory that the publishes took.
+        assert node.process
+        node.send_signal(signal.SIGTERM)
+        assert node.process.wait(30) == 0
+        node.start()
+        until(node.is_ready)
+
+        before = resident_bytes(node)
+        with Peer(node.amqp_url).open(channels) as peer:
+            peer.send(*(method(n % channels + 1, Basic.Consume(queue=queue)) for n, queue in enumerate(queues)))
+            time.sleep(1)
+
+            for _ in range(50 * 40):
+                until(lambda: isinstance(peer.receive(), Basic.Deliver), interval_s=0)
+                assert resident_bytes(node) - before < 80 * MIB
 
 
 def test_node_settings(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
@@ -307,6 +337,50 @@ def test_receive_budget(node: Node, tmp_path: Path) -> None:
         for _ in range(3):
             other.send(publish(1, "", bytes(15 * MIB)))
             other.expect(Basic.Ack)
+
+
+def test_waiting_publishers_share_the_budget(node: Node, tmp_path: Path, connect: Callable[..., Any]) -> None:
+    node = Node(tmp_path, amqp=True, receive_budget_bytes="32MiB", max_delayed_per_partition=1)
+    with running(node), ExitStack() as peers:
+        channel = connect(node.amqp_url).channel()
+        channel.confirm_delivery()
+        full, other = declare(channel), declare(channel)
+        channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        channel.queue_bind(full, "later")
+        delay = pika.BasicProperties(headers={"x-delay": 3_600_000})
+        channel.basic_publish("later", "", b"", delay)
+
+        before = resident_bytes(node)
+        waiting = method(1, Basic.Publish(exchange="later")) + header(1, 0, b"".join(delay.encode()))
+        for _ in range(20):
+            peer = peers.enter_context(Peer(node.amqp_url)).open()
+            peer.socket.settimeout(0.2)
+            with suppress(TimeoutError):
+                peer.send(waiting, publish(1, full, bytes(30_000)) * 300)
+        assert resident_bytes(node) - before < 60 * MIB
+
+        channel.basic_publish("", other, bytes(2 * MIB))
+        node.http("POST", f"/v1/topics/{other}/produce", bytes(MIB))
+        for _ in range(2):
+            channel.basic_ack(channel.basic_get(other)[0].delivery_tag)
+        until(lambda: node.balance(other).get("delivered") == 2)
+
+
+def test_http_bodies_count_toward_the_budget(node: Node, tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True, receive_budget_bytes="32MiB")
+
+    def status() -> int:
+        headers = {"Content-Type": "application/json"}
+        return request(node.ports["http"], "POST", "/v1/topics/absent/produce/batch", b" " * 4 * MIB, headers).status
+
+    with running(node):
+        with Peer(node.amqp_url) as first, Peer(node.amqp_url) as second:
+            for peer in (first, second):
+                peer.open().send(announce(1, "", 15 * MIB))
+                peer.call(2, Channel.Open(), Channel.OpenOk)
+            assert status() == 503
+
+        until(lambda: status() != 503)
 
 
 @pytest.mark.long

@@ -17,6 +17,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bytes::Bytes;
 use mortarmq_calls::{ErrorCode, Failure};
+use mortarmq_service::connection::Share;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -25,11 +26,9 @@ use tokio::time::{Instant, timeout};
 use crate::coding::{Compression, check_transfer_coding};
 use crate::refusal::Refusal;
 
-/// The memory that the bodies of all requests share.
+/// The limits on the copies of bodies. The bodies themselves count toward the receive budget.
 pub(crate) struct Budgets {
-    /// Bodies from [`SMALL_BYTES`] to [`MESSAGE_BYTES`]. Smaller ones are bounded by the connection limit.
-    medium: Budget,
-    /// Larger bodies. Each is copied twice on its way into the log.
+    /// Bodies over [`MESSAGE_BYTES`]. Each is copied twice on its way into the log.
     large: Budget,
     /// Bodies after decompression.
     pub(crate) decoded: Budget,
@@ -71,7 +70,7 @@ pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
 impl Budgets {
     pub(crate) fn new() -> Self {
         let budget = |amount| Budget(Arc::new(Semaphore::new(amount)));
-        Self { medium: budget(128 << 20), large: budget(64 << 20), decoded: budget(32 << 20), decoders: budget(2) }
+        Self { large: budget(64 << 20), decoded: budget(32 << 20), decoders: budget(2) }
     }
 }
 
@@ -79,8 +78,7 @@ impl Budget {
     pub(crate) async fn take(&self, amount: usize) -> Result<OwnedSemaphorePermit, Refusal> {
         let amount = u32::try_from(amount).expect("at most BATCH_BYTES");
         let taken = timeout(BUDGET_WAIT, Arc::clone(&self.0).acquire_many_owned(amount)).await;
-        let text = "too many large request bodies are in progress; nothing was stored: retry";
-        taken.ok().and_then(Result::ok).ok_or_else(|| Refusal::new(ErrorCode::ReadOnlyDegraded, text))
+        taken.ok().and_then(Result::ok).ok_or_else(no_memory)
     }
 }
 
@@ -138,15 +136,15 @@ impl BodyLimit {
     }
 }
 
-/// Reads and decompresses a body, and returns it with its share of a budget.
+/// Reads a body into its share of the receive budget, and decompresses it. The permit covers its copies.
 pub(crate) async fn read(
     headers: &HeaderMap,
     body: &mut Body,
     limit: BodyLimit,
+    share: &mut Share,
     budgets: &Budgets,
 ) -> Result<(RawBody, Option<OwnedSemaphorePermit>), Refusal> {
-    let tiers = [(SMALL_BYTES, MESSAGE_BYTES, &budgets.medium.0), (MESSAGE_BYTES, BATCH_BYTES, &budgets.large.0)];
-    let (raw, permit) = read_in_tiers(headers, body, limit, &tiers).await?;
+    let (raw, permit) = receive(headers, body, limit, share, Some(&budgets.large)).await?;
 
     // A batch is decompressed where it is parsed, because its share of the budget depends on both.
     if limit.kept < BATCH_BYTES
@@ -166,7 +164,7 @@ pub(crate) async fn read(
     Ok((raw, permit))
 }
 
-/// Reads a body for another protocol over HTTP. A large one is returned with its share of `budget`, one permit per byte.
+/// Reads a body for another protocol over HTTP. It counts toward the receive budget until `share` is dropped.
 ///
 /// # Errors
 /// The body is larger than `max_bytes`, is compressed or arrives too slowly, or the budget stays full.
@@ -174,16 +172,15 @@ pub async fn read_body(
     headers: &HeaderMap,
     body: &mut Body,
     max_bytes: usize,
-    budget: &Arc<Semaphore>,
-) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Failure> {
+    share: &mut Share,
+) -> Result<Bytes, Failure> {
     if check_transfer_coding(headers).is_err() || !matches!(Compression::from_headers(headers), Ok(None)) {
         let text = "unsupported Content-Encoding or Transfer-Encoding: send the body uncompressed";
         return Err(Failure::new(ErrorCode::MalformedPayload, text));
     }
 
-    let (raw, permit) =
-        read_in_tiers(headers, body, BodyLimit::at_most(max_bytes), &[(SMALL_BYTES, max_bytes, budget)]).await?;
-    Ok((raw.0.ok_or_else(|| too_large(ErrorCode::TooLarge, max_bytes))?, permit))
+    let (raw, _) = receive(headers, body, BodyLimit::at_most(max_bytes), share, None).await?;
+    Ok(raw.0.ok_or_else(|| too_large(ErrorCode::TooLarge, max_bytes))?)
 }
 
 /// Discards the body of a rejected request of another protocol over HTTP, so that its client sees the response.
@@ -200,12 +197,13 @@ pub fn finish_response(response: &mut Response, unread: &Body) {
     }
 }
 
-/// Reads a body. Each tier is a range of sizes, with the budget that such a body draws on.
-async fn read_in_tiers(
+/// Reads a body. With `large`, one over [`MESSAGE_BYTES`] also needs a permit of that budget.
+async fn receive(
     headers: &HeaderMap,
     body: &mut Body,
     limit: BodyLimit,
-    tiers: &[(usize, usize, &Arc<Semaphore>)],
+    share: &mut Share,
+    large: Option<&Budget>,
 ) -> Result<(RawBody, Option<OwnedSemaphorePermit>), Refusal> {
     if body.is_end_stream() {
         return Ok((RawBody(Some(Bytes::new())), None));
@@ -229,23 +227,36 @@ async fn read_in_tiers(
         let before = received;
         received += chunk.len();
         if received > limit.kept {
-            (kept, permit) = (Err(None), None);
+            kept = Err(None);
         }
+
         // A body draws on a budget only once it has shown its size, and then for all of it, so that waits cannot deadlock.
-        for &(from, to, budget) in tiers {
-            if let (Ok(bytes), true) = (&mut kept, before <= from && from < received) {
-                let size = declared.unwrap_or(to).min(to);
-                match Budget(Arc::clone(budget)).take(size).await {
-                    Ok(taken) => {
-                        bytes.reserve_exact(size.saturating_sub(bytes.len()));
-                        permit = Some(taken);
-                    }
-                    Err(refusal) => (kept, permit) = (Err(Some(refusal)), None),
-                }
+        let size = declared.unwrap_or(limit.kept);
+        if let Ok(bytes) = &mut kept
+            && (before..received).contains(&SMALL_BYTES)
+        {
+            let size = if large.is_some() { size.min(MESSAGE_BYTES) } else { size };
+            match timeout(BUDGET_WAIT, share.reserve(size)).await {
+                Ok(()) => bytes.reserve_exact(size.saturating_sub(bytes.len())),
+                Err(_) => kept = Err(Some(no_memory())),
             }
         }
+        if let (Ok(bytes), Some(large)) = (&mut kept, large)
+            && (before..received).contains(&MESSAGE_BYTES)
+        {
+            permit = large.take(size).await.ok();
+            if permit.is_some() && share.try_resize(size) {
+                bytes.reserve_exact(size.saturating_sub(bytes.len()));
+            } else {
+                kept = Err(Some(no_memory()));
+            }
+        }
+
         if let Ok(bytes) = &mut kept {
             bytes.extend_from_slice(&chunk);
+        } else {
+            permit = None;
+            share.release();
         }
     }
 
@@ -291,6 +302,13 @@ async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, axum::Error> {
         *body = Body::empty();
     }
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
+fn no_memory() -> Refusal {
+    Refusal::new(
+        ErrorCode::ReadOnlyDegraded,
+        "too many large request bodies are in progress; nothing was stored: retry",
+    )
 }
 
 pub(crate) fn too_large(code: ErrorCode, limit: usize) -> Refusal {

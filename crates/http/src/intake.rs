@@ -15,6 +15,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use mortarmq_service::connection::Share;
 use mortarmq_service::{Caller, Credentials, Queue};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -82,21 +83,28 @@ pub(crate) async fn check(
     response
 }
 
-/// Reads the body into the request's extensions, and returns its share of a budget.
+/// Reads the body into the request's extensions, and returns its shares of the budgets.
 async fn read_body(
     api: &Api,
     parts: &mut Parts,
     body: &mut Body,
     limit: BodyLimit,
-) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
+) -> Result<(Share, Option<OwnedSemaphorePermit>), Refusal> {
+    let name = parts.extensions.get::<Caller>().and_then(|caller| caller.rights.name());
+    let mut share = api.queue.share("http", name, address_of(parts));
+
     let has_body = !body.is_end_stream();
-    let (bytes, permit) = body::read(&parts.headers, body, limit, &api.budgets).await?;
+    let (bytes, permit) = body::read(&parts.headers, body, limit, &mut share, &api.budgets).await?;
     parts.extensions.insert(bytes);
     // The credential may have been revoked while the body arrived.
     if has_body && let Some(caller) = parts.extensions.get_mut::<Caller>() {
         *caller = api.queue.refresh(caller).await?;
     }
-    Ok(permit)
+    Ok((share, permit))
+}
+
+fn address_of(parts: &Parts) -> IpAddr {
+    parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address)
 }
 
 async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Result<(), Box<Response>> {
@@ -106,7 +114,7 @@ async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Re
     }
     // Health probes have no credentials. An unknown path needs them, so that anonymous clients cannot probe for routes.
     if !matches!(route, "/healthz" | "/readyz") {
-        let address = parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address);
+        let address = address_of(parts);
         let caller = login(&api.queue, &parts.headers, address).await.map_err(Refusal::into_response)?;
         parts.extensions.insert(caller);
         if let Some(Authenticated(flag)) = parts.extensions.get() {

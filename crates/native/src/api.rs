@@ -8,7 +8,6 @@ use mortarmq_service::Queue;
 use mortarmq_shard::NodeAddresses;
 use mortarmq_types::NodeId;
 use mortarmq_wire::{ErrorCode, Op};
-use tokio::sync::Semaphore;
 
 use crate::connection::deadlines::Timeouts;
 
@@ -29,8 +28,6 @@ pub struct Config {
     pub client_address: SocketAddr,
     /// The longest that a PULL waits.
     pub poll_max_wait_ms: u16,
-    /// The memory for large frames that are being received.
-    pub receive_budget: Arc<Semaphore>,
     /// The connection timeouts.
     pub timeouts: Timeouts,
 }

@@ -45,11 +45,12 @@ impl FrameStream {
         Self { stream, web: Some(Box::new(WebSocket::new(origins))) }
     }
 
-    /// Polls for the I/O in `interest`. Space for one read is reserved in `into` only once the stream is readable.
+    /// Polls for the I/O in `interest`. `room_bytes` are reserved in `into` only once the stream is readable.
     pub(crate) fn poll_io(
         &mut self,
         context: &mut Context<'_>,
         interest: Interest,
+        room_bytes: usize,
         into: &mut BytesMut,
     ) -> Poll<IoEvent> {
         if interest.write
@@ -61,14 +62,14 @@ impl FrameStream {
             return Poll::Pending;
         }
         let Some(web) = &mut self.web else {
-            return self.stream.poll_read_buf(context, READ_BYTES, into).map(IoEvent::Read);
+            return self.stream.poll_read_buf(context, room_bytes, into).map(IoEvent::Read);
         };
         if !web.is_readable()
             && let Err(error) = ready!(self.stream.poll_readable(context))
         {
             return Poll::Ready(IoEvent::Read(Err(error)));
         }
-        into.reserve(READ_BYTES);
+        into.reserve(room_bytes);
         Poll::Ready(IoEvent::Read(web.read(&mut self.stream, into)))
     }
 
@@ -114,6 +115,3 @@ impl FrameStream {
         Ok(self.stream)
     }
 }
-
-/// The size of one read, unless a frame is larger: enough for many small publishes, but cheap for an idle connection.
-pub(crate) const READ_BYTES: usize = 64 << 10;

@@ -11,7 +11,7 @@ use mortarmq_service::{Backend, Limits, Queue, Responder};
 use mortarmq_shard::{Catalog, NodeAddresses};
 use mortarmq_types::{ConnectionId, MonotonicTime, NodeId, Position, ShardId};
 use mortarmq_wire::{ErrorCode, Op};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::session::{Session, Stage};
 use crate::{Api, Config, Process, Timeouts, responses};
@@ -34,7 +34,6 @@ pub(crate) fn session() -> (Session, Arc<FakeNode>) {
         cluster_id: [0; 16],
         client_address: ([127, 0, 0, 1], 7188).into(),
         poll_max_wait_ms: 0,
-        receive_budget: Arc::new(Semaphore::new(0)),
         timeouts: Timeouts::PROTOCOL,
     };
 

@@ -77,7 +77,7 @@ pub struct Config {
     pub http_allowed_hosts: Vec<String>,
     /// Whether the node requires no credentials and still serves any address and any host.
     pub allow_anonymous: bool,
-    /// The limits per identity.
+    /// The limits on requests in flight.
     pub limits: mortarmq_service::Limits,
     pub data_dir: PathBuf,
     /// The directory that the file names, if only the same path in the working directory holds data.
@@ -123,11 +123,6 @@ pub struct Config {
     pub max_pending_bytes: u64,
     /// The connection limit of each listener.
     pub max_connections: u32,
-    /// The memory shared by all partially received frames above 64 KiB.
-    ///
-    /// # Units
-    /// Bytes.
-    pub receive_budget_bytes: u64,
     /// The memory shared by all deliveries queued for slow consumers; exceeding it causes SLOW_CONSUMER. Not
     /// configurable: it is far above every default window.
     ///
@@ -356,6 +351,7 @@ impl Settings {
             limits: mortarmq_service::Limits {
                 produces_per_identity: count("max_produces_per_identity"),
                 consumes_per_identity: count("max_consumes_per_identity"),
+                receive_budget_bytes: value("receive_budget_bytes").number(),
             },
             ws_origins: value("ws_origins").origins(),
             listen_admin: address("listen_admin")?,
@@ -374,7 +370,6 @@ impl Settings {
             publish_timeout_ms: value("publish_timeout_ms").number(),
             max_pending_bytes: value("max_pending_bytes").number(),
             max_connections: count("max_connections"),
-            receive_budget_bytes: value("receive_budget_bytes").number(),
             send_budget_bytes: SEND_BUDGET_BYTES,
             timeouts: Timeouts::PROTOCOL,
             tokens,

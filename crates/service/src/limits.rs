@@ -10,13 +10,15 @@ use mortarmq_wire::ErrorCode;
 use crate::access::login::Caller;
 use crate::queue::lock;
 
-/// The limits per identity. A batch counts as its number of messages, and 0 means no limit.
+/// The limits on requests in flight. A batch counts as its number of messages, and 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// Publishes in flight.
     pub produces_per_identity: u32,
     /// Receives in flight.
     pub consumes_per_identity: u32,
+    /// The memory for the unanswered input of all connections.
+    pub receive_budget_bytes: u64,
 }
 
 /// Counts toward an identity's limit until it is dropped.
@@ -34,14 +36,18 @@ type Counts = Arc<Mutex<HashMap<Identity, u32>>>;
 
 /// A credential's name, or the client's address if no credentials are required.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Identity {
+pub(crate) enum Identity {
     Name(String),
     Address(IpAddr),
 }
 
 impl Identity {
+    pub(crate) fn new(name: Option<&str>, address: IpAddr) -> Self {
+        name.map_or(Self::Address(address), |name| Self::Name(name.to_owned()))
+    }
+
     fn of(caller: &Caller) -> Self {
-        caller.rights.name().map_or(Self::Address(caller.address), |name| Self::Name(name.to_owned()))
+        Self::new(caller.rights.name(), caller.address)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::access::Access;
 use crate::admin::Slots;
 use crate::backend::Responder;
 use crate::backend::{self, Backend};
+use crate::connection::ReceiveBudget;
 use crate::limits::{InFlight, Limits};
 use crate::replies::REPLY_QUEUES_MAX;
 use crate::schemas::Schemas;
@@ -29,6 +30,7 @@ pub struct Queue {
     /// The reply queues that are being created.
     pub(crate) new_reply_queues: InFlight,
     pub(crate) slots: Slots,
+    pub(crate) receive_budget: Arc<ReceiveBudget>,
     pub(crate) resend_budget: ResendBudget,
     /// Held during a change of a profile, so that this node's changes do not conflict with each other.
     pub(crate) editing: tokio::sync::Mutex<()>,
@@ -52,6 +54,7 @@ impl Queue {
             consumes: InFlight::new("consume", limits.consumes_per_identity),
             new_reply_queues: InFlight::new("reply queue", REPLY_QUEUES_MAX),
             slots: Slots::new(),
+            receive_budget: Arc::new(ReceiveBudget::new(limits.receive_budget_bytes)),
             resend_budget: ResendBudget::default(),
             editing: tokio::sync::Mutex::default(),
             synced_at: Mutex::default(),

@@ -8,7 +8,6 @@ use axum::http::request::Parts;
 use mortarmq_admin_api::MessageId;
 use mortarmq_service::Queue;
 use mortarmq_shard::MessageLocation;
-use tokio::sync::Semaphore;
 
 use crate::key::KeySecret;
 use crate::names::ACCOUNT;
@@ -41,9 +40,6 @@ pub trait Process: Send + Sync + 'static {
 
     /// Whether the listener requires TLS.
     fn has_tls(&self) -> bool;
-
-    /// The memory that large request bodies share, one permit per byte.
-    fn body_budget(&self) -> &Arc<Semaphore>;
 
     /// Whether a node without credentials serves the host that this request names.
     fn serves_host(&self, request: &Parts) -> bool;

@@ -86,13 +86,14 @@ impl Exchange<'_> {
                 return Err(delayed(error).await);
             }
         };
+        let address = parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address);
         // The body counts toward the budget until the response is ready.
-        let (body, _budget) = read_body(&parts.headers, body, BODY_BYTES_MAX, api.process.body_budget()).await?;
+        let mut share = api.queue.share("sqs", signature.as_ref().map(|signature| &*signature.key_id), address);
+        let body = read_body(&parts.headers, body, BODY_BYTES_MAX, &mut share).await?;
         let rights = match authenticate(api, parts, &body, signature.as_ref()) {
             Ok(rights) => rights,
             Err(error) => return Err(delayed(error).await),
         };
-        let address = parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address);
         let (input, queue_in_path) = match protocol {
             Protocol::Json => (json::parse(&body)?, ""),
             Protocol::Query => {

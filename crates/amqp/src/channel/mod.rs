@@ -215,6 +215,11 @@ impl<U: Upstream> Channel<U> {
         self.transaction.as_ref().map_or(0, |transaction| transaction.held_bytes)
     }
 
+    /// Whether its open [`Output::Topology`] looks up the queue of a new consumer.
+    pub(crate) const fn is_starting_consumer(&self) -> bool {
+        matches!(self.lookup, Some(Lookup::Consume(..)))
+    }
+
     /// Whether its publishes wait for disk space.
     pub const fn is_blocked(&self) -> bool {
         self.publisher.is_blocked()

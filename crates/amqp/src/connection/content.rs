@@ -20,6 +20,8 @@ pub(super) struct Assembler {
 pub(crate) struct Incomplete {
     pub(crate) received_bytes: usize,
     pub(crate) missing_bytes: usize,
+    /// Whether it is more than one message, so that its size can still grow.
+    pub(crate) is_divided: bool,
 }
 
 /// The result of a content frame.
@@ -49,8 +51,8 @@ enum Next {
 }
 
 impl Assembler {
-    pub(super) const fn incomplete(&self) -> Incomplete {
-        self.incomplete
+    pub(super) fn incomplete(&self) -> Incomplete {
+        Incomplete { is_divided: self.messages.len() > 1, ..self.incomplete }
     }
 
     /// Checks that a method does not interrupt a publish.

@@ -215,7 +215,22 @@ impl<A: Account> Connection<A> {
     ///
     /// A full writer alone does not stop the input: a single-threaded client may have to finish a publish before it reads again.
     pub(crate) fn is_overrun(&self) -> bool {
-        self.full_at.is_some_and(|full_at| self.writer.end() - full_at > REPLY_BYTES_MAX)
+        self.reply_bytes() > REPLY_BYTES_MAX
+    }
+
+    /// The output that was added since the writer became full. Deliveries wait elsewhere by then.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        self.full_at.map_or(0, |full_at| (self.writer.end() - full_at) as usize)
+    }
+
+    /// The memory of the unanswered input and the unread replies.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.channels.load().held_bytes + self.reply_bytes()
+    }
+
+    /// Whether the handshake is over, and closing has not begun.
+    pub(crate) fn is_open(&self) -> bool {
+        self.stage == Stage::Open
     }
 
     /// Whether the socket must stay open.
@@ -228,13 +243,19 @@ impl<A: Account> Connection<A> {
         !self.needs_socket() && self.channels.is_empty()
     }
 
-    /// The messages and transactions that only further input can complete.
-    pub(crate) fn incomplete(&self) -> Incomplete {
-        let mut incomplete = self.assembler.incomplete();
-        if self.stage == Stage::Open {
-            incomplete.received_bytes += self.channels.load().transaction_bytes;
+    /// The messages and transactions that only further input can complete, with a partial frame of `payload_bytes`.
+    pub(crate) fn incomplete(&self, payload_bytes: usize) -> Incomplete {
+        if !self.is_open() {
+            return Incomplete::default();
         }
-        incomplete
+
+        let messages = self.assembler.incomplete();
+        let transaction_bytes = self.channels.load().transaction_bytes;
+        Incomplete {
+            received_bytes: messages.received_bytes + transaction_bytes,
+            missing_bytes: messages.missing_bytes.max(payload_bytes),
+            is_divided: messages.is_divided || transaction_bytes > 0,
+        }
     }
 
     /// Frees the buffers that are empty.
@@ -319,4 +340,4 @@ const LOCKS: u16 = 0;
 /// The unanswered input at which reading pauses. Up to there, acks pass publishes that wait for disk space.
 const HELD_BYTES_MAX: usize = 8 << 20;
 /// The replies that may queue up after a full writer's deliveries.
-const REPLY_BYTES_MAX: u64 = 4 << 20;
+const REPLY_BYTES_MAX: usize = 4 << 20;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use mortarmq_service::pipeline::channel::SharedBacklog;
 use mortarmq_service::{Caller, Credentials, Pipeline, Queue};
 use mortarmq_wire::ErrorCode;
 
@@ -16,6 +17,8 @@ use crate::topology::Topology;
 pub(super) struct Client {
     queue: Arc<Queue>,
     caller: Caller,
+    /// The deliveries that wait for its socket, on all channels.
+    pub(super) backlog: Arc<SharedBacklog>,
 }
 
 impl Client {
@@ -29,7 +32,11 @@ impl Client {
             _ => Exception::connection_forced(failure.message),
         })?;
 
-        Ok(Self { queue, caller })
+        Ok(Self { queue, caller, backlog: Arc::default() })
+    }
+
+    pub(super) fn name(&self) -> Option<&str> {
+        self.caller.rights.name()
     }
 
     pub(super) fn is_revoked(&self) -> bool {

@@ -1,12 +1,10 @@
 //! Keeps a connection within the memory budgets that all connections share (failure rule 9).
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 
-use mortarmq_service::connection::Reservation;
+use mortarmq_service::connection::Share;
 use mortarmq_types::MonotonicTime;
-use tokio::sync::Semaphore;
 
 use super::account::Client;
 use crate::Exception;
@@ -14,44 +12,43 @@ use crate::connection::{BODY_BYTES_MAX, Connection, Incomplete};
 
 /// A connection's use of the receive budget.
 pub(super) struct Budgets {
-    reservation: Reservation,
+    pub(super) share: Share,
+    /// Whether reading waits for the receive budget.
+    is_paused: bool,
     /// While others wait for the reservation: the start of the current measurement, and the bytes received until then.
     measured_from: Option<(MonotonicTime, u64)>,
 }
 
 impl Budgets {
-    pub(super) fn new(receive_budget: Arc<Semaphore>) -> Self {
-        Self { reservation: Reservation::new(receive_budget), measured_from: None }
+    pub(super) const fn new(share: Share) -> Self {
+        Self { share, is_paused: false, measured_from: None }
     }
 
-    pub(super) fn has_reservation(&self) -> bool {
-        self.reservation.reserved_bytes().is_some()
-    }
-
-    /// Reserves the memory for incomplete input. A single message waits for all of it at its start, and so never fails.
-    /// Interleaved messages and transactions can need more later.
-    pub(super) fn reserve(
-        &mut self,
-        Incomplete { received_bytes, missing_bytes }: Incomplete,
-    ) -> Result<(), Exception> {
-        let total_bytes = received_bytes + missing_bytes;
-        if received_bytes <= ONE_READ_BYTES {
-            self.reservation.reserve(total_bytes.min(BODY_BYTES_MAX + ONE_READ_BYTES));
-            return Ok(());
+    /// Charges what the connection holds to the receive budget. `payload_bytes` is the size of the frame that has partly arrived.
+    /// Returns whether that has closed the connection.
+    pub(super) fn update(&mut self, connection: &mut Connection<Client>, payload_bytes: usize) -> bool {
+        self.share.hold(connection.held_bytes());
+        if self.reserve(connection.incomplete(payload_bytes)) {
+            return false;
         }
 
-        let bytes = self.reservation.reserved_bytes().unwrap_or(0).clamp(received_bytes, total_bytes);
-        if self.reservation.is_waiting() || self.reservation.try_resize(bytes) {
-            return Ok(());
-        }
-        Err(Exception::resource_error(
+        connection.close(&Exception::resource_error(
             "no memory for incomplete messages and transactions; retry with fewer at a time, or raise receive_budget_bytes",
-        ))
+        ));
+        true
     }
 
-    /// Is ready unless reading must wait for the reservation.
-    pub(super) fn poll_reserved(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        pin!(self.reservation.granted()).poll(context)
+    /// Whether the connection may read. If the budget forbids it, the task is woken when that changes.
+    pub(super) fn poll_input(&mut self, context: &Context<'_>, connection: &Connection<Client>) -> bool {
+        // The frames of the handshake are not kept, and those after a close are discarded.
+        if !connection.is_open() || !connection.wants_input() {
+            self.share.stop_waiting();
+            self.is_paused = false;
+            return connection.wants_input();
+        }
+
+        self.is_paused = self.share.poll_admitted(context).is_pending();
+        !self.is_paused
     }
 
     /// Closes the connection if it sends too slowly while others wait for its memory.
@@ -61,7 +58,7 @@ impl Budgets {
         received_bytes: u64,
         now: MonotonicTime,
     ) {
-        if !self.reservation.is_contended() || !connection.wants_input() {
+        if !self.share.is_contended() || self.is_paused || !connection.wants_input() {
             self.measured_from = None;
             return;
         }
@@ -72,36 +69,48 @@ impl Budgets {
         }
 
         self.measured_from = None;
-        if received_bytes - bytes_before < Reservation::MIN_BYTES_PER_S * GRACE_MS / 1000 {
+        if received_bytes - bytes_before < Share::MIN_BYTES_PER_S * GRACE_MS / 1000 {
             connection.close(&Exception::connection_forced(
                 "a large message or transaction is arriving too slowly while others wait for receive_budget_bytes",
             ));
         }
     }
-}
 
-/// Counts the unwritten output toward the send budget, and disconnects a client that does not keep up. A `connection.close` would
-/// only queue up after that output.
-pub(super) fn check_reader(connection: &mut Connection<Client>, stalled_ms: u64) {
-    let mut unwritten_bytes = connection.unwritten().len();
-    let mut is_too_slow = connection.is_overrun() && stalled_ms >= OVERRUN_MS;
+    /// Counts the unwritten output toward the send budget, and disconnects a client that does not keep up. A `connection.close` would
+    /// only queue up after that output.
+    pub(super) fn check_reader(&self, connection: &mut Connection<Client>, stalled_ms: u64) {
+        let mut unwritten_bytes = connection.unwritten().len();
+        let is_overrun = connection.is_overrun() || (self.is_paused && connection.reply_bytes() > Share::FREE_BYTES);
+        let mut is_too_slow = is_overrun && stalled_ms >= OVERRUN_MS;
 
-    for (_, pipeline) in connection.upstreams() {
-        if pipeline.hold(std::mem::take(&mut unwritten_bytes)) {
-            let overflow = pipeline.overflow_signal();
-            let exceeds_share = pin!(overflow.wait()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
-            is_too_slow |= exceeds_share || stalled_ms >= GRACE_MS;
+        for (_, pipeline) in connection.upstreams() {
+            if pipeline.hold(std::mem::take(&mut unwritten_bytes)) {
+                let overflow = pipeline.overflow_signal();
+                let exceeds_share = pin!(overflow.wait()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+                is_too_slow |= exceeds_share || stalled_ms >= GRACE_MS;
+            }
+        }
+
+        if is_too_slow {
+            tracing::warn!(from = %connection.config().client.address, "closing an AMQP connection whose client reads too slowly; lower its prefetch count");
+            connection.handle_lost();
         }
     }
 
-    if is_too_slow {
-        tracing::warn!(from = %connection.config().client.address, "closing an AMQP connection whose client reads too slowly; lower its prefetch count");
-        connection.handle_lost();
+    /// Asks for the memory of incomplete input. A single message waits for all of it at its start, and so never fails.
+    /// Interleaved messages and transactions can need more later.
+    fn reserve(&mut self, Incomplete { received_bytes, missing_bytes, is_divided }: Incomplete) -> bool {
+        let total_bytes = received_bytes + missing_bytes;
+        let reserved_bytes = self.share.reserved_bytes();
+
+        if reserved_bytes == 0 || (!is_divided && received_bytes <= Share::FRAME_START_BYTES) {
+            self.share.expect(total_bytes.min(BODY_BYTES_MAX + Share::FRAME_START_BYTES), received_bytes);
+            return true;
+        }
+        self.share.try_resize(reserved_bytes.clamp(received_bytes, total_bytes))
     }
 }
 
-/// More than the read buffer holds, and so more than has arrived of a message when its size becomes known.
-const ONE_READ_BYTES: usize = 512 << 10;
 /// How long a slow client may keep memory that others need.
 const GRACE_MS: u64 = 10_000;
 /// How long neither side may read. No heartbeat can time out in that state.

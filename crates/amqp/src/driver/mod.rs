@@ -20,7 +20,6 @@ use mortarmq_service::connection::WakeFlag;
 use mortarmq_service::{Queue, random_id};
 use mortarmq_transport::Stream;
 use mortarmq_types::MonotonicTime;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::task::coop::cooperative;
 use tokio::time::{Instant, Sleep, sleep};
@@ -36,7 +35,6 @@ use crate::connection::{Connection, Request};
 /// The AMQP service of one node.
 pub struct Api {
     queue: Arc<Queue>,
-    receive_budget: Arc<Semaphore>,
     config: ChannelConfig,
 }
 
@@ -71,14 +69,14 @@ enum Response {
 }
 
 impl Api {
-    /// Creates the adapter on top of the queue service. `receive_budget` is the memory for large messages that are being received.
+    /// Creates the adapter on top of the queue service.
     #[must_use]
-    pub fn new(queue: Arc<Queue>, receive_budget: Arc<Semaphore>, options: Options) -> Arc<Self> {
+    pub fn new(queue: Arc<Queue>, options: Options) -> Arc<Self> {
         let Options { consumer_timeout_ms, publish_timeout_ms, ignored_arguments } = options;
         let config =
             ChannelConfig { consumer_timeout_ms, publish_timeout_ms, ignored_arguments, ..ChannelConfig::default() };
 
-        Arc::new(Self { queue, receive_budget, config })
+        Arc::new(Self { queue, config })
     }
 
     /// Serves a connection until its socket is closed and its channels have finished.
@@ -95,7 +93,7 @@ impl Api {
             address,
             connection: Connection::new(self.queue.now(), ChannelConfig { secret, client, ..self.config.clone() }),
             events: Events::for_current_task().await,
-            budgets: Budgets::new(Arc::clone(&self.receive_budget)),
+            budgets: Budgets::new(self.queue.share(PROTOCOL, None, address)),
             requests: JoinSet::new(),
             timer: Box::pin(sleep(Duration::ZERO)),
             timer_at: None,
@@ -141,6 +139,7 @@ impl Driver {
     /// Lets the channels store their last publishes and acks, and end their consumers.
     async fn finish(&mut self) {
         self.check_at = None;
+        self.budgets.share.stop_waiting();
 
         while !self.connection.is_finished() && !self.events.has_node_stopped() {
             let turn = poll_fn(|context| {
@@ -148,6 +147,7 @@ impl Driver {
                 self.take_responses(context);
 
                 let has_started = self.advance(now);
+                self.budgets.update(&mut self.connection, 0);
                 let is_over = self.connection.is_finished() || self.events.has_node_stopped();
                 if has_started || is_over { Poll::Ready(()) } else { self.poll_timer(context, now) }
             });
@@ -162,10 +162,10 @@ impl Driver {
             socket.present_input(&mut self.connection, now);
         }
 
-        let could_read = self.may_read(context);
+        let could_read = self.budgets.poll_input(context, &self.connection);
         let mut has_moved = false;
         if could_read {
-            has_moved = socket.read(context, &mut self.connection, now);
+            has_moved = socket.read(context, &mut self.connection, &self.budgets.share, now);
         } else {
             self.connection.handle_not_reading(now);
         }
@@ -177,20 +177,14 @@ impl Driver {
         }
 
         has_moved |= self.advance(now);
-        if let Err(exception) = self.budgets.reserve(self.connection.incomplete()) {
-            self.connection.close(&exception);
-            has_moved = true;
-        }
         has_moved |= socket.write(context, &mut self.connection, now);
+        has_moved |= self.budgets.update(&mut self.connection, socket.partial_payload_bytes());
 
-        if has_moved || self.may_read(context) != could_read || !self.connection.needs_socket() {
+        let can_read = self.budgets.poll_input(context, &self.connection);
+        if has_moved || can_read != could_read || !self.connection.needs_socket() {
             return Poll::Ready(());
         }
         self.poll_timer(context, now)
-    }
-
-    fn may_read(&mut self, context: &mut Context<'_>) -> bool {
-        self.budgets.poll_reserved(context).is_ready() && self.connection.wants_input()
     }
 
     /// Passes on the results of finished requests. Returns whether one was the login.
@@ -202,17 +196,35 @@ impl Driver {
         {
             match joined {
                 Ok(Response::Login(result)) => {
+                    if let Ok(client) = &result {
+                        self.budgets = Budgets::new(self.queue.share(PROTOCOL, client.name(), self.address));
+                    }
                     self.connection.handle_login(result);
                     // A reload may have happened while the password was checked.
                     self.check_credentials();
                     has_login = true;
                 }
-                Ok(Response::Topology(number, result)) => self.connection.handle_topology(number, *result),
+                Ok(Response::Topology(number, result)) => {
+                    self.join_backlog(number);
+                    self.connection.handle_topology(number, *result);
+                }
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
                 Err(_runtime_stopped) => self.connection.handle_lost(),
             }
         }
         has_login
+    }
+
+    /// Adds a channel that starts a consumer to the connection's backlog. The others stay out, because `basic.get` finds nothing
+    /// while deliveries are paused.
+    fn join_backlog(&mut self, number: u16) {
+        let backlog = Arc::clone(&self.connection.account().expect("channels follow the login").backlog);
+
+        if let Some(channel) = self.connection.wake(number)
+            && channel.is_starting_consumer()
+        {
+            channel.upstream_mut().join_backlog(&backlog);
+        }
     }
 
     /// Advances the connection. Returns whether that started a request.
@@ -250,7 +262,7 @@ impl Driver {
     fn check(&mut self, socket: &mut Socket, now: MonotonicTime) {
         self.check_credentials();
         self.budgets.check_sender(&mut self.connection, socket.received_bytes(), now);
-        budgets::check_reader(&mut self.connection, socket.stalled_ms(now));
+        self.budgets.check_reader(&mut self.connection, socket.stalled_ms(now));
 
         socket.shrink();
         self.events.shrink();
@@ -259,7 +271,7 @@ impl Driver {
             pipeline.free_buffers();
         }
 
-        let must_repeat = self.budgets.has_reservation()
+        let must_repeat = self.budgets.share.reserved_bytes() > 0
             || !self.connection.unwritten().is_empty()
             || self.connection.account().is_some_and(Client::is_stored_user);
         self.check_at = must_repeat.then_some(now.after_ms(CHECK_MS));
@@ -286,5 +298,7 @@ impl Driver {
     }
 }
 
+/// The name of the protocol's accounts in the receive budget.
+const PROTOCOL: &str = "amqp";
 /// Half of the second in which a change of a user must take effect.
 const CHECK_MS: u64 = 500;

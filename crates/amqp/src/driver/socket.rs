@@ -5,12 +5,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use mortarmq_service::connection::Share;
 use mortarmq_transport::{Stream, TlsFault, linger};
 use mortarmq_types::MonotonicTime;
 use tokio::io::AsyncWriteExt as _;
 
 use super::account::Client;
 use crate::connection::{Connection, refusal_frame};
+use crate::frame::{FRAME_MAX, announced_bytes};
 
 pub(super) struct Socket {
     stream: Stream,
@@ -34,6 +36,12 @@ impl Socket {
         self.received_bytes
     }
 
+    /// The size of the payload of the frame that has partly arrived; 0 if there is none.
+    pub(super) fn partial_payload_bytes(&self) -> usize {
+        // The input is not checked yet during a login, and no longer after an error.
+        announced_bytes(&self.input).filter(|bytes| *bytes <= FRAME_MAX).unwrap_or(0) as usize
+    }
+
     pub(super) fn stalled_ms(&self, now: MonotonicTime) -> u64 {
         self.stalled_since.map_or(0, |since| now.since_ms(since))
     }
@@ -43,15 +51,22 @@ impl Socket {
         &mut self,
         context: &mut Context<'_>,
         connection: &mut Connection<Client>,
+        share: &Share,
         now: MonotonicTime,
     ) -> bool {
-        let Poll::Ready(read) = self.stream.poll_read_buf(context, READ_BYTES, &mut self.input) else { return false };
+        let payload_bytes = self.partial_payload_bytes();
+        let room_bytes = share.prepare_read(&mut self.input, payload_bytes);
+        let Poll::Ready(read) = self.stream.poll_read_buf(context, room_bytes, &mut self.input) else { return false };
 
         match read {
             Ok(0) => connection.handle_lost(),
             Ok(bytes) => {
                 self.received_bytes += bytes as u64;
+                let before = self.input.len();
                 self.present_input(connection, now);
+                if self.input.len() < before {
+                    share.trim(&mut self.input);
+                }
             }
             Err(error) => self.handle_error(&error, connection),
         }
@@ -122,5 +137,4 @@ impl Socket {
     }
 }
 
-const READ_BYTES: usize = 64 << 10;
 const FLUSH_TIME: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ mod reader;
 mod tests;
 mod writer;
 
+pub(crate) use reader::announced_bytes;
 pub use reader::{ContentHeader, Frame, FrameError, Publish, parse_method, split};
 pub use writer::{Deliver, Writer};
 

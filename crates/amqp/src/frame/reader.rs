@@ -149,6 +149,12 @@ pub fn split(input: &[u8], frame_max: u32) -> Result<Option<Frame<'_>>, FrameErr
     }
 }
 
+/// The size of the payload that the first frame of `input` announces, once that has arrived.
+pub(crate) fn announced_bytes(input: &[u8]) -> Option<u32> {
+    let [_, _, _, length @ ..] = *input.first_chunk::<PREFIX_BYTES>()?;
+    Some(u32::from_be_bytes(length))
+}
+
 /// Decodes the payload of a method frame.
 ///
 /// # Errors

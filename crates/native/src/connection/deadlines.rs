@@ -3,7 +3,7 @@
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use mortarmq_service::connection::Reservation;
+use mortarmq_service::connection::Share;
 use mortarmq_wire::frame::{CONNECT_TIMEOUT_MS, HALF_FRAME_IDLE_MS, HALF_FRAME_TOTAL_MS, KEEPALIVE_TIMEOUT_MS};
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -106,7 +106,7 @@ impl Deadlines {
         self.frame_begun.is_some_and(|begun| {
             let in_flight = now.saturating_duration_since(begun);
             in_flight >= self.timeouts.slow_grace
-                && (received_bytes as u64) < in_flight.as_secs() * Reservation::MIN_BYTES_PER_S
+                && (received_bytes as u64) < in_flight.as_secs() * Share::MIN_BYTES_PER_S
         })
     }
 

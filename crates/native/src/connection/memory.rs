@@ -1,12 +1,37 @@
 //! Keeps a connection's buffers within the budgets that all connections share, and frees them when idle (failure rule 9).
 
+use std::task::{Context, Waker};
 use std::time::Instant;
 
 use bytes::BytesMut;
 
-use super::{Connection, READ_BYTES};
+use super::Connection;
+use crate::session::Stage;
 
 impl Connection {
+    /// Charges the connection's input, open requests and unread responses to the receive budget.
+    pub(super) fn update_share(&mut self) {
+        // Strangers must not be able to use up the budget. Their time and the size of their frames are limited.
+        if matches!(self.session.stage, Stage::BeforeConnect | Stage::Rejected) {
+            return;
+        }
+
+        let undecoded_bytes = if self.is_held { self.input.len() } else { 0 };
+        // The output of a consumer counts toward the send budget, and must not keep its acks from being read.
+        let unread_bytes = if self.session.subscriptions.is_empty() { self.outbox.unwritten().len() } else { 0 };
+        self.share.hold(undecoded_bytes + self.session.pipeline.held_bytes() + unread_bytes);
+        self.share.expect(self.frame_bytes, self.input.len());
+
+        if !self.wants_input() {
+            self.share.stop_waiting();
+        }
+    }
+
+    /// Whether the connection may read now. Its loop polls the share again before it waits.
+    pub(super) fn may_read(&mut self) -> bool {
+        self.wants_input() && self.share.poll_admitted(&Context::from_waker(Waker::noop())).is_ready()
+    }
+
     /// Frees the buffers that are empty. There may be thousands of idle connections, and a busy one soon allocates new ones.
     pub(super) fn free_buffers(&mut self) {
         if self.input.is_empty() {
@@ -20,16 +45,12 @@ impl Connection {
     /// Sizes the receive buffer after frames were consumed from it. `was_large` is whether it held more than
     /// [`KEPT_INPUT_BYTES`] before.
     pub(super) fn fit_input(&mut self, was_large: bool) {
-        let capacity = match self.reservation.reserved_bytes() {
-            // One allocation for the whole frame. Growing by doubling would take up to twice the reservation.
-            Some(frame_bytes) if self.input.capacity() < frame_bytes => frame_bytes + READ_BYTES,
-            // The first bytes of the next frame must not keep the buffer of a large one alive.
-            _ if was_large && self.input.len() <= KEPT_INPUT_BYTES => self.input.len(),
-            _ => return,
-        };
-        let mut input = BytesMut::with_capacity(capacity);
-        input.extend_from_slice(&self.input);
-        self.input = input;
+        // The first bytes of the next frame must not keep the buffer of a large one alive.
+        if was_large && self.input.len() <= KEPT_INPUT_BYTES {
+            self.input = BytesMut::from(&self.input[..]);
+        } else {
+            self.share.trim(&mut self.input);
+        }
     }
 
     /// Counts the output that has left the pipeline toward the send budget, and evicts a stalled consumer if the budget is
@@ -48,5 +69,7 @@ impl Connection {
     }
 }
 
+/// The name of the protocol's accounts in the receive budget.
+pub(super) const PROTOCOL: &str = "wire";
 /// A receive buffer that has grown beyond this size is freed as soon as its frames are consumed.
 pub(super) const KEPT_INPUT_BYTES: usize = 256 << 10;

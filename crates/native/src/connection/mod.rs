@@ -5,7 +5,7 @@
 //! 2. A delivery with no byte written yet is released if it is too late for its lease, or if the connection is closed as a slow
 //!    consumer. Any other delivery stays with its member and is resent when the member resumes.
 //! 3. Memory per connection is bounded: input by one read and one frame, output by the limit in [`outbox`], and requests and
-//!    events by the pipeline.
+//!    events by the pipeline. [`memory`] charges all of it to the budgets that connections share.
 
 mod closing;
 pub(crate) mod deadlines;
@@ -25,13 +25,13 @@ use std::time::Instant;
 use bytes::BytesMut;
 use mortarmq_calls::Failure;
 use mortarmq_service::access::WRONG_TOKEN_DELAY;
-use mortarmq_service::connection::{Reservation, WakeFlag};
+use mortarmq_service::connection::{Share, WakeFlag};
 use mortarmq_transport::linger;
 use mortarmq_wire::{ErrorCode, Op};
 use tokio::task::coop::cooperative;
 
 use crate::api::Api;
-use crate::frame_stream::{FrameStream, Interest, IoEvent, READ_BYTES};
+use crate::frame_stream::{FrameStream, Interest, IoEvent};
 use crate::intake::{NO_OP, decode_frames};
 use crate::responses::refusal_frame;
 use crate::session::{Session, Stage};
@@ -39,7 +39,7 @@ use crate::web_socket::WebFault;
 use closing::end_tls;
 use deadlines::{CheckTimer, Deadlines, Verdict};
 use deliveries::Backlog;
-use memory::KEPT_INPUT_BYTES;
+use memory::{KEPT_INPUT_BYTES, PROTOCOL};
 use outbox::Outbox;
 
 /// Serves one connection until it ends. Returns the future that closes its socket, which may wait for the client.
@@ -73,7 +73,9 @@ struct Connection {
     input: BytesMut,
     /// Whether `input` holds frames that wait because too many requests are outstanding.
     is_held: bool,
-    reservation: Reservation,
+    /// The size of the frame that `input` holds in part; 0 if there is none.
+    frame_bytes: usize,
+    share: Share,
     outbox: Outbox,
     backlog: Backlog,
     deadlines: Deadlines,
@@ -100,7 +102,7 @@ enum Signal {
 
 impl Connection {
     fn new(stream: FrameStream, session: Session) -> Self {
-        let reservation = Reservation::new(Arc::clone(&session.api.config.receive_budget));
+        let share = session.pipeline.share(PROTOCOL);
         let deadlines = Deadlines::new(session.api.config.timeouts, Instant::now());
 
         Self {
@@ -108,7 +110,8 @@ impl Connection {
             session,
             input: BytesMut::new(),
             is_held: false,
-            reservation,
+            frame_bytes: 0,
+            share,
             outbox: Outbox::default(),
             backlog: Backlog::default(),
             deadlines,
@@ -138,9 +141,10 @@ impl Connection {
                 self.decode_input();
                 continue;
             }
+            self.update_share();
             check.before_wait(self.is_idle());
 
-            let wants = Interest { read: self.may_read(), write: self.is_blocked || self.stream.wants_write() };
+            let wants = Interest { read: self.wants_input(), write: self.is_blocked || self.stream.wants_write() };
             let (may_evict, may_stop) = (!self.is_last_written, self.session.stage != Stage::Ending);
             let mut poll_signal = |context: &mut Context<'_>| {
                 if reload.as_mut().poll(context).is_ready() {
@@ -165,11 +169,12 @@ impl Connection {
                         return Ok(reason);
                     }
                 }
-                () = self.reservation.granted(), if self.reservation.is_waiting() => {}
                 () = sleep_until(self.reject_at), if self.reject_at.is_some() => self.reject(),
-                moved = poll_fn(|context| self.stream.poll_io(context, wants, &mut self.input)),
-                    if wants.read || wants.write => match moved
-                {
+                moved = poll_fn(|context| {
+                    let read = wants.read && self.share.poll_admitted(context).is_ready();
+                    let room_bytes = self.share.prepare_read(&mut self.input, self.frame_bytes);
+                    self.stream.poll_io(context, Interest { read, ..wants }, room_bytes, &mut self.input)
+                }), if wants.read || wants.write => match moved {
                     IoEvent::Read(read) => self.handle_read(read)?,
                     IoEvent::Writable(ready) => {
                         ready?;
@@ -198,6 +203,8 @@ impl Connection {
                 // Read first: bytes already in the socket arrived in time, even if this task was late.
                 if self.may_read() {
                     self.read()?;
+                } else {
+                    self.deadlines.handle_not_reading(Instant::now());
                 }
                 self.free_buffers();
                 if self.is_idle() {
@@ -214,13 +221,14 @@ impl Connection {
         takes_more && self.session.pipeline.has_room() && !self.outbox.is_full()
     }
 
-    fn may_read(&self) -> bool {
-        self.has_capacity() && !self.is_held && !self.reservation.is_waiting()
+    /// Whether to read as soon as the receive budget allows it.
+    fn wants_input(&self) -> bool {
+        self.has_capacity() && !self.is_held
     }
 
     /// Whether only the keepalive can time out: no frame is partly read or written. A pull may be outstanding.
     fn is_idle(&self) -> bool {
-        self.input.is_empty() && self.is_written() && self.may_read() && self.session.stage == Stage::Open
+        self.input.is_empty() && self.is_written() && self.wants_input() && self.session.stage == Stage::Open
     }
 
     fn is_written(&self) -> bool {
@@ -234,7 +242,8 @@ impl Connection {
 
     /// Reads once and flushes the resulting requests.
     fn read(&mut self) -> io::Result<()> {
-        self.input.reserve(READ_BYTES);
+        let room_bytes = self.share.prepare_read(&mut self.input, self.frame_bytes);
+        self.input.reserve(room_bytes);
         let read = self.stream.try_read_buf(&mut self.input);
         self.handle_read(read)
     }
@@ -269,9 +278,11 @@ impl Connection {
     fn decode_input(&mut self) {
         let now = Instant::now();
         let was_large = self.input.len() > KEPT_INPUT_BYTES;
+        let was_anonymous = self.session.stage == Stage::BeforeConnect;
         let decoded = decode_frames(&mut self.session, &mut self.input, self.outbox.response_buffer(), now);
-        if self.session.stage != Stage::BeforeConnect {
+        if was_anonymous && self.session.stage != Stage::BeforeConnect {
             self.deadlines.handle_connect();
+            self.share = self.session.pipeline.share(PROTOCOL);
         }
         if self.session.stage == Stage::Rejected {
             self.reject_at = Some(tokio::time::Instant::now() + WRONG_TOKEN_DELAY);
@@ -279,13 +290,12 @@ impl Connection {
         self.is_held = decoded.is_held;
         self.deadlines.handle_read(now, decoded.frames > 0, decoded.pending_bytes > 0);
         self.session.pipeline.flush();
-        // Unauthenticated clients use no receive budget; their frames are small.
-        let is_early = self.session.stage == Stage::BeforeConnect;
-        // A frame keeps its reservation while it is validated.
-        if !self.session.pipeline.is_validating() {
-            self.reservation.reserve(if is_early { 0 } else { decoded.pending_bytes });
+
+        // A length alone must not allocate memory for an unauthenticated client, whose frames are small.
+        self.frame_bytes = if self.session.stage == Stage::Open { decoded.pending_bytes } else { 0 };
+        if decoded.frames > 0 {
+            self.fit_input(was_large);
         }
-        self.fit_input(was_large);
     }
 
     /// Rejects the token. The text is the same whatever the reason.
@@ -312,10 +322,7 @@ impl Connection {
 
     fn check_deadlines(&mut self) -> Option<&'static str> {
         let now = Instant::now();
-        if !self.may_read() {
-            self.deadlines.handle_not_reading(now);
-        }
-        if self.reservation.is_contended() && self.deadlines.is_too_slow(now, self.input.len()) {
+        if self.share.is_contended() && self.deadlines.is_too_slow(now, self.input.len()) {
             return Some("a large frame is arriving too slowly while other connections wait for receive budget");
         }
         match self.deadlines.verdict(now) {

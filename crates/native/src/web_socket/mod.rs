@@ -78,7 +78,8 @@ impl WebSocket {
             if self.has_ended() {
                 return Ok(0);
             }
-            self.raw.reserve(READ_BYTES);
+            // The room in `into` tells how much the receive budget allows.
+            self.raw.reserve((into.capacity() - into.len()).clamp(READ_BYTES / 4, READ_BYTES));
             let read = stream.try_read_buf(&mut self.raw);
             if matches!(read, Ok(1..)) {
                 self.decode(into);

@@ -42,7 +42,7 @@ impl ReadLimit {
     /// Returns the most bytes that the next read may take. Pending while a large head waits for a slot.
     pub(super) fn poll_allowance(&mut self, context: &mut Context<'_>) -> Poll<u64> {
         if self.progress.authenticated.0.load(Ordering::Relaxed) {
-            return Poll::Ready(u64::MAX);
+            return Poll::Ready(BODY_READ_BYTES);
         }
         if self.is_in_body() {
             return Poll::Ready(SMALL_READ_BYTES);
@@ -96,3 +96,5 @@ static LARGE_HEADS: Semaphore = Semaphore::const_new(64);
 const SMALL_HEAD_BYTES: u64 = 16 << 10;
 /// Less than hyper's initial buffer of 8 KiB, so that a read never makes it grow.
 const SMALL_READ_BYTES: u64 = 8000;
+/// Keeps the buffer of an upload at 32 KiB. No budget covers that buffer.
+const BODY_READ_BYTES: u64 = 32_000;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::http::request::Parts;
-use tokio::sync::Semaphore;
 
 use crate::admin::hosts::HostCheck;
 use crate::runtime::shared::Shared;
@@ -23,10 +22,6 @@ impl mortarmq_sqs::Process for SqsHandle {
 
     fn has_tls(&self) -> bool {
         self.has_tls
-    }
-
-    fn body_budget(&self) -> &Arc<Semaphore> {
-        &self.shared.receive_budget
     }
 
     fn serves_host(&self, request: &Parts) -> bool {

@@ -264,7 +264,7 @@ pub const KEYS: &[Key] = &[
         "receive_budget_bytes",
         Kind::Bytes(32 << 20, 1 << 38),
         "256MiB",
-        "Memory shared by all partially received frames, AMQP messages and SQS requests larger than 64 KiB",
+        "Memory for requests that are being received or await their response, on all protocols, beyond 64 KiB per connection",
     ),
     ready(
         "tls_cert",

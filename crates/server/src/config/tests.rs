@@ -26,7 +26,7 @@ fn defaults_listen_on_loopback() {
     let (config, origins) = Config::load(None, [], []).expect("the defaults");
     assert_eq!(config.listen_client, "127.0.0.1:7188".parse().unwrap());
     assert_eq!(config.listen_admin, "127.0.0.1:7190".parse().unwrap());
-    assert_eq!((config.max_connections, config.receive_budget_bytes), (4096, 256 << 20));
+    assert_eq!((config.max_connections, config.limits.receive_budget_bytes), (4096, 256 << 20));
     assert_eq!(origins.len(), KEYS.iter().filter(|key| matches!(key.status, Status::Ready)).count());
     assert!(origins.iter().all(|origin| origin.source == Source::Default));
 }

@@ -210,6 +210,12 @@ impl HostLoop {
 
         if sender.queued_bytes() > SLOW_READER.congested_bytes && self.congested.insert(connection) {
             self.host.handle_congestion(now, connection, true);
+
+            for sibling in sender.siblings() {
+                if self.senders.contains_key(&sibling) && self.congested.insert(sibling) {
+                    self.host.handle_congestion(now, sibling, true);
+                }
+            }
         }
     }
 

@@ -420,8 +420,12 @@ impl ShardLoop {
             }
             Err(_) => {}
         }
-        if is_delivery {
-            self.turns.congest(&mut self.node, now, connection, sender.queued_bytes());
+
+        let queued_bytes = sender.queued_bytes();
+        if is_delivery && self.turns.congest(&mut self.node, now, connection, queued_bytes) {
+            for sibling in sender.siblings().into_iter().filter(|sibling| self.senders.contains_key(sibling)) {
+                self.turns.congest(&mut self.node, now, sibling, queued_bytes);
+            }
         }
     }
 

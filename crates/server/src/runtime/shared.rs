@@ -10,7 +10,7 @@ use mortarmq_service::Queue;
 use mortarmq_service::access::Access;
 use mortarmq_shard::Catalog;
 use mortarmq_types::{NodeId, ShardId};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::metrics::Metrics;
@@ -25,8 +25,6 @@ pub(crate) struct Shared {
     pub(crate) queue: Arc<Queue>,
     /// Set to true when a shutdown begins.
     pub(crate) stop: watch::Sender<bool>,
-    /// The memory for large requests that are being received, on any protocol.
-    pub(crate) receive_budget: Arc<Semaphore>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<Status>,
 }
@@ -183,8 +181,6 @@ impl Shared {
         metrics: Arc<Metrics>,
         status: Arc<Status>,
     ) -> Self {
-        let permits = usize::try_from(config.receive_budget_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        let receive_budget = Arc::new(Semaphore::new(permits));
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(LoopBackend::new(
             replica,
@@ -194,13 +190,6 @@ impl Shared {
             config.send_budget_bytes,
         ));
         let access = Access::new(config.tokens.clone(), config.users.clone());
-        Self {
-            inboxes,
-            queue: Arc::new(Queue::new(backend, access, config.limits)),
-            stop,
-            receive_budget,
-            metrics,
-            status,
-        }
+        Self { inboxes, queue: Arc::new(Queue::new(backend, access, config.limits)), stop, metrics, status }
     }
 }

@@ -73,7 +73,6 @@ impl Listeners<'_> {
             cluster_id,
             client_address,
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
-            receive_budget: Arc::clone(&shared.receive_budget),
             timeouts: config.timeouts,
         };
 
@@ -131,7 +130,7 @@ impl Listeners<'_> {
     fn serve_amqp(&self, socket: TcpListener, alive: mpsc::Sender<()>) {
         let Self { process: Process { shared, runtime, .. }, config, .. } = *self;
         let queue = Arc::clone(&shared.queue);
-        let api = mortarmq_amqp::Api::new(Arc::clone(&queue), Arc::clone(&shared.receive_budget), config.amqp.clone());
+        let api = mortarmq_amqp::Api::new(Arc::clone(&queue), config.amqp.clone());
 
         runtime.spawn(listener::amqp::listen(self.listener(socket, ListenerKind::Amqp), api, queue, alive));
     }

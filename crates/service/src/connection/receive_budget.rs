@@ -1,128 +1,190 @@
-//! Shared memory budget for large frames. A frame over 64 KiB reserves its length before its bytes are read, so that many
-//! clients sending large frames cannot exhaust memory (failure rule 9).
+//! The memory for input that a node has received and not answered yet, on every protocol (failure rule 9).
+//!
+//! Publishes can wait in that memory for as long as a disk is full. So that they stop nobody else, each credential has an account on
+//! each protocol, which may only take a part of what the others have left ([`Claim`]).
+//!
+//! # Invariants
+//! 1. `used_bytes` is the sum of all accounts.
+//! 2. The first waiter of a queue is woken whenever its claim can be granted.
 
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 
 use mortarmq_wire::frame::MAX_FRAME_LEN;
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
-/// One connection's share of the budget.
-pub struct Reservation {
-    budget: Arc<Semaphore>,
-    /// The bytes needed for the frame being received; 0 if it needs no reservation.
-    frame_bytes: u32,
-    permit: Option<OwnedSemaphorePermit>,
-    waiting: Option<Waiting>,
+use crate::limits::Identity;
+use crate::queue::lock;
+
+/// The budget of one node. Connections use it through their [`Share`](super::Share).
+pub(crate) struct ReceiveBudget {
+    limit_bytes: usize,
+    /// Changed only under the lock. It can exceed the limit, because the memory of a request is known only after its read.
+    used_bytes: AtomicUsize,
+    state: Mutex<State>,
 }
 
-type Waiting = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
+/// A protocol and a client of it.
+pub(super) type Account = Arc<(&'static str, Identity)>;
 
-impl Reservation {
-    /// The minimum bytes per second, after a grace period, of a frame that blocks others. The largest then takes about a minute.
-    pub const MIN_BYTES_PER_S: u64 = 256 << 10;
+/// The purpose of a request for memory. The fractions are those of an account that is alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Claim {
+    /// Input behind unanswered requests of its connection: up to a quarter.
+    ReadAhead,
+    /// The only request of its connection: up to a half.
+    Request,
+    /// The rest of input that already has memory, and cannot wait for more: up to three quarters.
+    Growth,
+}
 
-    /// Creates an empty share.
-    pub fn new(budget: Arc<Semaphore>) -> Self {
-        Self { budget, frame_bytes: 0, permit: None, waiting: None }
+/// A position in the queue of an account's claims.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ticket {
+    claim: Claim,
+    number: u64,
+}
+
+#[derive(Default)]
+struct State {
+    /// The bytes of each account that has any.
+    accounts: HashMap<Account, usize>,
+    /// The queues that have waiters, each by ticket number.
+    queues: HashMap<(Account, Claim), BTreeMap<u64, Waiter>>,
+    last_ticket: u64,
+}
+
+struct Waiter {
+    bytes: usize,
+    waker: Waker,
+}
+
+impl ReceiveBudget {
+    /// Creates a budget; 0 means no limit.
+    pub(crate) fn new(limit_bytes: u64) -> Self {
+        let limit_bytes = usize::try_from(limit_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+        Self { limit_bytes, used_bytes: AtomicUsize::new(0), state: Mutex::default() }
     }
 
-    /// Reserves budget for the frame being received (0 if none) and releases the previous frame's reservation.
-    pub fn reserve(&mut self, frame_bytes: usize) {
-        let frame_bytes = if frame_bytes <= FREE_BYTES { 0 } else { frame_bytes };
-        let frame_bytes = u32::try_from(frame_bytes).expect("a frame has at most 16 MiB");
-        if frame_bytes == self.frame_bytes {
+    /// Whether an account's connections must wait before they read ahead.
+    pub(super) fn is_short(&self, account: &Account) -> bool {
+        // Every read asks, and below a quarter no account can be short.
+        if self.used_bytes.load(Ordering::Relaxed) < self.limit_bytes / 4 {
+            return false;
+        }
+
+        let state = lock(&self.state);
+        !self.admits(&state, account, Claim::ReadAhead, 0)
+            || state.queues.contains_key(&(Arc::clone(account), Claim::ReadAhead))
+    }
+
+    /// Whether the largest frame would have to wait, whatever its account.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.free_bytes() < MAX_FRAME_LEN
+    }
+
+    /// Replaces a connection's part of an account, for memory that is already in use or no longer is.
+    pub(super) fn replace(&self, account: &Account, old_bytes: usize, new_bytes: usize) {
+        if old_bytes == new_bytes {
             return;
         }
-        self.frame_bytes = frame_bytes;
-        self.permit = None;
-        self.waiting = None;
-        if frame_bytes > 0 {
-            match Arc::clone(&self.budget).try_acquire_many_owned(frame_bytes) {
-                Ok(permit) => self.permit = Some(permit),
-                Err(_) => self.waiting = Some(Box::pin(Arc::clone(&self.budget).acquire_many_owned(frame_bytes))),
+
+        let mut state = lock(&self.state);
+        self.book(&mut state, account, old_bytes, new_bytes);
+        if new_bytes < old_bytes {
+            self.wake(&state);
+        }
+    }
+
+    /// Adds bytes to an account as a [`Claim::Growth`], or returns `false`.
+    pub(super) fn try_take(&self, account: &Account, bytes: usize) -> bool {
+        let mut state = lock(&self.state);
+        let is_admitted = self.admits(&state, account, Claim::Growth, bytes);
+        if is_admitted {
+            self.book(&mut state, account, 0, bytes);
+        }
+        is_admitted
+    }
+
+    /// Adds bytes to an account in their turn. While that is pending, the caller must poll again when woken, or [leave](Self::leave).
+    pub(super) fn poll_take(
+        &self,
+        context: &Context<'_>,
+        account: &Account,
+        (claim, bytes): (Claim, usize),
+        ticket: &mut Option<Ticket>,
+    ) -> Poll<()> {
+        if ticket.is_some_and(|ticket| ticket.claim != claim) {
+            self.leave(account, ticket);
+        }
+
+        let mut state = lock(&self.state);
+        state.last_ticket += 1;
+        let number = ticket.map_or(state.last_ticket, |ticket| ticket.number);
+        *ticket = Some(Ticket { claim, number });
+
+        let key = (Arc::clone(account), claim);
+        let is_first = state.queues.get(&key).is_none_or(|queue| queue.keys().next() == Some(&number));
+        if !is_first || !self.admits(&state, account, claim, bytes) {
+            state.queues.entry(key).or_default().insert(number, Waiter { bytes, waker: context.waker().clone() });
+            return Poll::Pending;
+        }
+
+        self.book(&mut state, account, 0, bytes);
+        drop(state);
+        self.leave(account, ticket);
+        Poll::Ready(())
+    }
+
+    /// Gives up a position in a queue.
+    pub(super) fn leave(&self, account: &Account, ticket: &mut Option<Ticket>) {
+        let Some(Ticket { claim, number }) = ticket.take() else { return };
+        let key = (Arc::clone(account), claim);
+
+        let mut state = lock(&self.state);
+        let Some(queue) = state.queues.get_mut(&key) else { return };
+        queue.remove(&number);
+        if queue.is_empty() {
+            state.queues.remove(&key);
+        }
+        self.wake(&state);
+    }
+
+    fn free_bytes(&self) -> usize {
+        self.limit_bytes.saturating_sub(self.used_bytes.load(Ordering::Relaxed))
+    }
+
+    fn admits(&self, state: &State, account: &Account, claim: Claim, bytes: usize) -> bool {
+        let own_bytes = state.accounts.get(account).copied().unwrap_or(0);
+        let free_bytes = self.free_bytes();
+
+        bytes <= free_bytes
+            && match claim {
+                Claim::ReadAhead => own_bytes < free_bytes / 3,
+                Claim::Request => own_bytes < free_bytes,
+                Claim::Growth => (own_bytes + bytes) / 3 <= free_bytes - bytes,
+            }
+    }
+
+    fn book(&self, state: &mut State, account: &Account, old_bytes: usize, new_bytes: usize) {
+        let own_bytes = state.accounts.remove(account).unwrap_or(0);
+        assert!(old_bytes <= own_bytes, "invariant 1: {old_bytes} bytes leave an account of {own_bytes}");
+
+        let own_bytes = own_bytes - old_bytes + new_bytes;
+        if own_bytes > 0 {
+            state.accounts.insert(Arc::clone(account), own_bytes);
+        }
+        self.used_bytes.store(self.used_bytes.load(Ordering::Relaxed) - old_bytes + new_bytes, Ordering::Relaxed);
+    }
+
+    fn wake(&self, state: &State) {
+        for ((account, claim), queue) in &state.queues {
+            if let Some(first) = queue.values().next()
+                && self.admits(state, account, *claim, first.bytes)
+            {
+                first.waker.wake_by_ref();
             }
         }
-    }
-
-    /// Changes the reservation for bytes that are already in memory, or returns `false`. Connections that waited for more while
-    /// they hold some could deadlock.
-    pub fn try_resize(&mut self, bytes: usize) -> bool {
-        let Ok(frame_bytes) = u32::try_from(bytes) else { return false };
-        let missing = bytes.saturating_sub(self.reserved_bytes().unwrap_or(0));
-        let Ok(mut permit) = Arc::clone(&self.budget).try_acquire_many_owned(missing as u32) else { return false };
-        if let Some(held) = self.permit.take() {
-            permit.merge(held);
-        }
-
-        self.frame_bytes = frame_bytes;
-        self.permit = permit.split(bytes);
-        self.waiting = None;
-        true
-    }
-
-    /// Whether reading is paused until the reservation is granted.
-    pub fn is_waiting(&self) -> bool {
-        self.waiting.is_some()
-    }
-
-    /// The size of the frame that holds a reservation, if any.
-    pub fn reserved_bytes(&self) -> Option<usize> {
-        self.permit.as_ref().map(OwnedSemaphorePermit::num_permits)
-    }
-
-    /// Whether this connection holds budget that another large frame may be waiting for.
-    pub fn is_contended(&self) -> bool {
-        self.permit.is_some() && self.budget.available_permits() < MAX_FRAME_LEN
-    }
-
-    /// Waits for the reservation. Cancel safe.
-    pub async fn granted(&mut self) {
-        if let Some(waiting) = &mut self.waiting {
-            self.permit = Some(waiting.await.expect("the budget is never closed"));
-            self.waiting = None;
-        }
-    }
-}
-
-/// Frames up to this size need no reservation.
-const FREE_BYTES: usize = 64 << 10;
-
-#[cfg(test)]
-mod tests {
-    use super::{FREE_BYTES, Reservation};
-    use std::sync::Arc;
-    use tokio::sync::Semaphore;
-
-    #[test]
-    fn resize_never_waits() {
-        let budget = Arc::new(Semaphore::new(100));
-        let mut reservation = Reservation::new(Arc::clone(&budget));
-
-        for (bytes, fits, available) in [(60, true, 40), (101, false, 40), (100, true, 0), (30, true, 70)] {
-            assert_eq!(reservation.try_resize(bytes), fits);
-            assert_eq!(budget.available_permits(), available);
-        }
-    }
-
-    #[tokio::test]
-    async fn rule_9_large_frames_wait_for_the_budget_and_small_ones_do_not() {
-        let budget = Arc::new(Semaphore::new(1 << 20));
-        let (mut first, mut second) = (Reservation::new(Arc::clone(&budget)), Reservation::new(Arc::clone(&budget)));
-        first.reserve(1 << 20);
-        assert!(!first.is_waiting());
-        second.reserve(FREE_BYTES);
-        assert!(!second.is_waiting());
-        second.reserve(FREE_BYTES + 1);
-        assert!(second.is_waiting());
-        assert!(first.is_contended() && !second.is_contended());
-        // The first frame is complete, and a small one follows.
-        first.reserve(10);
-        second.granted().await;
-        assert!(!second.is_waiting());
-        assert_eq!(budget.available_permits(), (1 << 20) - FREE_BYTES - 1);
-        drop(second);
-        assert_eq!(budget.available_permits(), 1 << 20);
     }
 }

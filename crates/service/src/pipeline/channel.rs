@@ -2,15 +2,17 @@
 //! share one byte budget for the backlog of slow consumers. When it is exceeded, connections holding more than an equal share
 //! are told to reconnect and keep up (failure rule 9). So are those that have stopped reading, however little they hold.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use mortarmq_calls::{Delivery, ToConnection};
-use mortarmq_types::ShardId;
+use mortarmq_types::{ConnectionId, ShardId};
 use tokio::sync::Notify;
+
+use crate::queue::lock;
 
 /// The shard loop's end.
 pub struct ConnectionSender(Arc<Queued>);
@@ -28,13 +30,20 @@ impl OverflowSignal {
     }
 }
 
+/// The backlog of a socket that several channels write to. It pauses their deliveries together, and has one share of the budget.
+#[derive(Debug, Default)]
+pub struct SharedBacklog {
+    bytes: AtomicUsize,
+    channels: Mutex<BTreeSet<ConnectionId>>,
+}
+
 /// The combined backlog of all connections' channels.
 #[derive(Debug)]
 pub struct BacklogBudget {
     bytes: AtomicUsize,
     /// The output that connections have taken from their channels and not written yet.
     held_bytes: AtomicUsize,
-    /// The number of channels with a backlog.
+    /// The number of connections with a backlog.
     count: AtomicUsize,
     budget_bytes: usize,
 }
@@ -50,8 +59,10 @@ impl BacklogBudget {
 /// One channel.
 struct Queued {
     channel: Mutex<Channel>,
-    /// The memory held by the queued messages.
+    /// The memory held by the queued messages, unless `shared` counts it.
     bytes: AtomicUsize,
+    /// The backlog that the channel has joined, and its id there.
+    shared: OnceLock<(Arc<SharedBacklog>, ConnectionId)>,
     /// This connection's part of [`BacklogBudget::held_bytes`].
     held_bytes: AtomicUsize,
     budget: Arc<BacklogBudget>,
@@ -99,12 +110,17 @@ impl Queued {
         self.channel.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts added bytes. Returns whether the budget is exceeded and this channel holds more than its share.
+    /// The counter of the connection's backlog.
+    fn backlog(&self) -> &AtomicUsize {
+        self.shared.get().map_or(&self.bytes, |(shared, _)| &shared.bytes)
+    }
+
+    /// Counts added bytes. Returns whether the budget is exceeded and this connection holds more than its share.
     fn add(&self, bytes: usize) -> bool {
         if bytes == 0 {
             return false;
         }
-        let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let before = self.backlog().fetch_add(bytes, Ordering::Relaxed);
         if before == 0 {
             self.budget.count.fetch_add(1, Ordering::Relaxed);
         }
@@ -119,7 +135,7 @@ impl Queued {
             return;
         }
         self.budget.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        if self.bytes.fetch_sub(bytes, Ordering::Relaxed) == bytes {
+        if self.backlog().fetch_sub(bytes, Ordering::Relaxed) == bytes {
             self.budget.count.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -130,8 +146,14 @@ impl Queued {
 pub fn connection_channel(budget: &Arc<BacklogBudget>) -> (ConnectionSender, ConnectionReceiver) {
     let channel =
         Channel { messages: VecDeque::new(), breaks: 0, early_bytes: 0, waker: None, has_receiver: true, senders: 1 };
-    let (channel, bytes, held_bytes) = (Mutex::new(channel), AtomicUsize::new(0), AtomicUsize::new(0));
-    let queued = Arc::new(Queued { channel, bytes, held_bytes, budget: Arc::clone(budget), overflow: Notify::new() });
+    let queued = Arc::new(Queued {
+        channel: Mutex::new(channel),
+        bytes: AtomicUsize::new(0),
+        shared: OnceLock::new(),
+        held_bytes: AtomicUsize::new(0),
+        budget: Arc::clone(budget),
+        overflow: Notify::new(),
+    });
     (ConnectionSender(Arc::clone(&queued)), ConnectionReceiver(queued))
 }
 
@@ -156,10 +178,16 @@ impl ConnectionSender {
         Ok(channel.waker.take())
     }
 
-    /// Bytes of messages that wait in the channel.
+    /// Bytes of messages that wait in the channel, or in any other that shares its backlog.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
-        self.0.bytes.load(Ordering::Relaxed)
+        self.0.backlog().load(Ordering::Relaxed)
+    }
+
+    /// The channels that share this one's backlog.
+    #[must_use]
+    pub fn siblings(&self) -> Vec<ConnectionId> {
+        self.0.shared.get().map(|(shared, _)| lock(&shared.channels).iter().copied().collect()).unwrap_or_default()
     }
 }
 
@@ -225,6 +253,20 @@ impl ConnectionReceiver {
         budget.held_bytes.load(Ordering::Relaxed) + budget.bytes.load(Ordering::Relaxed) > budget.budget_bytes
     }
 
+    /// Moves the channel's backlog into a shared one, unless it has joined one before.
+    pub(crate) fn join(&self, id: ConnectionId, backlog: &Arc<SharedBacklog>) {
+        // The lock keeps the sender from counting meanwhile.
+        let _channel = self.0.channel();
+
+        if self.0.shared.get().is_none() {
+            let bytes = self.0.bytes.load(Ordering::Relaxed);
+            self.0.remove(bytes);
+            self.0.shared.get_or_init(|| (Arc::clone(backlog), id));
+            self.0.add(bytes);
+            lock(&backlog.channels).insert(id);
+        }
+    }
+
     /// Another sender for this channel.
     pub(crate) fn sender(&self) -> ConnectionSender {
         self.0.channel().senders += 1;
@@ -247,6 +289,10 @@ impl Drop for ConnectionReceiver {
         self.close();
         self.hold(0);
         while self.try_recv().is_some() {}
+
+        if let Some((shared, id)) = self.0.shared.get() {
+            lock(&shared.channels).remove(id);
+        }
     }
 }
 
@@ -335,6 +381,26 @@ mod tests {
         receiver.close();
         assert!(sender.send(ShardId::ZERO, deliveries()).is_err(), "what cannot be sent comes back");
         assert_eq!((0..4).filter_map(|_| receiver.try_recv()).count(), 3, "and what was sent can be taken out");
+    }
+
+    #[tokio::test]
+    async fn rule_9_backlog_is_summed_over_connection() {
+        let one = size(&deliveries());
+        let budget = Arc::new(BacklogBudget::new(2 * one));
+        let backlog = Arc::default();
+        let (first, first_receiver) = connection_channel(&budget);
+        let (second, second_receiver) = connection_channel(&budget);
+
+        first.send(ShardId::ZERO, deliveries()).expect("open");
+        first_receiver.join(1.into(), &backlog);
+        second_receiver.join(2.into(), &backlog);
+        first.send(ShardId::ZERO, deliveries()).expect("open");
+        second.send(ShardId::ZERO, deliveries()).expect("open");
+        assert_eq!((second.queued_bytes(), second.siblings().len()), (3 * one, 2));
+        assert!(is_too_slow(&second_receiver).await);
+
+        drop(first_receiver);
+        assert_eq!((second.queued_bytes(), second.siblings().len()), (one, 1));
     }
 
     #[tokio::test]

@@ -19,13 +19,14 @@ use mortarmq_pipeline::PipelineEvent;
 use mortarmq_shard::PublishRunBuilder;
 use mortarmq_types::{ConnectionId, ShardId, TopicIncarnation};
 
-use self::channel::{ConnectionReceiver, OverflowSignal};
+use self::channel::{ConnectionReceiver, OverflowSignal, SharedBacklog};
 pub use self::consume::{Credit, Join, PullTerms};
 pub use self::publish::{NewMessage, Target};
 use self::topics::Topic;
 use self::validation::Validation;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;
+use crate::connection::Share;
 use crate::limits::Permit;
 use crate::queue::Queue;
 
@@ -54,6 +55,8 @@ pub struct Pipeline {
     open: VecDeque<OpenRequest>,
     open_bytes: usize,
     open_pulls: usize,
+    /// Whether the last open request is a lookup, after which there is no room.
+    awaits_lookup: bool,
 }
 
 struct OpenRequest {
@@ -85,6 +88,7 @@ impl Queue {
             open: VecDeque::new(),
             open_bytes: 0,
             open_pulls: 0,
+            awaits_lookup: false,
         }
     }
 }
@@ -113,7 +117,20 @@ impl Pipeline {
     pub fn has_room(&self) -> bool {
         self.open.len() + self.open_pulls < OPEN_REQUESTS_MAX
             && self.open_bytes < OPEN_BYTES_MAX
+            && !self.awaits_lookup
             && !self.is_validating()
+    }
+
+    /// The memory of the open requests and their replies.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.open_bytes + self.open.len() * REPLY_BYTES
+    }
+
+    /// Creates an empty share of the receive budget for the caller.
+    #[must_use]
+    pub fn share(&self, protocol: &'static str) -> Share {
+        self.queue.share(protocol, self.caller.rights.name(), self.caller.address)
     }
 
     /// Whether the cluster has several shards.
@@ -165,6 +182,11 @@ impl Pipeline {
         self.core.evict();
         self.send_inputs();
         self.receiver.close();
+    }
+
+    /// Counts this pipeline's events together with those of its connection's other pipelines, from now on.
+    pub fn join_backlog(&self, backlog: &Arc<SharedBacklog>) {
+        self.receiver.join(self.id, backlog);
     }
 
     /// The signal that this pipeline's events exceed its share of the send budget, so that it must be evicted.
@@ -277,6 +299,7 @@ impl Pipeline {
                     self.open_bytes -= bytes;
                     self.note_topics(reply, audit);
                 }
+                self.awaits_lookup &= !self.open.is_empty();
             }
             PipelineEvent::PullEnded { .. } => self.open_pulls -= 1,
             PipelineEvent::Deliveries { .. }
@@ -298,3 +321,5 @@ impl Drop for Pipeline {
 /// These two limits are in docs/operating/sizing.md.
 const OPEN_REQUESTS_MAX: usize = 1024;
 const OPEN_BYTES_MAX: usize = 8 << 20;
+/// Allows for the bookkeeping of a request, and for a refusal with its text.
+const REPLY_BYTES: usize = 384;

@@ -5,7 +5,7 @@ use mortarmq_shard::names::source_name;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::{DecodeError, ErrorCode};
 
-use super::{OPEN_BYTES_MAX, Pipeline};
+use super::Pipeline;
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::queue::out_of_reach;
@@ -29,7 +29,8 @@ impl Pipeline {
         }
 
         // With thousands of topics the reply can be 100,000 times the size of the request, so allow only one at a time.
-        self.push(Request::Metadata { names: names.collect() }, OPEN_BYTES_MAX);
+        self.push(Request::Metadata { names: names.collect() }, 0);
+        self.awaits_lookup = true;
         Ok(())
     }
 
