@@ -324,6 +324,10 @@ impl World {
         let ret = (!is_unknown).then(|| self.now_ns());
         for said in &all {
             self.record_settle(number, said, None, outcome, ret);
+            // As after a lost connection, the ack may have ended the lease.
+            if is_unknown && matches!(said.what, What::Ack | What::AckTwice | What::AckLate) {
+                self.consumers[number].held.entry(said.delivery_id).and_modify(|held| held.was_retried = true);
+            }
         }
         if failure.code == ErrorCode::UnknownTopic {
             return self.member_is_gone(number);
