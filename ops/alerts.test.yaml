@@ -518,3 +518,15 @@ tests:
         exp_alerts:
           - exp_labels: {exchange: (default), shard: "0", severity: ticket}
             exp_annotations: {summary: "messages to the exchange (default) reach no topic; check their routing keys and the bindings"}
+  - name: a full queue beside a healthy one raises an alert
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_exchange_rejected_total{instance="a", exchange="events"}', values: '0x20'}
+      - {series: 'mortarmq_exchange_refused_copies_total{instance="a", exchange="events"}', values: '0x10 1+1x10'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MortarMQRejectedMessages}
+      - eval_time: 15m
+        alertname: MortarMQRejectedMessages
+        exp_alerts:
+          - exp_labels: {exchange: events, severity: ticket}
+            exp_annotations: {summary: "a topic refuses messages from the exchange events; look for a full queue"}

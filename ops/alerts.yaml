@@ -69,6 +69,10 @@ groups:
           or label_replace(
           mortarmq_default_exchange_rejected_total unless on(instance, shard) mortarmq_quorum_state == 2,
           "exchange", "(default)", "", ""))
+      - record: mortarmq:refused_copies:max
+        expr: >-
+          max without(instance, pod, node) (
+          mortarmq_exchange_refused_copies_total unless on(instance, exchange) mortarmq:stale_exchange)
       # Without metrics_per_partition, this is the sum of a topic's last sequences.
       - record: mortarmq:last_seq:max
         expr: >-
@@ -229,7 +233,7 @@ groups:
         annotations:
           summary: "messages to the exchange {{ $labels.exchange }} reach no topic; check their routing keys and the bindings"
       - alert: MortarMQRejectedMessages
-        expr: increase(mortarmq:rejected:max[10m]) > 0
+        expr: increase(mortarmq:rejected:max[10m]) > 0 or increase(mortarmq:refused_copies:max[10m]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "a topic refuses messages from the exchange {{ $labels.exchange }}; look for a full queue"

@@ -111,6 +111,9 @@ pub struct ExchangeCounters {
     pub rejected: u64,
     /// Stored copies of the routed messages.
     pub copies: u64,
+    /// Copies that a matching topic refused, whether or not other topics stored the message; omitted if 0.
+    #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
+    pub refused_copies: u64,
 }
 
 impl ExchangeCounters {
@@ -185,12 +188,18 @@ pub enum MatchMode {
 }
 
 /// The result of a publish to an exchange.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Routed {
     /// The number of topics that stored the message.
     pub copies: u32,
     /// Whether this is the result of an earlier request.
     pub deduplicated: bool,
+    /// With `partial`, the number of topics that refused the message, if any did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused_copies: Option<u32>,
+    /// The names of the first 100 of them, unless the result is that of an earlier request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_by: Vec<String>,
 }
 
 /// Accepts integers and booleans as their text. A fraction has several spellings, so its sender must choose one.

@@ -140,6 +140,9 @@ pub struct GroupStats {
     /// Whether the group is paused; omitted if it is not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// Whether the group is at its topic's length limit, which therefore refuses publishes; omitted if it is not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub full: bool,
     /// Messages under an active lease.
     pub in_flight: u64,
     /// Retries that are backing off, and delayed messages that are not due.

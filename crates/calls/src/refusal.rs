@@ -22,7 +22,9 @@ pub fn blame_shard(shard: ShardId, failure: Failure) -> Failure {
 /// The client error for a rejected command.
 #[must_use]
 pub fn failure(refusal: &Refusal) -> Failure {
-    let code = match refusal {
+    let cause = if let Refusal::Targets { cause, .. } = refusal { cause } else { refusal };
+    let code = match cause {
+        Refusal::Targets { .. } => unreachable!("a target's refusal has no targets"),
         Refusal::UnknownTopic => ErrorCode::UnknownTopic,
         Refusal::UnknownPartition { .. } => ErrorCode::UnknownPartition,
         Refusal::UnknownGroup | Refusal::UnknownMoveTask => ErrorCode::UnknownGroup,
@@ -88,10 +90,9 @@ pub fn failure(refusal: &Refusal) -> Failure {
         Refusal::MemberLimit { .. } => ErrorCode::GroupMemberLimit,
     };
 
-    let advice = advice(refusal);
     let retry_after_ms =
         if matches!(code, ErrorCode::Backpressure | ErrorCode::QueueFull) { DELAYED_RETRY_AFTER_MS } else { 0 };
-    Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{advice}")) }
+    Failure { retry_after_ms, ..Failure::new(code, format!("{refusal}{}", advice(cause))) }
 }
 
 const fn advice(refusal: &Refusal) -> &'static str {
@@ -123,6 +124,7 @@ const fn exchange_code(error: &ExchangeError) -> ErrorCode {
         ExchangeError::NotOwner | ExchangeError::Internal => ErrorCode::Forbidden,
         ExchangeError::TooLong { .. } | ExchangeError::Invalid(_) => ErrorCode::MalformedPayload,
         ExchangeError::TooLarge { .. } => ErrorCode::TooLarge,
+        ExchangeError::TooCostly { .. } => ErrorCode::QuotaExceeded,
     }
 }
 

@@ -310,9 +310,10 @@ impl PathPartition {
 
         self.leave_ready(ReadySlot::new(seq, entry));
         if has_expired {
+            let source = self.source_of(seq);
             let entry = self.remove(seq);
             self.leave_key(key, seq);
-            self.expire(seq, &entry, handed);
+            handed.dropped.push(Dropped { source, ..self.count_drop(seq, &entry, DropReason::Ttl) });
         } else {
             self.grant(seq, call, last_delivery_id, handed);
         }
@@ -338,6 +339,10 @@ impl PathPartition {
         if call.left_behind || !self.has_room(call.rules) {
             return Err(LeaseStop::PassedOverFull);
         }
+        // Retries are exempt only while the shard has memory for them (failure rule 9).
+        if !call.request.may_pass_over && !self.has_room(&PathRules { exempt_retries: 0, ..*call.rules }) {
+            return Err(LeaseStop::PassedOverFull);
+        }
         if self.is_far_ahead(call.rules) {
             return Err(LeaseStop::AckedAheadFull);
         }
@@ -347,13 +352,13 @@ impl PathPartition {
             return Ok(None);
         }
         let Some(fact) = facts.fact(seq) else { return Err(LeaseStop::FactsMissing { seq }) };
+        let entry = self.next_entry(fact);
         if fact.has_expired(call.request.now.cluster) {
             self.advance_to(seq.next());
-            self.expire(seq, &Entry::new(fact, TopicTime::ZERO), handed);
+            self.expire(seq, &entry, handed);
             return Ok(None);
         }
 
-        let entry = self.next_entry(fact);
         Ok(if self.jobs.is_some() { self.pass_deferred(entry, facts, call.request.now) } else { Some(entry) })
     }
 

@@ -44,6 +44,7 @@ pub use collections::chunked::ChunkedMap;
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, Requeued, State};
+pub use eviction::sizes::SharedSizes;
 pub use eviction::{Front, Reach};
 pub use jobs::{Delay, JobState, JobStatus, Phase};
 pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};

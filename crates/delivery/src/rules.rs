@@ -24,6 +24,8 @@ pub struct PathRules {
     pub backoff_max_ms: u64,
     /// Maximum unsettled messages below the position. At the limit, only those can be leased.
     pub max_passed_over: u32,
+    /// Maximum retries in backoff that do not count toward `max_passed_over`.
+    pub exempt_retries: u32,
     /// Maximum settled messages past the oldest unsettled one. At the limit, nothing new is offered. 0 = no limit.
     pub max_acked_ahead: u32,
     /// Maximum live leases in this partition. 0 = no limit.

@@ -35,9 +35,10 @@
 //! | source count | 8 | number of sources | truncated sources |
 //! | sources | n × 16 | redriven entries and their dead letters, by ascending sequence | a payload deleted while unsettled (P4) |
 //! | kept_from | 8 | retention dropped all below, except leases; ≤ `due_start` | a dropped message enqueued again (P6, P10) |
-//! | parts | 1 | version 3 only: bit 0 if jobs follow, bit 1 if sizes do | |
+//! | parts | 1 | version 3 only: bit 0 if jobs follow, bit 1 if sizes do, bit 2 if their limits do |  |
 //! | jobs | n | from version 2 on: see `snapshot/jobs.rs` | a lost cancel or due time (P4, P6) |
 //! | sizes | 8 + n × 4 | of the messages from `position` on; bit 31 is set unless it is ready | a byte limit that drifts |
+//! | limits of the sizes | 8, 4 | the messages before the first size; the most bytes that a size leaves out | as above |
 //!
 //! Balance: delivered + dropped + dlq + entries + packed + delayed = replay_end − start + again − messages still to be replayed.
 //!
@@ -209,8 +210,15 @@ impl PathPartitionSnapshot {
         sources::put(out, &self.sources);
         out.put_u64(self.kept_from.get());
 
+        self.encode_parts(out, version);
+    }
+
+    fn encode_parts(&self, out: &mut BytesMut, version: u8) {
+        let inexact = self.backlog_sizes.as_ref().filter(|sizes| sizes.unknown > 0 || sizes.uncounted_max > 0);
         if version >= 3 {
-            out.put_u8(u8::from(self.jobs.is_some()) * PART_JOBS + u8::from(self.backlog_sizes.is_some()) * PART_SIZES);
+            let jobs = u8::from(self.jobs.is_some()) * PART_JOBS;
+            let sizes = u8::from(self.backlog_sizes.is_some()) * PART_SIZES;
+            out.put_u8(jobs | sizes | (u8::from(inexact.is_some()) * PART_INEXACT));
         }
         if let Some(jobs) = &self.jobs {
             jobs::put(out, jobs);
@@ -220,6 +228,10 @@ impl PathPartitionSnapshot {
             for slot in sizes.slots() {
                 out.put_u32(slot);
             }
+        }
+        if let Some(sizes) = inexact {
+            out.put_u64(sizes.unknown);
+            out.put_u32(sizes.uncounted_max);
         }
     }
 
@@ -335,7 +347,7 @@ fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Resu
         2 => PART_JOBS,
         _ => fields.try_get_u8()?,
     };
-    if parts > (PART_JOBS | PART_SIZES) {
+    if parts > (PART_JOBS | PART_SIZES | PART_INEXACT) || parts & (PART_SIZES | PART_INEXACT) == PART_INEXACT {
         return Err(SnapshotError::Field { field: "parts", found: parts.into() });
     }
 
@@ -346,6 +358,10 @@ fn take_parts(fields: &mut Bytes, version: u8, path: &mut PathPartition) -> Resu
         let sizes = path.backlog_sizes.insert(Box::default());
         for _ in 0..fields.count("sizes", 4)? {
             sizes.push(fields.try_get_u32()?);
+        }
+        if parts & PART_INEXACT != 0 {
+            sizes.unknown = fields.u64_in("unknown sizes", 0, NUMBER_MAX)?;
+            sizes.uncounted_max = fields.try_get_u32()?;
         }
     }
     Ok(())
@@ -433,6 +449,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 const PART_JOBS: u8 = 1;
 const PART_SIZES: u8 = 2;
+const PART_INEXACT: u8 = 4;
 const RUN_BYTES: usize = 8 + 8 + 8 + 1 + 8;
 
 // The layout has seven causes and nine drop reasons. Adding one changes the layout and needs a new version.

@@ -33,7 +33,7 @@ pub use access::login::{Caller, Credentials};
 pub use backend::{Backend, Responder};
 pub use backups::BackupScope;
 pub use contents::Contents;
-pub use exchanges::{Copies, CreatedExchange, DefinedExchange, Page, check_binding, check_exchange};
+pub use exchanges::{CreatedExchange, DefinedExchange, Page, RouteEntry, check_binding, check_exchange};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use messages::{Message, Messages, Publish, Receive, Visibility, random_id};

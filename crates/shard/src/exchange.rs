@@ -1,9 +1,10 @@
 //! Exchanges: replicated routing tables that store no messages.
 //!
 //! `definition` and `binding` hold what users declare, and `table` all of it together, as part of the catalog. `matching` finds a
-//! message's topics, with each exchange's `index`. `traffic` holds the state that changes with every message.
+//! message's topics, with each exchange's `index`. `cost` bounds that work. `traffic` holds the state that changes with every message.
 
 mod binding;
+mod cost;
 mod definition;
 mod error;
 mod index;
@@ -26,6 +27,10 @@ pub const EXCHANGE_HEADER: &str = "mortarmq-exchange";
 /// The header that holds a message's first routing key.
 pub const ROUTING_KEY_HEADER: &str = "mortarmq-routing-key";
 
+/// The header that names, as a JSON list, the message's headers whose values are too long for its record. A binding that asks
+/// only for their presence finds them here, from apply version 4 on.
+pub const OMITTED_HEADER: &str = "mortarmq-omitted-headers";
+
 /// The most exchanges in a shard.
 pub const EXCHANGES_MAX: usize = 16_384;
 /// The most bindings in a shard.
@@ -38,7 +43,9 @@ pub const KEY_BYTES_MAX: usize = 255;
 pub const ROUTING_KEYS_MAX: usize = 64;
 /// The most matching steps of one command, which bounds how long it holds the event loop.
 pub const MATCH_STEPS_MAX: u32 = 65_536;
-/// The most copies that one command stores.
+/// The most matching steps that bindings may add up to for one routing key, from apply version 4 on.
+pub const BINDING_STEPS_MAX: u64 = 16_384;
+/// The most copies that a transaction stores, unless all are of one message.
 pub const COPIES_MAX: usize = 4096;
 /// The most bytes of keys, headers and values in those copies.
 pub const COPY_BYTES_MAX: u64 = 256 << 20;

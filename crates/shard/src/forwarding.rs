@@ -7,10 +7,9 @@
 //! 1. Each position is a retained message of a dead-letter topic.
 
 use imbl::OrdMap;
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
 
 use crate::names::source_name;
-use crate::queue::QUEUE_GROUP;
 use crate::state::{State, Topic};
 
 /// A partition of a dead-letter topic.
@@ -29,9 +28,11 @@ impl State {
         }
 
         // Evictions, and the ends of a departed member's leases, can take several batches.
-        let queue = topic.paths.get(QUEUE_GROUP);
-        topic.keeps_expired()
-            && (!self.overflow(topic).is_zero() || self.ending.iter().any(|(path, ..)| Some(path) == queue))
+        let has_more = |id: &PathId| {
+            let path = &self.paths[id];
+            self.forwards(path) && (!self.overflow(path).is_zero() || self.ending.iter().any(|(other, ..)| other == id))
+        };
+        topic.keeps_expired() && topic.paths.values().any(has_more)
     }
 
     /// The topic whose dead letters this one holds.
@@ -68,5 +69,5 @@ impl State {
     }
 }
 
-/// The longest time for which the deletion of a topic waits for the forwarder or a link.
+/// The longest time for which a user's deletion of a topic waits for the forwarder or a link.
 pub const DELETE_WAIT_MS: u64 = 5000;

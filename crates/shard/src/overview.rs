@@ -33,6 +33,8 @@ pub struct Overview {
     pub placement: Arc<Placement>,
     /// The result of the placement instructions that the shard has applied.
     pub applied_placement: Arc<AppliedPlacement>,
+    /// The apply version in force, if that is 4 or later. Earlier releases do not report theirs.
+    pub apply_version: Option<u32>,
 }
 
 /// The difference between two versions of an [`Overview`]. In each list, `None` stands for a removal.
@@ -57,6 +59,8 @@ pub struct Changes {
     shards: Option<BTreeMap<ShardId, ShardRow>>,
     #[serde(rename = "mandate")]
     applied_placement: Option<Arc<AppliedPlacement>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    apply_version: Option<u32>,
 }
 
 impl Overview {
@@ -69,6 +73,7 @@ impl Overview {
             nodes: Arc::clone(&state.nodes),
             placement: Arc::clone(&state.placement),
             applied_placement: Arc::clone(&state.applied_placement),
+            apply_version: reported_version(state),
         }
     }
 
@@ -79,6 +84,7 @@ impl Overview {
             && Arc::ptr_eq(&self.nodes, &state.nodes)
             && Arc::ptr_eq(&self.placement, &state.placement)
             && Arc::ptr_eq(&self.applied_placement, &state.applied_placement)
+            && self.apply_version == reported_version(state)
     }
 
     /// The changes that lead from an earlier version to this one. Parts that the two share are skipped.
@@ -99,6 +105,7 @@ impl Overview {
             nodes: if_changed(&old.nodes, &self.nodes),
             shards: if_changed(&old.placement.shards, &self.placement.shards),
             applied_placement: if_changed(&old.applied_placement, &self.applied_placement),
+            apply_version: self.apply_version,
         }
     }
 
@@ -141,6 +148,7 @@ impl Overview {
 
         replace(&mut self.nodes, changes.nodes);
         replace(&mut self.applied_placement, changes.applied_placement);
+        self.apply_version = self.apply_version.max(changes.apply_version);
         self.version = changes.version;
         true
     }
@@ -180,6 +188,10 @@ impl Changes {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         crate::message_pack::decode(bytes).ok()
     }
+}
+
+fn reported_version(state: &State) -> Option<u32> {
+    Some(state.defaults().apply_version).filter(|version| *version >= 4)
 }
 
 fn changed_entries<K: Ord + Clone, V: PartialEq + Clone>(

@@ -51,6 +51,9 @@ pub struct Recurring {
     pub published: u64,
     /// The number of occurrences that a later one's message covered.
     pub missed: u64,
+    /// The overdue occurrences of earlier timings, which its next message must report as missed.
+    #[serde(skip)]
+    pub unreported: u64,
 }
 
 /// Identifies one occurrence of one definition in the shard.

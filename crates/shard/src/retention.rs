@@ -62,6 +62,8 @@ pub struct Kept {
     pub(crate) due_times: DueTimes,
     /// The delayed messages below this sequence were dropped with the topic's last group.
     pub(crate) abandoned_below: Seq,
+    /// The topic's last working group had settled the messages below this sequence when it was deleted.
+    pub(crate) finished_below: Seq,
     /// The newest messages, if they all have a TTL.
     pub(crate) ttl_run: Option<TtlRun>,
     /// Whether a dead letter was ever stored here, from apply version 3 on.
@@ -100,6 +102,7 @@ impl Default for Kept {
             marks: Marks::default(),
             due_times: DueTimes::default(),
             abandoned_below: Seq::ZERO,
+            finished_below: Seq::ZERO,
             ttl_run: None,
             has_dead_letters: false,
         }
@@ -333,7 +336,7 @@ impl State {
         let settled = if self.defaults().apply_version >= 3 {
             let unsettled = |path: &Path| {
                 // Until its TTL has ended, a message that would expire during its delay can still be run now.
-                let is_expendable = |it: &Delayed| !topic.forwards_expired(path) && has_expired_in_delay(it, now);
+                let is_expendable = |it: &Delayed| !self.forwards_expired(path) && has_expired_in_delay(it, now);
                 first_unsettled(state, &path.partitions[number], is_expendable)
             };
             paths.map(|path| unsettled(path).map_or(state.last_seq.next(), Stop::seq)).min()?

@@ -8,8 +8,8 @@ mod resolve;
 mod values;
 
 pub use self::patch::SettingsPatch;
-pub(crate) use self::values::Values;
 pub use self::values::{GroupSettings, Preset, Source, TopicSettings};
+pub(crate) use self::values::{GroupTraits, Values};
 pub use crate::defaults::Defaults;
 use crate::names::check_topic_name;
 use serde_json::Value;
@@ -104,8 +104,8 @@ settings! {
     Order = 36, "order", Group, Range::Words(&["none", "key"]), 1,
         "With `key`, messages that share a key are delivered in order.";
     MaxPassedOver = 37, "max_passed_over", Group, Range::Between(1, 1_000_000), 65_536,
-        "Limit per partition on messages that are leased, or wait for a retry or their key. At the limit, no new \
-         message is delivered.";
+        "Limit per partition on messages that are leased or wait for their key, and on retries in backoff beyond the \
+         first 1,048,576. At the limit, no new message is delivered.";
     MaxAckedAhead = 38, "max_acked_ahead", Group, Range::Between(0, 1_000_000), 0,
         "Pauses a partition once this many messages are settled after its oldest unsettled one; 0 = no limit.";
     MaxInFlight = 39, "max_in_flight", Group, Range::Between(0, 1_000_000), 0,
@@ -136,10 +136,11 @@ settings! {
         "The highest [priority](../guides/priorities.md); 0 = none. The topic has one partition for each priority. \
          Fixed at creation, and never a cluster default.";
     MaxReady = 66, "max_ready", Topic, Range::Between(0, BYTES_MAX), UNSET,
-        "[Limit](../guides/limits.md#queue-length) on the messages that are unsettled, due and not leased. 0 is a limit too.";
+        "[Limit](../guides/limits.md#queue-length) on the messages that are unsettled, due and not leased, in each group \
+         that has had a consumer. 0 is a limit too.";
     MaxReadyBytes = 67, "max_ready_bytes", Topic, Range::Between(0, BYTES_MAX), UNSET,
-        "Limit on the keys, headers and values of those messages. It can be changed or unset, but not added after \
-         creation, and allows no seek except to `latest`.";
+        "Limit on the keys, headers and values of those messages; in the preset `amqp`, on their values. It can be \
+         changed or unset, but not added after creation, and allows the group `default` no seek except to `latest`.";
     Overflow = 68, "overflow", Topic, Range::Words(&["reject", "evict"]), 0,
         "At either limit, `reject` refuses new messages, and `evict` removes the oldest of the lowest priority.";
     DeadLetterExchange = 69, "dead_letter_exchange", Topic, Range::Exchange, UNSET,

@@ -13,7 +13,7 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
-//! | version | 1 | 1 to 3, as the apply version; others are rejected | a layout that this build would misread (P11) |
+//! | version | 1 | 1 to 4, as the apply version; others are rejected | a layout that this build would misread (P11) |
 //! | sections | n | the shard; each topic with partitions and producers; each path with partitions; then those that the version has added | |
 //!
 //! A section:
@@ -50,6 +50,7 @@ pub mod sources;
 pub mod topic;
 
 use crate::apply::Shard;
+use crate::apply::empty_partition;
 use crate::catalog::{Catalog, Listing};
 use crate::exchange::ExchangeId;
 use crate::exchange::traffic::{Routing, Traffic};
@@ -76,7 +77,7 @@ use std::sync::Arc;
 pub use section::SnapshotError;
 
 /// The newest version of the layout. A state at an older apply version is written in that version, which older builds can install.
-pub const SNAPSHOT_VERSION: u8 = 3;
+pub const SNAPSHOT_VERSION: u8 = 4;
 
 /// The first bytes of a snapshot.
 pub const SNAPSHOT_MAGIC: [u8; 4] = *b"MMQI";
@@ -129,28 +130,16 @@ impl StateSnapshot {
         out.put_u8(version);
         let paths = self.paths.iter().map(|(id, _)| id);
         section::put(out, Section::Shard, |out| head::put(out, &self.head, self.topics.keys(), paths));
-        for (id, found) in &self.topics {
-            section::put(out, Section::Topic(*id), |out| topic::put(out, found));
-            for (number, partition) in (0..).zip(&found.partitions) {
-                let place = Section::Partition(*id, Partition::new(number));
-                section::put(out, place, |out| {
-                    topic::put_partition(out, partition);
-                    if version >= 3 {
-                        retention::put_partition(out, &partition.kept);
-                    }
-                });
-            }
-            section::put(out, Section::Producers(*id), |out| {
-                topic::put_producers(out, &found.producers);
-                topic::put_keys(out, &found.keys);
-            });
-        }
+        topic::put_all(out, &self.topics, version);
         for (id, found) in &self.paths {
             let numbers = found.partitions.iter().map(|(number, _)| *number);
             section::put(out, Section::Path(*id), |out| {
                 path::put(out, &found.path, numbers);
                 if version >= 3 {
                     path::put_version_3(out, &found.path);
+                }
+                if version >= 4 {
+                    path::put_version_4(out, &found.path);
                 }
             });
             for (number, partition) in &found.partitions {
@@ -173,7 +162,7 @@ impl StateSnapshot {
             forwarding::put(out, &self.forwarding);
             limits::put(out, self);
             exchanges::put(out, self);
-            recurring::put(out, &self.recurring);
+            recurring::put(out, &self.recurring, version);
             topic::lifetimes::put(out, self);
             families::put_ties(out, &self.ties);
             families::put_reserved(out, &self.dead_letter_ids);
@@ -301,16 +290,24 @@ impl Loading {
         if !found.holds_dead_letters() {
             self.partitions_total += usize::from(partitions);
         }
-        if self.partitions_total > PARTITIONS_MAX {
+        if self.partitions_total > PARTITIONS_MAX + self.head.priorities_max() {
             return Err(body.wrong("partitions", u64::from(partitions)));
         }
         if self.names.insert(found.name.to_ascii_lowercase(), id).is_some() {
             return Err(body.wrong("name", id.get()));
         }
+        let has_flags = self.head.layout_version() >= 4;
+        let is_stored = |_| if has_flags { retention::take_flag(&mut body, "is_stored") } else { Ok(true) };
+        let are_stored = (0..partitions).map(is_stored).collect::<Result<Vec<_>, _>>()?;
         body.finish()?;
 
         let now = self.head.now(found.clock);
-        for number in 0..partitions {
+        let empty = Arc::new(empty_partition(self.head.layout_version().into()));
+        for (number, is_stored) in (0..).zip(are_stored) {
+            if !is_stored {
+                found.partitions.push(Arc::clone(&empty));
+                continue;
+            }
             let mut body = reader.section(Section::Partition(id, Partition::new(number)))?;
             found.partitions.push(Arc::new(topic::take_partition(&mut body, &self.head, now)?));
             body.finish()?;
@@ -349,7 +346,7 @@ impl Loading {
             self.paths_total += 1;
             self.path_partitions_total += of_topic.partitions.len();
         }
-        if self.path_partitions_total > PATH_PARTITIONS_MAX {
+        if self.path_partitions_total > PATH_PARTITIONS_MAX + self.head.priorities_max() {
             return Err(body.wrong("group partitions", self.path_partitions_total as u64));
         }
         if let Some(number) = path::left_out(of_topic, &numbers) {
@@ -492,9 +489,11 @@ impl Loading {
             ending: head.ending,
             entries: crate::state::entries::Entries::default(),
             partitions_total: self.partitions_total,
+            priorities_total: 0,
             paths_total: self.paths_total,
             path_partitions_total: self.path_partitions_total,
             unpinned: BTreeSet::new(),
+            room: BTreeMap::new(),
         };
         state.retime_all();
         state.recount_topics();

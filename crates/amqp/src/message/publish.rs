@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::{BufMut, BytesMut};
 use mortarmq_service::contents::{PROPERTIES_HEADER, PROPERTY_BYTES_HEADER, RESERVED_PREFIX};
 use mortarmq_shard::deaths::{BCC_HEADER, CC_HEADER, PRIORITY_HEADER};
-use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER, ROUTING_KEYS_MAX};
+use mortarmq_shard::exchange::{EXCHANGE_HEADER, KEY_BYTES_MAX, OMITTED_HEADER, ROUTING_KEY_HEADER, ROUTING_KEYS_MAX};
 use mortarmq_wire::frame::{MAX_HEADERS_LEN, MAX_VALUE_LEN};
 
 use super::MessageError;
@@ -156,7 +156,7 @@ impl<'a> RecordWriter<'a> {
         }
     }
 
-    /// Writes all text headers, or else the delay and the shortest ones. Returns whether all of them fit.
+    /// Writes all text headers, or else the delay and the shortest ones. Returns whether bindings can match the message in full.
     fn put_text_headers(&mut self, fields: &Fields<'_>) -> bool {
         let before = self.mark();
         if self.put_while_fitting(text_headers(fields)) {
@@ -164,14 +164,26 @@ impl<'a> RecordWriter<'a> {
         }
         self.rewind(before);
 
-        let mut headers: Vec<_> = text_headers(fields).collect();
-        let mut text = BytesMut::new();
-        headers.sort_by_cached_key(|(name, value)| {
-            text.clear();
-            put_text(&mut text, *value);
-            (*name != DELAY_HEADER.as_bytes(), name.len() + text.len())
+        let text_bytes = |value| {
+            let mut text = BytesMut::new();
+            put_text(&mut text, value);
+            text.len()
+        };
+        let mut headers: Vec<_> = text_headers(fields).map(|(name, value)| (name, value, text_bytes(value))).collect();
+        headers.sort_by_key(|(name, _, bytes)| {
+            (*name != DELAY_HEADER.as_bytes(), *bytes > KEY_BYTES_MAX, name.len() + bytes)
         });
-        self.put_while_fitting(headers.into_iter())
+        self.put_while_fitting(headers.iter().map(|(name, value, _)| (*name, *value)));
+
+        // No binding has a value that long, so it can ask only whether such a header is present.
+        let omitted = &headers[self.headers - before.headers..];
+        let names: Vec<_> = omitted.iter().filter_map(|(name, ..)| str::from_utf8(name).ok()).collect();
+        let is_unmatchable = omitted.iter().all(|(.., bytes)| *bytes > KEY_BYTES_MAX);
+        let can_list = is_unmatchable && names.iter().map(|name| name.len()).sum::<usize>() <= OMITTED_BYTES_MAX;
+        if can_list {
+            self.put_keys(OMITTED_HEADER, &names);
+        }
+        can_list
     }
 
     fn put_while_fitting<'v>(&mut self, headers: impl Iterator<Item = (&'v [u8], Value<'v>)>) -> bool {
@@ -251,6 +263,7 @@ fn scalars(table: Table<'_>) -> impl Iterator<Item = (&[u8], Value<'_>)> {
 const PROPERTY_BYTES_MAX: usize = 4 << 10;
 const TEXT_BYTES_MAX: usize = 4 << 10;
 const TEXT_HEADERS_MAX: usize = 48;
+const OMITTED_BYTES_MAX: usize = 512;
 
 /// Ten years, as in RabbitMQ.
 const EXPIRATION_MAX_MS: u64 = 315_360_000_000;

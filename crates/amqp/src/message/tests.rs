@@ -227,7 +227,7 @@ fn large_properties_precede_the_body() {
     let (encoded, delivery) = publish(&bytes).unwrap();
     let delivered = Delivered::new(&delivery, SOURCE);
 
-    assert!(!encoded.headers_fit);
+    assert!(encoded.headers_fit, "no binding can match so long a value");
     assert_eq!((&*delivered.properties, delivered.body), (&*bytes, b"body".as_slice()));
     assert_eq!(Contents::of(&delivery.record).value, b"body");
     assert_eq!(text_headers(&delivery), ["small=1"]);

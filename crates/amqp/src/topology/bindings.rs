@@ -28,6 +28,9 @@ pub fn header_match(arguments: &Arguments) -> Result<HeaderMatch, Exception> {
 
     let pairs = arguments.0.iter().filter(|(key, _)| *key != MATCH && (with_x.is_some() || !key.starts_with("x-")));
     let headers = pairs.map(|(key, value)| match json_text(value) {
+        _ if ["x-death", "x-first-death-", "x-last-death-"].iter().any(|added| key.starts_with(added)) => {
+            Err(invalid(key, "matching on the headers that dead-lettering adds is not supported; use a routing key"))
+        }
         None if !value.is_null() => Err(invalid(key, "matching on arrays, tables or binary values is not supported")),
         text => Ok((key.clone(), text)),
     });

@@ -54,7 +54,7 @@ fn encode_replies(connection: ConnectionId, replies: &[Reply], out: &mut BytesMu
                 out.put_u64(seq.get());
                 out.put_u8(deduplicated.into());
             }
-            Ok(Response::Routed(Routed { result: RouteResult::Stored { copies }, deduplicated })) if are_routed => {
+            Ok(Response::Routed(Routed { result: RouteResult::Stored { copies }, deduplicated, .. })) if are_routed => {
                 out.put_u32(copies);
                 out.put_u8(deduplicated.into());
             }
@@ -90,7 +90,7 @@ pub(super) fn decode_replies(kind: u8, mut input: &[u8]) -> io::Result<ToFollowe
         let position = get_position(&mut input)?;
         let response = if kind == ROUTED {
             let result = RouteResult::Stored { copies: input.try_get_u32()? };
-            Response::Routed(Routed { result, deduplicated: input.try_get_u8()? != 0 })
+            Response::Routed(Routed { deduplicated: input.try_get_u8()? != 0, ..Routed::first(result) })
         } else {
             Response::Published(Published {
                 partition: Partition::new(input.try_get_u16()?),

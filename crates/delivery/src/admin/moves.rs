@@ -235,6 +235,14 @@ impl PathPartition {
         self.replay_end = self.replay_end.max(position);
     }
 
+    /// Moves the position back. The sizes of the messages that it had passed are no longer known.
+    fn retreat_to(&mut self, position: Seq) {
+        if let Some(sizes) = &mut self.backlog_sizes {
+            sizes.unknown += self.position.above(position);
+        }
+        self.position = position;
+    }
+
     /// Skips the message at the position if it must not be offered: it was already unsettled when the position moved back, or it
     /// is settled.
     pub(crate) fn skip_at_position(&mut self) -> bool {
@@ -335,14 +343,14 @@ impl PathPartition {
             };
             self.again += self.position.above(first);
             steps.tell(first, self.position, Fate::Replayed);
-            self.position = seq;
+            self.retreat_to(seq);
             self.due_start = self.due_start.min(seq);
         }
         // Messages below the start were never enqueued. Lowering `start` counts them as produced, so `again` excludes them.
         let never_owed = self.start.above(to);
         self.again += self.position.above(to) - never_owed;
         steps.tell(to, self.position, Fate::Replayed);
-        self.position = to;
+        self.retreat_to(to);
         self.start = self.start.min(to);
         self.due_start = self.due_start.min(to);
         true

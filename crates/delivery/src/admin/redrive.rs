@@ -4,8 +4,8 @@
 //! leaves a mark that the position skips later. A mark takes 8 bytes of state; there are at most [`MARKS_MAX`].
 //!
 //! A redriven message is enqueued again under its original sequence, at attempt 1. It joins its key's queue at that moment, like
-//! a delayed message that becomes due: it waits for leased messages of its key, and those queued after it wait for it (P8). It
-//! has no TTL, because a redrive is an explicit request to deliver it. Its payload is read from its dead letter, which
+//! a delayed message that becomes due: it waits for leased messages of its key, and those queued after it wait for it (P8). Its
+//! own TTL no longer applies, because a redrive is an explicit request to deliver it. Its payload is read from its dead letter, which
 //! [`PathPartition::sources`] lists until the message is settled in any way; [`PathPartition::take_freed`] then returns it.
 
 use mortarmq_types::{DeliveryId, KeyHash, Seq, TopicTime};
@@ -25,6 +25,8 @@ pub struct Redriven {
     pub key_hash: KeyHash,
     /// Key, headers and value, in bytes.
     pub size_bytes: u32,
+    /// When it expires again; 0 for never.
+    pub expires_at_ms: u64,
     /// The failed delivery that dead-lettered it.
     pub previous: DeliveryId,
     /// Its dead letter, which holds its payload.
@@ -127,12 +129,18 @@ impl PathPartition {
 
     /// Once marks pile up behind messages that nobody consumes, offers a few of those, so that the position can skip the marks.
     pub fn drain_marks(&mut self, rules: &PathRules, facts: &dyn MessageIndex) {
-        if self.settled_ahead.len() < MARKS_TOLERATED || self.is_moving() {
-            return;
+        if self.settled_ahead.len() >= MARKS_TOLERATED {
+            self.offer_below(Seq::MAX, rules, facts);
         }
+    }
 
+    /// Offers a few of the next messages below `end`, as far as their index entries are known.
+    pub fn offer_below(&mut self, end: Seq, rules: &PathRules, facts: &dyn MessageIndex) {
         for _ in 0..SKIPPED_PER_DROP {
             let seq = self.position;
+            if seq >= end || self.is_moving() {
+                return;
+            }
             if self.skip_at_position() {
                 continue;
             }
@@ -202,10 +210,10 @@ impl PathPartition {
     /// P4, P7, P8, P9.
     pub fn redrive(&mut self, redriven: &Redriven, rules: &PathRules, facts: &dyn MessageIndex) -> Result<(), Refused> {
         self.check_redrive(redriven, rules, facts)?;
-        let Redriven { seq, key_hash, size_bytes, previous, source } = *redriven;
+        let Redriven { seq, key_hash, size_bytes, expires_at_ms, previous, source } = *redriven;
         // Above the position, an entry replaces the mark. The position skips both alike.
         self.settled_ahead.remove(&seq);
-        self.entries.insert(seq, Entry::redriven(MessageMeta { key_hash, size_bytes, expires_at_ms: 0 }, previous));
+        self.entries.insert(seq, Entry::redriven(MessageMeta { key_hash, size_bytes, expires_at_ms }, previous));
         self.sources.insert(seq, source);
         self.again += 1;
         self.join_key(key_hash, seq);

@@ -9,8 +9,9 @@ pub(crate) mod sizes;
 use mortarmq_types::{Mutant, Seq};
 
 use crate::admin::drop_reason::DropReason;
+use crate::jobs::JobState;
 use crate::lease::{Dropped, LeaseOutcome};
-use crate::message_index::{Delayed, MessageIndex};
+use crate::message_index::{Delayed, MessageIndex, MessageMeta};
 use crate::path_partition::PathPartition;
 use crate::rules::{Now, PathRules};
 
@@ -38,6 +39,9 @@ pub enum Front {
 pub enum Reach {
     /// Those that are not known to wait for their key. Finding the first takes constant time.
     Unblocked,
+    /// As [`Self::Unblocked`], but only those with a TTL. One without it is passed if it lies below this sequence, so that it
+    /// does not keep the later ones from expiring.
+    Expiring(Seq),
     /// All of them. The search may visit each lease and retry from this sequence on, below which no offered message is ready.
     AllFrom(Seq),
 }
@@ -73,6 +77,7 @@ impl PathPartition {
         match index.fact(seq) {
             None => Front::Unknown(seq),
             Some(_) if self.delayed_until(seq, index.due_of(seq), now).is_some() => Front::Obstructed,
+            Some(fact) if self.must_pass(fact, reach, rules) => Front::Obstructed,
             Some(fact) => Front::Ready { seq, expires_at_ms: fact.expires_at_ms },
         }
     }
@@ -91,10 +96,25 @@ impl PathPartition {
             self.advance_to(self.position.next());
             self.delayed += 1;
         } else if !self.skip_at_position()
-            && let Some(fact) = index.fact(self.position)
+            && let seq = self.position
+            && let Some(fact) = index.fact(seq)
+            && let Some(entry) = self.pass_deferred(self.next_entry(fact), index, now)
         {
-            self.pass_deferred(self.next_entry(fact), index, now);
+            self.advance_to(seq.next());
+            self.enqueue(seq, entry, rules);
         }
+    }
+
+    /// Whether the message at the position, whose index entry this is, must be offered so that later ones can expire.
+    #[must_use]
+    pub fn must_pass(&self, fact: MessageMeta, reach: Reach, rules: &PathRules) -> bool {
+        fact.expires_at_ms == 0 && matches!(reach, Reach::Expiring(end) if self.position < end) && self.has_room(rules)
+    }
+
+    /// Whether a message whose TTL has ended is ready, and was not redriven. It can then only expire.
+    #[must_use]
+    pub fn is_expiring(&self, seq: Seq, index: &dyn MessageIndex, now: Now) -> bool {
+        self.source_of(seq).is_none() && !self.is_moving() && self.job(seq, index, now).state == JobState::Ready
     }
 
     /// Drops the message that is [ready](Front::Ready) at the front.
@@ -151,18 +171,26 @@ impl PathPartition {
 
     /// The first ready message that was offered.
     fn first_offered(&self, reach: Reach) -> Option<Seq> {
-        if Mutant::EvictionTakesLeased.is_on() && reach != Reach::Unblocked && self.in_flight() > 0 {
+        if Mutant::EvictionTakesLeased.is_on() && matches!(reach, Reach::AllFrom(_)) && self.in_flight() > 0 {
             return self.deadlines.first().map(|(_, seq)| seq);
         }
 
-        let not_ready = self.in_flight() + self.scheduled() + self.unreadable() + self.deferred_entries();
         if let Reach::AllFrom(from) = reach
-            && self.all_passed() > not_ready + self.ready_messages()
+            && self.blocked_by_key() > 0
         {
             let entry = self.entries.range(from..Seq::MAX).find(|(_, entry)| entry.is_waiting()).map(|(seq, _)| *seq);
             return entry.into_iter().chain(self.packed.first(from..Seq::MAX)).min();
         }
 
-        self.longest_ready(Seq::ZERO).map(|(seq, _)| seq).min()
+        let firsts = self.longest_ready(Seq::ZERO).map(|(seq, _)| seq);
+        if !matches!(reach, Reach::Expiring(_)) {
+            return firsts.min();
+        }
+
+        let nearby = self.ready.range(..).take(SCAN_MAX).map(|(_, seq)| seq);
+        firsts.chain(nearby).filter(|seq| self.entry(*seq).expires_at_ms != 0).min()
     }
 }
+
+/// The ready messages among which each search looks for one with a TTL.
+const SCAN_MAX: usize = 64;

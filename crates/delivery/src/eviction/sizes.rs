@@ -10,12 +10,23 @@ use crate::counters::end_of;
 use crate::entry::Entry;
 use crate::path_partition::PathPartition;
 
-/// The sizes of consecutive messages, from the position on.
+/// The sizes of the messages from the position on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BacklogSizes {
+    /// The number of messages before the first slot. They count as empty.
+    pub(crate) unknown: u64,
     /// Each size, plus [`NOT_READY`] if the message is delayed or settled.
     slots: Vector<u32>,
     ready_bytes: u64,
+    /// The most bytes by which a message has exceeded its slot.
+    pub(crate) uncounted_max: u32,
+}
+
+/// The sizes that a group has recorded from its position on.
+#[derive(Debug)]
+pub struct SharedSizes {
+    position: Seq,
+    sizes: Box<BacklogSizes>,
 }
 
 impl BacklogSizes {
@@ -31,22 +42,51 @@ impl BacklogSizes {
     /// Removes the messages that the position passes. It is out of line, because every lease passes the call.
     #[cold]
     pub(crate) fn pop(&mut self, count: u64) {
-        if count >= self.slots.len() as u64 {
-            *self = Self::default();
+        let known = count.saturating_sub(self.unknown);
+        self.unknown = self.unknown.saturating_sub(count);
+        if known >= self.slots.len() as u64 {
+            self.slots.clear();
+            self.ready_bytes = 0;
             return;
         }
 
-        for _ in 0..count {
+        for _ in 0..known {
             self.ready_bytes -= self.slots.pop_front().map_or(0, ready_bytes);
         }
     }
 }
 
 impl PathPartition {
-    /// Records the size of the partition's newest message. The caller does this for every message from the group's start on, or
-    /// for none, and then never seeks backwards.
-    pub fn add_size(&mut self, size_bytes: u32, is_delayed: bool) {
-        self.backlog_sizes.get_or_insert_default().push(slot(size_bytes, !is_delayed));
+    /// Records the size of the partition's newest message, and how many further bytes it has that do not count. The caller does
+    /// this for every message from the group's start or from [`Self::copy_sizes`] on, or for none.
+    pub fn add_size(&mut self, size_bytes: u32, uncounted_bytes: u32, is_delayed: bool) {
+        let has_passed = self.all_passed() + self.delayed > 0;
+        let sizes = self.backlog_sizes.get_or_insert_default();
+        let earlier_max = if has_passed || !sizes.slots.is_empty() { sizes.uncounted_max } else { 0 };
+
+        sizes.push(slot(size_bytes, !is_delayed));
+        sizes.uncounted_max = earlier_max.max(uncounted_bytes);
+    }
+
+    /// Forgets the oldest size if more than `most` are recorded.
+    pub fn limit_sizes(&mut self, most: u64) {
+        if let Some(sizes) = self.backlog_sizes.as_mut().filter(|sizes| sizes.slots.len() as u64 > most) {
+            sizes.ready_bytes -= sizes.slots.pop_front().map_or(0, ready_bytes);
+            sizes.unknown += 1;
+        }
+    }
+
+    /// The recorded sizes, for another group in the same partition. This takes constant time.
+    #[must_use]
+    pub fn sizes(&self) -> SharedSizes {
+        SharedSizes { position: self.position, sizes: self.backlog_sizes.clone().unwrap_or_default() }
+    }
+
+    /// Takes the sizes of its backlog from another group, as far as that has them.
+    pub fn copy_sizes(&mut self, SharedSizes { position, mut sizes }: SharedSizes) {
+        sizes.unknown += position.above(self.position);
+        sizes.pop(self.position.above(position));
+        self.backlog_sizes = Some(sizes);
     }
 
     /// Undoes all calls of [`Self::add_size`].
@@ -57,22 +97,28 @@ impl PathPartition {
     /// The sequence after the last one that [`Self::add_size`] has recorded, if any.
     #[must_use]
     pub fn sizes_end(&self) -> Option<Seq> {
-        Some(self.position.plus(self.backlog_sizes.as_ref()?.slots.len() as u64))
+        let sizes = self.backlog_sizes.as_ref()?;
+        Some(self.position.plus(sizes.unknown + sizes.slots.len() as u64))
     }
 
     /// The total size of the ready messages, if [sizes are recorded](Self::add_size). A delayed message counts once the due
     /// position has passed it.
     #[must_use]
     pub fn ready_bytes(&self) -> u64 {
-        let backlog = self.backlog_sizes.as_ref().map_or(0, |sizes| sizes.ready_bytes);
-        self.entries.waiting_bytes() + self.packed.bytes() + backlog
+        let offered = self.entries.waiting_bytes() + self.packed.bytes();
+        let Some(sizes) = &self.backlog_sizes else { return offered };
+
+        // An entry has only its whole size. Taking off too much errs toward keeping messages.
+        let uncounted = (self.ready_messages() + self.blocked_by_key()) * u64::from(sizes.uncounted_max);
+        offered.saturating_sub(uncounted) + sizes.ready_bytes
     }
 
     /// Records whether a message is ready, if it is in the backlog.
     pub(crate) fn count_in_backlog(&mut self, seq: Seq, is_ready: bool) {
         if let Some(sizes) = &mut self.backlog_sizes
-            && seq >= self.position
-            && let Some(found) = sizes.slots.get_mut(seq.above(self.position) as usize)
+            && let first = self.position.plus(sizes.unknown)
+            && seq >= first
+            && let Some(found) = sizes.slots.get_mut(seq.above(first) as usize)
         {
             sizes.ready_bytes -= ready_bytes(*found);
             *found = slot(*found, is_ready);
@@ -86,7 +132,9 @@ impl PathPartition {
         let packed: u64 = self.packed.iter().map(|message| u64::from(message.fact.size_bytes)).sum();
         let backlog: u64 = self.backlog_sizes.iter().flat_map(|sizes| sizes.slots()).map(ready_bytes).sum();
 
-        assert_eq!(self.ready_bytes(), waiting + packed + backlog, "invariant 18: ready bytes");
+        let recorded = self.backlog_sizes.as_ref().map_or(0, |sizes| sizes.ready_bytes);
+        assert_eq!(self.entries.waiting_bytes() + self.packed.bytes(), waiting + packed, "invariant 18: offered bytes");
+        assert_eq!(recorded, backlog, "invariant 18: bytes of the backlog");
         assert!(self.sizes_end().is_none_or(|end| end == end_of(last_seq)), "invariant 18: sizes up to {last_seq}");
     }
 }

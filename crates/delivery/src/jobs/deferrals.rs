@@ -1,6 +1,6 @@
 //! Deferrals: the due times that a group gives to the messages that it reschedules or postpones. They use delay time.
 //!
-//! A deferred message is an entry, so that purge, seek, retention and key order treat it like any other. Unlike a retry, it does
+//! A deferred message is an entry, so that purge, seek, retention and key order treat it like any other. It does
 //! not count toward `max_passed_over`, or enough of them would stop the partition. A message in the backlog gets its entry when
 //! the position reaches it, because its key may be only on disk until then.
 //!
@@ -94,8 +94,12 @@ impl PathPartition {
 
     /// The number of entries that count toward `max_passed_over`.
     #[must_use]
-    pub fn limited_entries(&self) -> u64 {
-        self.passed_over() - self.jobs.as_ref().map_or(0, |jobs| jobs.exempt_entries)
+    pub fn limited_entries(&self, rules: &PathRules) -> u64 {
+        let deferred = self.jobs.as_ref().map_or(0, |jobs| jobs.exempt_entries);
+        let retries = self.scheduled().min(rules.exempt_retries.into());
+
+        // A retry that has been deferred before is in both numbers.
+        self.passed_over().saturating_sub(deferred + retries)
     }
 
     /// The delay time until which a message is deferred.

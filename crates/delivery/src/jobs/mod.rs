@@ -12,6 +12,7 @@
 mod deferrals;
 
 use std::collections::VecDeque;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use mortarmq_types::{DeliveryId, Mutant, Seq, TopicTime, mutant};
@@ -206,6 +207,12 @@ impl PathPartition {
     #[must_use]
     pub fn withdrawn_after(&self, after: DuePosition) -> u64 {
         self.jobs.as_ref().map_or(0, |jobs| jobs.withdrawn.count_above(after) as u64)
+    }
+
+    /// Those messages.
+    pub fn withdrawn_from(&self, after: DuePosition) -> impl Iterator<Item = DuePosition> {
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+        self.jobs.iter().flat_map(move |jobs| jobs.withdrawn.range(later)).map(|(at, ())| *at)
     }
 
     /// The number of those that a replay will defer to their original due time once it reaches them.

@@ -49,7 +49,7 @@ impl PathPartition {
         let mut limit = u64::from(rules.max_passed_over);
         mutant!(RetryBlocksPartition, limit *= u64::from(self.scheduled() == 0));
 
-        self.limited_entries() < limit && self.packed.len() < PACKED_MAX
+        self.limited_entries(rules) < limit && self.packed.len() < PACKED_MAX
     }
 
     /// Stores a message that is offered but not leased, and makes it ready unless it waits for its key.
@@ -228,6 +228,7 @@ mod tests {
         backoff_base_ms: 0,
         backoff_max_ms: 0,
         max_passed_over: 200,
+        exempt_retries: 0,
         max_acked_ahead: 0,
         max_in_flight: 0,
         max_attempts: 0,
@@ -307,7 +308,8 @@ mod tests {
         }
         for seq in 1..=3 {
             let (seq, previous, source) = (Seq::new(seq), DeliveryId::new(100 + seq), Seq::new(20 + seq));
-            let redriven = Redriven { seq, key_hash: KeyHash::new(7), size_bytes: 1, previous, source };
+            let redriven =
+                Redriven { seq, key_hash: KeyHash::new(7), size_bytes: 1, expires_at_ms: 0, previous, source };
             path.redrive(&redriven, &RULES, &OneKey).expect("it died here");
         }
         assert_eq!(lease(&mut path, &mut last, 1).len(), 1);

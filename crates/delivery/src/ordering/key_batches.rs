@@ -16,7 +16,7 @@ impl PathPartition {
     #[must_use]
     pub fn lookahead_missing(&self, rules: &PathRules) -> u64 {
         // Half of the entries are left for delayed and redriven messages.
-        if rules.order == Order::None || self.limited_entries() >= u64::from(rules.max_passed_over / 2) {
+        if rules.order == Order::None || self.limited_entries(rules) >= u64::from(rules.max_passed_over / 2) {
             return 0;
         }
 

@@ -37,6 +37,7 @@ fn path() -> PathPartition {
         max_in_flight: 0,
         max_attempts: 0,
         queue_end: None,
+        exempt_retries: 0,
     };
     let now = Now { cluster: TopicTime::ZERO, lease: LeaseTime::ZERO, delay: TopicTime::ZERO };
     let limits = LeaseLimits { messages: 8, bytes: 100, steps: 100, first_may_exceed_bytes: false };

@@ -36,6 +36,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 0,
     queue_end: None,
+    exempt_retries: 0,
 };
 const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
 const LAST_SEQ: Seq = Seq::new(10);
@@ -114,7 +115,7 @@ fn redriven() -> PathPartition {
     let mut path = path();
     (path.delivered, path.dlq) = (path.delivered - 1, 1);
     let (seq, previous, source) = (Seq::new(4), DeliveryId::new(4), Seq::new(2));
-    let redriven = Redriven { seq, key_hash: KeyHash::new(1), size_bytes: 10, previous, source };
+    let redriven = Redriven { seq, key_hash: KeyHash::new(1), size_bytes: 10, expires_at_ms: 0, previous, source };
     path.redrive(&redriven, &RULES, &Keys).expect("it is settled");
     path.drop_single(Seq::new(12), DropReason::Purge, Seq::new(12), &Keys).expect("it is owed");
     path.check(Seq::new(12));

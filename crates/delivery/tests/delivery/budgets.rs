@@ -75,6 +75,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 3,
     queue_end: None,
+    exempt_retries: 0,
 };
 
 impl TestRun {

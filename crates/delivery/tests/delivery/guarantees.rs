@@ -79,6 +79,7 @@ impl Bench {
                 max_in_flight: 0,
                 max_attempts: 0,
                 queue_end: None,
+                exempt_retries: 0,
             },
             facts: keys.iter().map(fact).collect(),
             known: usize::MAX,

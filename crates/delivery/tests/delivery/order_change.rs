@@ -31,6 +31,7 @@ const fn rules(order: Order, max_passed_over: u32) -> PathRules {
         max_in_flight: 0,
         max_attempts: 0,
         queue_end: None,
+        exempt_retries: 0,
     }
 }
 

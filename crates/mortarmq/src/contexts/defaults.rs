@@ -22,7 +22,7 @@ pub(crate) fn parse() -> Result<Cli, Failure> {
     let words = crate::arguments::reorder(&root, std::env::args_os());
     let given = root.clone().get_matches_from(&words);
     let (path, flags) = leaf(&given);
-    let command = path.iter().fold(&declared, |outer, name| outer.find_subcommand(name).expect("clap has matched it"));
+    let command = subcommand(&declared, &path);
     crate::values::warn_of_missing_units(command, flags, &words);
 
     let used = used_listeners(command, &path, flags);
@@ -60,6 +60,10 @@ fn with_both_addresses(mut command: Command) -> Command {
         }
     }
     command.mut_subcommands(with_both_addresses)
+}
+
+fn subcommand<'a>(root: &'a Command, path: &[String]) -> &'a Command {
+    path.iter().fold(root, |outer, name| outer.find_subcommand(name).expect("clap has matched it"))
 }
 
 /// The listeners that a command line connects to, at the addresses that a context can supply.
@@ -151,7 +155,7 @@ mod tests {
         let asks = |args: &[&str]| {
             let matches = help::command().get_matches_from(args);
             let (path, flags) = leaf(&matches);
-            !used_listeners(&help::command(), &path, flags).is_empty()
+            !used_listeners(super::subcommand(&help::command(), &path), &path, flags).is_empty()
         };
         for args in [&["mortarmq", "balance"][..], &["mortarmq", "pub", "a", "b"], &["mortarmq", "topics", "list"]] {
             assert!(asks(args), "{args:?}");

@@ -89,6 +89,7 @@ fn stats() -> StatsView {
         oldest_leased_s: 0,
         scheduled: 0,
         paused: false,
+        full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
         retries_by: BTreeMap::new(),
         consumers: Some(0),

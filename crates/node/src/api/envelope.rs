@@ -7,7 +7,6 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_shard::command::DeadLetter;
 use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES, Header};
 use mortarmq_shard::ledger::longest_start;
-use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{NewRecord, Record, key_hash, open_record, write_record};
 use mortarmq_shard::{Envelope, Forwarded};
 use mortarmq_types::{DeliveryId, KeyHash, PathId, ProducerId, ProducerSeq, Seq};
@@ -62,12 +61,10 @@ pub(crate) fn unwrapped(record: &Bytes) -> Result<Record, String> {
     with_headers(&record, &body, own)
 }
 
-/// The message's own headers and the reason, if these are the headers of a dead letter that holds a message of a topic's queue.
-pub(crate) fn split_queue_dead_letter<'a, 'b>(headers: &'b [Header<'a>]) -> Option<(&'b [Header<'a>], &'a str)> {
+/// The message's own headers and the reason, if these are the headers of a dead letter that holds its message.
+pub(crate) fn split_dead_letter<'a, 'b>(headers: &'b [Header<'a>]) -> Option<(&'b [Header<'a>], &'a str)> {
     let (own, added) = split(headers).ok()?;
-    let (_, group) = str::from_utf8(added[PATH].1).ok()?.split_once('/')?;
-
-    (group == QUEUE_GROUP && added[DELIVERY].1 != b"0").then_some((own, str::from_utf8(added[REASON].1).ok()?))
+    (added[DELIVERY].1 != b"0").then_some((own, str::from_utf8(added[REASON].1).ok()?))
 }
 
 /// Removes the headers that forwarding added to a message, and returns them if it had any.
@@ -213,7 +210,6 @@ const NAMES: [&str; DEAD_LETTER_HEADERS] = [
     "mortarmq-dlq-delivery",
     "mortarmq-dlq-path-id",
 ];
-const PATH: usize = 0;
 const SEQUENCE: usize = 2;
 const REASON: usize = 4;
 const ERROR: usize = 5;

@@ -1,8 +1,9 @@
 //! Waiting for capacity. Each redriven message takes an entry of its group, so a redrive can only stay `max_passed_over`
 //! messages ahead of the consumers. It pauses there instead of skipping dead letters, which keeps their order (P8).
 
+use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{DeadLetterCode, Path, State};
-use mortarmq_types::MonotonicTime;
+use mortarmq_types::{MonotonicTime, TopicIncarnation};
 
 use super::run::{Found, Run};
 
@@ -49,6 +50,20 @@ impl Run {
         self.next_group(state).filter(|_| is_full).map(|path| path.group.clone())
     }
 
+    /// The dead letters that only a length limit can keep from returning now.
+    pub(super) fn wanted_room(&self, state: &State) -> Option<(TopicIncarnation, Volume)> {
+        let path = self.next_group(state).filter(|path| self.may_wait && state.is_length_limited(path))?;
+        let next = self.found.front()?;
+        let own = &path.partitions[next.partition.index()];
+        let fits = state.topics[&self.topic].can_hold(next.dead_letter?.size_bytes);
+        if !fits || own.is_moving() || !own.has_room(&path.settings.rules()) {
+            return None;
+        }
+
+        let sizes = self.found.iter().filter_map(|found| Some(Volume::one(found.dead_letter?.size_bytes)));
+        Some((self.topic, sizes.fold(Volume::default(), Volume::plus)))
+    }
+
     /// The group that the next dead letter returns to.
     fn next_group<'a>(&self, state: &'a State) -> Option<&'a Path> {
         state.paths.get(&self.found.front()?.dead_letter?.path).filter(|path| path.topic == self.topic)
@@ -56,7 +71,8 @@ impl Run {
 
     fn free_entries(&self, state: &State) -> Option<u64> {
         let path = self.next_group(state)?;
-        let used = path.partitions[self.found.front()?.partition.index()].limited_entries();
-        Some(u64::from(path.settings.rules().max_passed_over).saturating_sub(used))
+        let rules = path.settings.rules();
+        let used = path.partitions[self.found.front()?.partition.index()].limited_entries(&rules);
+        Some(u64::from(rules.max_passed_over).saturating_sub(used))
     }
 }

@@ -116,7 +116,7 @@ impl Forwarder {
         self.reserved_bytes -= std::mem::take(&mut lane.reserved_bytes);
         let Some(&position) = base.state().forwarding.get(&key) else { return };
 
-        // The commands behind one that meets a full target are wasted, so pages follow what the target takes.
+        // A batch may have had no capacity for a whole page, and the rest was then read in vain.
         let passed = position.above(lane.range.start);
         let records =
             if position >= lane.range.end { 2 * lane.page_records } else { passed.max(lane.page_records / 2) };
@@ -230,6 +230,6 @@ const RESERVED_BYTES_MAX: u64 = 256 << 20;
 const BATCH_COPY_BYTES: u64 = 4 << 20;
 /// What a typical command needs in addition to its dead letter.
 const HOP_OVERHEAD_BYTES: usize = 256;
-/// The longest time between two checks of a full target.
+/// The longest time between two checks of a target that is moving.
 const PAUSE_MAX_MS: u64 = 250;
 const REPAIR_WAIT_MS: u64 = 10_000;

@@ -11,7 +11,7 @@ use mortarmq_shard::{Forwarded, State, Topic};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, WallTime};
 use mortarmq_wire::{RecordBody, write_body};
 
-use crate::api::envelope::split_queue_dead_letter;
+use crate::api::envelope::split_dead_letter;
 
 /// The hop of a dead letter. `None` if it stays: no exchange applies to it, it holds no message, or it would exceed a limit.
 pub(super) fn build(
@@ -26,7 +26,7 @@ pub(super) fn build(
 
     let (old, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
     let all: Vec<Header<'_>> = old.headers()?.collect();
-    let (own, reason) = split_queue_dead_letter(&all)?;
+    let (own, reason) = split_dead_letter(&all)?;
     let own = Headers(Forwarded::split(own).0);
 
     let death = own.death(source, DeathReason::from_envelope(reason), died_at);

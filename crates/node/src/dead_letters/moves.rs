@@ -10,6 +10,7 @@ use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::{key_hash, open_record};
+use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{
     Command, EndMove, Forwarded, MOVED_AT_HEADER, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, State,
 };
@@ -36,6 +37,8 @@ struct Mover {
     step: Step,
     /// The earliest time for the next read, under the task's rate limit.
     next_at: MonotonicTime,
+    /// The destination of its last page, with that page's messages, if they did not all fit.
+    wanted_room: Option<(TopicIncarnation, Volume)>,
 }
 
 /// A task's id, the next message that it considers, and the due message that it waits for.
@@ -62,6 +65,12 @@ impl Movers {
         self.0.values().map(|mover| mover.next_at).filter(|at| *at > after).min()
     }
 
+    /// The messages that wait for room in a queue.
+    pub(crate) fn wanted_room(&self, state: &State) -> impl Iterator<Item = (TopicIncarnation, Volume)> {
+        let running = self.0.iter().filter(|(source, _)| state.move_tasks.running_of(**source).is_some());
+        running.filter_map(|(_, mover)| mover.wanted_room)
+    }
+
     /// Advances every running move task. Like links, they wait while the disk is full or behind. Returns the damage that they found.
     pub(crate) fn add_moves(&mut self, engine: &mut Engine, now: Now) -> Vec<DamagedRange> {
         let tasks = &engine.base.state().move_tasks;
@@ -75,8 +84,12 @@ impl Movers {
             let task = engine.base.state().move_tasks.running_of(source).expect("listed as running").clone();
             let cursor =
                 (task.id, task.ranges[0].0, task.ranges[0].1.start, engine.base.state().move_awaits_due(source));
-            let mut mover =
-                self.0.remove(&source).unwrap_or(Mover { cursor, step: Step::Idle, next_at: now.monotonic });
+            let mut mover = self.0.remove(&source).unwrap_or(Mover {
+                cursor,
+                step: Step::Idle,
+                next_at: now.monotonic,
+                wanted_room: None,
+            });
             if std::mem::replace(&mut mover.cursor, cursor) != cursor {
                 mover.step = Step::Idle;
             }
@@ -85,6 +98,7 @@ impl Movers {
                 Step::Read(page) if page.fits(engine, MESSAGE_OVERHEAD_BYTES) => {
                     let (command, damage) = next_command(engine.base.state(), source, &task, &page, now.wall);
                     damaged.extend(damage);
+                    mover.wanted_room = wanted_room(engine.base.state(), &command);
                     if let (Command::MoveMessages(next), Some(rate)) = (&command, task.rate) {
                         let pause_ms = (next.messages.len() as u64 * 1000).div_ceil(u64::from(rate));
                         mover.next_at = now.monotonic.after_ms(pause_ms);
@@ -168,6 +182,16 @@ fn next_command(
         }
     }
     (Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages }), None)
+}
+
+/// The room that a command lacks. A task that waits for anything else sees the queue drain, and then claims nothing.
+fn wanted_room(state: &State, command: &Command) -> Option<(TopicIncarnation, Volume)> {
+    let Command::MoveMessages(MoveMessages { messages, .. }) = command else { return None };
+    let first = messages.first()?;
+    state.check_all_free_room(first.to, first.payload_bytes).err()?;
+
+    let sizes = messages.iter().filter(|it| it.to == first.to).map(|it| Volume::one(it.payload_bytes));
+    Some((first.to, sizes.fold(Volume::default(), Volume::plus)))
 }
 
 fn is_visible(state: &State, source: TopicIncarnation, partition: Partition, seq: Seq) -> bool {

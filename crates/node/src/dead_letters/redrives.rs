@@ -15,6 +15,7 @@ use mortarmq_admin_api::{DeadLetterCounts, DeadLetterProgress};
 use mortarmq_calls::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
 use mortarmq_calls::{DeadLetterOperation, Failure, QueryResponse};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
+use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{DeadLetterCode, Outcome, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
@@ -118,6 +119,11 @@ impl Redrives {
             run.select_sequences(partition, topic.partitions[partition.index()].last_seq);
         }
         Ok(Some(run))
+    }
+
+    /// The messages that wait for room in a queue.
+    pub(crate) fn wanted_room(&self, state: &State) -> impl Iterator<Item = (TopicIncarnation, Volume)> {
+        self.runs.values().filter_map(|run| run.wanted_room(state))
     }
 
     /// Advances every run: reads the next page and proposes as much as capacity and the rate limit allow.

@@ -24,6 +24,10 @@ impl Engine {
 
         let mut admitted = 0;
         for route in run.routes() {
+            // Only a call sends such a route, and then no other.
+            if route.is_partial {
+                self.base.require_version(4)?;
+            }
             self.charge(&route, MATCH_STEPS_MAX);
             admitted += 1;
             if self.writes.batch().is_full() {

@@ -9,8 +9,9 @@ use std::ops::Range;
 
 use mortarmq_shard::apply::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 use mortarmq_shard::command::STEPS_MAX;
-use mortarmq_shard::{Command, Feed, IndexRange, Outcome};
-use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, Seq};
+use mortarmq_shard::state::ready::Volume;
+use mortarmq_shard::{Command, Feed, IndexRange, Outcome, Setting, State};
+use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::base::Base;
@@ -38,6 +39,8 @@ struct Rounds {
     has_copied: bool,
     /// No round starts before this time.
     paused_until: MonotonicTime,
+    /// The child's next free places are the link's until this time, because it was full.
+    claims_until: MonotonicTime,
     /// The start and time of the last index read in each partition. An unreadable index is not read again at once.
     reads: BTreeMap<Partition, (Seq, MonotonicTime)>,
 }
@@ -61,8 +64,14 @@ impl Budget {
 
 impl Feeds {
     /// Whether a link may start a round.
-    fn is_ready(&self, link: PathId, now: MonotonicTime) -> bool {
-        let is_idle = |rounds: &Rounds| rounds.in_flight == 0 && rounds.paused_until <= now;
+    fn is_ready(&self, state: &State, link: PathId, now: MonotonicTime) -> bool {
+        let has_room = || {
+            let child = state.links[link].child;
+            let largest = Volume { messages: 1, bytes: state.topics[&child].settings.get(Setting::MaxReadyBytes) };
+            state.check_ready_room(child, largest).is_ok()
+        };
+        let is_paused = |rounds: &Rounds| now < rounds.paused_until && !(now < rounds.claims_until && has_room());
+        let is_idle = |rounds: &Rounds| rounds.in_flight == 0 && !is_paused(rounds);
         self.batches < BATCHES_MAX && self.links.get(&link).is_none_or(is_idle)
     }
 
@@ -70,6 +79,13 @@ impl Feeds {
     pub(crate) fn end(&mut self, feed: RoundFeed) {
         self.batches -= usize::from(feed.is_first);
         self.links.entry(feed.link).and_modify(|rounds| rounds.in_flight -= 1);
+    }
+
+    /// The children that have no room for the next copy. Its size may be only on disk, so it claims all of their room.
+    pub(crate) fn wanted_room(&self, state: &State, now: Now) -> impl Iterator<Item = (TopicIncarnation, Volume)> {
+        let blocked = self.links.iter().filter(move |(_, rounds)| now.monotonic < rounds.claims_until);
+        blocked
+            .filter_map(|(id, _)| Some((state.links.get(*id)?.child, Volume { messages: u64::MAX, bytes: u64::MAX })))
     }
 
     /// Forgets a link that has ended.
@@ -84,7 +100,8 @@ impl Feeds {
             return;
         }
         let time = engine.base.clock.time(now.monotonic);
-        let mut lagging: Vec<PathId> = state.due_links(time).filter(|id| self.is_ready(*id, now.monotonic)).collect();
+        let mut lagging: Vec<PathId> =
+            state.due_links(time).filter(|id| self.is_ready(state, *id, now.monotonic)).collect();
         lagging.sort_by_key(|id| self.links.get(id).map(|rounds| rounds.served));
         let is_link = |id| state.links.get(id).is_some();
         let held_entries = if lagging.is_empty() { 0 } else { engine.reads.index_entries_held(is_link) };
@@ -220,6 +237,13 @@ impl Feeds {
             }
             _ => {}
         }
+        if let Outcome::Fed { is_blocked, .. } = outcome {
+            let parent = &engine.base.state().topics[&link.parent];
+            let mut next = link.partitions.iter().zip(&parent.partitions);
+            let awaits_room = *is_blocked && next.all(|(own, stored)| stored.schedule.due_of(own.position).is_none());
+            rounds.claims_until = if awaits_room { now.monotonic.after_ms(CLAIM_MS) } else { MonotonicTime::ZERO };
+        }
+
         if rounds.in_flight == 0 && rounds.paused_until > now.monotonic {
             // A blocked link must not hold the memory that other links need for their reads.
             rounds.reads.clear();
@@ -263,4 +287,6 @@ const BATCHES_MAX: usize = 4;
 const READ_ENTRIES_MAX: u64 = 1 << 18;
 /// The pause of a link whose child is full, or cannot schedule its next delayed message.
 const BLOCKED_RETRY_MS: u64 = 250;
+/// Spans several such pauses. A link that stops for another reason then leaves the room to others.
+const CLAIM_MS: u64 = 1000;
 const READ_RETRY_MS: u64 = 1000;

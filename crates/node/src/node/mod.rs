@@ -16,6 +16,7 @@ mod peers;
 mod queries;
 pub(crate) mod recovery;
 mod role;
+mod room;
 mod routing;
 mod tasks;
 

@@ -12,6 +12,7 @@ impl Node {
     /// Adds the leader's own commands to the batch that is about to be closed.
     pub(super) fn add_leader_commands(&mut self, now: Now) {
         add_defaults(&mut self.engine);
+        self.correct_room(now);
         #[cfg(feature = "mutants")]
         self.outgoing_moves.planted.time_out(&mut self.engine);
         self.tasks.apply_versions.propose(&mut self.engine, now);

@@ -6,7 +6,7 @@ use mortarmq_admin_api::ScheduleStats;
 use mortarmq_calendar::Occurrences;
 use mortarmq_calls::refusal::{failure, unknown};
 use mortarmq_calls::{Failure, QueryResponse, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
-use mortarmq_shard::command::{RecurringAction, RecurringCommand};
+use mortarmq_shard::command::{Overdue, RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Definition, Recurring, TOPIC_BYTES_MAX};
 use mortarmq_shard::{Command, Outcome, Refusal, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
@@ -103,13 +103,34 @@ pub(crate) fn schedule_change(
         ScheduleChange::Set { editor, definition, schema_version } => {
             let first_at = first_occurrence(base, found, &name, &definition)?;
             let change = Change::Schedule { topic: found.name.clone(), name: name.clone() };
-            (RecurringAction::Set { editor, definition, schema_version, first_at }, change)
+            let action = match overdue(base, found, &name, &definition) {
+                Some(overdue) => RecurringAction::Retime { editor, definition, schema_version, first_at, overdue },
+                None => RecurringAction::Set { editor, definition, schema_version, first_at },
+            };
+            (action, change)
         }
         ScheduleChange::Delete(editor) => (RecurringAction::Delete(editor), Change::Other),
         ScheduleChange::Validate(revision, result) => (RecurringAction::Validate(revision, result), Change::Other),
     };
 
     Ok((Command::Recurring(RecurringCommand { topic, name, action }.into()), change))
+}
+
+/// The occurrences without a message that a schedule leaves behind by getting another timing.
+fn overdue(base: &Base, topic: &Topic, name: &str, definition: &Definition) -> Option<Overdue> {
+    let stored = base.state().recurring.get(&topic.name, name)?;
+    if stored.definition.timing == definition.timing || stored.turn.at > base.wall || base.require_version(4).is_err() {
+        return None;
+    }
+
+    let calendar = calendar(&stored.definition.timing).ok()?;
+    let mut passed = Occurrences::starting_at(stored.turn.at.get());
+    for _ in 0..OVERDUE_DAYS_MAX {
+        if passed.next_ms <= base.wall.get() {
+            calendar.advance(&mut passed, base.wall.get());
+        }
+    }
+    Some(Overdue { first: stored.turn, count: passed.count })
 }
 
 /// Checks that a definition can be published, and returns when it first will be.
@@ -134,5 +155,7 @@ fn first_occurrence(base: &Base, topic: &Topic, name: &str, definition: &Arc<Def
     first_ms.map(WallTime::new).map_err(|error| invalid(error.to_string()))
 }
 
+/// Counting takes a step per day, on the event loop.
+const OVERDUE_DAYS_MAX: usize = 4096;
 /// A smaller difference between the clocks of two leaders passes before anybody could act on it.
 const CLOCK_SKEW_S: u64 = 10;

@@ -24,7 +24,7 @@ pub(super) fn encode(state: &State, stored: &Recurring, passed: Occurrences) -> 
         ..PublishExtras::default()
     };
 
-    let mut missed = passed.count - 1;
+    let mut missed = (passed.count - 1).saturating_add(stored.unreported);
     mutant!(GapUnreported, missed = 0);
 
     let values = [stored.name.clone(), passed.last_ms.to_string(), missed.to_string()];
@@ -57,6 +57,16 @@ pub(super) fn encode(state: &State, stored: &Recurring, passed: Occurrences) -> 
     let mut run = PublishRunBuilder::default();
     run.add_asked(id, Partition::ANY, sizes, &record, extras);
     Ok(run.take().expect("one command was added").commands)
+}
+
+/// The most bytes that the key, headers and value of a schedule's message can have.
+pub(super) fn size_bound(stored: &Recurring) -> u32 {
+    let message = &*stored.definition;
+    let own: usize = message.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let numbers = 2 * (u64::MAX.ilog10() as usize + 1);
+    let added = HEADERS.iter().map(|name| name.len()).sum::<usize>() + stored.name.len() + numbers;
+
+    u32::try_from(message.key.len() + own + added + message.value.len()).expect("a body is limited to 16 MiB")
 }
 
 /// The schedule's name, the latest occurrence, and the number of earlier ones.

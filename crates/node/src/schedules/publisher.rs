@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use mortarmq_calendar::Occurrences;
 use mortarmq_shard::command::{Occurrence, RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Recurring, Turn};
+use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{Command, State};
-use mortarmq_types::{MonotonicTime, WallTime, mutant};
+use mortarmq_types::{MonotonicTime, TopicIncarnation, WallTime, mutant};
 
 use super::{calendar, message};
 use crate::api::config::{Now, TICK_MS};
@@ -22,6 +23,8 @@ use crate::write::waiter::WaiterKind;
 pub(crate) struct Publisher {
     next_scan_at: MonotonicTime,
     attempts: BTreeMap<Turn, Attempt>,
+    /// The messages of the last scan that wait for room in a queue.
+    wanted_room: BTreeMap<TopicIncarnation, Volume>,
 }
 
 #[derive(Debug)]
@@ -31,6 +34,8 @@ struct Attempt {
     not_before: MonotonicTime,
     /// The reason that the command could not be built, such as a zone that only a later release knows.
     error: Option<String>,
+    /// The topic that had no room at the last check, with the size of the message.
+    full: Option<(TopicIncarnation, Volume)>,
 }
 
 /// The work that is left for one scan.
@@ -44,17 +49,29 @@ impl Publisher {
         self.attempts.get(&turn)?.error.clone()
     }
 
+    /// The messages that wait for room in a queue.
+    pub(crate) fn wanted_room(&self, state: &State) -> impl Iterator<Item = (TopicIncarnation, Volume)> {
+        self.wanted_room.iter().filter(|_| !state.recurring.is_empty()).map(|(topic, volume)| (*topic, *volume))
+    }
+
     fn scan(&mut self, state: &State, now: Now) -> Vec<Command> {
         self.next_scan_at = now.monotonic.after_ms(TICK_MS / 2);
+
+        // Many blocked schedules would otherwise be copied on every tick.
+        let is_unchanged = state.recurring.due(now.wall).map(|stored| &stored.turn).eq(self.attempts.keys());
+        if is_unchanged && self.attempts.values().all(|attempt| now.monotonic < attempt.not_before) {
+            return Vec::new();
+        }
 
         let mut earlier = std::mem::take(&mut self.attempts);
         let mut budget = Budget { steps: SCAN_STEPS, bytes: SCAN_BYTES };
         let mut commands = Vec::new();
+        self.wanted_room.clear();
         for stored in state.recurring.due(now.wall) {
             // A count that is ahead of the clock starts again: the clock was set back.
             let resumed = earlier.remove(&stored.turn).filter(|attempt| attempt.passed.last_ms <= now.wall.get());
             let passed = Occurrences::starting_at(stored.turn.at.get());
-            let mut attempt = resumed.unwrap_or(Attempt { passed, not_before: now.monotonic, error: None });
+            let mut attempt = resumed.unwrap_or(Attempt { passed, not_before: now.monotonic, error: None, full: None });
 
             if attempt.not_before <= now.monotonic && budget.steps > 0 && budget.bytes > 0 {
                 attempt.not_before = now.monotonic.after_ms(RETRY_MS);
@@ -63,6 +80,10 @@ impl Publisher {
                     Ok(command) => commands.extend(command),
                     Err(error) => attempt.error = Some(error),
                 }
+            }
+            if let Some((topic, volume)) = attempt.full {
+                let wanted = self.wanted_room.entry(topic).or_default();
+                *wanted = wanted.plus(volume);
             }
             self.attempts.insert(stored.turn, attempt);
         }
@@ -97,7 +118,13 @@ impl Attempt {
         now: Now,
         budget: &mut Budget,
     ) -> Result<Option<Command>, String> {
-        if obstacle(state, stored).is_some() {
+        let (topic, found) = state.topic_by_name(&stored.topic).expect("recurring invariant 1");
+        let size_bytes = message::size_bound(stored);
+        let is_full = state.check_ready_room(topic, Volume::one(size_bytes)).is_err();
+        let may_publish = fault(state, stored).is_none();
+
+        self.full = (is_full && may_publish && found.can_hold(size_bytes)).then_some((topic, Volume::one(size_bytes)));
+        if !may_publish || lack_of_room(state, stored).is_some() {
             return Ok(None);
         }
 
@@ -115,7 +142,6 @@ impl Attempt {
         let command = message::encode(state, stored, self.passed)?;
         budget.bytes = budget.bytes.saturating_sub(command.len() + stored.name.len());
 
-        let (topic, _) = state.topic_by_name(&stored.topic).expect("recurring invariant 1");
         let action = RecurringAction::Publish(Occurrence {
             expected: stored.turn,
             at: WallTime::new(self.passed.last_ms),
@@ -129,6 +155,16 @@ impl Attempt {
 
 /// The reason that the topic would reject a schedule's message. It never quotes the message.
 pub(super) fn obstacle(state: &State, stored: &Recurring) -> Option<String> {
+    fault(state, stored).or_else(|| lack_of_room(state, stored))
+}
+
+fn lack_of_room(state: &State, stored: &Recurring) -> Option<String> {
+    let (topic, _) = state.topic_by_name(&stored.topic)?;
+    let value_bytes = stored.definition.value.len() as u32;
+    state.check_ready_room(topic, Volume::one(value_bytes)).err().map(|refusal| refusal.to_string())
+}
+
+fn fault(state: &State, stored: &Recurring) -> Option<String> {
     let (_, topic) = state.topic_by_name(&stored.topic)?;
     if !stored.is_validated(topic) {
         return Some("the message is being checked against the topic's new schema".to_owned());
@@ -138,8 +174,7 @@ pub(super) fn obstacle(state: &State, stored: &Recurring) -> Option<String> {
         return Some(format!("the message does not match version {version} of the topic's schema; set one that does"));
     }
 
-    let checked = stored.definition.check_target(topic).and_then(|()| state.check_ready_room(topic, 1, 0));
-    checked.err().map(|refusal| refusal.to_string())
+    stored.definition.check_target(topic).err().map(|refusal| refusal.to_string())
 }
 
 /// The calendar steps of one scan. A schedule that is on time takes one, and a late one takes one per day.

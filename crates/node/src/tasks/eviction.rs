@@ -1,6 +1,6 @@
-//! Eviction: the leader proposes an `Evict` for each queue whose first message has expired, or that is over a limit.
+//! Eviction: the leader proposes an `Evict` for each group whose first message has expired, or that is over a limit.
 //!
-//! A queue is checked when a command changes it, and when its first message expires. Its next check waits until the commands of
+//! The groups of a topic are checked together, as its queue. A queue is checked when a command changes it, and when its first message expires. Its next check waits until the commands of
 //! the last one are applied, because only then are its positions known. The node is polled on every tick, which is often enough.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use mortarmq_delivery::{Front, MessageMeta};
 use mortarmq_shard::command::{Evict, STEPS_MAX};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::state::clock::ClockOffsets;
-use mortarmq_shard::{Command, IndexRange, Topic};
+use mortarmq_shard::{Command, IndexRange, State, Topic};
 use mortarmq_types::{ClusterTime, Partition, PathId, Seq, TopicIncarnation, TopicTime};
 
 use crate::api::config::Now;
@@ -31,9 +31,11 @@ pub(crate) struct Evictions {
     in_flight: BTreeMap<TopicIncarnation, u64>,
 }
 
-/// The result of checking a queue.
+/// The result of checking a group.
 #[derive(Debug, Default)]
 struct Work {
+    /// The group, unless it is `default`, for which every apply version has a command.
+    path: Option<PathId>,
     /// An estimate of the steps that commands can take now.
     steps: u64,
     /// The index entries from the position on, for the partitions in which the state lacks them.
@@ -64,11 +66,11 @@ impl Evictions {
         }
     }
 
-    /// Schedules a check of a group that has changed, if it is a queue.
+    /// Schedules a check of a group that has changed, if the leader evicts from it.
     pub(crate) fn wake_path(&mut self, base: &Base, id: PathId) {
         if base.is_ready()
             && let Some(path) = base.state().paths.get(&id)
-            && path.group == QUEUE_GROUP
+            && base.state().is_evicted(path)
         {
             self.wake_topic(base, path.topic);
         }
@@ -98,16 +100,19 @@ impl Evictions {
                 break;
             }
 
-            let work = check(engine, id, time);
-            self.schedule(id, work.next_check);
-            if work.steps > 0 {
+            let works = check(engine, id, time);
+            self.schedule(id, works.iter().filter_map(|work| work.next_check).min());
+            for work in works.iter().filter(|work| work.steps > 0) {
                 self.in_flight.insert(id, engine.base.replica.last_log_index() + 1);
-                budget.propose(engine, id, &work);
+                budget.propose(engine, id, work);
             }
         }
 
         for (id, steps) in growing_queues(engine) {
-            budget.propose(engine, id, &Work { steps, ..Work::default() });
+            for path in evicted_groups(engine.base.state(), id) {
+                let work = Work { steps, ..Work::of(engine.base.state(), path) };
+                budget.propose(engine, id, &work);
+            }
         }
     }
 
@@ -123,6 +128,14 @@ impl Evictions {
 }
 
 impl Work {
+    fn of(state: &State, id: PathId) -> Self {
+        Self { path: (state.paths[&id].group != QUEUE_GROUP).then_some(id), ..Self::default() }
+    }
+
+    fn retry(time: ClusterTime) -> Self {
+        Self { next_check: Some(time.after_ms(RETRY_MS)), ..Self::default() }
+    }
+
     fn check_by(&mut self, time: ClusterTime) {
         self.next_check = Some(self.next_check.map_or(time, |earlier| earlier.min(time)));
     }
@@ -161,8 +174,12 @@ impl Budget {
                 let facts = range.facts.chunks(share).nth(number)?.to_vec();
                 Some(IndexRange { partition: range.partition, first: range.first.plus((number * share) as u64), facts })
             };
-            let ranges = work.ranges.iter().filter_map(part).collect();
-            engine.writes.add_command(&Command::Evict(Evict { topic, ranges }), WaiterKind::Nobody);
+            let evict = Evict { topic, ranges: work.ranges.iter().filter_map(part).collect() };
+            let command = match work.path {
+                Some(path) => Command::EvictGroup { path, evict },
+                None => Command::Evict(evict),
+            };
+            engine.writes.add_command(&command, WaiterKind::Nobody);
             self.commands -= 1;
         }
     }
@@ -186,28 +203,41 @@ fn growing_queues(engine: &Engine) -> BTreeMap<TopicIncarnation, u64> {
     queues
 }
 
-/// Finds the work in a queue, and starts the index reads that it needs.
-fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Work {
-    let state = engine.base.state();
-    let Some(topic) = state.topics.get(&id).filter(|topic| topic.needs_eviction()) else { return Work::default() };
-    let retry = Work { next_check: Some(time.after_ms(RETRY_MS)), ..Work::default() };
-    if !has_space(&engine.base, topic) {
-        return retry;
-    }
-    let Some(&queue) = topic.paths.get(QUEUE_GROUP) else {
-        return Work { steps: topic.needs_queue().into(), ..retry };
-    };
+fn evicted_groups(state: &State, id: TopicIncarnation) -> Vec<PathId> {
+    state.topics[&id].paths.values().copied().filter(|path| state.is_evicted(&state.paths[path])).collect()
+}
 
+/// Finds the work in a queue.
+fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Vec<Work> {
+    let state = engine.base.state();
+    let Some(topic) = state.topics.get(&id).filter(|topic| topic.needs_eviction()) else { return Vec::new() };
+    if !has_space(&engine.base, topic) {
+        return vec![Work::retry(time)];
+    }
+
+    if topic.awaits_queue(state.defaults().apply_version) {
+        // A consumer that comes before the first message makes a group `default` unnecessary.
+        let is_empty = topic.partitions.iter().all(|stored| stored.last_seq == Seq::ZERO);
+        return vec![Work { steps: (topic.needs_queue() && !is_empty).into(), ..Work::retry(time) }];
+    }
+    evicted_groups(state, id).into_iter().map(|path| check_group(engine, path, time)).collect()
+}
+
+/// Finds the work in a group, and starts the index reads that it needs.
+fn check_group(engine: &mut Engine, queue: PathId, time: ClusterTime) -> Work {
+    let state = engine.base.state();
+    let id = state.paths[&queue].topic;
+    let topic = &state.topics[&id];
     let clock = topic.clock;
     let now = state.now_at(topic, time).cluster;
 
-    let mut excess = state.overflow(topic);
-    let mut work = Work::default();
+    let mut excess = state.overflow(&state.paths[&queue]);
+    let mut work = Work::of(state, queue);
     let mut lagging = Vec::new();
     for (partition, front) in state.fronts(&state.paths[&queue]) {
         match front {
             // Each batch of a purge or seek wakes the queue.
-            Front::Moving => return retry,
+            Front::Moving => return Work::retry(time),
             Front::Obstructed => work.steps += 1,
             Front::Ready { expires_at_ms, .. } => work.note_expiry(expires_at_ms, now, clock),
             Front::Empty | Front::Unknown(_) => {}
@@ -221,7 +251,8 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Work {
         }
     }
     if !excess.is_zero() {
-        let average_bytes = state.ready_bytes(topic).unwrap_or(0) / state.ready_messages(topic).max(1);
+        let ready = state.ready(&state.paths[&queue]);
+        let average_bytes = ready.bytes / ready.messages.max(1);
         excess.messages = excess.messages.max(excess.bytes.div_ceil(average_bytes.max(1)));
         work.steps += excess.messages;
     }
@@ -232,12 +263,15 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Work {
         let facts = read_entries(engine, id, (queue, partition), uncached).take(most);
         let facts = take_evictable(facts, excess.messages, now);
 
-        let is_deferred =
-            engine.base.state().paths[&queue].partitions[partition.index()].deferred_until(first).is_some();
+        let state = engine.base.state();
+        let own = &state.paths[&queue].partitions[partition.index()];
+        let reach = state.expiry_reach(&state.topics[&id], partition.index());
+        let rules = state.paths[&queue].settings.rules();
+        let is_passed = |fact| own.deferred_until(first).is_some() || own.must_pass(fact, reach, &rules);
         match facts.first() {
             // A read that succeeds wakes the queue.
             None => work.check_by(time.after_ms(RETRY_MS)),
-            Some(_) if is_unknown && is_deferred => work.steps += 1,
+            Some(fact) if is_unknown && is_passed(*fact) => work.steps += 1,
             Some(fact) if is_unknown => work.note_expiry(fact.expires_at_ms, now, clock),
             Some(_) => {}
         }

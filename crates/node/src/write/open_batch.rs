@@ -70,6 +70,12 @@ impl OpenBatch {
         self.waiters.push(Waiter { commands: 1, kind });
     }
 
+    /// Adds commands that nobody waits for, before all others.
+    pub(crate) fn add_first(&mut self, commands: &[Command]) {
+        self.builder.add_first(commands);
+        self.waiters.splice(..0, commands.iter().map(|_| Waiter { commands: 1, kind: WaiterKind::Nobody }));
+    }
+
     /// Adds commands that share one response.
     pub(super) fn add_all(&mut self, commands: &[Command], kind: WaiterKind) {
         commands.iter().for_each(|command| self.builder.add(command));

@@ -93,6 +93,38 @@ fn identical_schedule_keeps_its_phase() {
 }
 
 #[test]
+fn retiming_reports_overdue_occurrences() {
+    let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
+    let limit = |node: &mut Scheduled, max_ready: u64| {
+        let settings = [("max_ready".to_owned(), max_ready.into())].into_iter().collect();
+        node.rig.admin(AdminOperation::ChangeTopic { topic: "jobs".to_owned(), settings }).unwrap().result.unwrap();
+    };
+
+    limit(&mut node, 0);
+    node.rig.advance(8000).unwrap();
+    node.set("tick", Timing { interval_ms: Some(2000), ..EVERY_SECOND }).unwrap();
+    node.rig.node.handle_checkpoint_request(node.rig.now);
+    node.rig.pump().unwrap();
+    node.rig = Rig::start(&node.rig.disk, RigOptions { now: node.rig.now, ..RigOptions::DEFAULT }).unwrap();
+
+    limit(&mut node, 10);
+    node.rig.advance(4100).unwrap();
+    assert_eq!(node.messages(), [(10, 8), (12, 0)]);
+}
+
+#[test]
+fn equal_definition_tells_a_stranger_nothing() {
+    let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
+    let definition = node.rig.node.shard().state().recurring.get("jobs", "tick").unwrap().definition.clone();
+
+    let editor = Editor { name: "stranger".to_owned(), is_manager: false };
+    let change = ScheduleChange::Set { editor, definition, schema_version: 0 };
+    let change = CatalogChange::Schedule { topic: node.topic, name: "tick".to_owned(), change };
+    let failure = node.rig.admin(AdminOperation::Catalog(change)).unwrap().result.unwrap_err();
+    assert_eq!(failure.code, ErrorCode::Forbidden);
+}
+
+#[test]
 fn one_message_covers_ten_years() {
     let outage_s = 3650 * 24 * HOUR_S;
     for (timing, checkpoint_after_bytes) in [(EVERY_SECOND, 1 << 30), (cron("* * * * * *"), 1)] {

@@ -261,19 +261,21 @@ fn link_series(links: &[LinkBalance]) -> [Series; 5] {
     all
 }
 
-fn exchange_series(exchanges: &[ExchangeBalance]) -> [Series; 6] {
+fn exchange_series(exchanges: &[ExchangeBalance]) -> [Series; 7] {
     let mut all = [
         Series::counter("mortarmq_exchange_received", "Messages that entered at the exchange"),
         Series::counter("mortarmq_exchange_routed", "Messages that were stored in at least one topic"),
         Series::counter("mortarmq_exchange_unroutable", "Messages that matched no topic"),
         Series::counter("mortarmq_exchange_rejected", "Messages that no topic stored, because a matching one refused"),
         Series::counter("mortarmq_exchange_copies", "Stored copies of the routed messages"),
+        Series::counter("mortarmq_exchange_refused_copies", "Copies that a matching topic refused"),
         Series::gauge("mortarmq_exchange_bindings", "Bindings that lead from the exchange"),
     ];
 
     for row in exchanges {
-        let ExchangeCounters { received, routed, unroutable, rejected, copies } = row.counters;
-        for (series, value) in all.iter_mut().zip([received, routed, unroutable, rejected, copies, row.bindings]) {
+        let ExchangeCounters { received, routed, unroutable, rejected, copies, refused_copies } = row.counters;
+        let values = [received, routed, unroutable, rejected, copies, refused_copies, row.bindings];
+        for (series, value) in all.iter_mut().zip(values) {
             series.add(&[("exchange", &row.exchange)], value);
         }
     }

@@ -30,6 +30,7 @@ fn group(name: &str, counters: [u64; 4], dropped_by: &[(&'static str, u64)]) -> 
         oldest_leased_s: 7,
         scheduled: 3,
         paused: false,
+        full: false,
         waiting_by: BTreeMap::from([("no_credit".to_owned(), 1)]),
         retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),
         consumers: Some(0),

@@ -20,7 +20,7 @@ use mortarmq_types::Position;
 use serde_json::json;
 
 pub use self::check::{check_binding, check_exchange};
-pub use self::route::Copies;
+pub use self::route::RouteEntry;
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::Caller;

@@ -1,12 +1,13 @@
 //! Publishes one message to an exchange, without a connection.
 
 use bytes::BytesMut;
-use mortarmq_calls::refusal::unexpected_response;
+use mortarmq_admin_api as view;
+use mortarmq_calls::refusal::{failure, unexpected_response};
 use mortarmq_calls::{Call, CallResponse, Failure};
 use mortarmq_shard::command::NewRoute;
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{PublishRunBuilder, RouteResult, Routed};
+use mortarmq_shard::{PublishRunBuilder, Refusal, RouteResult, Routed};
 use mortarmq_types::{Position, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome, RecordBody, write_body};
 
@@ -16,32 +17,35 @@ use crate::access::login::Caller;
 use crate::messages::{Message, check_times, sizes};
 use crate::queue::Queue;
 
-/// The result of a publish to an exchange.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Copies {
-    /// The number of topics that stored the message; 0 if it was unroutable.
-    pub copies: u32,
-    /// Whether this is the result of an earlier publish (P3).
-    pub deduplicated: bool,
+/// Where a message enters, and what happens if a topic refuses it.
+#[derive(Clone, Copy, Debug)]
+pub struct RouteEntry<'a> {
+    pub exchange: &'a str,
+    pub routing_key: &'a str,
+    /// Whether the other topics store it all the same.
+    pub is_partial: bool,
 }
 
 impl Queue {
-    /// Stores a message in every topic that an exchange routes it to, or in none. It needs `produce` on the exchange only.
+    /// Stores a message in the topics that an exchange routes it to. It needs `produce` on the exchange only.
     ///
     /// # Errors
     /// As [`Self::publish`]. `QUEUE_FULL` uses up the sequence number.
     pub async fn route(
         &self,
         caller: &Caller,
-        exchange: &str,
-        routing_key: &str,
+        RouteEntry { exchange, routing_key, is_partial }: RouteEntry<'_>,
         message: &Message,
         producer: Option<(ProducerId, ProducerSeq)>,
-    ) -> Result<(Position, Copies), Failure> {
+    ) -> Result<(Position, view::Routed), Failure> {
         caller.require_on_exchange(Action::Produce, exchange)?;
         // In a command, the empty name would turn the key into a topic's name.
         if exchange.is_empty() {
             return Err(unknown_exchange(exchange));
+        }
+        // A leader of an earlier release could not decode the command.
+        if is_partial && !self.backend.is_fully_upgraded() {
+            return Err(failure(&Refusal::ApplyVersion { needed: 4, active: 3 }));
         }
         self.refuse_if_stopping()?;
         let _permit = self.produces.admit(caller, 1)?;
@@ -54,6 +58,7 @@ impl Queue {
         let keys = [routing_key.as_bytes()];
         let route = NewRoute {
             priority: message.priority.unwrap_or(0),
+            is_partial,
             times: message.times,
             idempotency_key: message.idempotency_key,
             ..NewRoute::new(exchange, &keys, record, sizes(&parsed))
@@ -62,24 +67,25 @@ impl Queue {
         run.add_route(&route).map_err(refused)?;
 
         let reply = self.call(Call::Publish(run.take().expect("one route was added")), Outcome::Unknown).await;
-        let CallResponse::Routed(Routed { result, deduplicated }) = reply.result? else {
+        let CallResponse::Routed(Routed { result, deduplicated, refused_by }) = reply.result? else {
             return Err(unexpected_response());
         };
-        let copies = match result {
-            RouteResult::Stored { copies } => copies,
-            RouteResult::Unroutable => 0,
-            RouteResult::QueueFull { topic } => return Err(self.queue_full(topic)),
+        let refused_copies = match result {
+            RouteResult::Stored { .. } | RouteResult::Unroutable => None,
+            RouteResult::Partial { refused, .. } => Some(refused),
+            RouteResult::QueueFull { topic } => return Err(self.queue_full(topic, &refused_by)),
         };
-        Ok((reply.position, Copies { copies, deduplicated }))
+        Ok((reply.position, view::Routed { copies: result.copies(), deduplicated, refused_copies, refused_by }))
     }
 
-    fn queue_full(&self, topic: TopicIncarnation) -> Failure {
+    fn queue_full(&self, topic: TopicIncarnation, refused_by: &[String]) -> Failure {
         let catalog = self.catalog();
         let found = catalog.topics().find(|(_, listing)| listing.id == topic);
         let subject = found.map_or_else(|| "a bound topic".to_owned(), |(name, _)| format!("topic {name:?}"));
+        let others = if refused_by.len() > 1 { format!(" (refused by {refused_by:?})") } else { String::new() };
 
         let text = format!(
-            "{subject} has reached max_ready or max_ready_bytes, so no topic stored the message; retry when its \
+            "{subject} has reached max_ready or max_ready_bytes{others}, so no topic stored the message; retry when its \
              consumers have caught up, with the next sequence number if the message has one"
         );
         Failure { retry_after_ms: FULL_RETRY_AFTER_MS, ..Failure::new(ErrorCode::QueueFull, text) }

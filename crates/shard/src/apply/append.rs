@@ -2,6 +2,7 @@
 
 use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::retention::marked_time;
+use crate::state::ready::Stored;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
@@ -35,7 +36,8 @@ pub(super) fn copy(
     let after = found.facts.len();
     topic.facts = topic.facts - before as u64 + after as u64;
     if apply_version >= 3 {
-        topic.note_stored(&mut state.paths, partition, fact, delay_ms != 0);
+        let stored = Stored { partition, fact, value_bytes: fact.size_bytes, is_delayed: delay_ms != 0 };
+        topic.note_stored(&mut state.paths, apply_version, stored);
     }
     state.entries.count_facts((id, partition), before, after);
     seq

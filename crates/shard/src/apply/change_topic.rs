@@ -101,7 +101,7 @@ fn check_room(state: &State, groups: usize, added: usize) -> Result<(), Refusal>
 
 fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {
     let defaults = state.defaults().clone();
-    let empty = Arc::new(empty_partition(state));
+    let empty = Arc::new(empty_partition(state.defaults().apply_version));
     let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
     let have = topic.partitions.len();
     // The new partitions share one empty state until they are written, as in a new topic.

@@ -43,11 +43,22 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
         check_quota(state, topic)?;
     }
 
+    // A priority costs nothing until it has a message.
+    let unused = topic.partitions.iter().rev().take_while(|stored| stored.last_seq == Seq::ZERO).count();
+    let lazy = state.counted_apart(unused.min(topic.settings.max_priority().into()));
+
     let kept = |number: usize| topic.partitions[number].kept.first_seq;
     let partition = |number| PathPartition::kept(start(&create.start, topic, number), kept(number));
-    let partitions = PathPartitions::new((0..topic.partitions.len()).map(partition));
+    let partitions = PathPartitions::new((0..topic.partitions.len() - lazy).map(partition));
     let settings = state.defaults().new_group(&topic.settings, &create.group, &create.settings);
-    Ok(insert(state, create.topic, create.group, settings, partitions))
+    let may_stand_in = state.defaults().apply_version >= 4 && !topic.has_read_group;
+    let history = may_stand_in.then(|| state.finished_below(topic));
+
+    let id = insert(state, create.topic, create.group, settings, partitions);
+    if let Some(ends) = history.filter(|_| state.is_worker(&state.paths[&id])) {
+        state.begin_work(id, ends);
+    }
+    Ok(id)
 }
 
 /// Any consumer can create groups. They may take a quarter of the catalog on one topic, and must leave a sixteenth for the queues
@@ -102,6 +113,7 @@ pub(super) fn insert(
         consumers: BTreeSet::new(),
         idle_since: None,
         is_unread,
+        history_ends: BTreeMap::new(),
         is_spared: false,
         is_paused: false,
         rate: RateWindow::default(),

@@ -73,7 +73,9 @@ pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>
 /// Creates a topic that [`find`] did not find, if its settings and the partition limit allow it.
 pub(super) fn add(state: &mut State, name: String, settings: TopicSettings) -> Result<TopicIncarnation, Refusal> {
     settings.check_dead_letter_route()?;
-    state.check_quota(Quota::Partitions, settings.partitions())?;
+    let priorities = state.counted_apart(settings.max_priority().into());
+    state.check_quota(Quota::Partitions, settings.partitions() - priorities)?;
+    state.check_quota(Quota::Priorities, priorities)?;
 
     super::instructions::check_permit(state, &name)?;
 
@@ -92,7 +94,7 @@ pub(super) fn insert(
 ) {
     let partitions = settings.partitions();
     // All partitions share one empty state. Each gets its own copy with its first message.
-    let empty = Arc::new(empty_partition(state));
+    let empty = Arc::new(empty_partition(state.defaults().apply_version));
     let topic = Topic {
         name,
         settings,
@@ -106,6 +108,7 @@ pub(super) fn insert(
         parent: None,
         is_delay_child: false,
         has_ttl: false,
+        has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),
         round_robin: 0,
@@ -123,8 +126,8 @@ pub(super) fn insert(
 }
 
 /// A partition without messages.
-pub(super) fn empty_partition(state: &State) -> PartitionState {
-    let limit = if state.defaults().apply_version >= 2 { CACHED_ENTRIES_MAX } else { CACHED_ENTRIES_MAX_V1 };
+pub(crate) fn empty_partition(apply_version: u32) -> PartitionState {
+    let limit = if apply_version >= 2 { CACHED_ENTRIES_MAX } else { CACHED_ENTRIES_MAX_V1 };
     let (facts, schedule) = (IndexWindow::new(limit), Schedule::default());
     PartitionState { last_seq: Seq::ZERO, bytes: 0, facts, schedule, pins: OrdMap::new(), kept: Kept::default() }
 }

@@ -10,7 +10,6 @@ use super::{append, create_group, create_topic};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
 use crate::effect::{CopyEffect, Effect, MessageLocation};
 use crate::names::dead_letter_name;
-use crate::queue::QUEUE_GROUP;
 use crate::settings::{Preset, Setting, SettingsPatch};
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{State, Topic, topic_of};
@@ -37,7 +36,7 @@ pub(super) fn store(
     let source = path.topic;
     let name = format!("{}/{}", state.topics[&source].name, path.group);
     let forwards_to = state.forwards_to(path);
-    let has_exchange = path.group == QUEUE_GROUP && state.topics[&source].settings.dead_letter_exchange().is_some();
+    let has_exchange = state.forwards(path);
     let envelope = Envelope::new((id, name), forwards_to.map(|_| source), partition, ended, reason, error);
     let payload_bytes = envelope.payload_bytes(ended.size_bytes);
     // A redriven message's own record may be gone. Its dead letter still exists: it is unpinned only after this copy.

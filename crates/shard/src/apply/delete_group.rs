@@ -34,6 +34,7 @@ pub(super) fn apply(state: &mut State, id: PathId, effects: &mut Vec<Effect>) ->
 /// Deletes an existing group and returns its number of unsettled messages. Offered messages are recorded in the ledger
 /// as far as the remaining steps allow.
 pub(super) fn end(state: &mut State, id: PathId, left: u32, effects: &mut Vec<Effect>) -> u64 {
+    let last_work = state.last_work(id);
     state.uncount(id);
     let path = state.paths.get_mut(&id).expect("looked up by the caller");
     let mut partitions = std::mem::take(&mut path.partitions);
@@ -62,6 +63,10 @@ pub(super) fn end(state: &mut State, id: PathId, left: u32, effects: &mut Vec<Ef
     state.handovers.set(incarnation, id, None);
     let topic = topic_of(&mut state.topics, incarnation).expect("invariant 1: a group's topic exists");
     topic.paths.remove(&group);
+    if let Some(ends) = last_work {
+        state.end_work(incarnation, ends);
+        effects.push(Effect::TopicMoved(incarnation));
+    }
     if had_consumers {
         state.note_consumer_ended(incarnation);
     }

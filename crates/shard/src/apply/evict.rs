@@ -1,4 +1,4 @@
-//! `Evict`: removes messages from the front of a topic's queue, first the expired ones and then those over a limit (P4).
+//! `Evict`: removes messages from the front of a group, first the expired ones and then those over a limit (P4).
 //!
 //! Each message that it removes or passes costs one step. The leader proposes another command while work is left.
 
@@ -20,18 +20,18 @@ use crate::settings::{Setting, SettingsPatch, UNSET};
 use crate::state::index_window::IndexView;
 use crate::state::{PartitionState, State, Topic};
 
+/// Evicts from a group of the command's topic, or else from its group `default`.
 pub(super) fn apply(
     state: &mut State,
+    path: Option<PathId>,
     command: &Evict,
     copy_bytes_left: &mut u64,
     effects: &mut Vec<Effect>,
-) -> Result<Outcome, Refusal> {
-    let topic = state.topics.get(&command.topic).ok_or(Refusal::UnknownTopic)?;
-    if topic.needs_queue() && !topic.paths.contains_key(QUEUE_GROUP) {
-        queue::add_queue(state, command.topic, SettingsPatch::default())?;
-        effects.push(Effect::TopicMoved(command.topic));
-    }
-    let id = *state.topics[&command.topic].paths.get(QUEUE_GROUP).ok_or(Refusal::UnknownGroup)?;
+) -> Outcome {
+    let id = match find_group(state, path, command, effects) {
+        Ok(id) => id,
+        Err(refusal) => return Outcome::Refused(refusal),
+    };
     state.refresh_activity(id);
 
     let mut walk = Walk {
@@ -39,11 +39,12 @@ pub(super) fn apply(
         id,
         rules: state.paths[&id].settings.rules(),
         steps_left: STEPS_MAX,
-        copy_bytes_left: keeps_dropped(state, id).then_some(copy_bytes_left),
+        copy_bytes_left: state.forwards(&state.paths[&id]).then_some(copy_bytes_left),
         changed: BTreeMap::new(),
     };
     for number in state.paths[&id].pending_partitions(&state.topics[&command.topic]).numbers() {
-        walk.live_front(state, number, Reach::Unblocked);
+        let reach = state.expiry_reach(&state.topics[&command.topic], number);
+        walk.live_front(state, number, reach);
     }
     walk.remove_overflow(state);
 
@@ -56,10 +57,30 @@ pub(super) fn apply(
     if !walk.changed.is_empty() {
         effects.push(Effect::PathMoved(id));
     }
-    Ok(Outcome::Done)
+    Outcome::Done
 }
 
-/// Records the expired or evicted messages of any command. In a queue with a dead-letter exchange, they become dead letters.
+/// A topic that has no working group yet gets its group `default` here, because only a group can count what leaves (P9).
+fn find_group(
+    state: &mut State,
+    path: Option<PathId>,
+    command: &Evict,
+    effects: &mut Vec<Effect>,
+) -> Result<PathId, Refusal> {
+    let topic = state.topics.get(&command.topic).ok_or(Refusal::UnknownTopic)?;
+    if let Some(id) = path {
+        let is_evicted = state.paths.get(&id).is_some_and(|it| it.topic == command.topic && state.is_evicted(it));
+        return if is_evicted { Ok(id) } else { Err(Refusal::UnknownGroup) };
+    }
+
+    if topic.needs_queue() && topic.awaits_queue(state.defaults().apply_version) {
+        queue::add_queue(state, command.topic, SettingsPatch::default())?;
+        effects.push(Effect::TopicMoved(command.topic));
+    }
+    state.topics[&command.topic].paths.get(QUEUE_GROUP).copied().ok_or(Refusal::UnknownGroup)
+}
+
+/// Records the expired or evicted messages of any command. With a dead-letter exchange, they can become dead letters.
 pub(super) fn report(
     state: &mut State,
     id: PathId,
@@ -70,14 +91,19 @@ pub(super) fn report(
     if dropped.is_empty() {
         return;
     }
-    if !keeps_dropped(state, id) {
-        let happened = dropped.iter().map(|one| drop_dead::happened(one.seq, one.previous, one.reason, ""));
-        return record(state, id, partition, happened, effects);
+    let (dead, lost): (Vec<&Dropped>, Vec<&Dropped>) =
+        dropped.iter().partition(|one| state.becomes_dead_letter(&state.paths[&id], partition, one));
+    if !lost.is_empty() {
+        let happened = lost.into_iter().map(|one| drop_dead::happened(one.seq, one.previous, one.reason, ""));
+        record(state, id, partition, happened, effects);
+    }
+    if dead.is_empty() {
+        return;
     }
 
     let own = state.paths.get_mut(&id).expect("looked up above").partitions.make(partition.index());
-    let mut ended = Vec::with_capacity(dropped.len());
-    for one in dropped {
+    let mut ended = Vec::with_capacity(dead.len());
+    for one in dead {
         own.count_as_dead(one);
 
         // A redrive follows the delivery that its dead letter names (P7), so a message that has had none gets an id.
@@ -98,18 +124,19 @@ pub(super) fn follow_settings(state: &mut State, change: &ChangeTopic, effects: 
         effects.push(Effect::TopicMoved(change.topic));
     }
 
-    if change.settings.entry(Setting::MaxReadyBytes) == Some(UNSET)
-        && let Some(queue) = topic.paths.get(QUEUE_GROUP).and_then(|id| state.paths.get_mut(id))
-    {
-        for number in 0..topic.partitions.len() {
-            if let Some(own) = queue.partitions.get_mut(number) {
-                own.forget_sizes();
+    if change.settings.entry(Setting::MaxReadyBytes) == Some(UNSET) {
+        for id in topic.paths.values() {
+            let path = state.paths.get_mut(id).expect("invariant 1: a topic's groups exist");
+            for number in 0..topic.partitions.len() {
+                if let Some(own) = path.partitions.get_mut(number) {
+                    own.forget_sizes();
+                }
             }
         }
     }
 }
 
-/// One command's progress through the queue.
+/// One command's progress through a group.
 struct Walk<'a> {
     command: &'a Evict,
     id: PathId,
@@ -154,7 +181,7 @@ impl<'a> Walk<'a> {
     /// Removes the oldest messages while the queue is over a limit. It stops if it cannot tell which one is next.
     fn remove_overflow(&mut self, state: &mut State) {
         let topic = self.command.topic;
-        let mut excess = state.overflow(&state.topics[&topic]);
+        let mut excess = state.overflow(&state.paths[&self.id]);
         if excess.is_zero() {
             return;
         }
@@ -174,7 +201,7 @@ impl<'a> Walk<'a> {
                 fronts.insert((age_rank(&state.topics[&topic], number, seq), number, seq, is_ready));
             }
             if self.steps_left != steps_before {
-                excess = state.overflow(&state.topics[&topic]);
+                excess = state.overflow(&state.paths[&self.id]);
             }
             if excess.is_zero() || self.steps_left == 0 {
                 return;
@@ -184,7 +211,8 @@ impl<'a> Walk<'a> {
             let bytes_before = state.paths[&self.id].partitions[number].ready_bytes();
             self.remove(state, number, seq, DropReason::Overflow);
 
-            let freed = bytes_before - state.paths[&self.id].partitions[number].ready_bytes();
+            // Where headers do not count, the bytes of offered messages are an estimate, which a removal can raise.
+            let freed = bytes_before.saturating_sub(state.paths[&self.id].partitions[number].ready_bytes());
             excess.messages = excess.messages.saturating_sub(1);
             excess.bytes = excess.bytes.saturating_sub(freed);
             unknown.push((number, seq));
@@ -235,12 +263,6 @@ fn age_rank(topic: &Topic, number: usize, seq: Seq) -> (Reverse<u64>, usize) {
     let count = topic.partitions.len();
     let turns_until_next = (number + count - 1 - topic.round_robin as usize % count) % count;
     (Reverse(topic.partitions[number].last_seq.above(seq)), turns_until_next)
-}
-
-/// Whether a group's expired and evicted messages become dead letters.
-fn keeps_dropped(state: &State, id: PathId) -> bool {
-    let path = &state.paths[&id];
-    state.topics[&path.topic].keeps_expired() && path.group == QUEUE_GROUP
 }
 
 /// The death of a message that no member holds.

@@ -1,7 +1,7 @@
 //! `Exchange`: creates or deletes an exchange, or adds or removes a binding.
 
 use crate::command::ExchangeCommand;
-use crate::exchange::{Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId};
+use crate::exchange::{Binding, Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId};
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::PlacementError;
 use crate::state::State;
@@ -28,7 +28,7 @@ pub(super) fn apply(state: &mut State, command: ExchangeCommand) -> Result<Outco
             check_owner(state, &binding.destination, owner.as_deref())?;
 
             if !existed {
-                state.bind(&source, binding)?;
+                bind(state, &source, binding)?;
             }
             Ok(Outcome::Exchange { existed })
         }
@@ -42,6 +42,20 @@ pub(super) fn apply(state: &mut State, command: ExchangeCommand) -> Result<Outco
             Ok(Outcome::Exchange { existed })
         }
     }
+}
+
+/// From apply version 4 on, a subscriber cannot make the publishes of others slow, or make them fail.
+fn bind(state: &mut State, source: &str, binding: Binding) -> Result<(), Refusal> {
+    state.bind(source, binding.clone())?;
+
+    if state.defaults().apply_version >= 4
+        && let Err(error) = state.catalog.exchanges.check_cost(source)
+    {
+        // Unlike an unbind, this deletes no exchange.
+        state.exchanges_mut().unbind(source, &binding, &mut Vec::new());
+        return Err(error.into());
+    }
+    Ok(())
 }
 
 fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, Refusal> {

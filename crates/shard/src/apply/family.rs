@@ -156,5 +156,12 @@ fn adopt(state: &mut State, image: Arc<State>, effects: &mut Vec<Effect>) {
             trim::let_go(state, *id, Partition::from_index(number), effects);
         }
     }
-    effects.push(Effect::Adopted(image));
+    effects.push(Effect::Adopted(Arc::clone(&image)));
+
+    // The family may have left its shard before an upgrade was finished.
+    if image.defaults().apply_version < 4 && state.defaults().apply_version >= 4 {
+        for id in image.topics.keys() {
+            super::raise_apply_version::begin_version_4(state, *id, effects);
+        }
+    }
 }

@@ -9,6 +9,7 @@ use crate::link_event::{LinkEvent, LinkEventKind};
 use crate::outcome::{Outcome, Refusal};
 use crate::settings::Setting;
 use crate::state::index_window::IndexView;
+use crate::state::ready::Volume;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{DuePosition, MessageIndex as _, MessageMeta};
 use mortarmq_types::{KeyHash, Partition, PathId, TopicIncarnation, TopicTime, mutant};
@@ -147,15 +148,15 @@ fn store(
     let topic = &state.topics[&child];
     let number = fixed.unwrap_or_else(|| (topic.round_robin as usize + 1) % topic.partitions.len());
     if delay_ms > 0 {
-        let is_full = topic.partitions[number].schedule.len() as u64 >= state.defaults().max_delayed_per_partition;
+        let is_full = !topic.has_delay_room(&state.paths, state.defaults(), state.entries(), (number, 1));
         capacity::make(state, 1);
         if is_full || !state.has_room() {
             return None;
         }
     } else {
         // A link cannot skip a message, so one that exceeds the byte limit by itself enters the empty queue.
-        let size_bytes = u64::from(fact.size_bytes).min(topic.settings.get(Setting::MaxReadyBytes));
-        state.check_ready_room(topic, 1, size_bytes).ok()?;
+        let bytes = u64::from(fact.size_bytes).min(topic.settings.get(Setting::MaxReadyBytes));
+        state.check_ready_room(child, Volume { messages: 1, bytes }).ok()?;
     }
 
     let partition = Partition::from_index(number);

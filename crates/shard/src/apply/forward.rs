@@ -46,6 +46,9 @@ pub(super) fn apply(state: &mut State, forward: Forward, effects: &mut Vec<Effec
         }
     }
 
+    if state.defaults().apply_version >= 4 {
+        offer_staying(state, &book, range.end, effects);
+    }
     if state.can_forward_from((topic, partition), range.end) {
         state.forwarding.insert((topic, partition), range.end);
     } else {
@@ -70,7 +73,7 @@ enum Step {
     Route(Plan),
     /// The forwarder passes it.
     Stay,
-    /// A target is full or moving, or a purge or seek is in progress.
+    /// A target is moving, or a purge or seek is in progress. Before apply version 4, a target could also be full.
     Wait,
     /// The shard is full. Another command may evict enough.
     Retry,
@@ -78,19 +81,47 @@ enum Step {
 
 fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Step {
     let stored = &state.topics[&book.topic].partitions[book.partition.index()];
+    let is_current = state.defaults().apply_version >= 4;
     match state.paths[&book.path].partitions[book.partition.index()].check_drop(seq, stored.last_seq, &stored.facts()) {
+        // A dead letter that cannot be dropped must not leave either, or a redrive would repeat it.
+        Err(Refused::Full) if is_current => return Step::Stay,
         Ok(()) | Err(Refused::Full) => {}
         Err(Refused::Moving) => return Step::Wait,
         Err(Refused::Unknown | Refused::Settled | Refused::Leased | Refused::Unsettled) => return Step::Stay,
     }
 
-    match route::plan(state, &hop.route, |topic| hop.skipped.contains(&topic.name)) {
-        Ok(plan) => Step::Route(plan),
-        Err(refusal) if refusal.is_full_for_now(hop.route.record.payload_bytes) => Step::Wait,
-        Err(Refusal::DelayedFull { .. } | Refusal::Move(_)) => Step::Wait,
-        Err(Refusal::DelayQuota { .. }) => Step::Retry,
-        Err(_) => Step::Stay,
+    let plan = match route::plan_forward(state, &hop.route, |topic| hop.skipped.contains(&topic.name)) {
+        Ok(plan) => plan,
+        Err(Refusal::Move(_)) => return Step::Wait,
+        Err(Refusal::DelayQuota { .. }) => return Step::Retry,
+        Err(_) => return Step::Stay,
+    };
+
+    match plan.first_refusal().map(|(_, refusal)| refusal) {
+        None => Step::Route(plan),
+        Some(_) if is_current => Step::Route(plan),
+        Some(refusal) if refusal.is_full_for_now(hop.route.record.payload_bytes) => Step::Wait,
+        Some(Refusal::DelayedFull { .. }) => Step::Wait,
+        Some(Refusal::DelayQuota { .. }) => Step::Retry,
+        Some(_) => Step::Stay,
     }
+}
+
+/// Moves the group's position past the dead letters that stay, while their index entries are still cached. Otherwise each later
+/// one would leave a mark, and at the limit on marks all would stay.
+fn offer_staying(state: &mut State, book: &DeadLetterPartition, end: Seq, effects: &mut Vec<Effect>) {
+    let number = book.partition.index();
+    let is_behind = state.paths[&book.path].partitions[number].position() < end;
+    if !is_behind || state.entries() >= state.defaults().state_entries_max / 2 {
+        return;
+    }
+
+    let path = state.paths.get_mut(&book.path).expect("invariant 7: every dead-letter topic has its default group");
+    let rules = path.settings.rules();
+    path.partitions.make(number).offer_below(end, &rules, &state.topics[&book.topic].partitions[number].facts());
+
+    state.retime(book.path, book.partition);
+    effects.push(Effect::PathMoved(book.path));
 }
 
 /// The detail for the ledger; `None` if there is no target.
@@ -108,7 +139,7 @@ fn describe(state: &State, hop: &Hop, plan: &Plan) -> Option<String> {
 }
 
 fn drop_forwarded(state: &mut State, book: &DeadLetterPartition, seq: Seq, detail: &str, effects: &mut Vec<Effect>) {
-    // At its limit of marks, the group keeps the dead letter too. Waiting would stop all forwarding until retention frees some.
+    // Before apply version 4, a group at its limit of marks kept the dead letter too.
     let Ok(previous) = drop_dead::take_out(state, book, seq, DropReason::Redriven) else { return };
     let happened = drop_dead::happened(seq, previous, DropReason::Redriven, detail);
     record(state, book.path, book.partition, [happened].into_iter(), effects);

@@ -73,6 +73,7 @@ use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, TopicIncarnation};
 
 pub(crate) use capacity::IDLE_LEAST_MS;
+pub(crate) use create_topic::empty_partition;
 pub use feed::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 
 /// The state machine. A driver calls [`Shard::apply`] with each committed batch, in order, and nothing else.
@@ -190,6 +191,7 @@ fn finish_batch(state: &mut State, effects: &mut Vec<Effect>) {
         enqueue::for_links(state, effects);
     }
     trim::let_unpinned_go(state, effects);
+    state.room.clear();
 }
 
 fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: &mut Vec<Effect>) -> Outcome {
@@ -233,7 +235,12 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::DeleteGroup { path } => delete_group::apply(state, path, effects),
         Command::ResumeMember(resume) => resume_member::apply(state, &resume),
         Command::Trim(trim) => trim::apply(state, trim, effects),
-        Command::Evict(evict) => evict::apply(state, &evict, copy_bytes_left, effects).unwrap_or_else(Outcome::Refused),
+        Command::Evict(evict) => evict::apply(state, None, &evict, copy_bytes_left, effects),
+        Command::EvictGroup { path, evict } => evict::apply(state, Some(path), &evict, copy_bytes_left, effects),
+        Command::SetRoom { topic, room } => {
+            state.room.insert(topic, room);
+            Outcome::Done
+        }
         Command::Redrive(redrive) => redrive::apply(state, &redrive, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
         Command::ChangeJob(change) => change_job::apply(state, &change, effects).unwrap_or_else(Outcome::Refused),

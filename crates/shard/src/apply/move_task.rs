@@ -8,6 +8,7 @@ use crate::move_task::{MoveFault, MoveStatus, MoveTask};
 use crate::names::check_topic_name_at;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
+use crate::settings::Setting;
 use crate::settings::SettingsPatch;
 use crate::state::State;
 use crate::state::quota::Quota;
@@ -169,7 +170,19 @@ fn move_one(
     }
     let priority = state.topics.get(&to).and_then(|target| target.priority_of_copy(&state.topics[&source], partition));
     let size_bytes = message.payload_bytes;
-    let stored = match publish::apply(state, as_publish(message, priority), effects) {
+    // Like a redrive, the task evicts nothing.
+    if state.defaults().apply_version >= 4
+        && let Err(refusal) = state.check_all_free_room(to, size_bytes)
+    {
+        return if refusal.is_full_for_now(size_bytes) {
+            Step::Blocked { at: seq }
+        } else {
+            Step::Failed(MoveFault::Rejected)
+        };
+    }
+
+    let value_max = state.topics.get(&to).map_or(0, |target| target.settings.get(Setting::MaxMessageBytes));
+    let stored = match publish::apply(state, as_publish(message, priority, value_max), effects) {
         Outcome::Published(stored) => stored,
         Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveFault::DestinationGone),
         Outcome::Refused(refusal) if refusal.is_full_for_now(size_bytes) => return Step::Blocked { at: seq },
@@ -196,17 +209,18 @@ fn move_one(
     Step::Moved
 }
 
-/// The destination's size limit does not apply, because the message was already accepted. A schema does: it rejects the copy.
+/// The destination's `max_message_bytes` does not apply, because the message was already accepted. A schema does: it rejects the copy.
 fn as_publish(
     MovedMessage { to, key_hash, payload_bytes, record, .. }: MovedMessage,
     partition: Option<Partition>,
+    value_max: u64,
 ) -> Publish {
     let record = PublishRecord {
         producer_seq: ProducerSeq::ZERO,
         key_hash,
         content_hash: 0,
         payload_bytes,
-        value_bytes: 0,
+        value_bytes: u64::from(payload_bytes).min(value_max) as u32,
         times: Times::default(),
         idempotency_key: None,
         alternate_key: None,

@@ -2,7 +2,7 @@
 //! backlog is derived from the partition's last sequence.
 
 use super::capacity::{self, IDLE_LEAST_MS};
-use crate::command::{Publish, PublishBatch, PublishRecord, PublishRun};
+use crate::command::{Publish, PublishBatch, PublishRecord, PublishRun, Room};
 use crate::effect::{AppendEffect, Effect};
 use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
 use crate::outcome::{LinkError, Outcome, Published, Refusal};
@@ -13,7 +13,7 @@ use crate::state::entries::Entries;
 use crate::state::marks::MarkSteps;
 use crate::state::path_partitions::PartitionSet;
 use crate::state::paths::Paths;
-use crate::state::ready::Volume;
+use crate::state::ready::{Queues, Stored, Volume};
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
 use mortarmq_delivery::{DuePosition, MessageMeta, Now};
@@ -179,6 +179,7 @@ struct Admission<'a> {
     delays: &'a mut ByTopic<Partition>,
     entries: &'a mut Entries,
     paths: &'a mut Paths,
+    room: &'a BTreeMap<TopicIncarnation, Room>,
     incarnation: TopicIncarnation,
     requested: Partition,
     producer_id: ProducerId,
@@ -209,6 +210,7 @@ impl<'a> Admission<'a> {
             delays: &mut state.delays,
             entries: &mut state.entries,
             paths: &mut state.paths,
+            room: &state.room,
             incarnation,
             requested,
             producer_id,
@@ -324,12 +326,10 @@ impl<'a> Admission<'a> {
                 continue;
             }
             delayed += 1;
-            let waiting =
-                added.entry(partition).or_insert(self.topic.partitions[partition.index()].schedule.len() as u64);
-            *waiting += 1;
-            let limit = self.limits.max_delayed_per_partition;
-            if *waiting > limit {
-                return Err(Refusal::DelayedFull { partition, limit });
+            let count = added.entry(partition).or_default();
+            *count += 1;
+            if !self.topic.has_delay_room(self.paths, self.limits, self.kept(), (partition.index(), *count)) {
+                return Err(Refusal::DelayedFull { partition, limit: self.limits.max_delayed_per_partition });
             }
         }
         let limit = self.limits.state_entries_max;
@@ -345,15 +345,17 @@ impl<'a> Admission<'a> {
     #[cold]
     fn check_ready_room(&self, records: &[PublishRecord]) -> Result<(), Refusal> {
         let mut keys = BTreeSet::new();
+        let apply_version = self.limits.apply_version;
         let mut added = Volume::default();
         for record in records {
             let is_new = self.first_use(record).is_none() && record.idempotency_key.is_none_or(|key| keys.insert(key));
             if is_new && record.times.delay_ms == 0 {
-                added.messages += 1;
-                added.bytes += u64::from(record.payload_bytes);
+                added = added.plus(Volume::one(self.topic.counted_bytes(record.sizes(), apply_version)));
             }
         }
-        self.topic.check_ready_room(self.paths, self.now.delay, added)
+
+        let room = self.room.get(&self.incarnation).copied().unwrap_or_default();
+        self.topic.check_ready_room(Queues { paths: self.paths, apply_version, now: self.now.delay, room }, added)
     }
 
     /// Stores a record, or returns the original result if its idempotency key was used within the window. Either way, the
@@ -407,7 +409,8 @@ impl<'a> Admission<'a> {
         }
         self.topic.facts = self.topic.facts - facts_before as u64 + facts as u64;
         if self.limits.apply_version >= 3 {
-            self.topic.note_stored(self.paths, partition, fact, is_delayed);
+            let stored = Stored { partition, fact, value_bytes: record.value_bytes, is_delayed };
+            self.topic.note_stored(self.paths, self.limits.apply_version, stored);
         }
         self.remember(&record, partition, seq);
         self.remember_key(&record, partition, seq);

@@ -4,7 +4,7 @@ use super::trim;
 use crate::effect::Effect;
 use crate::outcome::Outcome;
 use crate::state::{State, topic_of};
-use mortarmq_types::{Partition, Seq};
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use std::sync::Arc;
 
 pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) -> Outcome {
@@ -19,7 +19,22 @@ pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) 
     if before < 3 && version >= 3 {
         unmark_due_times(state);
     }
+    if before < 4 && version >= 4 {
+        for id in state.topics.keys().copied().collect::<Vec<_>>() {
+            begin_version_4(state, id, effects);
+        }
+    }
     Outcome::Done
+}
+
+/// Under version 3, queue settings governed only the group `default`, and retries counted toward `max_passed_over`.
+pub(super) fn begin_version_4(state: &mut State, id: TopicIncarnation, effects: &mut Vec<Effect>) {
+    state.add_stored_workers(id);
+
+    for path in state.topics[&id].paths.values() {
+        state.paths.get_mut(path).expect("invariant 1: a topic's groups exist").settings.1.exempts_retries = true;
+        effects.push(Effect::PathMoved(*path));
+    }
 }
 
 /// Under version 1, a partition kept its newest segment even if all of its messages were trimmed. No later trim would free it.

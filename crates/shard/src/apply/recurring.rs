@@ -4,7 +4,7 @@
 //! leader, it stores one message.
 
 use super::publish;
-use crate::command::{Editor, Occurrence, RecurringAction, RecurringCommand};
+use crate::command::{Editor, Occurrence, Overdue, RecurringAction, RecurringCommand};
 use crate::effect::Effect;
 use crate::names::check_name;
 use crate::outcome::{Outcome, Published, Refusal};
@@ -22,8 +22,14 @@ pub(super) fn apply(
     let topic = state.topics.get(&topic).ok_or(Refusal::UnknownTopic)?;
     let stored = state.recurring.get(&topic.name, &name).map(|found| Recurring::clone(found));
 
+    let overdue = if let RecurringAction::Retime { overdue, .. } = action { overdue } else { Overdue::default() };
+
     match (action, stored) {
-        (RecurringAction::Set { editor, definition, schema_version, first_at }, stored) => {
+        (
+            RecurringAction::Set { editor, definition, schema_version, first_at }
+            | RecurringAction::Retime { editor, definition, schema_version, first_at, .. },
+            stored,
+        ) => {
             check_name(&name).map_err(Refusal::Name)?;
             definition.check_target(topic)?;
             if schema_version != topic.schema_version {
@@ -40,7 +46,7 @@ pub(super) fn apply(
                 validation: Validation { schema_version, is_valid: true },
                 ..Recurring::default()
             };
-            set(state, &editor, new, stored)
+            set(state, &editor, new, stored, overdue)
         }
         (_, None) => Err(RecurringError::Unknown(name).into()),
         (RecurringAction::Delete(editor), Some(stored)) => {
@@ -61,19 +67,32 @@ pub(super) fn apply(
     }
 }
 
-fn set(state: &mut State, editor: &Editor, mut new: Recurring, old: Option<Recurring>) -> Result<Outcome, Refusal> {
+fn set(
+    state: &mut State,
+    editor: &Editor,
+    mut new: Recurring,
+    old: Option<Recurring>,
+    overdue: Overdue,
+) -> Result<Outcome, Refusal> {
     let existed = old.is_some();
     if let Some(old) = old {
+        // Otherwise the response would tell anybody whether they have guessed the message.
+        if state.defaults().apply_version >= 4 {
+            check_editor(editor, &old)?;
+        }
         if old.definition == new.definition {
             state.recurring.insert(Recurring { validation: new.validation, ..old });
             return Ok(Outcome::RecurringSet { existed });
         }
         check_editor(editor, &old)?;
 
+        new.unreported = old.unreported;
         if old.definition.timing == new.definition.timing {
             new.turn.at = old.turn.at;
         } else if old.last.is_some_and(|last| new.turn.at <= last.at) {
             return Err(RecurringError::Outdated.into());
+        } else if overdue.first == old.turn {
+            new.unreported = new.unreported.saturating_add(overdue.count);
         }
         new = Recurring { owner: old.owner, last: old.last, published: old.published, missed: old.missed, ..new };
     }
@@ -104,7 +123,7 @@ fn publish_once(
         stored.turn.at = next_at;
         stored.last = Some(LastMessage { at, partition, seq });
         stored.published = stored.published.saturating_add(1);
-        stored.missed = stored.missed.saturating_add(missed);
+        stored.missed = stored.missed.saturating_add(missed).saturating_add(std::mem::take(&mut stored.unreported));
         state.recurring.insert(stored);
     }
     Ok(outcome)

@@ -5,6 +5,7 @@
 //! settled there. Each dead letter is validated separately, and a rejection carries a reason.
 
 use super::drop_dead::{happened, take_out};
+use super::publish::EXPIRY_MAX_MS;
 use super::record::{Happened, record};
 use crate::command::{DeadLetter, Redrive};
 use crate::dead_letter::DEAD_LETTER_GROUP;
@@ -13,7 +14,8 @@ use crate::ledger::LedgerKind;
 use crate::names::source_name;
 use crate::outcome::{DeadLetterCode, Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
-use crate::state::{State, topic_of};
+use crate::state::ready::Volume;
+use crate::state::{Path, State, topic_of};
 use mortarmq_delivery::{DropReason, Redriven, Refused};
 use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::BTreeSet;
@@ -112,11 +114,10 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
         return DeadLetterCode::Unreadable;
     }
     let facts = state.topics[&book.source].partitions[number].facts();
-    let has_room = || state.check_ready_room(&state.topics[&book.source], 1, letter.size_bytes.into()).is_ok();
-    match path.partitions[number].check_redrive(&redriven(letter), &path.settings.rules(), &facts) {
+    match path.partitions[number].check_redrive(&redriven(state, letter), &path.settings.rules(), &facts) {
         // The dead letter already backs a redriven message, so its envelope must have changed.
         Ok(()) if found.is_pinned(letter.seq) => DeadLetterCode::Unreadable,
-        Ok(()) if path.group == QUEUE_GROUP && !has_room() => DeadLetterCode::Full,
+        Ok(()) if !has_room(state, path, letter.size_bytes) => DeadLetterCode::Full,
         Ok(()) => DeadLetterCode::Done,
         // The message cannot have failed in that group, so the envelope is corrupt.
         Err(Refused::Unknown) => DeadLetterCode::Unreadable,
@@ -124,7 +125,16 @@ fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> De
     }
 }
 
+/// Whether the length limits let a group take a message. From apply version 4 on, a redrive never causes an eviction.
+fn has_room(state: &State, path: &Path, size_bytes: u32) -> bool {
+    if state.defaults().apply_version < 4 {
+        return path.group != QUEUE_GROUP || state.check_ready_room(path.topic, Volume::one(size_bytes)).is_ok();
+    }
+    state.check_free_room(path, size_bytes).is_ok()
+}
+
 fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter, effects: &mut Vec<Effect>) {
+    let redriven = redriven(state, letter);
     let number = book.partition.index();
     let last = take_out(state, book, letter.seq, DropReason::Redriven).expect("checked by the caller");
     let facts = state.topics[&book.source].partitions[number].facts();
@@ -132,7 +142,7 @@ fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter
     let group = path.group.clone();
     let rules = path.settings.rules();
     let partition = path.partitions.make(number);
-    partition.redrive(&redriven(letter), &rules, &facts).expect("checked by the caller");
+    partition.redrive(&redriven, &rules, &facts).expect("checked by the caller");
     let topic = topic_of(&mut state.topics, book.topic).expect("the dead-letter topic was looked up by the caller");
     let name = topic.name.clone();
     let pins = &mut topic.partition_mut(number).expect("the partition was checked by the caller").pins;
@@ -158,8 +168,14 @@ fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter
     record(state, letter.path, book.partition, [owed].into_iter(), effects);
 }
 
-const fn redriven(letter: &DeadLetter) -> Redriven {
+/// A group that has never had a consumer only delays messages for the dead-letter exchange. From apply version 4 on, a message
+/// that returns to it therefore expires at once, and is forwarded again.
+fn redriven(state: &State, letter: &DeadLetter) -> Redriven {
+    let path = &state.paths[&letter.path];
+    let expires = state.defaults().apply_version >= 4 && path.is_unread && state.forwards_expired(path);
+
     Redriven {
+        expires_at_ms: if expires { state.path_now(letter.path).cluster.get().clamp(1, EXPIRY_MAX_MS) } else { 0 },
         seq: letter.origin,
         key_hash: letter.key_hash,
         size_bytes: letter.size_bytes,

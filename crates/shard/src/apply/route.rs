@@ -1,4 +1,4 @@
-//! `Route`: stores a message in every topic that it reaches, or in none.
+//! `Route`: stores a message in every topic that it reaches, or in none. A partial route stores it in those that accept it.
 //!
 //! `identity` recognizes a repeat. `plan` matches and checks without changing anything, so that [`store`] cannot fail.
 
@@ -24,36 +24,56 @@ pub(super) fn apply(state: &mut State, route: Route, effects: &mut Vec<Effect>) 
     let identity = Identity::new(state, &route)?;
     if let Some(result) = identity.find_number(state)? {
         mutant!(RepeatRoutedAgain, store_new(state, route, effects).ok());
-        return Ok(Outcome::Routed(Routed { result, deduplicated: true }));
+        return Ok(Outcome::Routed(Routed::repeat(result)));
     }
 
-    let first = identity.find_key(state)?;
-    let result = match first {
-        Some(result) => result,
+    let routed = match identity.find_key(state)? {
+        Some(result) => Routed::repeat(result),
         None => {
-            let result = store_new(state, route, effects)?;
-            identity.remember_key(state, result);
-            result
+            let routed = store_new(state, route, effects)?;
+            identity.remember_key(state, routed.result);
+            routed
         }
     };
 
-    identity.remember_number(state, result);
-    Ok(Outcome::Routed(Routed { result, deduplicated: first.is_some() }))
+    identity.remember_number(state, routed.result);
+    Ok(Outcome::Routed(routed))
 }
 
-fn store_new(state: &mut State, route: Route, effects: &mut Vec<Effect>) -> Result<RouteResult, Refusal> {
-    let refusal = match Planner::new(state).plan_publish(&route) {
-        Ok(plan) => return Ok(store(state, route, plan, effects).result),
-        Err(refusal) => refusal,
-    };
+fn store_new(state: &mut State, route: Route, effects: &mut Vec<Effect>) -> Result<Routed, Refusal> {
+    let plan = Planner::new(state).plan_publish(&route).inspect_err(|_| count_rejected(state, &route))?;
+    let Some(cause) = plan.first_refusal() else { return Ok(store(state, route, plan, effects)) };
+
+    let is_session = route.unresolved.is_some();
+    let refused_by = if is_session { Vec::new() } else { plan.refused_by(state) };
+    if is_partial(state, &route, &plan) {
+        return Ok(Routed { refused_by, ..store(state, route, plan, effects) });
+    }
 
     count_rejected(state, &route);
-    if let Refusal::QueueFull { topic, .. } = &refusal
-        && let Some(listing) = state.catalog.topic(topic)
-    {
-        return Ok(RouteResult::QueueFull { topic: listing.id });
+    count_refused(state, &plan);
+    match cause {
+        (topic, Refusal::QueueFull { .. }) => {
+            Ok(Routed { refused_by, ..Routed::first(RouteResult::QueueFull { topic: *topic }) })
+        }
+        (_, cause) if refused_by.is_empty() => Err(cause.clone()),
+        (_, cause) => Err(Refusal::Targets { cause: Box::new(cause.clone()), topics: refused_by }),
     }
-    Err(refusal)
+}
+
+/// Whether a route goes ahead although some of its targets refuse it. No subscriber may refuse for the others.
+fn is_partial(state: &State, route: &Route, plan: &Plan) -> bool {
+    if state.defaults().apply_version < 4 || !(route.is_partial || route.unresolved.is_some()) {
+        return false;
+    }
+
+    match plan.first_refusal() {
+        _ if !plan.targets.is_empty() => true,
+        // Nothing is stored. A session may wait for room, or get an error from a queue that it has named. But an error closes
+        // its channel, which a mere subscriber must not bring about.
+        Some((_, Refusal::TooLarge { .. })) => route.unresolved.is_some() && plan.entry != ExchangeId::DEFAULT,
+        Some(_) | None => false,
+    }
 }
 
 /// Validates the sequence numbers of a transaction's routes, and returns their first results if it is a repeat. They must be
@@ -70,7 +90,7 @@ pub(super) fn find_whole(state: &mut State, routes: &[Route]) -> Result<Option<V
     let mut known = Vec::new();
     for identity in &identities {
         let Some(result) = identity.find_number(state)? else { break };
-        known.push(Routed { result, deduplicated: true });
+        known.push(Routed::repeat(result));
     }
     match known.len() {
         0 => Ok(None),
@@ -111,25 +131,29 @@ pub(super) fn store_all(
     results
 }
 
-/// Plans a route of the broker's own, which may enter at an internal exchange and leave out some targets.
-pub(super) fn plan(state: &State, route: &Route, skip: impl Fn(&Topic) -> bool) -> Result<Plan, Refusal> {
-    Planner::new(state).plan(state.entry_of(route)?, route, |id| skip(&state.topics[&id]))
+/// Plans the route of a dead letter, which may enter at an internal exchange and leave out some targets.
+pub(super) fn plan_forward(state: &State, route: &Route, skip: impl Fn(&Topic) -> bool) -> Result<Plan, Refusal> {
+    Planner::for_dead_letter(state).plan(state.entry_of(route)?, route, |id| skip(&state.topics[&id]))
 }
 
 /// Appends the copies, and counts the message at its exchange.
 pub(super) fn store(state: &mut State, route: Route, mut plan: Plan, effects: &mut Vec<Effect>) -> Routed {
-    let copies = u32::try_from(plan.targets.len()).expect("at most COPIES_MAX");
+    let [copies, refused] = [plan.targets.len(), plan.refusals.len()].map(|count| count as u32);
+    count_refused(state, &plan);
+
     let counters = &mut state.routing.traffic_mut(plan.entry).counters;
     counters.received += 1;
-    if copies == 0 {
-        counters.unroutable += 1;
-        return Routed { result: RouteResult::Unroutable, deduplicated: false };
-    }
-    counters.routed += 1;
+    let (counter, result) = match (copies, refused) {
+        (0, 0) => (&mut counters.unroutable, RouteResult::Unroutable),
+        (0, _) => (&mut counters.rejected, RouteResult::Partial { copies, refused }),
+        (_, 0) => (&mut counters.routed, RouteResult::Stored { copies }),
+        (_, _) => (&mut counters.routed, RouteResult::Partial { copies, refused }),
+    };
+    *counter += 1;
     counters.copies += u64::from(copies);
 
     // The default exchange has no bindings that would keep these topics together.
-    if plan.entry == ExchangeId::DEFAULT {
+    if plan.entry == ExchangeId::DEFAULT && copies > 0 {
         state.ties.tie(plan.targets.iter().copied());
     }
 
@@ -137,7 +161,7 @@ pub(super) fn store(state: &mut State, route: Route, mut plan: Plan, effects: &m
     for id in plan.targets {
         store_copy(state, id, &route, plan.delay_ms, effects);
     }
-    Routed { result: RouteResult::Stored { copies }, deduplicated: false }
+    Routed::first(result)
 }
 
 fn store_copy(state: &mut State, id: TopicIncarnation, route: &Route, delay_ms: u64, effects: &mut Vec<Effect>) {
@@ -152,6 +176,12 @@ fn store_copy(state: &mut State, id: TopicIncarnation, route: &Route, delay_ms: 
     publish::store_checked(state, id, record, effects);
 }
 
+fn count_refused(state: &mut State, plan: &Plan) {
+    if !plan.refusals.is_empty() && state.defaults().apply_version >= 4 {
+        state.routing.traffic_mut(plan.entry).counters.refused_copies += plan.refusals.len() as u64;
+    }
+}
+
 fn count_rejected(state: &mut State, route: &Route) {
     let Ok(entry) = state.entry_of(route) else { return };
     let id = entry.map_or(ExchangeId::DEFAULT, |exchange| exchange.id);
@@ -164,14 +194,15 @@ fn count_rejected(state: &mut State, route: &Route) {
 /// Evicts for the entries that the routes may need. This comes first, because it could evict their own producer stream.
 pub(super) fn make_room(state: &mut State, routes: &[Route]) {
     let mut needed = ENTRIES_PER_ROUTE * routes.len();
-    if state.entries() + (needed + COPIES_MAX) as u64 <= state.defaults().state_entries_max {
+    let copies_max = if state.defaults().apply_version >= 4 { state.topics.len().max(COPIES_MAX) } else { COPIES_MAX };
+    if state.entries() + (needed + copies_max) as u64 <= state.defaults().state_entries_max {
         return;
     }
 
     let mut steps = MATCH_STEPS_MAX;
     for route in routes {
         if let Ok(entry) = state.entry_of(route)
-            && plan::delay_ms(entry, route) > 0
+            && plan::delay_ms(state, entry, route) > 0
         {
             needed += state.targets_from(entry, route, &mut steps).map_or(0, |targets| targets.len());
         }

@@ -33,9 +33,25 @@ pub(super) fn apply(state: &mut State, id: PathId, target: &SeekTarget, effects:
     if partitions.iter().any(|number| path.partitions[number.index()].is_moving()) {
         return Outcome::Refused(Refusal::MoveUnderWay);
     }
+
+    if state.defaults().apply_version >= 4 {
+        note_replay(state, id, &places);
+    }
     moves::begin(state, id, &partitions, effects, |partition, found, number, steps| {
         let (to, facts) = (places[&number], found.facts());
         let seek = partition.seek(to, found.last_seq, &facts, &mut steps.left, &mut steps.moved, &mut steps.ended);
         seek.expect("no purge or seek is in progress, see above")
     })
+}
+
+/// Makes the settled messages that a seek brings back the group's history.
+fn note_replay(state: &mut State, id: PathId, places: &BTreeMap<Partition, Seq>) {
+    let path = state.paths.get_mut(&id).expect("looked up by the caller");
+    for (partition, to) in places {
+        let stored = &state.topics[&path.topic].partitions[partition.index()];
+        let settled_below = stored.settled_below(&path.partitions[partition.index()]);
+        if *to < settled_below {
+            path.extend_history(*partition, settled_below);
+        }
+    }
 }

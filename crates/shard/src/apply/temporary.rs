@@ -22,7 +22,8 @@ pub(super) fn apply(state: &mut State, command: QueueCommand, effects: &mut Vec<
         }
         QueueAction::Expire => {
             let is_due = state.deletion_due(topic).is_some_and(|due| due <= state.now(topic).lease);
-            Ok(if is_due { delete_topic::apply_to(state, id, effects) } else { Outcome::Done })
+            let must_wait = state.defaults().apply_version >= 4 && state.has_outgoing(id);
+            Ok(if is_due && !must_wait { delete_topic::apply_to(state, id, effects) } else { Outcome::Done })
         }
         QueueAction::Purge { secret_hash } => {
             topic.check_lock(Some(secret_hash))?;
@@ -51,8 +52,16 @@ pub(super) fn apply(state: &mut State, command: QueueCommand, effects: &mut Vec<
 
 /// Deletes a topic in the command that ends its lifetime. If messages are on their way to another topic, the leader does so later.
 pub(super) fn delete_if_ended(state: &mut State, id: TopicIncarnation, effects: &mut Vec<Effect>) {
-    if state.topics[&id].lifetime.ended_at.is_some() && !state.has_outgoing(id) {
+    if state.topics[&id].lifetime.ended_at.is_none() {
+        return;
+    }
+
+    if !state.has_outgoing(id) {
         delete_topic::apply_to(state, id, effects);
+    } else if state.defaults().apply_version >= 4 {
+        // Further copies would keep a link with a delay from ever finishing.
+        let name = state.topics[&id].name.clone();
+        state.unbind_topic(id, &name);
     }
 }
 

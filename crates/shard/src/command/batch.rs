@@ -71,6 +71,15 @@ impl BatchBuilder {
         self.count += 1;
     }
 
+    /// Adds commands before all others, which it copies.
+    pub fn add_first(&mut self, commands: &[Command]) {
+        let others = self.buffer.split_off(HEADER_BYTES);
+        for command in commands {
+            self.add(command);
+        }
+        self.buffer.extend_from_slice(&others);
+    }
+
     /// Adds the publishes of a run.
     pub fn add_run(&mut self, run: &PublishRun) {
         self.buffer.extend_from_slice(&run.commands);

@@ -24,6 +24,7 @@ mod owner;
 mod placement;
 pub mod publish;
 mod recurring;
+mod room;
 mod route;
 mod settle;
 mod table;
@@ -57,7 +58,8 @@ pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use owner::{OwnerAction, OwnerCommand};
 pub use placement::{PlacementCommand, Rejoin};
 pub use publish::{PublishRun, PublishRunBuilder, RecordSizes};
-pub use recurring::{Editor, Occurrence, RecurringAction, RecurringCommand};
+pub use recurring::{Editor, Occurrence, Overdue, RecurringAction, RecurringCommand};
+pub use room::Room;
 pub use route::{NewRoute, Route};
 pub use settle::{Settle, SettleItem, SettleKind};
 pub use transaction::{Commit, Transaction};
@@ -192,6 +194,10 @@ commands! {
     63 => Family(Box<FamilyCommand>), since 3;
     /// Changes the placement table, or applies its instructions.
     64 => Placement(Box<PlacementCommand>), since 3;
+    /// As [`Self::Evict`], in any group of the topic.
+    65 => EvictGroup { path: PathId, evict: Evict }, since 4;
+    /// Corrects the room in a topic's queue for the rest of the batch.
+    66 => SetRoom { topic: TopicIncarnation, room: Room }, since 4;
 }
 
 impl Command {
@@ -219,9 +225,13 @@ impl Command {
             | Self::StartMove(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
-            Self::CreateQueue(_) | Self::ChangeQueue(_) | Self::Evict(_) | Self::Member(_) | Self::Queue(_) => {
-                3 * all + 5
-            }
+            Self::SetRoom { .. } => 0,
+            Self::CreateQueue(_)
+            | Self::ChangeQueue(_)
+            | Self::Evict(_)
+            | Self::EvictGroup { .. }
+            | Self::Member(_)
+            | Self::Queue(_) => 3 * all + 5,
             Self::Publish(_) | Self::Route(_) | Self::Recurring(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
             Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len() + all,
@@ -382,6 +392,10 @@ pub struct PublishRecord {
 }
 
 impl PublishRecord {
+    pub(crate) const fn sizes(&self) -> RecordSizes {
+        RecordSizes { payload_bytes: self.payload_bytes, value_bytes: self.value_bytes }
+    }
+
     const fn is_of_version_2(&self) -> bool {
         self.partition.is_some() || self.schema_version != 0
     }

@@ -41,6 +41,16 @@ pub enum RecurringAction {
     Validate(CommitIndex, Validation),
     /// Publishes a message and advances the schedule, or does neither.
     Publish(Occurrence),
+    /// As [`Self::Set`], for an overdue schedule that gets another timing. It needs apply version 4.
+    Retime { editor: Editor, definition: Arc<Definition>, schema_version: u32, first_at: WallTime, overdue: Overdue },
+}
+
+/// The occurrences of a schedule that are due and have no message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Overdue {
+    /// The first of them. If the schedule has moved on, its message has covered them.
+    pub first: Turn,
+    pub count: u64,
 }
 
 /// The caller of a change.
@@ -136,7 +146,9 @@ variants!(RecurringAction {
     1 => Delete(editor),
     2 => Validate(revision, validation),
     3 => Publish(occurrence),
+    4 => Retime { editor, definition, schema_version, first_at, overdue },
 });
+fields!(Overdue { first, count });
 fields!(Editor { name, is_manager });
 fields!(Validation { schema_version, is_valid });
 fields!(Occurrence { expected, at, missed, next_at, command });

@@ -7,7 +7,7 @@
 //! | keys | each 1 + n + 4 | the key, and the schema version of the topic that it names |
 //! | priority | 1 | |
 //! | producer_id | 8 | 0 if anonymous |
-//! | session | 1, or 1 + 2 + 2 | whether the stream is a session's, and if so [`NewRoute::unresolved`] and [`NewRoute::unrelated`] |
+//! | mode | 1, or 1 + 2 + 2 | 0; 1 for a session's stream, with [`NewRoute::unresolved`] and [`NewRoute::unrelated`]; or 2 if [partial](NewRoute::is_partial) |
 //! | record | n | as in a publish |
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -38,6 +38,9 @@ pub struct NewRoute<'a> {
     pub unresolved: Option<u16>,
     /// How many of those, counted back from this one, have other destinations. With several shards, it need not follow them.
     pub unrelated: u16,
+    /// Whether the targets that accept the message store it although others refuse. This needs apply version 4, from which on it
+    /// also holds for every route of a session. It never holds in a transaction.
+    pub is_partial: bool,
     /// The delay, and the TTL, which starts when the delay ends.
     pub times: Times,
     /// The key that deduplicates the message at its exchange, if any.
@@ -47,7 +50,7 @@ pub struct NewRoute<'a> {
     pub record: NewRecord<'a>,
 }
 
-/// Stores one message in every topic that it reaches, or in none.
+/// Stores one message in the topics that it reaches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The producer; 0 if anonymous.
@@ -58,6 +61,8 @@ pub struct Route {
     pub unresolved: Option<u16>,
     /// See [`NewRoute::unrelated`].
     pub unrelated: u16,
+    /// See [`NewRoute::is_partial`]. It is never set in a session's route.
+    pub is_partial: bool,
     /// The message.
     pub record: PublishRecord,
     /// All fields as they were decoded. The exchange and the keys are read in place, so that decoding allocates nothing.
@@ -75,6 +80,7 @@ impl<'a> NewRoute<'a> {
             priority: 0,
             unresolved: None,
             unrelated: 0,
+            is_partial: false,
             times: Times::default(),
             idempotency_key: None,
             sizes,
@@ -102,10 +108,12 @@ impl<'a> NewRoute<'a> {
 
         out.put_u8(self.priority);
         out.put_u64(self.record.producer_id.get());
-        out.put_u8(self.unresolved.is_some().into());
         if let Some(unresolved) = self.unresolved {
+            out.put_u8(MODE_SESSION);
             out.put_u16(unresolved);
             out.put_u16(self.unrelated);
+        } else {
+            out.put_u8(if self.is_partial { MODE_PARTIAL } else { 0 });
         }
 
         let extras = PublishExtras { times: self.times, idempotency_key: self.idempotency_key, ..Default::default() };
@@ -179,10 +187,23 @@ impl Field for Route {
         let mut fields = Fields::new(encoded.slice_ref(rest));
         let priority = fields.u8()?;
         let producer_id = ProducerId::new(fields.u64()?);
-        let unresolved = if fields.flag("is_session")? { Some(fields.u16()?) } else { None };
+        let mode = fields.u8()?;
+        if mode > MODE_PARTIAL {
+            return Err(CommandError::Field { field: "mode", found: mode.into() });
+        }
+        let is_partial = mode == MODE_PARTIAL;
+        let unresolved = if mode == MODE_SESSION { Some(fields.u16()?) } else { None };
         let unrelated = if unresolved.is_some() { fields.u16()? } else { 0 };
 
-        let route = Self { priority, producer_id, unresolved, unrelated, record: decode_record(&mut fields)?, encoded };
+        let route = Self {
+            priority,
+            producer_id,
+            unresolved,
+            unrelated,
+            is_partial,
+            record: decode_record(&mut fields)?,
+            encoded,
+        };
         if fields.is_empty() { Ok(route) } else { Err(CommandError::TrailingBytes) }
     }
 }
@@ -206,3 +227,6 @@ fn split_key<'a>(bytes: &mut &'a [u8]) -> Option<(&'a [u8], u32)> {
     let key = split_prefixed(bytes, 1)?;
     Some((key, bytes::Buf::try_get_u32(bytes).ok()?))
 }
+
+const MODE_SESSION: u8 = 1;
+const MODE_PARTIAL: u8 = 2;

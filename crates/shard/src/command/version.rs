@@ -2,7 +2,7 @@
 
 use super::{
     ChangeGroup, ChangeQueue, ChangeTopic, Command, CreateGroup, CreateQueue, CreateTopic, Deliver, Grant, JoinGroup,
-    PublishRecord, SettleKind,
+    PublishRecord, RecurringAction, SettleKind,
 };
 
 impl Command {
@@ -15,7 +15,9 @@ impl Command {
 
     /// The apply version that the values of the fields need, which can be later than that of the command's kind.
     fn version_of_fields(&self) -> u32 {
-        if self.has_fields_of_version_3() {
+        if self.has_fields_of_version_4() {
+            4
+        } else if self.has_fields_of_version_3() {
             3
         } else if self.has_fields_of_version_2() {
             2
@@ -31,6 +33,14 @@ impl Command {
             Self::Deliver(Deliver { grant, .. }) => matches!(grant, Grant::Take(_)),
             Self::Settle(settle) => settle.items.iter().any(|item| item.kind.is_of_version_2()),
             Self::JoinGroup(join) => join.settings.is_exclusive(),
+            _ => false,
+        }
+    }
+
+    fn has_fields_of_version_4(&self) -> bool {
+        match self {
+            Self::Route(route) => route.is_partial,
+            Self::Recurring(command) => matches!(command.action, RecurringAction::Retime { .. }),
             _ => false,
         }
     }

@@ -88,10 +88,11 @@ impl Destination {
 }
 
 impl HeaderMatch {
+    /// The headers must be sorted.
     pub(super) fn accepts(&self, headers: &[Header<'_>]) -> bool {
-        let is_present = |(name, value): (&String, &Option<String>)| {
-            let mut named = headers.iter().filter(|(found, _)| *found == name.as_bytes());
-            named.any(|(_, found)| value.as_ref().is_none_or(|value| value.as_bytes() == *found))
+        let is_present = |(name, value): (&String, &Option<String>)| match value {
+            Some(value) => headers.binary_search(&(name.as_bytes(), value.as_bytes())).is_ok(),
+            None => headers.binary_search_by_key(&name.as_bytes(), |(found, _)| found).is_ok(),
         };
 
         match self.mode {

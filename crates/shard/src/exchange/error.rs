@@ -33,6 +33,12 @@ pub enum ExchangeError {
     /// An option could have no effect.
     #[error("{0}")]
     Invalid(&'static str),
+    /// A binding would make every publish take too long.
+    #[error(
+        "with this binding, matching one message could take more than {limit} steps: one for each topic and each header to \
+         compare, and 128 for each word after a `#` in a pattern; remove bindings, or use another exchange"
+    )]
+    TooCostly { limit: u64 },
     /// Routing would take more work than one command may.
     #[error(
         "routing would take more than {limit} {what}; nothing was stored: send less at once, or use fewer bindings"

@@ -4,6 +4,7 @@
 //! flat: a node's id is the 128-bit hash of its path. A change therefore copies only a few nodes of a persistent map, a lookup
 //! takes constant time, and equal bindings give equal indexes whatever their history.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use imbl::shared_ptr::DefaultSharedPtr;
@@ -11,7 +12,8 @@ use imbl::{GenericHashMap, OrdMap};
 use mortarmq_types::TopicIncarnation;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{ExchangeError, ExchangeType, MATCH_STEPS_MAX};
+use super::cost::{Cost, Shape};
+use super::{Binding, ExchangeError, ExchangeType, MATCH_STEPS_MAX};
 use crate::family::Entity;
 
 /// Everything in it is counted, and is removed with the last binding that needs it.
@@ -21,6 +23,7 @@ pub(super) struct Index {
     nodes: GenericHashMap<NodeId, Node, BuildHasherDefault<IdHasher>, DefaultSharedPtr>,
     /// The number of bindings that end at a node and lead to a target.
     ends: OrdMap<(NodeId, Entity), i32>,
+    pub(super) cost: Cost,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,15 +53,26 @@ struct Live {
     repeats: bool,
 }
 
+/// The nodes that match the words so far.
+#[derive(Default)]
+struct Found {
+    live: Vec<Live>,
+    /// Those for a last `#`, which match whatever follows.
+    ends: BTreeSet<NodeId>,
+}
+
 impl Index {
     /// Adds a binding if `change` is 1, or removes one if it is -1.
-    pub(super) fn count(&mut self, kind: ExchangeType, key: &str, target: &Entity, change: i32) {
-        let end = match kind {
-            ExchangeType::Direct => NodeId::ROOT.child(key.as_bytes()),
-            ExchangeType::Fanout => NodeId::ROOT,
-            ExchangeType::Topic => self.count_pattern(key.as_bytes(), change),
-            ExchangeType::Headers => return,
+    pub(super) fn count(&mut self, kind: ExchangeType, binding: &Binding, target: &Entity, change: i32) {
+        let (end, shape) = match kind {
+            ExchangeType::Direct => (NodeId::ROOT.child(binding.key.as_bytes()), Shape::default()),
+            ExchangeType::Fanout => (NodeId::ROOT, Shape::default()),
+            ExchangeType::Topic => self.count_pattern(binding.key.as_bytes(), change),
+            ExchangeType::Headers => return self.cost.change_match(binding.header_match.headers.len(), change),
         };
+
+        let width = self.nodes.get(&end).map_or(0, |node| node.end);
+        self.cost.change_key(shape, width as u64, (width + change) as u64);
 
         let key = (end, target.clone());
         match self.ends.get(&key).copied().unwrap_or(0) + change {
@@ -85,12 +99,12 @@ impl Index {
         }
     }
 
-    fn count_pattern(&mut self, pattern: &[u8], change: i32) -> NodeId {
+    fn count_pattern(&mut self, pattern: &[u8], change: i32) -> (NodeId, Shape) {
         let mut words: Vec<_> = words(pattern).collect();
         words.dedup_by(|word, previous| *word == ANY_WORDS && *previous == ANY_WORDS);
 
         let mut id = NodeId::ROOT;
-        for word in words {
+        for &word in &words {
             self.update(id, |node| match word {
                 ONE_WORD => node.one_word += change,
                 ANY_WORDS => node.any_words += change,
@@ -98,7 +112,7 @@ impl Index {
             });
             id = id.child(word);
         }
-        id
+        (id, Shape::of(&words))
     }
 
     /// The only item of [`Self::targets`], if that is one topic.
@@ -113,45 +127,58 @@ impl Index {
     }
 
     /// The ends of the patterns that match a routing key. Each word takes one step per live node, and is read only once.
-    pub(super) fn matching_patterns(&self, key: &[u8], steps: &mut u32) -> Result<Vec<NodeId>, ExchangeError> {
+    /// Before apply version 4, a pattern that had matched with its last `#` took further steps.
+    pub(super) fn matching_patterns(
+        &self,
+        key: &[u8],
+        apply_version: u32,
+        steps: &mut u32,
+    ) -> Result<Vec<NodeId>, ExchangeError> {
+        let mut found = Found::default();
         let mut live = Vec::new();
-        let mut next = Vec::new();
-        self.enter(NodeId::ROOT, &mut live);
+        self.enter(NodeId::ROOT, &mut found);
 
         for word in words(key) {
-            if live.is_empty() {
+            let count = found.live.len() + if apply_version < 4 { found.ends.len() } else { 0 };
+            if count == 0 {
                 break;
             }
-            spend(steps, live.len())?;
+            spend(steps, count)?;
 
+            std::mem::swap(&mut live, &mut found.live);
             for state in live.drain(..) {
                 if state.repeats {
-                    next.push(state);
+                    found.live.push(state);
                 }
                 if state.node.one_word > 0 {
-                    self.enter(state.id.child(ONE_WORD), &mut next);
+                    self.enter(state.id.child(ONE_WORD), &mut found);
                 }
                 if state.node.literal > 0 && !matches!(word, ONE_WORD | ANY_WORDS) {
-                    self.enter(state.id.child(word), &mut next);
+                    self.enter(state.id.child(word), &mut found);
                 }
             }
 
-            next.sort_unstable_by_key(|state| state.id);
-            next.dedup_by_key(|state| state.id);
-            std::mem::swap(&mut live, &mut next);
+            found.live.sort_unstable_by_key(|state| state.id);
+            found.live.dedup_by_key(|state| state.id);
         }
 
-        Ok(live.iter().filter(|state| state.node.end > 0).map(|state| state.id).collect())
+        let exact = found.live.iter().filter(|state| state.node.end > 0).map(|state| state.id);
+        Ok(exact.chain(found.ends).collect())
     }
 
     /// Adds a node if it exists, and also the `#` after it, which needs no word. The trie never has two of those in a row.
-    fn enter(&self, id: NodeId, live: &mut Vec<Live>) {
+    fn enter(&self, id: NodeId, found: &mut Found) {
         let Some(&node) = self.nodes.get(&id) else { return };
-        live.push(Live { id, node, repeats: false });
+        found.live.push(Live { id, node, repeats: false });
 
         if node.any_words > 0 {
             let id = id.child(ANY_WORDS);
-            live.push(Live { id, node: self.nodes[&id], repeats: true });
+            let node = self.nodes[&id];
+            if node.literal == 0 && node.one_word == 0 {
+                found.ends.insert(id);
+            } else {
+                found.live.push(Live { id, node, repeats: true });
+            }
         }
     }
 }
@@ -186,5 +213,5 @@ fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     key.split(|byte| *byte == b'.').skip(usize::from(key.is_empty()))
 }
 
-const ONE_WORD: &[u8] = b"*";
-const ANY_WORDS: &[u8] = b"#";
+pub(super) const ONE_WORD: &[u8] = b"*";
+pub(super) const ANY_WORDS: &[u8] = b"#";

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mortarmq_types::TopicIncarnation;
 
 use super::index::{NodeId, spend};
-use super::{Exchange, ExchangeError, ExchangeType};
+use super::{Exchange, ExchangeError, ExchangeType, OMITTED_HEADER};
 use crate::command::Route;
 use crate::family::Entity;
 use crate::outcome::Refusal;
@@ -65,7 +65,8 @@ impl State {
 
     /// Visits each exchange that the route reaches once, so that cycles end.
     fn walk(&self, entry: &Exchange, route: &Route, steps: &mut u32) -> Result<Vec<TopicIncarnation>, Refusal> {
-        let mut walk = Walk { route, steps, topics: Vec::new(), pending: Vec::new() };
+        let apply_version = self.defaults().apply_version;
+        let mut walk = Walk { route, apply_version, steps, topics: Vec::new(), pending: Vec::new() };
         walk.visit(entry)?;
 
         let mut visited = BTreeSet::new();
@@ -85,6 +86,7 @@ impl State {
 /// One message's way through the exchanges.
 struct Walk<'a> {
     route: &'a Route,
+    apply_version: u32,
     steps: &'a mut u32,
     topics: Vec<TopicIncarnation>,
     /// The exchanges that the message has reached, but not visited.
@@ -107,7 +109,7 @@ impl<'a> Walk<'a> {
             ExchangeType::Fanout => self.reach_all(exchange, NodeId::ROOT)?,
             ExchangeType::Topic => {
                 for key in route.keys() {
-                    for end in exchange.index.matching_patterns(key, self.steps)? {
+                    for end in exchange.index.matching_patterns(key, self.apply_version, self.steps)? {
                         self.reach_all(exchange, end)?;
                     }
                 }
@@ -122,7 +124,11 @@ impl<'a> Walk<'a> {
     }
 
     fn match_headers(&mut self, exchange: &'a Exchange) -> Result<(), ExchangeError> {
-        let headers: Vec<_> = record::headers(&self.route.record.record).collect();
+        let mut headers: Vec<_> = record::headers(&self.route.record.record).collect();
+        let listed = headers.iter().find(|(name, _)| self.apply_version >= 4 && *name == OMITTED_HEADER.as_bytes());
+        let omitted: Vec<String> = listed.and_then(|(_, list)| serde_json::from_slice(list).ok()).unwrap_or_default();
+        headers.extend(omitted.iter().map(|name| (name.as_bytes(), UNMATCHED_VALUE)));
+        headers.sort_unstable();
 
         for (binding, target) in &exchange.bindings {
             spend(self.steps, binding.header_match.headers.len().max(1))?;
@@ -153,3 +159,6 @@ impl<'a> Walk<'a> {
         }
     }
 }
+
+/// The value of a binding is text, and so never equals this.
+const UNMATCHED_VALUE: &[u8] = b"\xFF";

@@ -63,6 +63,13 @@ impl Exchange {
         self.bindings.range::<_, Binding>((start, Unbounded)).map(|(binding, _)| &**binding)
     }
 
+    /// The exchanges to which it can pass a message.
+    pub(super) fn next_exchanges(&self) -> impl Iterator<Item = &str> {
+        let lowest = Binding::new(Destination::Exchange(String::new()), "");
+        let bound = self.bindings.range::<_, Binding>((Included(&lowest), Unbounded));
+        bound.map(|(binding, _)| binding.destination.name()).chain(self.definition.settings.alternate.as_deref())
+    }
+
     fn first_binding_to(&self, destination: &Destination) -> Option<Arc<Binding>> {
         let lowest = Binding::new(destination.clone(), "");
         let (first, _) = self.bindings.range::<_, Binding>((Included(&lowest), Unbounded)).next()?;
@@ -150,7 +157,7 @@ impl Exchanges {
         let kind = exchange.definition.settings.kind;
         self.bytes += binding.bytes(kind);
 
-        exchange.index.count(kind, &binding.key, &target, 1);
+        exchange.index.count(kind, &binding, &target, 1);
         exchange.bindings.insert(Arc::new(binding), target.clone());
         self.sources.insert((target, source.into()));
         self.binding_count += 1;
@@ -161,7 +168,7 @@ impl Exchanges {
         let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("the caller found the binding"));
         let target = exchange.bindings.remove(binding).expect("the caller found the binding");
         let settings = &exchange.definition.settings;
-        exchange.index.count(settings.kind, &binding.key, &target, -1);
+        exchange.index.count(settings.kind, binding, &target, -1);
         self.binding_count -= 1;
         self.bytes -= binding.bytes(settings.kind);
 
@@ -199,6 +206,13 @@ impl Exchanges {
             self.sources.remove(&(target.clone(), Arc::clone(&name)));
         }
         Some(exchange.id)
+    }
+
+    /// The exchanges that have a binding to this one.
+    pub(super) fn sources_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        let target = Entity::Exchange(name.into());
+        let sources = self.sources.range((target.clone(), Arc::<str>::default())..);
+        sources.map_while(move |(found, source)| (*found == target).then_some(&**source))
     }
 
     fn first_source(&self, target: &Entity) -> Option<Arc<str>> {

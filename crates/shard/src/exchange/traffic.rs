@@ -12,20 +12,23 @@ use std::sync::Arc;
 use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 use serde::{Deserialize, Serialize};
 
-use super::{COPIES_MAX, ExchangeId};
+use super::ExchangeId;
 use crate::idempotency::Keys;
 use crate::producer::Producers;
-use crate::state::State;
 use crate::state::clock::ClockOffsets;
 use crate::state::timers::Timers;
+use crate::state::{PARTITIONS_MAX, State};
 
 /// The response to a route that has used up its sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Routed {
     /// The result of the first attempt.
     pub result: RouteResult,
     /// Whether this was a repeat.
     pub deduplicated: bool,
+    /// The first topics that refused the message. They are not remembered for a repeat, and a session is not told.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_by: Vec<String>,
 }
 
 /// The fate of a routed message.
@@ -43,6 +46,12 @@ pub enum RouteResult {
         /// That target.
         topic: TopicIncarnation,
     },
+    /// Some targets of a partial route refused it, and the others have a copy.
+    Partial {
+        copies: u32,
+        /// The number of targets without a copy, at least 1.
+        refused: u32,
+    },
 }
 
 /// The messages that have entered at an exchange, without repeats.
@@ -58,6 +67,9 @@ pub struct RouteCounters {
     pub rejected: u64,
     /// The copies of those that were stored.
     pub copies: u64,
+    /// The copies that a target refused, from apply version 4 on.
+    #[serde(default)]
+    pub refused_copies: u64,
 }
 
 /// The traffic of the exchanges that have had any.
@@ -78,12 +90,26 @@ pub(crate) struct Traffic {
     pub(crate) clock: ClockOffsets,
 }
 
+impl Routed {
+    /// The response to a first attempt.
+    #[must_use]
+    pub const fn first(result: RouteResult) -> Self {
+        Self { result, deduplicated: false, refused_by: Vec::new() }
+    }
+
+    /// The response to a repeat.
+    #[must_use]
+    pub const fn repeat(result: RouteResult) -> Self {
+        Self { result, deduplicated: true, refused_by: Vec::new() }
+    }
+}
+
 impl RouteResult {
     /// The number of copies that were stored.
     #[must_use]
     pub const fn copies(self) -> u32 {
         match self {
-            Self::Stored { copies } => copies,
+            Self::Stored { copies } | Self::Partial { copies, .. } => copies,
             Self::Unroutable | Self::QueueFull { .. } => 0,
         }
     }
@@ -94,20 +120,25 @@ impl RouteResult {
             Self::Stored { copies } => (Partition::new(0), Seq::new(copies.into())),
             Self::Unroutable => (Partition::new(1), Seq::FIRST),
             Self::QueueFull { topic } => (Partition::new(2), Seq::new(topic.get())),
+            Self::Partial { copies, refused } => {
+                (Partition::new(3), Seq::new(u64::from(refused) << 32 | u64::from(copies)))
+            }
         }
     }
 
     pub(crate) fn unpack(variant: Partition, field: Seq) -> Self {
         match variant.get() {
-            0 => Self::Stored { copies: u32::try_from(field.get()).expect("at most COPIES_MAX") },
+            0 => Self::Stored { copies: u32::try_from(field.get()).expect("at most PARTITIONS_MAX") },
             1 => Self::Unroutable,
-            _ => Self::QueueFull { topic: TopicIncarnation::new(field.get()) },
+            2 => Self::QueueFull { topic: TopicIncarnation::new(field.get()) },
+            _ => Self::Partial { copies: field.get() as u32, refused: (field.get() >> 32) as u32 },
         }
     }
 
     /// The highest packed field of each variant.
-    pub(crate) const fn packed_limits(last_topic: TopicIncarnation) -> [Seq; 3] {
-        [Seq::new(COPIES_MAX as u64), Seq::FIRST, Seq::new(last_topic.get())]
+    pub(crate) const fn packed_limits(last_topic: TopicIncarnation) -> [Seq; 4] {
+        let most = PARTITIONS_MAX as u64;
+        [Seq::new(most), Seq::FIRST, Seq::new(last_topic.get()), Seq::new(most << 32 | most)]
     }
 }
 

@@ -154,6 +154,11 @@ impl State {
 
     /// Checks that invariant 2 would hold with one more image.
     pub(crate) fn check_adoptable(&self, image: &Self) -> Result<(), Refusal> {
+        let (needed, active) = (image.defaults().apply_version, self.defaults().apply_version);
+        if needed >= 4 && needed > active {
+            return Err(Refusal::ApplyVersion { needed, active });
+        }
+
         let others = self.images().chain([self]);
         if let Some(what) = others.into_iter().find_map(|other| other.conflict_with(image)) {
             return Err(MoveError::Conflict(what).into());

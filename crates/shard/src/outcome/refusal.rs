@@ -181,13 +181,25 @@ pub enum Refusal {
     #[error(transparent)]
     QueueSetting(#[from] crate::queue::QueueSettingError),
     /// The topic's queue has reached a limit on its ready messages, and rejects more.
-    #[error("the queue of topic {topic:?} is full ({key} = {limit})")]
+    #[error(
+        "the queue of topic {topic:?} is full ({key} = {limit}){}",
+        group.as_ref().map_or_else(String::new, |group| format!(" in its group {group:?}"))
+    )]
     QueueFull {
         topic: String,
+        /// The group that is full, unless that is `default`.
+        group: Option<String>,
         /// The setting.
         key: &'static str,
         /// Its value.
         limit: u64,
+    },
+    /// Topics that an exchange routes a message to do not take it.
+    #[error("{cause}; refused by {topics:?}")]
+    Targets {
+        /// The first reason.
+        cause: Box<Refusal>,
+        topics: Vec<String>,
     },
     /// The partition count would shrink.
     #[error("partitions cannot be reduced from {have} to {asked}; nothing was changed")]

@@ -38,6 +38,9 @@ impl State {
     pub(crate) fn note_consumer(&mut self, id: PathId) {
         mutant!(ConsumerForgotten, return);
 
+        if self.defaults().apply_version >= 4 && self.paths.get(&id).is_some_and(|path| path.is_unread) {
+            self.add_worker(id);
+        }
         if let Some(path) = self.path_mut(id) {
             path.is_unread = false;
             path.is_spared = false;
@@ -74,7 +77,7 @@ impl State {
         let mut stops = Vec::new();
         for id in topic.paths.values() {
             let path = &self.paths[id];
-            let forwards = topic.forwards_expired(path);
+            let forwards = self.forwards_expired(path);
             let is_expendable = |it: &Delayed| !forwards && expires_first(it, now);
 
             if (forwards || is_protected(path, partition))

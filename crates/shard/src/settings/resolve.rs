@@ -3,7 +3,7 @@
 //! A group follows its topic. A topic takes the cluster defaults once, so that changing them cannot shorten the retention of every
 //! topic. Before apply version 3, each topic and group held a plain copy of all values.
 
-use super::values::Values;
+use super::values::{GroupTraits, Values};
 use super::{Defaults, GroupSettings, Preset, Scope, Setting, SettingsPatch, Source, TopicSettings, UNSET};
 use crate::queue::{QUEUE_GROUP, QUEUE_IN_FLIGHT};
 
@@ -36,7 +36,9 @@ impl Defaults {
         }
 
         let mut blank = TopicSettings::BUILD;
-        blank.0.set(Setting::Preset, patch.get(Setting::Preset).unwrap_or(preset as u64), Source::Stored);
+        let named = patch.get(Setting::Preset);
+        let source = if named.is_some() && self.apply_version >= 4 { Source::Topic } else { Source::Stored };
+        blank.0.set(Setting::Preset, named.unwrap_or(preset as u64), source);
         let values = Setting::ALL.iter().map(|setting| (*setting, patch.get(*setting).unwrap_or(UNSET))).collect();
         let mut settings = self.changed_topic(&blank, &SettingsPatch::of(values));
         settings.change_queue(patch);
@@ -80,7 +82,7 @@ impl Defaults {
             {
                 values.set(BASE, BASE.default_value(), Source::Cluster);
             }
-            fill_simple(values);
+            fill_simple(values, false);
         }
         changed
     }
@@ -91,7 +93,14 @@ impl Defaults {
         if !self.has_presets() {
             return GroupSettings::new(topic, patch);
         }
-        resolve_group(topic, name, TopicSettings::BUILD.0, |setting| Some((patch.get(setting)?, Source::Group)))
+
+        // Programs that name a group and no preset were written when every such group had key order.
+        let is_ordered = topic.preset() == Preset::Simple && !topic.has_named_preset() && name != QUEUE_GROUP;
+        let is_current = self.apply_version >= 4;
+        let traits = GroupTraits { is_ordered: is_current && is_ordered, exempts_retries: is_current };
+
+        let blank = GroupSettings(TopicSettings::BUILD.0, traits);
+        resolve_group(topic, name, blank, |setting| Some((patch.get(setting)?, Source::Group)))
     }
 
     /// The settings of a group after a change. After a change of its topic, the patch is empty.
@@ -104,10 +113,10 @@ impl Defaults {
         patch: &SettingsPatch,
     ) -> GroupSettings {
         if !self.has_presets() {
-            return GroupSettings(group.0.stored(patch));
+            return GroupSettings(group.0.stored(patch), group.1);
         }
 
-        resolve_group(topic, name, group.0.clone(), |setting| match (patch.entry(setting), group.source(setting)) {
+        resolve_group(topic, name, group.clone(), |setting| match (patch.entry(setting), group.source(setting)) {
             (Some(UNSET), _) | (None, Source::Topic | Source::Cluster | Source::Preset) => None,
             (Some(value), _) => Some((value, Source::Group)),
             (None, source @ (Source::Group | Source::Stored)) => Some((group.get(setting), source)),
@@ -118,7 +127,7 @@ impl Defaults {
 fn resolve_group(
     topic: &TopicSettings,
     name: &str,
-    mut values: Values,
+    GroupSettings(mut values, traits): GroupSettings,
     own: impl Fn(Setting) -> Option<(u64, Source)>,
 ) -> GroupSettings {
     for &setting in Setting::ALL.iter().filter(|setting| setting.scope() == Scope::Group) {
@@ -127,9 +136,9 @@ fn resolve_group(
     }
 
     if topic.preset() != Preset::Standard {
-        fill_simple(&mut values);
+        fill_simple(&mut values, traits.is_ordered);
     }
-    GroupSettings(values)
+    GroupSettings(values, traits)
 }
 
 fn inherited(topic: &TopicSettings, group: &str, setting: Setting) -> (u64, Source) {
@@ -147,12 +156,14 @@ fn inherited(topic: &TopicSettings, group: &str, setting: Setting) -> (u64, Sour
 }
 
 /// Gives the unset settings their values in the presets `simple` and `amqp`.
-fn fill_simple(values: &mut Values) {
+fn fill_simple(values: &mut Values, is_ordered: bool) {
     // Either backoff setting alone would have no effect with the other at 0.
-    let backs_off = [BASE, MAX].into_iter().any(|half| values.source(half) != Source::Preset && values.get(half) != 0);
+    let is_set = |half| values.source(half) != Source::Preset && values.get(half) != 0;
+    let backs_off = is_ordered || is_set(BASE) || is_set(MAX);
     let backoff = [BASE, MAX].map(|half| (half, if backs_off { half.default_value() } else { 0 }));
 
-    for (setting, value) in [(Setting::Order, 0), (Setting::MaxAttempts, 0)].into_iter().chain(backoff) {
+    for (setting, value) in [(Setting::Order, is_ordered.into()), (Setting::MaxAttempts, 0)].into_iter().chain(backoff)
+    {
         if values.source(setting) == Source::Preset {
             values.set(setting, value, Source::Preset);
         }
@@ -190,6 +201,28 @@ mod tests {
                 assert_eq!((group.get(setting), group.source(setting)), expected, "{preset:?} {levels:?}");
             }
         }
+    }
+
+    #[test]
+    fn p8_named_group_has_key_order_unless_a_preset_was_named() {
+        let values = |defaults: &Defaults, topic: SettingsPatch, group: &str| {
+            let topic = defaults.new_topic(Preset::Simple, &topic);
+            let created = defaults.new_group(&topic, group, &SettingsPatch::default());
+            let group = Defaults { apply_version: 4, ..CURRENT }.changed_group(
+                &topic,
+                group,
+                &created,
+                &SettingsPatch::default(),
+            );
+            [Setting::Order, Setting::RetryBackoffBaseMs, Setting::MaxAttempts].map(|setting| group.get(setting))
+        };
+        let upgraded = Defaults { apply_version: 4, ..CURRENT };
+
+        assert_eq!(values(&upgraded, SettingsPatch::default(), "billing"), [1, 1000, 0]);
+        assert_eq!(values(&upgraded, patch(Setting::Order, 0), "billing"), [0, 1000, 0]);
+        assert_eq!(values(&upgraded, patch(Setting::Preset, Preset::Simple as u64), "billing"), [0, 0, 0]);
+        assert_eq!(values(&upgraded, SettingsPatch::default(), "default"), [0, 0, 0]);
+        assert_eq!(values(&CURRENT, SettingsPatch::default(), "billing"), [0, 0, 0]);
     }
 
     #[test]

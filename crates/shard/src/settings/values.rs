@@ -130,7 +130,12 @@ impl TopicSettings {
         }
     }
 
-    /// The exchange that the queue's dead letters are forwarded to. The empty one routes by topic name.
+    /// Whether its creator named the preset. That is never known of a topic from before apply version 4.
+    pub(crate) fn has_named_preset(&self) -> bool {
+        self.0.source(Setting::Preset) == Source::Topic
+    }
+
+    /// The exchange that its dead letters are forwarded to. The empty one routes by topic name.
     #[must_use]
     pub fn dead_letter_exchange(&self) -> Option<&str> {
         self.text(Setting::DeadLetterExchange)
@@ -179,7 +184,16 @@ impl TopicSettings {
 
 /// The settings of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupSettings(pub(crate) Values);
+pub struct GroupSettings(pub(crate) Values, pub(crate) GroupTraits);
+
+/// The rules of a group that no setting expresses. Both are false before apply version 4.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GroupTraits {
+    /// Whether it has key order and a backoff unless they are set, although its topic's preset has neither.
+    pub(crate) is_ordered: bool,
+    /// Whether its retries in backoff are exempt from `max_passed_over`.
+    pub(crate) exempts_retries: bool,
+}
 
 impl GroupSettings {
     /// Stored settings: the patch over a copy of the topic's.
@@ -187,7 +201,7 @@ impl GroupSettings {
     pub fn new(topic: &TopicSettings, patch: &SettingsPatch) -> Self {
         let mut values = topic.0.stored(patch);
         values.set(Setting::Type, patch.get(Setting::Type).unwrap_or(0), Source::Stored);
-        Self(values)
+        Self(values, GroupTraits::default())
     }
 
     /// The effective value of a setting.
@@ -218,6 +232,7 @@ impl GroupSettings {
             backoff_base_ms: self.get(Setting::RetryBackoffBaseMs),
             backoff_max_ms: self.get(Setting::RetryBackoffMaxMs),
             max_passed_over: small(Setting::MaxPassedOver),
+            exempt_retries: if self.1.exempts_retries { EXEMPT_RETRIES } else { 0 },
             max_acked_ahead: small(Setting::MaxAckedAhead),
             max_in_flight: small(Setting::MaxInFlight),
             max_attempts: small(Setting::MaxAttempts),
@@ -225,6 +240,9 @@ impl GroupSettings {
         }
     }
 }
+
+/// The retries in backoff that a group may have in a partition before they hold back new messages (failure rule 9).
+const EXEMPT_RETRIES: u32 = 1 << 20;
 
 /// A value and a source for each setting. They are resolved on every change, because apply reads them for every delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,10 +9,12 @@
 //! | traffic count | 8 | the remaining rows repeat, ordered by id | |
 //! | id | 8 | 0 for the default exchange | the traffic of a deleted exchange |
 //! | routed, unroutable, rejected, copies | 4 × 8 | | |
+//! | refused copies | 8 | from version 4 on | |
 //! | clock offsets | 3 × 8 | as for a topic that has moved | a window that a move shortens (P3) |
 //! | producers and keys | n | as for a [topic], with a result in place of each partition and sequence | a repeat routed again (P3) |
 //!
-//! A result is 0 and the number of copies, 1 and 1 if unroutable, or 2 and the topic that was full.
+//! A result is 0 and the number of copies, 1 and 1 if unroutable, 2 and the topic that was full, or 3 and the numbers of refused
+//! and stored copies (4, 4).
 
 use std::collections::BTreeSet;
 
@@ -52,6 +54,9 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
             let RouteCounters { routed, unroutable, rejected, copies, .. } = traffic.counters;
             for field in [id.0.get(), routed, unroutable, rejected, copies] {
                 out.put_u64(field);
+            }
+            if snapshot.head.layout_version() >= 4 {
+                out.put_u64(traffic.counters.refused_copies);
             }
             families::put_clock(out, traffic.clock);
             topic::put_producers(out, &traffic.producers);
@@ -127,8 +132,9 @@ fn take_traffic(body: &mut Body, state: &mut State) -> Result<(), SnapshotError>
         let unroutable = body.u64_in("unroutable", 0, NUMBER_MAX)?;
         let rejected = body.u64_in("rejected", 0, NUMBER_MAX)?;
         let copies = body.u64_in("copies", routed, NUMBER_MAX)?;
+        let refused_copies = if head.layout_version() >= 4 { body.u64_in("refused copies", 0, NUMBER_MAX)? } else { 0 };
         let received = routed + unroutable + rejected;
-        let counters = RouteCounters { received, routed, unroutable, rejected, copies };
+        let counters = RouteCounters { received, routed, unroutable, rejected, copies, refused_copies };
 
         let clock = families::take_clock(body)?;
         let producers = topic::take_producers(body, &limits, head.now(clock))?;

@@ -77,12 +77,6 @@ fn image_fault(state: &State) -> Option<&'static str> {
     }
 }
 
-pub(super) fn put_topic_clock(out: &mut BytesMut, topic: &Topic) {
-    if topic.clock != ClockOffsets::default() {
-        put_clock(out, topic.clock);
-    }
-}
-
 pub(super) fn take_topic_clock(body: &mut Body, topic: &mut Topic) -> Result<(), SnapshotError> {
     if body.is_empty() {
         return Ok(());

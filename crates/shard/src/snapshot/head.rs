@@ -63,8 +63,14 @@ impl Head {
         match self.defaults.as_ref().map_or(1, |defaults| defaults.apply_version) {
             ..2 => 1,
             2 => 2,
-            3.. => 3,
+            3 => 3,
+            4.. => 4,
         }
+    }
+
+    /// The partitions beyond the limits that may turn out to be priorities, which only a later section says.
+    pub(super) fn priorities_max(&self) -> usize {
+        if self.layout_version() >= 4 { crate::state::PRIORITIES_MAX } else { 0 }
     }
 
     /// The clocks with these offsets.

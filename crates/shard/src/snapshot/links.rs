@@ -15,7 +15,7 @@
 use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_text};
 use crate::state::links::{CHILDREN_MAX, DueMark, EndedLink, LINK_DELAY_MAX_MS, Link, LinkPartition, Links};
-use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, PartitionState, State};
+use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, PRIORITIES_MAX, PartitionState, State};
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation, TopicTime};
 use std::sync::Arc;
@@ -46,7 +46,8 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
     for _ in 0..body.count("links", 4 * 8 + 2)? {
         id = body.path_id("link", id, state.last_path)?;
         let link = take_link(body, state)?;
-        let is_full = state.path_partitions_total + link.partitions.len() > PATH_PARTITIONS_MAX;
+        let is_full = state.path_partitions_total + link.partitions.len()
+            > PATH_PARTITIONS_MAX + state.counted_apart(PRIORITIES_MAX);
         if state.paths.get(&id).is_some() || state.paths_total >= PATHS_MAX || is_full {
             return Err(body.wrong("link", id.get()));
         }

@@ -24,14 +24,15 @@
 //!
 //! In an exclusive group, the [`assignment`] follows. Version 3 appends the [retention state](super::retention), and then each
 //! member's `subscribed_at` (8), which keeps a stale connection from resuming it, and its `joined_at` (8), role (1),
-//! `lease_ms` (4) and `is_exempt` (1). The per-partition state has its own format:
+//! `lease_ms` (4) and `is_exempt` (1). Version 4 appends whether the group has key order by default (1), and the ends of its
+//! history: a count (8), then each partition (2) with its sequence (8). The per-partition state has its own format:
 //! see `snapshot` in the delivery crate.
 
 use super::head::Head;
 use super::section::{Body, put_settings, put_text};
 use super::{SnapshotError, assignment};
 use crate::names::check_name;
-use crate::settings::{GroupSettings, Setting};
+use crate::settings::{GroupSettings, GroupTraits, Setting};
 use crate::state::path::limits::RateWindow;
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{MEMBERS_MAX, Member, MemberTerms, PartitionState, Path, Pulled, Reserved, Role, Topic};
@@ -80,6 +81,31 @@ pub(super) fn put_version_3(out: &mut BytesMut, path: &Path) {
     }
 }
 
+pub(super) fn put_version_4(out: &mut BytesMut, path: &Path) {
+    out.put_u8(path.settings.1.is_ordered.into());
+    out.put_u64(path.history_ends.len() as u64);
+    for (partition, end) in &path.history_ends {
+        out.put_u16(partition.get());
+        out.put_u64(end.get());
+    }
+}
+
+fn take_version_4(body: &mut Body, topic: &Topic, path: &mut Path) -> Result<(), SnapshotError> {
+    let is_ordered = super::retention::take_flag(body, "is_ordered")?;
+    path.settings.1 = GroupTraits { is_ordered, exempts_retries: true };
+
+    for _ in 0..body.count("history", 10)? {
+        let partition = Partition::new(body.u16()?);
+        let follows = path.history_ends.last_key_value().is_none_or(|(last, _)| *last < partition);
+        let Some(stored) = topic.partitions.get(partition.index()).filter(|_| follows) else {
+            return Err(body.wrong("history partition", partition.get().into()));
+        };
+        let end = body.u64_in("history end", 1, stored.last_seq.next().get())?;
+        path.history_ends.insert(partition, Seq::new(end));
+    }
+    Ok(())
+}
+
 /// Decodes a group and the numbers of its stored partitions, which have their own sections.
 pub(super) fn take(
     body: &mut Body,
@@ -111,16 +137,16 @@ pub(super) fn take(
         found if head.layout_version() < 2 => return Err(body.wrong("type", found)),
         _ => Some(Box::new(assignment::take(body, topic.partitions.len(), members.keys())?)),
     };
-    let (topic, partitions) = (incarnation, PathPartitions::default());
     let mut path = Path {
-        topic,
+        topic: incarnation,
         group,
         settings,
-        partitions,
+        partitions: PathPartitions::default(),
         members,
         consumers: BTreeSet::new(),
         idle_since,
         is_unread: false,
+        history_ends: BTreeMap::new(),
         is_spared: false,
         is_paused: false,
         rate: RateWindow::default(),
@@ -135,6 +161,9 @@ pub(super) fn take(
             member.joined_at = CommitIndex::new(body.u64_in("joined_at", 0, head.commit_index.get())?);
             member.terms = take_terms(body)?;
         }
+    }
+    if head.layout_version() >= 4 {
+        take_version_4(body, topic, &mut path)?;
     }
 
     path.consumers = path.find_consumers().collect();

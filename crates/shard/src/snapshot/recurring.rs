@@ -8,6 +8,7 @@
 //! | updated_at, next occurrence, revision | 3 × 8 | | two schedules of one revision |
 //! | schema_version, is_valid | 4, 1 | its last validation | |
 //! | published, missed | 8, 8 | | |
+//! | unreported | 8 | from version 4 on | an occurrence that is skipped without a report |
 //! | occurrence, partition, seq | 8, 2, 8 | its last message, unless `published` is 0 | an occurrence that is published twice |
 
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ use super::section::{Body, Reader, Section, put_text};
 use crate::recurring::{Definition, LastMessage, Recurring, RecurringMessages, Turn, Validation};
 use crate::state::State;
 
-pub(super) fn put(out: &mut BytesMut, recurring: &RecurringMessages) {
+pub(super) fn put(out: &mut BytesMut, recurring: &RecurringMessages, version: u8) {
     if recurring.is_empty() {
         return;
     }
@@ -28,12 +29,12 @@ pub(super) fn put(out: &mut BytesMut, recurring: &RecurringMessages) {
     super::section::put(out, Section::Recurring, |out| {
         out.put_u64(recurring.all().len() as u64);
         for found in recurring.all() {
-            put_one(out, found);
+            put_one(out, found, version);
         }
     });
 }
 
-fn put_one(out: &mut BytesMut, found: &Recurring) {
+fn put_one(out: &mut BytesMut, found: &Recurring, version: u8) {
     for text in [&found.topic, &found.name, &found.owner] {
         put_text(out, text);
     }
@@ -49,6 +50,9 @@ fn put_one(out: &mut BytesMut, found: &Recurring) {
     out.put_u8(found.validation.is_valid.into());
     out.put_u64(found.published);
     out.put_u64(found.missed);
+    if version >= 4 {
+        out.put_u64(found.unreported);
+    }
 
     if let Some(last) = found.last {
         out.put_u64(last.at.get());
@@ -97,6 +101,7 @@ fn take_one(body: &mut Body, state: &State) -> Result<Recurring, SnapshotError> 
         },
         published: body.u64()?,
         missed: body.u64()?,
+        unreported: if state.defaults().apply_version >= 4 { body.u64()? } else { 0 },
         last: None,
     };
 
@@ -128,10 +133,11 @@ mod tests {
             validation: Validation { schema_version: 4, is_valid: true },
             published: 5,
             missed: 6,
+            unreported: 0,
             last: Some(LastMessage { at: WallTime::new(7), partition: Partition::new(8), seq: Seq::new(9) }),
         };
         let mut encoded = BytesMut::new();
-        put_one(&mut encoded, &found);
+        put_one(&mut encoded, &found, 3);
 
         let golden: [&[u8]; 4] = [
             b"\0\x01t\0\x01n\0\x01o\0\0\0\0\0\0\0\x21",

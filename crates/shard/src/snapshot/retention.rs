@@ -9,6 +9,7 @@
 //! | longest TTL | 8 | only with a run: ms | a message dropped before its TTL (P4) |
 //! | due time count | 8 | number of due times | |
 //! | due times | n × 16 | cluster time in ms (8), sequence (8); both ascending | a delayed message dropped too early (P4) |
+//! | finished_below | 8 | from version 4 on: what a deleted working group had settled | a finished job forwarded as expired (P6) |
 //!
 //! # Path
 //! | field | bytes | meaning | guards against |
@@ -77,7 +78,7 @@ pub(super) fn take_path(body: &mut Body, path: &mut Path) -> Result<(), Snapshot
     Ok(())
 }
 
-fn take_flag(body: &mut Body, field: &'static str) -> Result<bool, SnapshotError> {
+pub(super) fn take_flag(body: &mut Body, field: &'static str) -> Result<bool, SnapshotError> {
     match body.u8()? {
         0 => Ok(false),
         1 => Ok(true),

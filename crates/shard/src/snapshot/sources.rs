@@ -1,4 +1,4 @@
-//! The section of a snapshot that holds the presets and the sources of settings. Only version 3 has it.
+//! The section of a snapshot that holds the presets and the sources of settings. Versions 1 and 2 lack it.
 //!
 //! A list has one [`Source`] for each setting, by ascending number.
 //!
@@ -10,7 +10,7 @@
 //!
 //! Bits 0 and 1 of the flags are the preset. Bit 2 says that the partitions are priorities, and bit 3 that queue settings follow:
 //! for each of [`Setting::OF_QUEUE`] its value (8; all ones if unset), and then its text if it has one. Bit 4 says that the topic
-//! has stored a message with a TTL.
+//! has stored a message with a TTL. From version 4 on, bit 5 says that its creator named the preset, and bit 6 that one of its groups has had a consumer.
 
 use std::sync::Arc;
 
@@ -30,7 +30,9 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         let priorities = if topic.has_priorities() { FLAG_PRIORITIES } else { 0 };
         let queue = if topic.settings.1.is_some() { FLAG_QUEUE } else { 0 };
         let ttl = if topic.has_ttl { FLAG_TTL } else { 0 };
-        out.put_u8(topic.settings.preset() as u8 | priorities | queue | ttl);
+        let named = if topic.settings.has_named_preset() { FLAG_NAMED } else { 0 };
+        let read = if topic.has_read_group { FLAG_READ } else { 0 };
+        out.put_u8(topic.settings.preset() as u8 | priorities | queue | ttl | named | read);
         put_list(out, &topic.settings.0);
         if let Some(queue) = &topic.settings.1 {
             put_queue(out, queue);
@@ -47,16 +49,18 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
         take_list(body, &mut defaults.settings.0, &[Source::Stored, Source::Cluster])?;
     }
 
+    let of_version_4 = if state.defaults().apply_version >= 4 { FLAG_NAMED | FLAG_READ } else { 0 };
     for topic in state.topics.values_mut() {
         let flags = body.u8()?;
-        let preset = u64::from(flags & !(FLAG_PRIORITIES | FLAG_QUEUE | FLAG_TTL));
+        let preset = u64::from(flags & !(FLAG_PRIORITIES | FLAG_QUEUE | FLAG_TTL | of_version_4));
         if !Setting::Preset.accepts(preset) {
             return Err(body.wrong("preset", preset));
         }
 
         Arc::make_mut(topic).has_ttl = flags & FLAG_TTL != 0;
+        Arc::make_mut(topic).has_read_group = flags & FLAG_READ != 0;
         let values = &mut Arc::make_mut(topic).settings.0;
-        values.set(Setting::Preset, preset, Source::Stored);
+        values.set(Setting::Preset, preset, if flags & FLAG_NAMED != 0 { Source::Topic } else { Source::Stored });
         take_list(body, values, &SOURCES[..Source::Group as usize])?;
 
         if flags & FLAG_PRIORITIES != 0 {
@@ -65,6 +69,9 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
                 return Err(body.wrong("priorities", partitions));
             };
             values.set(Setting::MaxPriority, max_priority.into(), Source::Topic);
+            if !topic.holds_dead_letters() {
+                state.priorities_total += usize::from(max_priority);
+            }
 
             let listing = Listing::clone(state.catalog.topic(&topic.name).expect("listed when it was read"));
             Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { max_priority, ..listing });
@@ -142,4 +149,6 @@ fn take_queue(body: &mut Body) -> Result<SettingsPatch, SnapshotError> {
 const FLAG_PRIORITIES: u8 = 4;
 const FLAG_QUEUE: u8 = 8;
 const FLAG_TTL: u8 = 16;
+const FLAG_NAMED: u8 = 32;
+const FLAG_READ: u8 = 64;
 const SOURCES: [Source; 5] = [Source::Stored, Source::Preset, Source::Cluster, Source::Topic, Source::Group];

@@ -47,8 +47,9 @@
 pub mod lifetimes;
 
 use super::head::Head;
-use super::section::{Body, NUMBER_MAX, put_settings, put_text};
+use super::section::{self, Body, NUMBER_MAX, Section, put_settings, put_text};
 use super::{SnapshotError, families};
+use crate::apply::empty_partition;
 use crate::idempotency::{FirstUse, IdempotencyKey, Keys};
 use crate::names::{check_topic_name_at, source_name};
 use crate::producer::{ProducerStream, Producers, Remembered, StreamKey};
@@ -65,17 +66,51 @@ use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
 use mortarmq_delivery::{Delayed, DuePosition, MessageMeta, Now};
 use mortarmq_types::{
-    CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, TopicTime, WallTime, mutant,
+    CommitIndex, Epoch, KeyHash, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, TopicTime, WallTime, mutant,
 };
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-pub(super) fn put(out: &mut BytesMut, topic: &Topic) {
+/// Appends the sections of these topics. From version 4 on, that of a topic always has its clock offsets, and then one byte for
+/// each partition, which is 0 if that is unused and has no section.
+pub(super) fn put_all(out: &mut BytesMut, topics: &BTreeMap<TopicIncarnation, Arc<Topic>>, version: u8) {
+    let empty = empty_partition(version.into());
+    for (id, found) in topics {
+        let is_stored = |partition: &PartitionState| version < 4 || *partition != empty;
+        section::put(out, Section::Topic(*id), |out| {
+            put(out, found);
+            if version >= 4 || found.clock != ClockOffsets::default() {
+                families::put_clock(out, found.clock);
+            }
+            if version >= 4 {
+                out.extend(found.partitions.iter().map(|partition| u8::from(is_stored(partition))));
+            }
+        });
+        for (number, partition) in (0..).zip(&found.partitions).filter(|(_, partition)| is_stored(partition)) {
+            let place = Section::Partition(*id, Partition::new(number));
+            section::put(out, place, |out| {
+                put_partition(out, partition);
+                if version >= 3 {
+                    super::retention::put_partition(out, &partition.kept);
+                }
+                if version >= 4 {
+                    out.put_u64(partition.kept.finished_below.get());
+                }
+            });
+        }
+        section::put(out, Section::Producers(*id), |out| {
+            put_producers(out, &found.producers);
+            put_keys(out, &found.keys);
+        });
+    }
+}
+
+fn put(out: &mut BytesMut, topic: &Topic) {
     put_text(out, &topic.name);
     put_settings(out, |setting| topic.settings.get(setting));
     out.put_u64(topic.created_epoch.get());
     out.put_u64(topic.created_at.get());
     out.put_u64(topic.round_robin);
-    families::put_topic_clock(out, topic);
 }
 
 /// Decodes a topic without its partitions and producers, which have their own sections.
@@ -99,6 +134,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         parent: None,
         is_delay_child: false,
         has_ttl: false,
+        has_read_group: false,
         producers: Producers::default(),
         keys: Keys::default(),
         round_robin: body.u64_in("round_robin", 0, u64::from(partitions) - 1)?,
@@ -110,7 +146,9 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         allowed_sources: None,
     };
 
-    if head.layout_version() >= 3 {
+    if head.layout_version() >= 4 {
+        topic.clock = families::take_clock(body)?;
+    } else if head.layout_version() == 3 {
         families::take_topic_clock(body, &mut topic)?;
     }
     Ok(topic)
@@ -169,6 +207,9 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head, now: Now) 
     let mut kept = Kept { first_seq, gone_bytes, stored_at, marks, ..Kept::default() };
     if head.layout_version() >= 3 {
         super::retention::take_partition(body, &mut kept, last_seq, now.cluster)?;
+    }
+    if head.layout_version() >= 4 {
+        kept.finished_below = Seq::new(body.u64_in("finished_below", 0, last_seq.next().get())?);
     }
     Ok(kept)
 }

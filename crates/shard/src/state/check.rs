@@ -71,6 +71,8 @@ impl State {
         let partitions: usize = read().map(|topic| self.topics[&topic].partitions.len()).sum();
         assert_eq!(self.path_partitions_total, partitions, "invariant 10: group partitions");
         let made = self.topics.values().filter(|topic| !topic.holds_dead_letters());
+        let priorities: usize = made.clone().map(|topic| usize::from(topic.settings.max_priority())).sum();
+        assert_eq!(self.priorities_total, priorities, "invariant 10: priorities");
         let partitions: usize = made.map(|topic| topic.partitions.len()).sum();
         assert_eq!(self.partitions_total, partitions, "invariant 10: partitions");
         let Entries { of_paths, with_facts, run_ages, .. } = &self.entries;

@@ -42,6 +42,7 @@ pub mod ready;
 pub mod timers;
 
 use crate::catalog::{Catalog, Listing};
+use crate::command::Room;
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::exchange::traffic::Routing;
 use crate::family::Move;
@@ -84,6 +85,9 @@ pub(crate) use path::Reserved;
 pub const MEMBERS_MAX: usize = 4096;
 /// The maximum number of partitions across all topics of a shard.
 pub const PARTITIONS_MAX: usize = 65_536;
+/// The maximum sum of all topics' `max_priority`, from apply version 4 on. The partitions for these priorities then count toward no
+/// other limit, apart from those of a topic's further groups and links.
+pub const PRIORITIES_MAX: usize = 393_216;
 /// The maximum number of groups and links across all topics of a shard.
 pub const PATHS_MAX: usize = 16_384;
 
@@ -161,12 +165,16 @@ pub struct State {
     pub(crate) entries: Entries,
     /// The number of partitions in all topics, excluding dead-letter topics.
     pub(crate) partitions_total: usize,
+    /// The number of those that are for a priority above 0.
+    pub(crate) priorities_total: usize,
     /// The number of groups and links that count toward the catalog limits.
     pub(crate) paths_total: usize,
     /// The total number of partitions of those groups and links.
     pub(crate) path_partitions_total: usize,
     /// Partitions in which this batch unpinned an already trimmed record. Its file may be deleted at the end of the batch.
     pub(crate) unpinned: BTreeSet<(TopicIncarnation, Partition)>,
+    /// The leader's corrections to the room in queues, which last until the end of this batch.
+    pub(crate) room: BTreeMap<TopicIncarnation, Room>,
 }
 
 /// One incarnation of a topic.
@@ -194,6 +202,8 @@ pub struct Topic {
     pub(crate) is_delay_child: bool,
     /// Whether it has ever stored a message with a TTL, from apply version 3 on.
     pub has_ttl: bool,
+    /// Whether any of its groups has had a consumer, from apply version 4 on.
+    pub has_read_group: bool,
     pub(crate) producers: Producers,
     pub(crate) keys: Keys,
     pub(crate) round_robin: u64,
@@ -377,12 +387,16 @@ impl PartitionState {
             return self.schedule.count_after(after) as u64 - path.withdrawn_after(after) + path.deferred();
         }
 
-        // The group has dropped some of the schedule. A queue limit counts for every publish, so avoid visiting each message.
-        if path.withdrawn_after(after) == 0 && self.schedule.len() <= 2 * self.schedule.count_after(after) {
-            let due = self.schedule.places().take_while(|at| *at <= after).filter(|at| at.seq >= path.due_start());
-            return (self.schedule.count_from(path.due_start()) - due.count()) as u64 + path.deferred();
+        // The group has dropped some of the schedule. A queue limit counts for every publish, so visit the shorter list.
+        let ahead = self.schedule.count_after(after);
+        if self.schedule.len() - ahead + path.withdrawn_after(after) as usize > ahead {
+            let delayed = self.schedule.places_after(after).filter(|at| path.is_delayed(at.due, at.seq));
+            return delayed.count() as u64 + path.deferred();
         }
-        self.schedule.places_after(after).filter(|at| path.is_delayed(at.due, at.seq)).count() as u64 + path.deferred()
+
+        let due = self.schedule.places().take_while(|at| *at <= after);
+        let others = due.chain(path.withdrawn_from(after)).filter(|at| at.seq >= path.due_start());
+        (self.schedule.count_from(path.due_start()) - others.count()) as u64 + path.deferred()
     }
 }
 

@@ -10,7 +10,7 @@ use super::{Member, PartitionState, Seniority, Topic};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::settings::{GroupSettings, Setting};
 use mortarmq_delivery::PathPartition;
-use mortarmq_types::{ClusterTime, LeaseTime, MemberId, TopicIncarnation, TopicTime};
+use mortarmq_types::{ClusterTime, LeaseTime, MemberId, Partition, Seq, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The durable state of one consumer group.
@@ -28,6 +28,8 @@ pub struct Path {
     pub idle_since: Option<TopicTime>,
     /// Whether it has never had a consumer. A group from before apply version 3 is assumed to have had one.
     pub is_unread: bool,
+    /// Where its [history](super::queues::workers) ends, in the partitions in which it has any.
+    pub(crate) history_ends: BTreeMap<Partition, Seq>,
     /// Whether only its unfinished work has kept it from expiring since its last consumer.
     pub(crate) is_spared: bool,
     /// Whether an operator has paused it. It then grants no lease, and does not expire.
@@ -101,6 +103,7 @@ impl Path {
             consumers: self.consumers.clone(),
             assignment: self.assignment.clone(),
             rate: self.rate.clone(),
+            history_ends: self.history_ends.clone(),
             ..*self
         }
     }

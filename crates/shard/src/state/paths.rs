@@ -145,6 +145,7 @@ impl State {
     pub(crate) fn insert_topic(&mut self, id: TopicIncarnation, topic: Topic) {
         if !topic.holds_dead_letters() {
             self.partitions_total += topic.partitions.len();
+            self.priorities_total += usize::from(topic.settings.max_priority());
         }
         self.paths_total += topic.counted_paths();
         self.path_partitions_total += topic.counted_paths() * topic.partitions.len();
@@ -202,6 +203,7 @@ impl State {
     fn uncount_topic(&mut self, id: TopicIncarnation, topic: &Topic) {
         if !topic.holds_dead_letters() {
             self.partitions_total -= topic.partitions.len();
+            self.priorities_total -= usize::from(topic.settings.max_priority());
         }
         self.paths_total -= topic.counted_paths();
         self.path_partitions_total -= topic.counted_paths() * topic.partitions.len();

@@ -1,6 +1,7 @@
 //! The state of a topic's queue, the group `default`: its counts, and where its dead letters go.
 
 pub mod lifetime;
+pub mod workers;
 
 use mortarmq_delivery::{PathPartition, PathRules};
 use mortarmq_types::{Seq, TopicIncarnation};

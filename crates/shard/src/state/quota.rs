@@ -1,6 +1,6 @@
 //! The limits on a shard's catalog as a whole. Every checkpoint contains all of it.
 
-use super::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, PATHS_MAX, State};
+use super::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, PATHS_MAX, PRIORITIES_MAX, State};
 use crate::catalog::SCHEMA_BYTES_MAX;
 use crate::exchange::{BINDINGS_MAX, EXCHANGES_MAX, TABLE_BYTES_MAX};
 use crate::move_task::RUNNING_MAX;
@@ -12,6 +12,7 @@ use crate::recurring::{TOTAL_BYTES_MAX, TOTAL_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
 pub(crate) enum Quota {
     Partitions,
+    Priorities,
     /// Groups and links.
     Groups,
     GroupPartitions,
@@ -30,6 +31,7 @@ impl Quota {
     pub(crate) const fn check(self, total: usize) -> Result<(), Refusal> {
         let (limit, what) = match self {
             Self::Partitions => (PARTITIONS_MAX, "partitions"),
+            Self::Priorities => (PRIORITIES_MAX, "priorities of all topics together"),
             Self::Groups => (PATHS_MAX, "groups"),
             Self::GroupPartitions => (PATH_PARTITIONS_MAX, "group partitions"),
             Self::SchemaBytes => (SCHEMA_BYTES_MAX, "bytes of schemas in the cluster"),
@@ -61,11 +63,18 @@ impl State {
         self.images().chain([self]).map(|state| state.live_usage(quota)).sum()
     }
 
+    /// How many of this many priorities count toward [`Quota::Priorities`] instead of the limits on partitions.
+    pub(crate) fn counted_apart(&self, priorities: usize) -> usize {
+        if self.defaults().apply_version >= 4 { priorities } else { 0 }
+    }
+
     pub(crate) fn live_usage(&self, quota: Quota) -> usize {
+        let priorities = self.counted_apart(self.priorities_total);
         match quota {
-            Quota::Partitions => self.partitions_total,
+            Quota::Partitions => self.partitions_total - priorities,
+            Quota::Priorities => priorities,
             Quota::Groups => self.paths_total,
-            Quota::GroupPartitions => self.path_partitions_total,
+            Quota::GroupPartitions => self.path_partitions_total.saturating_sub(priorities),
             Quota::SchemaBytes => self.catalog.schema_bytes,
             Quota::ProfileBytes => self.catalog.profile_bytes,
             Quota::Exchanges => self.catalog.exchanges.len(),

@@ -1,14 +1,16 @@
-//! The ready messages of a topic's queue, and the limits on them. A message is ready if it is unsettled, due and not leased.
+//! The ready messages of a topic's [working groups](super::queues::workers), and the limits on them.
+//! A message is ready if it is unsettled, due and not leased.
 
 use mortarmq_delivery::{Front, MessageMeta, PathPartition, Reach};
-use mortarmq_types::{Partition, TopicTime};
+use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 
 use super::paths::Paths;
 use super::{Path, State, Topic};
+use crate::command::{RecordSizes, Room};
 use crate::outcome::Refusal;
 use crate::queue::QUEUE_GROUP;
 use crate::schedule::all_until;
-use crate::settings::Setting;
+use crate::settings::{Defaults, Preset, Setting};
 
 /// A number of messages and their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +21,39 @@ pub struct Volume {
     pub bytes: u64,
 }
 
+/// A message that has just been stored.
+#[derive(Clone, Copy)]
+pub(crate) struct Stored {
+    pub(crate) partition: Partition,
+    pub(crate) fact: MessageMeta,
+    /// The size of its value, or its whole size if apply cannot tell.
+    pub(crate) value_bytes: u32,
+    pub(crate) is_delayed: bool,
+}
+
+/// What a check of a topic's limits needs from the rest of the state.
+#[derive(Clone, Copy)]
+pub(crate) struct Queues<'a> {
+    pub(crate) paths: &'a Paths,
+    pub(crate) apply_version: u32,
+    /// The topic's delay time.
+    pub(crate) now: TopicTime,
+    pub(crate) room: Room,
+}
+
 impl Volume {
+    /// One message of this size.
+    #[must_use]
+    pub const fn one(size_bytes: u32) -> Self {
+        Self { messages: 1, bytes: size_bytes as u64 }
+    }
+
+    /// The sum of both.
+    #[must_use]
+    pub const fn plus(self, other: Self) -> Self {
+        Self { messages: self.messages.saturating_add(other.messages), bytes: self.bytes.saturating_add(other.bytes) }
+    }
+
     /// Whether both numbers are 0.
     #[must_use]
     pub const fn is_zero(self) -> bool {
@@ -35,90 +69,131 @@ impl Topic {
         self.settings.1.is_some() && (self.settings.of_queue(Setting::MaxReady).is_some() || self.limits_bytes())
     }
 
+    /// Whether its limits allow a message of this size in an empty queue.
+    #[must_use]
+    pub fn can_hold(&self, size_bytes: u32) -> bool {
+        self.check_limits(None, Volume::one(size_bytes)).is_ok()
+    }
+
     /// Whether it removes the messages that exceed such a limit.
     #[must_use]
     pub fn evicts_overflow(&self) -> bool {
         self.limits_ready() && self.settings.get(Setting::Overflow) != 0
     }
 
-    /// Whether an `Evict` can have work in its queue. Under a byte limit, it at least takes in the messages that become due.
+    /// Whether an `Evict` can have work in its groups. Under a byte limit, it at least takes in the messages that become due.
     #[must_use]
     #[inline]
     pub fn needs_eviction(&self) -> bool {
         self.has_ttl || (self.limits_ready() && (self.evicts_overflow() || self.limits_bytes()))
     }
 
-    /// Whether its settings must take effect even before its queue has a consumer. An `Evict` then creates the queue.
+    /// Whether its settings must take effect even before it has a group. An `Evict` then creates the group `default`.
     #[must_use]
     pub fn needs_queue(&self) -> bool {
         self.evicts_overflow() || self.keeps_expired()
     }
 
-    /// Whether the expired and evicted messages of its queue become dead letters.
+    /// Whether the expired and evicted messages of its working groups become dead letters.
     pub(crate) fn keeps_expired(&self) -> bool {
         self.settings.dead_letter_exchange().is_some()
     }
 
-    /// Whether a group's messages become dead letters when they expire, so that retention must not drop them first.
-    pub(crate) fn forwards_expired(&self, path: &Path) -> bool {
-        self.has_ttl && self.keeps_expired() && path.group == QUEUE_GROUP
-    }
-
-    /// Whether its queue records the size of each message. That queue then exists from the start, and cannot be deleted.
+    /// Whether its groups record the size of each message. Its group `default` then exists from the start, and cannot be deleted.
     #[inline]
     pub(crate) fn limits_bytes(&self) -> bool {
         self.settings.of_queue(Setting::MaxReadyBytes).is_some()
     }
 
+    /// The part of a message's size that counts toward the byte limit. RabbitMQ counts only bodies.
+    pub(crate) fn counted_bytes(&self, sizes: RecordSizes, apply_version: u32) -> u32 {
+        let counts_value = apply_version >= 4 && self.settings.preset() == Preset::Amqp;
+        if counts_value { sizes.value_bytes.min(sizes.payload_bytes) } else { sizes.payload_bytes }
+    }
+
     /// Records the newest message of a partition, from apply version 3 on.
     #[inline]
-    pub(crate) fn note_stored(&mut self, paths: &mut Paths, partition: Partition, fact: MessageMeta, is_delayed: bool) {
-        self.has_ttl |= fact.expires_at_ms != 0;
+    pub(crate) fn note_stored(&mut self, paths: &mut Paths, apply_version: u32, stored: Stored) {
+        self.has_ttl |= stored.fact.expires_at_ms != 0;
         if self.limits_bytes() {
-            let queue = paths.get_mut(&self.paths[QUEUE_GROUP]).expect("invariant 1: a topic's groups exist");
-            queue.partitions.make(partition.index()).add_size(fact.size_bytes, is_delayed);
+            self.add_size(paths, apply_version, stored);
         }
     }
 
-    /// Checks that its queue can take more ready messages at the delay time `now`.
-    pub(crate) fn check_ready_room(&self, paths: &Paths, now: TopicTime, added: Volume) -> Result<(), Refusal> {
-        let rejects = !self.evicts_overflow();
-        if added.messages == 0 || !(rejects || self.limits_bytes()) {
+    #[cold]
+    fn add_size(&self, paths: &mut Paths, apply_version: u32, stored: Stored) {
+        let Stored { partition, fact, value_bytes, is_delayed } = stored;
+        let counted_bytes =
+            self.counted_bytes(RecordSizes { payload_bytes: fact.size_bytes, value_bytes }, apply_version);
+
+        for id in self.paths.values() {
+            if self.records_sizes(&paths[id]) {
+                let own = paths.get_mut(id).expect("looked up above").partitions.make(partition.index());
+                own.add_size(counted_bytes, fact.size_bytes - counted_bytes, is_delayed);
+                if apply_version >= 4 {
+                    own.limit_sizes(SIZES_MAX);
+                }
+            }
+        }
+    }
+
+    /// Whether a group records the size of each message.
+    fn records_sizes(&self, path: &Path) -> bool {
+        self.limits_bytes() && (path.group == QUEUE_GROUP || (self.has_read_group && !path.is_unread))
+    }
+
+    /// Checks that each of its working groups can take more ready messages.
+    pub(crate) fn check_ready_room(&self, queues: Queues<'_>, added: Volume) -> Result<(), Refusal> {
+        if added.messages == 0 || (self.evicts_overflow() && !self.limits_bytes()) {
             return Ok(());
         }
 
-        let ready = self.ready(paths, now);
-        let messages = ready.messages.saturating_add(added.messages);
-        let full = |key, limit| Err(Refusal::QueueFull { topic: self.name.clone(), key, limit });
-        if self.limits_bytes() && messages > SIZES_MAX {
-            return full("messages under a byte limit", SIZES_MAX);
-        }
+        let check = |path: Option<&Path>| {
+            let needed = self.ready(path, queues.now).plus(added);
+            if self.limits_bytes() && needed.messages > SIZES_MAX {
+                return Err(self.full(path, "messages under a byte limit", SIZES_MAX));
+            }
+            if self.evicts_overflow() { Ok(()) } else { self.check_limits(path, queues.room.correct(needed)) }
+        };
+        self.limited_groups(queues).try_for_each(check)
+    }
 
-        let bytes = ready.bytes.saturating_add(added.bytes);
-        for (setting, needed) in [(Setting::MaxReady, messages), (Setting::MaxReadyBytes, bytes)] {
+    /// The groups to which the limits apply. `None` stands for a group `default` that is yet to be created.
+    fn limited_groups<'a>(&'a self, queues: Queues<'a>) -> impl Iterator<Item = Option<&'a Path>> {
+        let workers = self.workers(queues.paths, queues.apply_version).filter(|path| path.has_passed_history());
+        workers.map(Some).chain(self.awaits_queue(queues.apply_version).then_some(None))
+    }
+
+    fn check_limits(&self, path: Option<&Path>, needed: Volume) -> Result<(), Refusal> {
+        for (setting, needed) in [(Setting::MaxReady, needed.messages), (Setting::MaxReadyBytes, needed.bytes)] {
             let limit = self.settings.get(setting);
-            if rejects && needed > limit {
-                return full(setting.key(), limit);
+            if needed > limit {
+                return Err(self.full(path, setting.key(), limit));
             }
         }
         Ok(())
     }
 
-    /// The ready messages at the delay time `now`. Their bytes are complete only under a byte limit.
-    fn ready(&self, paths: &Paths, now: TopicTime) -> Volume {
+    fn full(&self, path: Option<&Path>, key: &'static str, limit: u64) -> Refusal {
+        let group = path.map(|path| path.group.clone()).filter(|group| group != QUEUE_GROUP);
+        Refusal::QueueFull { topic: self.name.clone(), group, key, limit }
+    }
+
+    /// The ready messages of a group at the delay time `now`. Their bytes are complete only under a byte limit.
+    fn ready(&self, path: Option<&Path>, now: TopicTime) -> Volume {
         let due = all_until(now);
         let mut ready = Volume::default();
 
-        let Some(id) = self.paths.get(QUEUE_GROUP) else {
-            // The queue will start at the earliest message.
+        let Some(path) = path else {
+            // The group will owe every message that no other has finished.
             for stored in &self.partitions {
-                ready.messages +=
-                    stored.last_seq.next().above(stored.kept.first_seq) - stored.schedule.count_after(due) as u64;
+                let unfinished = stored.last_seq.next().above(stored.kept.first_seq.max(stored.kept.finished_below));
+                ready.messages += unfinished.saturating_sub(stored.schedule.count_after(due) as u64);
             }
             return ready;
         };
 
-        for (own, stored) in paths[id].partitions_of(self) {
+        for (own, stored) in path.partitions_of(self) {
             let depth = own.counters(stored.last_seq).depth;
             if depth > 0 {
                 let delayed = stored.delayed_after(own, due) + own.withdrawn_to_replay(due);
@@ -128,6 +203,23 @@ impl Topic {
             }
         }
         ready
+    }
+
+    /// Whether a partition can take this many more delayed messages. `entries` are those of the whole shard.
+    pub(crate) fn has_delay_room(&self, paths: &Paths, limits: &Defaults, entries: u64, added: (usize, u64)) -> bool {
+        let (number, count) = added;
+        let stored = &self.partitions[number];
+        let fits = |waiting: u64| waiting + count <= limits.max_delayed_per_partition;
+        if fits(stored.schedule.len() as u64) {
+            return true;
+        }
+
+        // A canceled message stays scheduled for later groups. It may take spare memory, but not that of other topics.
+        let mut workers = self.workers(paths, limits.apply_version).map(|path| &path.partitions[number]).peekable();
+        limits.apply_version >= 4
+            && entries < limits.state_entries_max / 2
+            && workers.peek().is_some()
+            && workers.all(|own| fits(stored.delayed(own) - own.deferred()))
     }
 }
 
@@ -141,42 +233,98 @@ impl Refusal {
 }
 
 impl State {
-    /// The number of ready messages in a topic's queue.
+    /// The number of ready messages in a topic's group `default`.
     #[must_use]
     pub fn ready_messages(&self, topic: &Topic) -> u64 {
-        topic.ready(&self.paths, self.now(topic).delay).messages
+        topic.ready(topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]), self.now(topic).delay).messages
     }
 
-    /// Their total size, if the topic has a byte limit.
+    /// The ready messages of a group. Their bytes are complete only under a byte limit.
     #[must_use]
-    pub fn ready_bytes(&self, topic: &Topic) -> Option<u64> {
-        topic.limits_bytes().then(|| topic.ready(&self.paths, self.now(topic).delay).bytes)
+    pub fn ready(&self, path: &Path) -> Volume {
+        let topic = &self.topics[&path.topic];
+        topic.ready(Some(path), self.now(topic).delay)
     }
 
-    /// Checks that a topic can take this many more ready messages.
+    /// Checks that a topic can take more ready messages.
     ///
     /// # Errors
     /// If they would exceed a limit of a topic that rejects overflow.
     #[inline]
-    pub fn check_ready_room(&self, topic: &Topic, messages: u64, bytes: u64) -> Result<(), Refusal> {
-        if !topic.limits_ready() {
-            return Ok(());
-        }
-        topic.check_ready_room(&self.paths, self.now(topic).delay, Volume { messages, bytes })
+    pub fn check_ready_room(&self, id: TopicIncarnation, added: Volume) -> Result<(), Refusal> {
+        let topic = &self.topics[&id];
+        if topic.limits_ready() { topic.check_ready_room(self.queues(id), added) } else { Ok(()) }
     }
 
-    /// How far a topic that evicts overflow exceeds its limits.
+    /// Checks that a group can take a message without evicting another.
+    ///
+    /// # Errors
+    /// If it would exceed a limit.
+    pub fn check_free_room(&self, path: &Path, size_bytes: u32) -> Result<(), Refusal> {
+        if !self.is_trimmed_to_limit(path) && !self.is_length_limited(path) {
+            return Ok(());
+        }
+        self.topics[&path.topic].check_limits(Some(path), self.ready(path).plus(Volume::one(size_bytes)))
+    }
+
+    /// As [`Self::check_free_room`], for all working groups of a topic.
+    ///
+    /// # Errors
+    /// If the message would exceed a limit.
+    pub fn check_all_free_room(&self, id: TopicIncarnation, size_bytes: u32) -> Result<(), Refusal> {
+        let Some(topic) = self.topics.get(&id).filter(|topic| topic.limits_ready()) else { return Ok(()) };
+
+        let queues = self.queues(id);
+        let check = |path| topic.check_limits(path, topic.ready(path, queues.now).plus(Volume::one(size_bytes)));
+        topic.limited_groups(queues).try_for_each(check)
+    }
+
+    fn queues(&self, id: TopicIncarnation) -> Queues<'_> {
+        Queues {
+            paths: &self.paths,
+            apply_version: self.defaults().apply_version,
+            now: self.now(&self.topics[&id]).delay,
+            room: self.room.get(&id).copied().unwrap_or_default(),
+        }
+    }
+
+    /// Whether the leader evicts from a group. It does so from `default` even if others do the work, which frees the disk.
     #[must_use]
-    pub fn overflow(&self, topic: &Topic) -> Volume {
-        if !topic.evicts_overflow() {
+    pub fn is_evicted(&self, path: &Path) -> bool {
+        let topic = &self.topics[&path.topic];
+        let has_rules = topic.limits_ready() || topic.keeps_expired();
+        topic.needs_eviction() && (path.group == QUEUE_GROUP || (has_rules && self.is_worker(path)))
+    }
+
+    fn is_trimmed_to_limit(&self, path: &Path) -> bool {
+        self.topics[&path.topic].evicts_overflow() && (path.group == QUEUE_GROUP || self.is_length_limited(path))
+    }
+
+    /// How far a group exceeds the limits of a topic that evicts overflow.
+    #[must_use]
+    pub fn overflow(&self, path: &Path) -> Volume {
+        let topic = &self.topics[&path.topic];
+        if !self.is_trimmed_to_limit(path) {
             return Volume::default();
         }
 
-        let ready = topic.ready(&self.paths, self.now(topic).delay);
+        let ready = self.ready(path);
         Volume {
             messages: ready.messages.saturating_sub(topic.settings.get(Setting::MaxReady)),
             bytes: ready.bytes.saturating_sub(topic.settings.get(Setting::MaxReadyBytes)),
         }
+    }
+
+    /// The messages of a partition that an `Evict` checks for expiry.
+    #[must_use]
+    pub fn expiry_reach(&self, topic: &Topic, number: usize) -> Reach {
+        if self.defaults().apply_version < 4 {
+            return Reach::Unblocked;
+        }
+
+        // Without a `ttl_ms`, messages without a TTL are the rule, and offering them all would only use up memory.
+        let run = topic.partitions[number].kept.ttl_run.filter(|_| topic.settings.get(Setting::TtlMs) != 0);
+        Reach::Expiring(run.map_or(Seq::ZERO, |run| run.first_seq))
     }
 
     /// The front of a group in each partition that may have one, as an `Evict` without index entries checks it for expiry.
@@ -187,27 +335,28 @@ impl State {
 
         path.pending_partitions(topic).numbers().map(move |number| {
             let stored = &topic.partitions[number];
-            let front = path.partitions[number].front(Reach::Unblocked, stored.last_seq, &rules, &stored.facts(), now);
+            let reach = self.expiry_reach(topic, number);
+            let front = path.partitions[number].front(reach, stored.last_seq, &rules, &stored.facts(), now);
             (Partition::from_index(number), front)
         })
     }
 
-    /// Whether a group is a queue that records the size of each message.
+    /// Whether a group is the `default` of a topic with a byte limit, from which later groups take their sizes.
     pub(crate) fn has_byte_limit(&self, path: &Path) -> bool {
         path.group == QUEUE_GROUP && self.topics[&path.topic].limits_bytes()
     }
 
-    /// Whether a group is a queue that an `Evict` would create again, with the messages that it has settled.
+    /// Whether a group is a `default` that its topic's settings rely on.
     pub(crate) fn is_needed_queue(&self, path: &Path) -> bool {
-        path.group == QUEUE_GROUP && self.topics[&path.topic].needs_queue()
+        path.group == QUEUE_GROUP && self.topics[&path.topic].needs_queue() && self.is_worker(path)
     }
 
-    /// Whether exactly the queue under a byte limit has sizes, and has all that it needs.
+    /// Whether exactly the groups that record sizes have them, up to the newest message.
     pub(crate) fn has_valid_sizes(&self, topic: &Topic) -> bool {
         let is_valid = |path: &Path| {
             let is_complete = |own: &PathPartition, end| own.sizes_end().unwrap_or(own.position()) == end;
             path.partitions_of(topic).all(|(own, stored)| {
-                if self.has_byte_limit(path) {
+                if topic.records_sizes(path) {
                     is_complete(own, stored.last_seq.next())
                 } else {
                     own.sizes_end().is_none()

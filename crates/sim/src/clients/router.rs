@@ -51,6 +51,8 @@ struct Message {
     /// It has the routing key of each of these bindings.
     bindings: Vec<usize>,
     ttl_ms: u64,
+    /// Whether its stream is a session's, as every second one is.
+    is_of_session: bool,
     sent_us: u64,
     /// The first response, and when it arrived.
     confirmed: Option<(RouteResult, u64)>,
@@ -83,6 +85,7 @@ impl Router {
             sequence_number: self.latest[stream].map_or(1, |latest| self.messages[latest].sequence_number + 1),
             bindings: (0..rng.between(1, 4)).map(|_| next.saturating_sub(rng.below(8) as usize)).collect(),
             ttl_ms: *rng.pick(&[0, 0, 0, 50]),
+            is_of_session: stream.is_multiple_of(2),
             sent_us,
             confirmed: None,
         };
@@ -91,7 +94,6 @@ impl Router {
         *self.latest[stream].insert(self.messages.len() - 1)
     }
 
-    /// Every second stream is a session's.
     fn encode(&self, stream: usize, number: usize) -> PublishRun {
         let message = &self.messages[number];
         let keys: Vec<_> = message.bindings.iter().map(|binding| format!("{binding}.created")).collect();
@@ -103,7 +105,7 @@ impl Router {
         let producer_seq = message.sequence_number.into();
         let record = NewRecord { producer_id, producer_seq, key: &[], has_headers: false, body: &body };
         let route = NewRoute {
-            unresolved: stream.is_multiple_of(2).then_some(0),
+            unresolved: message.is_of_session.then_some(0),
             times: Times { delay_ms: 0, ttl_ms: message.ttl_ms },
             ..NewRoute::new(EXCHANGE, &keys, record, RecordSizes::of_value(value.len() as u32))
         };
@@ -185,7 +187,7 @@ impl World {
             (_, Err(failure)) if !is_transient(failure) => self.fail(format!("{call:?} was refused: {failure:?}")),
             (RouterCall::Change { binding }, _) => self.router.bindings[binding].note_reply(&replied, self.now_us),
             (_, Err(_)) => {}
-            (RouterCall::Route { stream }, Ok(CallResponse::Routed(routed))) => self.route_confirmed(stream, *routed),
+            (RouterCall::Route { stream }, Ok(CallResponse::Routed(routed))) => self.route_confirmed(stream, routed),
             (RouterCall::Receive { queue }, Ok(CallResponse::Received(received))) => {
                 self.settle_routed(queue, received);
             }
@@ -198,13 +200,14 @@ impl World {
         }
     }
 
-    fn route_confirmed(&mut self, stream: usize, routed: Routed) {
+    fn route_confirmed(&mut self, stream: usize, routed: &Routed) {
         self.tally.reach(match routed.result {
             _ if routed.deduplicated => "route deduplicated",
             RouteResult::Stored { copies: 1 } => "route with one copy",
             RouteResult::Stored { .. } => "route with several copies",
             RouteResult::Unroutable => "route without a target",
             RouteResult::QueueFull { .. } => "route to a full queue",
+            RouteResult::Partial { .. } => "route past a full queue",
         });
 
         let number = self.router.latest[stream].expect("the stream has sent a message");

@@ -80,7 +80,8 @@ impl<U: Upstream> Channel<U> {
         };
 
         if exchange.matches_headers && !message.headers_fit {
-            let text = "a headers exchange can match at most 48 headers in 4 KiB; send fewer or shorter headers";
+            let text = "a headers exchange can match at most 48 headers in 4 KiB, apart from a few with values over 255 \
+                        bytes; send fewer headers";
             return Err(Exception::precondition_failed(text));
         }
 

@@ -165,11 +165,11 @@ impl Publisher {
         }
 
         match result {
-            Ok(Response::Routed(routed)) => self.resolve(now, routed, frames),
+            Ok(Response::Routed(routed)) => self.resolve(now, &routed, frames),
             Ok(Response::Committed(results)) => {
                 self.commit = None;
                 for routed in results {
-                    self.resolve(now, routed, frames);
+                    self.resolve(now, &routed, frames);
                 }
             }
             Ok(other) => unreachable!("{other:?} is not the reply to a route or a commit"),
@@ -179,9 +179,9 @@ impl Publisher {
         self.unknown = self.unknown.saturating_sub(1);
         while self.in_flight == 0
             && self.is_too_late(now, 0)
-            && let Some(routed) = self.queue[0].early_result
+            && let Some(routed) = self.queue[0].early_result.take()
         {
-            self.resolve(now, routed, frames);
+            self.resolve(now, &routed, frames);
             self.unknown = self.unknown.saturating_sub(1);
         }
 
@@ -280,7 +280,7 @@ impl Publisher {
         }
     }
 
-    fn resolve(&mut self, now: MonotonicTime, routed: Routed, frames: &mut Frames<'_>) {
+    fn resolve(&mut self, now: MonotonicTime, routed: &Routed, frames: &mut Frames<'_>) {
         let message = self.pop(now);
         if matches!(routed.result, RouteResult::Unroutable) {
             message.write_return(frames);
@@ -289,7 +289,7 @@ impl Publisher {
         let Some(confirms) = &mut self.confirms else { return };
         match routed.result {
             RouteResult::Stored { .. } | RouteResult::Unroutable => confirms.ack(),
-            RouteResult::QueueFull { .. } => confirms.nack(frames),
+            RouteResult::QueueFull { .. } | RouteResult::Partial { .. } => confirms.nack(frames),
         }
     }
 

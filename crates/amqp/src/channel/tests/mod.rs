@@ -248,7 +248,7 @@ fn settled(code: SettleCode) -> Answer {
 }
 
 const fn routed(result: RouteResult) -> Answer {
-    Ok(Response::Routed(Routed { result, deduplicated: false }))
+    Ok(Response::Routed(Routed::first(result)))
 }
 
 const STORED: Answer = routed(RouteResult::Stored { copies: 1 });

@@ -185,7 +185,7 @@ fn a_commit_is_repeated_unchanged() {
     rig.wait_for_deadline();
     assert_eq!(rig.requests(), "Commit 1, a 2.1, b 2.2");
 
-    rig.reply([Ok(Response::Committed(vec![Routed { result: RouteResult::Unroutable, deduplicated: true }; 2]))]);
+    rig.reply([Ok(Response::Committed(vec![Routed::repeat(RouteResult::Unroutable); 2]))]);
     assert_eq!(rig.frames(), "Return, Return, CommitOk");
     assert_eq!(rig.requests(), "Leave(Release)");
 }

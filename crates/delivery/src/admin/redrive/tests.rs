@@ -33,6 +33,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 1,
     queue_end: None,
+    exempt_retries: 0,
 };
 const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
 const LAST: Seq = Seq::new(9);
@@ -91,6 +92,7 @@ impl Rig {
             seq,
             key_hash,
             size_bytes: 10,
+            expires_at_ms: 0,
             previous: DeliveryId::new(previous),
             source: Seq::new(100).plus(seq.get()),
         };

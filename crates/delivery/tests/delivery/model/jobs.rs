@@ -29,8 +29,12 @@ impl Message {
 }
 
 impl Model {
-    pub(crate) fn limited_entries(&self) -> u32 {
-        self.entries().into_iter().filter(|seq| !self.message(*seq).job.is_exempt).count() as u32
+    pub(crate) fn limited_entries(&self, rules: &PathRules) -> u32 {
+        let count = |is_counted: fn(&Message) -> bool| {
+            self.entries().into_iter().filter(|seq| is_counted(self.message(*seq))).count() as u32
+        };
+        let retries = count(|message| matches!(message.status, Status::Scheduled(_)));
+        count(|message| !message.job.is_exempt).saturating_sub(retries.min(rules.exempt_retries))
     }
 
     /// The due time and sequence of each deferred message, earliest first.
@@ -221,7 +225,7 @@ impl Pair<'_> {
         let deferred = self.model.deferred();
         assert_eq!(self.real.deferred(), deferred.len() as u64);
         assert_eq!(self.real.next_deferred().map(|at| (at.due.get(), at.seq.get())), deferred.first().copied());
-        assert_eq!(self.real.limited_entries(), u64::from(self.model.limited_entries()));
+        assert_eq!(self.real.limited_entries(&self.rules), u64::from(self.model.limited_entries(&self.rules)));
     }
 }
 

@@ -642,8 +642,8 @@ fn rules() -> impl Strategy<Value = PathRules> {
     let in_flight = prop_oneof![3 => Just(0_u32), 1 => 1_u32..5];
     let ahead = prop_oneof![3 => Just(0_u32), 1 => 1_u32..5];
     let attempts = 0_u32..5;
-    (order, base, 0_u64..5000, passed_over, in_flight, attempts, ahead).prop_map(
-        |(order, base, max, max_passed_over, max_in_flight, max_attempts, max_acked_ahead)| PathRules {
+    (order, base, 0_u64..5000, passed_over, in_flight, attempts, ahead, 0_u32..3).prop_map(
+        |(order, base, max, max_passed_over, max_in_flight, max_attempts, max_acked_ahead, exempt_retries)| PathRules {
             order,
             lease_ms: 1000,
             backoff_base_ms: base,
@@ -653,6 +653,7 @@ fn rules() -> impl Strategy<Value = PathRules> {
             max_in_flight,
             max_attempts,
             queue_end: None,
+            exempt_retries,
         },
     )
 }

@@ -476,7 +476,7 @@ impl Model {
 
     /// The reason why no new message may be offered, if any.
     pub(crate) fn full(&self, left_behind: bool, rules: &PathRules) -> Option<LeaseStop> {
-        if left_behind || self.limited_entries() >= rules.max_passed_over {
+        if left_behind || self.limited_entries(rules) >= rules.max_passed_over {
             return Some(LeaseStop::PassedOverFull);
         }
         self.is_far_ahead(rules.max_acked_ahead).then_some(LeaseStop::AckedAheadFull)
@@ -518,7 +518,7 @@ impl Model {
             let is_delayed = self.message(seq).status == Status::Delayed;
             let was_skipped = is_delayed && (self.start..self.position).contains(&seq);
             let has_expired = self.message(seq).has_expired(now);
-            if was_skipped && !has_expired && self.limited_entries() >= rules.max_passed_over {
+            if was_skipped && !has_expired && self.limited_entries(rules) >= rules.max_passed_over {
                 return Ok(true);
             }
             *steps = left;

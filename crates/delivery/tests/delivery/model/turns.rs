@@ -45,7 +45,7 @@ impl Model {
 
     pub(crate) fn looks_ahead(&self, rules: &PathRules) -> bool {
         let is_limited = (1..1000).contains(&rules.max_acked_ahead);
-        self.order == Order::Key && !is_limited && self.limited_entries() < rules.max_passed_over / 2
+        self.order == Order::Key && !is_limited && self.limited_entries(rules) < rules.max_passed_over / 2
     }
 
     /// The message that precedes those in sequence order: the next of the batch's key, or a requeued one whose turn has come.

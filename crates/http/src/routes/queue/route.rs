@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_admin_api::Routed;
 use mortarmq_calls::ErrorCode;
-use mortarmq_service::{Copies, Message};
+use mortarmq_service::{Message, RouteEntry};
 use mortarmq_shard::IdempotencyKey;
 use mortarmq_types::Position;
 use serde::Deserialize;
@@ -29,6 +29,8 @@ struct RouteRequest<'a> {
     routing_key: Option<String>,
     /// If false, a message that matches no topic is discarded without an error.
     mandatory: Option<bool>,
+    /// If true, the topics that accept the message store it even if others refuse it.
+    partial: Option<bool>,
     #[serde(borrow)]
     #[schema(value_type = BatchMessage)]
     message: &'a RawValue,
@@ -39,15 +41,17 @@ struct Entry {
     exchange: String,
     routing_key: String,
     is_mandatory: bool,
+    is_partial: bool,
 }
 
 /// Produce to an exchange
 ///
-/// Every matching topic stores the body, or none does.
+/// Every matching topic stores the body, or none does, unless `partial` is true.
 #[utoipa::path(post, path = "/v1/exchanges/{name}/produce", tag = "exchanges",
     params(
         ("routing_key" = Option<String>, Query, description = "At most 255 bytes; empty by default."),
         ("mandatory" = Option<bool>, Query, description = "If false, no matching topic is not an error."),
+        ("partial" = Option<bool>, Query, description = "If true, a topic that refuses the message stops no other."),
         ("key" = Option<String>, Query, description = "The message key, which has no effect on routing."),
         ("priority" = Option<u8>, Query, maximum = 255, description = "Another way to send `Mortar-Priority`."),
         ProduceOptions,
@@ -55,6 +59,8 @@ struct Entry {
     request_body(content((String = "application/octet-stream"), (serde_json::Value = "application/json"))),
     responses((status = 202, description = "A majority of the nodes has fsynced every copy.", headers(
         ("Mortar-Copies" = u32), ("Mortar-Deduplicated" = bool), ("Mortar-Commit-Index" = u64), ("Mortar-Epoch" = u64),
+        ("Mortar-Refused-Copies" = u32, description = "With `partial`, the number of topics that refused, if any did."),
+        ("Mortar-Refused-By" = String, description = "The first of them, separated by commas."),
     ))),
 )]
 pub(crate) async fn produce_to_exchange(
@@ -69,12 +75,21 @@ pub(crate) async fn produce_to_exchange(
         exchange,
         routing_key: parameters.text("routing_key")?.unwrap_or_default(),
         is_mandatory: parameters.count("mandatory") == 0 || parameters.flag("mandatory")?,
+        is_partial: parameters.flag("partial")?,
     };
     let (position, routed) = route(&node, &entry, &message, &options).await?;
 
     let mut response = with_position(StatusCode::ACCEPTED.into_response(), position);
     response.headers_mut().insert("mortar-copies", routed.copies.into());
     response.headers_mut().insert("mortar-deduplicated", boolean(routed.deduplicated));
+    if let Some(refused) = routed.refused_copies {
+        response.headers_mut().insert("mortar-refused-copies", refused.into());
+    }
+    // Proxies and clients limit the size of a response's headers.
+    let named = &routed.refused_by[..routed.refused_by.len().min(NAMES_IN_HEADER_MAX)];
+    if !named.is_empty() {
+        response.headers_mut().insert("mortar-refused-by", named.join(",").parse().expect("topic names are ASCII"));
+    }
     Ok(response)
 }
 
@@ -92,29 +107,34 @@ pub(crate) async fn route_message(
     Headers(headers): Headers,
 ) -> RouteResult {
     let options = ProduceOptions::of(&headers)?;
-    let RouteRequest { routing_key, mandatory, message } = body::parse(body.bytes()?)?;
+    let RouteRequest { routing_key, mandatory, partial, message } = body::parse(body.bytes()?)?;
 
     let mut message = parse_message(body.bytes()?, message, options.times())?;
     message.headers.splice(..0, stored_headers(&headers));
     message.priority = message.priority.or(options.priority);
     message.idempotency_key = message.idempotency_key.or(options.idempotency_key.as_deref().map(IdempotencyKey::of));
 
-    let entry =
-        Entry { exchange, routing_key: routing_key.unwrap_or_default(), is_mandatory: mandatory != Some(false) };
+    let entry = Entry {
+        exchange,
+        routing_key: routing_key.unwrap_or_default(),
+        is_mandatory: mandatory != Some(false),
+        is_partial: partial == Some(true),
+    };
     let (position, routed) = route(&node, &entry, &message, &options).await?;
     Ok(with_position(json_with_status(StatusCode::ACCEPTED, &routed)?, position))
 }
 
 async fn route(
     node: &Context,
-    Entry { exchange, routing_key, is_mandatory }: &Entry,
+    Entry { exchange, routing_key, is_mandatory, is_partial }: &Entry,
     message: &Message,
     options: &ProduceOptions,
 ) -> Result<(Position, Routed), Refusal> {
     refuse_if_draining(node)?;
     let producer = options.producer()?;
-    let (position, Copies { copies, deduplicated }) =
-        node.queue().route(&node.caller, exchange, routing_key, message, producer).await?;
+    let entry = RouteEntry { exchange, routing_key, is_partial: *is_partial };
+    let (position, routed) = node.queue().route(&node.caller, entry, message, producer).await?;
+    let Routed { copies, deduplicated, .. } = routed;
 
     let is_plain = producer.is_none() && message.idempotency_key.is_none();
     node.api.process.count_publish(deduplicated.into(), is_plain.into());
@@ -125,5 +145,7 @@ async fn route(
             format!("exchange {exchange:?} found no topic for the message with routing key {routing_key:?}{when}");
         return Err(Refusal::new(ErrorCode::NoRoute, text));
     }
-    Ok((position, Routed { copies, deduplicated }))
+    Ok((position, routed))
 }
+
+const NAMES_IN_HEADER_MAX: usize = 10;

@@ -53,6 +53,29 @@ fn exchange_lifecycle() {
 }
 
 #[test]
+fn p2_partial_publish_passes_a_full_topic() {
+    let node = Cluster::secured(3, &[]);
+    let api = &node.apis[0];
+    create(api, "fanout").expect(201);
+    for name in ["full", "stuck"] {
+        bound(api, name, "", json!({"max_ready": 0}));
+    }
+    post(api, "produce?partial=true", json!(1)).expect_refused(429, "stuck");
+
+    let healthy = bound(api, "healthy", "", json!({}));
+    for api in &node.apis {
+        post(api, "produce", json!(1)).expect_refused(429, "stuck");
+        let response = post(api, "produce?partial=true", json!(1)).expect(202);
+        assert_eq!(response.header("mortar-refused-by"), Some("full,stuck"));
+    }
+
+    let routed = post(api, "route", json!({"partial": true, "message": {"payload": 1}})).expect(202).json();
+    assert_fields(&routed, json!({"copies": 1, "refused_copies": 2, "refused_by": ["full", "stuck"]}));
+    assert_eq!(healthy.stored(), 4);
+    assert_fields(&api.get(EVENTS).json(), json!({"routed": 4, "rejected": 4, "refused_copies": 16}));
+}
+
+#[test]
 fn p9_every_outcome_is_counted() {
     let node = Cluster::secured(1, &[]);
     let api = &node.apis[0];

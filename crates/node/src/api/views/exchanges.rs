@@ -25,6 +25,6 @@ pub(crate) fn balances(state: &State) -> Vec<ExchangeBalance> {
 }
 
 pub(crate) fn counters(state: &State, id: ExchangeId) -> ExchangeCounters {
-    let RouteCounters { received, routed, unroutable, rejected, copies } = state.route_counters(id);
-    ExchangeCounters { received, routed, unroutable, rejected, copies }
+    let RouteCounters { received, routed, unroutable, rejected, copies, refused_copies } = state.route_counters(id);
+    ExchangeCounters { received, routed, unroutable, rejected, copies, refused_copies }
 }

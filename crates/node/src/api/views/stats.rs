@@ -89,6 +89,7 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
             .map(|reason| (reason.word().to_owned(), dropped(*reason)))
             .collect(),
         paused: path.is_paused,
+        full: !topic.evicts_overflow() && state.check_free_room(path, 1).is_err(),
         in_flight: path.partitions.made().map(|(_, partition)| partition.in_flight()).sum(),
         scheduled: path
             .partitions_of(topic)

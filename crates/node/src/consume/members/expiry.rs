@@ -43,11 +43,9 @@ impl Consumers {
         let mut commands: Vec<_> =
             used.into_iter().map(|topic| QueueCommand { topic, action: QueueAction::Touch }).collect();
 
-        for topic in base.state().due_deletions(base.time()).take(DELETIONS_MAX) {
-            if let Some(action) = self.action_when_due(base, topic) {
-                commands.push(QueueCommand { topic, action });
-            }
-        }
+        let due = base.state().due_deletions(base.time());
+        let actions = due.filter_map(|topic| Some(QueueCommand { topic, action: self.action_when_due(base, topic)? }));
+        commands.extend(actions.take(DELETIONS_MAX));
         if commands.is_empty() {
             return;
         }
@@ -60,16 +58,13 @@ impl Consumers {
 
     fn action_when_due(&self, base: &Base, id: TopicIncarnation) -> Option<QueueAction> {
         let state = base.state();
-        let now = base.topic_now(id).lease;
         let topic = &state.topics[&id];
         let is_polled = topic.paths.values().any(|path| self.dispatch().takes.has_queued(*path));
         if is_polled && topic.lifetime.ended_at.is_none() {
             return Some(QueueAction::Touch);
         }
 
-        let must_wait =
-            state.has_outgoing(id) && now < state.deletion_due(topic)?.after_ms(base.config.delete_wait_ms());
-        (!must_wait).then_some(QueueAction::Expire)
+        (!state.has_outgoing(id)).then_some(QueueAction::Expire)
     }
 }
 

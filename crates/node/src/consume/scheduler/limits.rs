@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_shard::Setting;
 use mortarmq_shard::{DeliverEffect, Grant, Path};
 use mortarmq_types::{ClusterTime, MemberId, MonotonicTime, Partition, PathId};
 
@@ -102,7 +103,15 @@ impl Consumers {
         let first = self.rotation(id).first_member;
         let sessions = self.dispatch().sessions.rotated(id, first);
         let supplied = sessions.filter(|(member, _)| owners.is_none_or(|owners| owners.contains_key(member)));
-        self.receivers(engine, id, supplied).take(count).collect()
+        if engine.base.state().paths[&id].settings.get(Setting::MaxLeases) == 0 {
+            return self.receivers(engine, id, supplied).take(count).collect();
+        }
+
+        // A slow consumer that prefetches would otherwise come to hold every lease.
+        let mut receivers: Vec<_> = self.receivers(engine, id, supplied).take(count.max(DELIVERS_MAX)).collect();
+        receivers.sort_by_key(|receiver| receiver.held);
+        receivers.truncate(count);
+        receivers
     }
 
     /// Moves the turn past a consumer that got messages. In a limited group, a command that leases nothing costs no turn.

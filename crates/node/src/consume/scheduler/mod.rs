@@ -11,6 +11,7 @@ mod turns;
 
 use std::collections::BTreeMap;
 
+use mortarmq_delivery::Order;
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::state::Seniority;
 use mortarmq_shard::{Command, Grant, IndexRange};
@@ -295,6 +296,19 @@ impl Consumers {
         added
     }
 
+    /// The number of new messages that the consumers of a group will take at once. It is 0 if anything but credit could stop them.
+    pub(crate) fn spare_credit(&self, engine: &Engine, id: PathId) -> u64 {
+        let path = &engine.base.state().paths[&id];
+        let rules = path.settings.rules();
+        let is_free = rules.order == Order::None && rules.max_in_flight == 0 && rules.max_acked_ahead == 0;
+        if !is_free || path.is_limited() || path.assignment.is_some() || engine.base.is_segment_writer_behind() {
+            return 0;
+        }
+
+        let sessions = self.dispatch().sessions.pushable(id).take(MEMBERS_CHECKED_MAX);
+        self.receivers(engine, id, sessions).map(|receiver| receiver.capacity).sum()
+    }
+
     /// Whether a consumer with credit waits for stored messages, or for messages that an ack in the open batch unblocks. With
     /// many candidate paths this is assumed, not checked.
     pub(crate) fn has_waiting_consumer(&self, engine: &Engine) -> bool {
@@ -324,7 +338,7 @@ impl Consumers {
 /// Whether evictions may need the index entries that were read for a group, even if it can lease nothing.
 fn is_evicting_backlog(base: &Base, id: PathId) -> bool {
     let state = base.state();
-    state.topics[&state.paths[&id].topic].needs_eviction() && in_flight::lagging_partitions(base, id) > 0
+    state.is_evicted(&state.paths[&id]) && in_flight::lagging_partitions(base, id) > 0
 }
 
 /// The number of receivers that a shared group has messages for.

@@ -19,6 +19,8 @@ pub(super) struct Receiver {
     pub(super) max_messages: u32,
     /// The approximate number of messages that it can take once the open batch is applied.
     pub(super) capacity: u64,
+    /// The number of pushed messages that it holds by then.
+    pub(super) held: u64,
     pub(super) waiter: WaiterKind,
 }
 
@@ -53,6 +55,7 @@ impl Consumers {
             grant: Grant::Pull { node_incarnation: engine.base.config.node_incarnation, pull_id, max_bytes },
             max_messages,
             capacity: u64::from(max_messages),
+            held: 0,
             waiter: WaiterKind::Pull { pull_id },
         })
     }
@@ -112,6 +115,7 @@ pub(super) fn push_receiver(
         grant: Grant::Push { window_messages, window_bytes },
         max_messages: window_messages.min(STEPS_MAX),
         capacity: u64::from(window_messages.saturating_sub(held.held_messages)) + freed,
+        held: u64::from(held.held_messages).saturating_sub(freed),
         waiter: WaiterKind::Nobody,
     })
 }

@@ -1,5 +1,7 @@
 //! Limits on a queue's length, and expiry without a consumer, as seen by a driver (P4, P9).
 
+mod neighbors;
+
 use std::ops::Range;
 
 use mortarmq_admin_api::DeadLetterAction;
@@ -24,8 +26,12 @@ struct Queue {
 }
 
 impl Queue {
-    fn new(mut settings: Value) -> Self {
-        let mut rig = Rig::start(&MemoryDisk::new(), FROM_DISK).unwrap();
+    fn new(settings: Value) -> Self {
+        Self::with_options(settings, FROM_DISK)
+    }
+
+    fn with_options(mut settings: Value, options: RigOptions) -> Self {
+        let mut rig = Rig::start(&MemoryDisk::new(), options).unwrap();
         rig.connect(CONNECTION);
 
         settings["preset"] = "amqp".into();
@@ -52,7 +58,26 @@ impl Queue {
     }
 
     fn join(&mut self, window: u16) {
-        assert_eq!(self.request(subscribe(self.topic, "default", window, window.into(), window)), []);
+        self.join_group("default", window, window);
+    }
+
+    fn join_group(&mut self, group: &str, subscription: u16, window: u16) {
+        assert_eq!(self.request(subscribe(self.topic, group, subscription, subscription.into(), window)), []);
+    }
+
+    fn begin_redrive(&mut self, reason: Option<&str>) {
+        let redrive = DeadLetterOperation {
+            topic: "orders".to_owned(),
+            action: DeadLetterAction::Redrive,
+            partition: None,
+            sequences: Vec::new(),
+            reason: reason.map(str::to_owned),
+            limit: None,
+            rate: None,
+            wait_ms: None,
+            dry_run: false,
+        };
+        self.rig.begin_admin(AdminOperation::DeadLetters(redrive)).unwrap();
     }
 
     fn numbers(&mut self) -> Vec<u64> {
@@ -204,20 +229,12 @@ fn p4_evicted_dead_letters_can_be_redriven() {
     queue.rig.advance(1000).unwrap();
     assert_eq!((queue.counters().dlq, queue.counters().dropped), (2, 0));
 
+    // Without a consumer, they would be forwarded again.
+    queue.join_group("default", 1, 1);
+    assert_eq!(queue.request(Request::Heartbeat { subscription: 1, leave: true }), []);
     queue.set(json!({"overflow": "reject"}));
     for reason in ["ttl", "overflow"] {
-        let redrive = DeadLetterOperation {
-            topic: "orders".to_owned(),
-            action: DeadLetterAction::Redrive,
-            partition: None,
-            sequences: Vec::new(),
-            reason: Some(reason.to_owned()),
-            limit: None,
-            rate: None,
-            wait_ms: None,
-            dry_run: false,
-        };
-        queue.rig.begin_admin(AdminOperation::DeadLetters(redrive)).unwrap();
+        queue.begin_redrive(Some(reason));
         assert_eq!(queue.ready(), 1, "the second redrive waits");
     }
 

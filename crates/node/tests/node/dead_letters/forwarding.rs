@@ -13,6 +13,7 @@ use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde_json::{Value, json};
 
 use super::copies::flip;
+use crate::links::attach;
 use crate::support::{CONNECTION, Rig, RigOptions, publish, publish_timed, settle, subscribe};
 
 struct Queues {
@@ -21,14 +22,19 @@ struct Queues {
 
 impl Queues {
     fn new() -> Self {
-        let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::DEFAULT).unwrap();
+        Self::with_options(RigOptions::DEFAULT)
+    }
+
+    fn with_options(options: RigOptions) -> Self {
+        let mut rig = Rig::start(&MemoryDisk::new(), options).unwrap();
         rig.connect(CONNECTION);
         Self { rig }
     }
 
-    /// `source` has evicted the messages 1 to 5, and `target` has taken the first two and is full.
+    /// `source` has evicted the messages 1 to 5, and `target` has taken the first two and is full. That stops the forwarder
+    /// only until an upgrade is complete.
     fn blocked() -> Self {
-        let mut queues = Self::new();
+        let mut queues = Self::with_options(RigOptions { apply_version_max: 3, ..RigOptions::DEFAULT });
         queues.declare("target", json!({"max_ready": 2, "overflow": "reject"}));
         queues.forward("source", "target", json!({"max_ready": 0, "dead_letter_retention_ms": 60_000}));
         queues.publish("source", 1..6);
@@ -206,13 +212,27 @@ fn p4_undeliverable_dead_letters_stay() {
 }
 
 #[test]
-fn other_groups_are_not_forwarded() {
-    let mut queues = Queues::blocked();
-    queues.request(subscribe(queues.id("source"), "audit", 1, 1, 1));
-    queues.reject_next();
-    queues.set("target", json!({"max_ready": null}));
+fn named_group_is_forwarded() {
+    let mut queues = Queues::new();
+    queues.declare("target", json!({}));
+    queues.forward("source", "target", json!({}));
+    queues.publish("source", 1..2);
 
-    assert_eq!((queues.numbers("target"), queues.staying("source")), (vec![1, 2, 3, 4, 5], 1));
+    queues.request(subscribe(queues.id("source"), "senders", 1, 1, 1));
+    queues.reject_next();
+    assert_eq!((queues.numbers("target"), queues.staying("source")), (vec![1], 0));
+}
+
+#[test]
+fn p4_no_target_holds_back_a_dead_letter() {
+    let mut queues = Queues::new();
+    queues.declare("full", json!({"max_ready": 1, "overflow": "reject"}));
+    queues.declare("tiny", json!({"max_message_bytes": 1}));
+    queues.fanout("failed", &["full", "tiny"]);
+    queues.declare("source", json!({"max_ready": 0, "dead_letter_exchange": "failed"}));
+
+    queues.publish("source", 1..6);
+    assert_eq!((queues.numbers("full"), queues.staying("source")), (vec![1, 2, 3, 4, 5], 0));
 }
 
 #[test]
@@ -255,13 +275,9 @@ fn p11_corrupt_dead_letter_stays() {
 
 #[test]
 fn deletion_waits_for_a_while() {
-    for (is_automatic, limit) in [(false, 2), (false, 5), (true, 2), (true, 5)] {
+    for limit in [2, 5] {
         let mut queues = Queues::blocked();
-        if is_automatic {
-            queues.set("source", json!({"delete_idle_ms": 100}));
-        } else {
-            queues.rig.begin_admin(AdminOperation::DeleteTopic { name: "source".to_owned() }).unwrap();
-        }
+        queues.rig.begin_admin(AdminOperation::DeleteTopic { name: "source".to_owned() }).unwrap();
 
         queues.rig.advance(3000).unwrap();
         queues.set("target", json!({"max_ready": limit}));
@@ -291,16 +307,22 @@ fn p4_deletion_waits_for_evictions() {
 }
 
 #[test]
-fn automatic_deletion_ends_before_the_request_timeout() {
-    let mut queues = Queues::blocked();
-    queues.set("source", json!({"auto_delete": true}));
-    queues.request(subscribe(queues.id("source"), "default", 1, 1, 0));
-    queues.request(Request::Heartbeat { subscription: 1, leave: true });
+fn p4_automatic_deletion_waits_for_a_delayed_link() {
+    for settings in [json!({"auto_delete": true}), json!({"delete_idle_ms": 1000})] {
+        let mut queues = Queues::new();
+        queues.declare("source", settings);
+        queues.declare("child", json!({}));
+        queues.rig.admin(attach(queues.id("source"), queues.id("child"), 60_000)).unwrap().result.unwrap();
+        queues.request(subscribe(queues.id("source"), "default", 1, 1, 0));
+        queues.publish("source", 1..4);
+        queues.request(Request::Heartbeat { subscription: 1, leave: true });
 
-    queues.rig.advance(3500).unwrap();
-    assert!(queues.state().topic_by_name("source").is_some());
-    queues.rig.advance(1000).unwrap();
-    assert!(queues.state().topic_by_name("source").is_none());
+        queues.rig.advance(59_000).unwrap();
+        assert!(queues.state().topic_by_name("source").is_some());
+        queues.rig.advance(3000).unwrap();
+        assert!(queues.state().topic_by_name("source").is_none());
+        assert_eq!(queues.numbers("child"), [1, 2, 3]);
+    }
 }
 
 #[test]

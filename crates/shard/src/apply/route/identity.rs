@@ -123,7 +123,7 @@ impl Identity {
     pub(super) fn remember_key(&self, state: &mut State, result: RouteResult) {
         let Some((holder, key)) = self.key else { return };
         // A client retries with the same key until the queue has room.
-        if matches!(result, RouteResult::QueueFull { .. }) {
+        if matches!(result, RouteResult::QueueFull { .. } | RouteResult::Partial { copies: 0, .. }) {
             return;
         }
 

@@ -1,4 +1,4 @@
-//! Decides where a route's copies go and whether every target takes one, without changing anything.
+//! Decides where a route's copies go and which targets refuse one, without changing anything.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,15 @@ use crate::exchange::{COPIES_MAX, COPY_BYTES_MAX, Exchange, ExchangeError, Excha
 use crate::outcome::Refusal;
 use crate::record;
 use crate::settings::AGE_MAX_MS;
+use crate::state::ready::Volume;
 use crate::state::{State, Topic};
 
-/// A route that has passed every check.
+/// The targets of a route.
 pub(in crate::apply) struct Plan {
-    /// The topics that get a copy.
+    /// The topics that accept a copy.
     pub(in crate::apply) targets: Vec<TopicIncarnation>,
+    /// The others.
+    pub(super) refusals: Vec<(TopicIncarnation, Refusal)>,
     pub(super) entry: ExchangeId,
     pub(super) delay_ms: u64,
 }
@@ -22,6 +25,8 @@ pub(in crate::apply) struct Plan {
 /// Plans the routes of one command, which share its limits.
 pub(super) struct Planner<'a> {
     state: &'a State,
+    /// Whether length limits apply. They admit new messages only.
+    limits_length: bool,
     steps_left: u32,
     copies: usize,
     copy_bytes: u64,
@@ -32,15 +37,31 @@ pub(super) struct Planner<'a> {
 /// The copies that the command's earlier routes add to a topic.
 #[derive(Clone, Copy, Default)]
 struct Planned {
-    ready: u64,
-    ready_bytes: u64,
+    ready: Volume,
     delayed: u64,
+}
+
+impl Plan {
+    /// The refusal to report. A lack of room comes last, so that nobody waits for room only to be refused for good.
+    pub(in crate::apply) fn first_refusal(&self) -> Option<&(TopicIncarnation, Refusal)> {
+        let lacks_room = |refusal: &Refusal| {
+            matches!(refusal, Refusal::QueueFull { .. } | Refusal::DelayedFull { .. } | Refusal::DelayQuota { .. })
+        };
+        self.refusals.iter().min_by_key(|(_, refusal)| lacks_room(refusal))
+    }
+
+    /// The names of the first topics that refuse a copy, from apply version 4 on.
+    pub(super) fn refused_by(&self, state: &State) -> Vec<String> {
+        let most = if state.defaults().apply_version >= 4 { REFUSALS_NAMED_MAX } else { 0 };
+        self.refusals.iter().take(most).map(|(id, _)| state.topics[id].name.clone()).collect()
+    }
 }
 
 impl<'a> Planner<'a> {
     pub(super) const fn new(state: &'a State) -> Self {
         Self {
             state,
+            limits_length: true,
             steps_left: MATCH_STEPS_MAX,
             copies: 0,
             copy_bytes: 0,
@@ -49,19 +70,25 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Plans a client's routes, each as if the earlier ones were stored.
+    pub(super) fn for_dead_letter(state: &'a State) -> Self {
+        Self { limits_length: state.defaults().apply_version < 4, ..Self::new(state) }
+    }
+
+    /// Plans the routes of a transaction, each as if the earlier ones were stored. One refusal stops them all.
     pub(super) fn plan_all(mut self, routes: &[Route]) -> Result<Vec<Plan>, Refusal> {
         let mut plans = Vec::with_capacity(routes.len());
         for route in routes {
             let plan = self.plan_publish(route)?;
+            if let Some((_, refusal)) = plan.first_refusal() {
+                return Err(refusal.clone());
+            }
 
             for id in &plan.targets {
                 let planned = self.planned.entry(*id).or_default();
                 if plan.delay_ms > 0 {
                     planned.delayed += 1;
                 } else {
-                    planned.ready += 1;
-                    planned.ready_bytes += u64::from(route.record.payload_bytes);
+                    planned.ready = planned.ready.plus(self.state.counted_volume(*id, route));
                 }
             }
             plans.push(plan);
@@ -89,55 +116,81 @@ impl<'a> Planner<'a> {
         targets.retain(|id| !skip(*id));
         self.charge(targets.len(), route)?;
 
-        // A lack of room is reported last, so that nobody waits for room only to be refused for good.
-        let delay_ms = delay_ms(entry, route);
-        let mut room = Ok(());
-        for id in &targets {
-            let topic = &self.state.topics[id];
-            let schema_version = if entry.is_none() { route.schema_version(&topic.name) } else { 0 };
-            topic.check_publishable()?;
-            topic.check_value(route.record.value_bytes, schema_version)?;
+        let delay_ms = delay_ms(self.state, entry, route);
+        let mut refusals = Vec::new();
+        targets.retain(|id| {
+            let checked = self.check_target(*id, entry.is_none(), route, delay_ms);
+            checked.map_err(|refusal| refusals.push((*id, refusal))).is_ok()
+        });
 
-            if room.is_ok() {
-                room = self.check_room(*id, topic, route, delay_ms);
-            }
+        // The shard's memory is no limit of one target.
+        if self.state.defaults().apply_version >= 4
+            && let Some((_, refusal)) = refusals.iter().find(|(_, it)| matches!(it, Refusal::DelayQuota { .. }))
+        {
+            return Err(refusal.clone());
         }
-        room?;
-
-        Ok(Plan { targets, entry: entry.map_or(ExchangeId::DEFAULT, |exchange| exchange.id), delay_ms })
+        Ok(Plan { targets, refusals, entry: entry.map_or(ExchangeId::DEFAULT, |exchange| exchange.id), delay_ms })
     }
 
+    /// Limits the copies of a command. From apply version 4 on, its first message may have any number, which only the
+    /// bindings decide.
     fn charge(&mut self, copies: usize, route: &Route) -> Result<(), ExchangeError> {
+        let is_free = copies == 0 || (self.copies == 0 && self.state.defaults().apply_version >= 4);
         self.copies += copies;
-        if self.copies > COPIES_MAX {
-            return Err(ExchangeError::TooLarge { what: "copies", limit: COPIES_MAX as u64 });
-        }
-
         self.copy_bytes += copies as u64 * u64::from(route.record.payload_bytes);
-        if self.copy_bytes > COPY_BYTES_MAX {
-            return Err(ExchangeError::TooLarge { what: "bytes of copies", limit: COPY_BYTES_MAX });
+
+        if is_free {
+            Ok(())
+        } else if self.copies > COPIES_MAX {
+            Err(ExchangeError::TooLarge { what: "copies", limit: COPIES_MAX as u64 })
+        } else if self.copy_bytes > COPY_BYTES_MAX {
+            Err(ExchangeError::TooLarge { what: "bytes of copies", limit: COPY_BYTES_MAX })
+        } else {
+            Ok(())
         }
-        Ok(())
     }
 
-    fn check_room(&mut self, id: TopicIncarnation, topic: &Topic, route: &Route, delay_ms: u64) -> Result<(), Refusal> {
-        let planned = self.planned.get(&id).copied().unwrap_or_default();
-        if delay_ms == 0 {
-            let bytes = planned.ready_bytes + u64::from(route.record.payload_bytes);
-            return self.state.check_ready_room(topic, planned.ready + 1, bytes);
-        }
+    fn check_target(
+        &mut self,
+        id: TopicIncarnation,
+        is_named: bool,
+        route: &Route,
+        delay_ms: u64,
+    ) -> Result<(), Refusal> {
+        let topic = &self.state.topics[&id];
+        let schema_version = if is_named { route.schema_version(&topic.name) } else { 0 };
+        topic.check_publishable()?;
+        topic.check_value(route.record.value_bytes, schema_version)?;
 
+        let planned = self.planned.get(&id).copied().unwrap_or_default();
+        if delay_ms > 0 {
+            self.check_delay_room(topic, route, planned)
+        } else if self.limits_length && topic.limits_ready() {
+            self.state.check_ready_room(id, planned.ready.plus(self.state.counted_volume(id, route)))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_delay_room(&mut self, topic: &Topic, route: &Route, planned: Planned) -> Result<(), Refusal> {
         // The earlier delayed copies count as if they all went to the same partition.
-        let mut round_robin = topic.round_robin + planned.ready + planned.delayed;
+        let mut round_robin = topic.round_robin + planned.ready.messages + planned.delayed;
         let partition = topic.place(Partition::ANY, &topic.routed_record(route), &mut round_robin);
-        let limit = self.state.defaults().max_delayed_per_partition;
-        if topic.partitions[partition.index()].schedule.len() as u64 + planned.delayed >= limit {
-            return Err(Refusal::DelayedFull { partition, limit });
+        let limits = self.state.defaults();
+        let added = (partition.index(), planned.delayed + 1);
+        if !topic.has_delay_room(&self.state.paths, limits, self.state.entries(), added) {
+            return Err(Refusal::DelayedFull { partition, limit: limits.max_delayed_per_partition });
         }
 
         self.delayed_copies += 1;
-        let limit = self.state.defaults().state_entries_max;
+        let limit = limits.state_entries_max;
         if self.state.entries() + self.delayed_copies > limit { Err(Refusal::DelayQuota { limit }) } else { Ok(()) }
+    }
+}
+
+impl State {
+    fn counted_volume(&self, id: TopicIncarnation, route: &Route) -> Volume {
+        Volume::one(self.topics[&id].counted_bytes(route.record.sizes(), self.defaults().apply_version))
     }
 }
 
@@ -150,14 +203,20 @@ impl Topic {
     }
 }
 
-/// The longer of the message's own delay and the one in its exchange's `delay_header`. A header that is not a whole number of
-/// milliseconds means no delay, as in RabbitMQ.
-pub(super) fn delay_ms(entry: Option<&Exchange>, route: &Route) -> u64 {
+/// The longer of the message's own delay and the one in its exchange's `delay_header`. As in RabbitMQ, a header that is no number
+/// of milliseconds means no delay. From apply version 4 on, a fraction is cut off.
+pub(super) fn delay_ms(state: &State, entry: Option<&Exchange>, route: &Route) -> u64 {
     let from_header = || {
         let name = entry?.definition.settings.delay_header.as_ref()?;
         let (_, value) = record::headers(&route.record.record).find(|(found, _)| *found == name.as_bytes())?;
-        str::from_utf8(value).ok()?.parse::<u64>().ok()
+        let text = str::from_utf8(value).ok()?;
+
+        let fractional = || text.parse::<f64>().ok().filter(|ms| ms.is_finite() && state.defaults().apply_version >= 4);
+        text.parse::<u64>().ok().or_else(|| Some(fractional()? as u64))
     };
 
     route.record.times.delay_ms.max(from_header().unwrap_or(0)).min(AGE_MAX_MS)
 }
+
+/// The most topics that a response names.
+const REFUSALS_NAMED_MAX: usize = 100;

@@ -335,6 +335,18 @@ fn image_reserves_names_and_quotas_in_both_shards() {
 }
 
 #[test]
+fn move_spans_an_upgrade() {
+    let mut source = Bench::source();
+    source.lease_first(TOPIC);
+    let mut target = Bench::empty(1, 0);
+    target.run(&[Command::RaiseApplyVersion { version: 4 }]);
+
+    source.move_to(&mut target, TOPIC);
+    assert!(target.shard.state().topics[&TOPIC].has_read_group);
+    assert_eq!(source.prepare(target.export(TOPIC)), Outcome::Refused(Refusal::ApplyVersion { needed: 4, active: 3 }));
+}
+
+#[test]
 fn prepare_refuses_what_adoption_could_not_take() {
     let mut source = Bench::source();
     source.run(&[exchange("x", ExchangeType::Fanout), bind("a", ""), join("billing", MEMBER)]);

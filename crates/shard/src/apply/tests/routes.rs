@@ -10,10 +10,11 @@ use crate::command::{
 };
 use crate::exchange::{
     Binding, COPIES_MAX, Destination, EXCHANGES_MAX, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeSettings,
-    ExchangeType, MATCH_STEPS_MAX, MatchMode, RouteCounters, RouteResult, Routed,
+    ExchangeType, MATCH_STEPS_MAX, MatchMode, OMITTED_HEADER, RouteCounters, RouteResult, Routed,
 };
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
+use crate::state::PRIORITIES_MAX;
 use crate::{IdempotencyKey, Outcome, Refusal};
 
 impl Bench {
@@ -23,6 +24,11 @@ impl Bench {
         bench.run(&[Command::SetDefaults(defaults.into()), Command::RaiseApplyVersion { version: 3 }]);
         bench.run(&[exchange("x", kind), topic("a", &[]), topic("b", &[])]);
         bench
+    }
+
+    fn at_version_4(mut self) -> Self {
+        self.run(&[Command::RaiseApplyVersion { version: 4 }]);
+        self
     }
 
     fn fanout(defaults: Defaults) -> Self {
@@ -36,7 +42,7 @@ impl Bench {
         let outcome = applied.outcomes.remove(0);
 
         let copies = match outcome {
-            Outcome::Routed(Routed { result, deduplicated: false }) => result.copies(),
+            Outcome::Routed(Routed { result, deduplicated: false, .. }) => result.copies(),
             _ => 0,
         };
         assert_eq!(applied.effects.len(), copies as usize, "{outcome:?}");
@@ -83,11 +89,11 @@ pub(super) fn keyed(key: u128) -> NewRoute<'static> {
 }
 
 const fn first(result: RouteResult) -> Outcome {
-    Outcome::Routed(Routed { result, deduplicated: false })
+    Outcome::Routed(Routed::first(result))
 }
 
 const fn repeat(result: RouteResult) -> Outcome {
-    Outcome::Routed(Routed { result, deduplicated: true })
+    Outcome::Routed(Routed::repeat(result))
 }
 
 fn too_large(what: &'static str, limit: u64) -> Outcome {
@@ -118,7 +124,7 @@ fn p3_full_queue_uses_number_but_not_key() {
     assert_eq!(bench.send_route(message(9, 3)), first(BOTH));
     assert_eq!(bench.send_route(keyed(1)), first(BOTH));
 
-    let counters = RouteCounters { received: 5, routed: 3, unroutable: 0, rejected: 2, copies: 7 };
+    let counters = RouteCounters { received: 5, routed: 3, unroutable: 0, rejected: 2, copies: 7, refused_copies: 0 };
     assert_eq!(bench.shard.state().route_counters(ExchangeId(3.into())), counters);
 }
 
@@ -224,6 +230,151 @@ fn copies_are_limited() {
     let outcomes = bench.run(&commands).outcomes;
     assert!(outcomes.contains(&first(RouteResult::Stored { copies: 4096 })));
     assert_eq!(outcomes.last(), Some(&too_large("copies", 4096)));
+}
+
+#[test]
+fn p2_subscriber_refuses_only_its_own_copy() {
+    let in_session = |number| NewRoute { unresolved: Some(9), ..message(9, number) };
+    let named = |routed| Outcome::Routed(Routed { refused_by: vec!["full".into(), "tiny".into()], ..routed });
+    let mut bench = Bench::fanout(Defaults::BUILD);
+    bench.run(&[topic("full", &[(Setting::MaxReady, 0)]), bind("full", "")]);
+    assert_eq!(bench.send_route(in_session(1)), first(RouteResult::QueueFull { topic: TopicIncarnation::new(3) }));
+
+    let mut bench = bench.at_version_4();
+    bench.run(&[topic("tiny", &[(Setting::MaxMessageBytes, 1)]), bind("tiny", "")]);
+    let large = |route| NewRoute { sizes: RecordSizes::of_value(2), ..route };
+    let partial = RouteResult::Partial { copies: 2, refused: 2 };
+    assert_eq!(bench.send_route(large(in_session(2))), first(partial));
+    assert_eq!(bench.send_route(large(NewRoute { is_partial: true, ..keyed(1) })), named(Routed::first(partial)));
+
+    let cause = Box::new(Refusal::TooLarge { found: 2, limit: 1 });
+    let atomic = Refusal::Targets { cause, topics: vec!["full".into(), "tiny".into()] };
+    assert_eq!(bench.send_route(large(message(0, 0))), Outcome::Refused(atomic));
+
+    bench.shard = Shard::from_snapshot(snapshot(&bench.shard).freeze()).unwrap();
+    assert_eq!(bench.send_route(large(in_session(2))), repeat(partial));
+    assert_eq!(bench.send_route(large(NewRoute { is_partial: true, ..keyed(1) })), repeat(partial));
+
+    bench.run(&["a", "b"].map(|name| Command::DeleteTopic { name: name.into() }));
+    assert_eq!(bench.send_route(large(in_session(3))), first(RouteResult::Partial { copies: 0, refused: 2 }));
+
+    let counters = RouteCounters { received: 5, routed: 2, unroutable: 0, rejected: 3, copies: 4, refused_copies: 8 };
+    assert_eq!(bench.shard.state().route_counters(ExchangeId(3.into())), counters);
+}
+
+#[test]
+fn one_message_has_any_width() {
+    let mut bench = Bench::fanout(Defaults::BUILD).at_version_4();
+    let names: Vec<_> = (0..COPIES_MAX).map(|index| index.to_string()).collect();
+    bench.run(&names.iter().flat_map(|name| [topic(name, &[]), bind(name, "")]).collect::<Vec<_>>());
+
+    let large = NewRoute { sizes: RecordSizes::of_value(1 << 20), ..message(0, 0) };
+    assert_eq!(bench.send_route(large), first(RouteResult::Stored { copies: 4098 }));
+}
+
+#[test]
+fn unused_priorities_leave_room_for_others() {
+    let mut bench = Bench::fanout(Defaults::BUILD).at_version_4();
+    let queue = |name: String, max_priority| {
+        let settings = SettingsPatch::of(vec![(Setting::MaxPriority, max_priority), (Setting::MaxReadyBytes, 100)]);
+        Command::CreateTopic(CreateTopic { name, settings })
+    };
+
+    let queues = (0..2000).map(|index| queue(index.to_string(), 255)).chain([queue("plain".into(), 0)]);
+    let outcomes = bench.run(&queues.collect::<Vec<_>>()).outcomes;
+    assert_eq!(outcomes.iter().position(|outcome| matches!(outcome, Outcome::Refused(_))), Some(PRIORITIES_MAX / 255));
+    assert!(matches!(outcomes[2000], Outcome::TopicDeclared { .. }));
+
+    bench.run(&[bind("0", "")]);
+    bench.send_route(NewRoute { priority: 200, ..message(0, 0) });
+    let bytes = snapshot(&bench.shard).freeze();
+    assert!(bytes.len() < 4 << 20, "{} bytes", bytes.len());
+    assert!(Shard::from_snapshot(bytes).unwrap().state() == bench.shard.state());
+}
+
+#[test]
+fn header_without_its_value_is_present() {
+    let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD).at_version_4();
+    for (topic, value) in [("a", None), ("b", Some(String::new()))] {
+        let mut binding = Binding::new(Destination::Topic(topic.into()), "");
+        binding.header_match.headers.insert("trace".into(), value);
+        bench.run(&[bind_to(binding)]);
+    }
+
+    let body = with_header(OMITTED_HEADER, r#"["trace"]"#);
+    let record = NewRecord { has_headers: true, body: &body, ..message(0, 0).record };
+    assert_eq!(bench.send_route(NewRoute { record, ..message(0, 0) }), first(RouteResult::Stored { copies: 1 }));
+}
+
+#[test]
+fn fraction_of_a_delay_is_cut_off() {
+    let mut bench = Bench::fanout(Defaults::BUILD);
+    let settings =
+        ExchangeSettings { kind: ExchangeType::Fanout, delay_header: Some("d".into()), ..Default::default() };
+    let definition = ExchangeDefinition { name: "x".into(), settings, ..Default::default() };
+    let delete = ExchangeCommand::Delete { name: "x".into(), owner: None, if_unused: false };
+    bench.run(&[delete, ExchangeCommand::Create(definition)].map(|command| Command::Exchange(command.into())));
+    bench.run(&[bind("a", "")]);
+
+    let body = with_header("d", "600.37");
+    let record = NewRecord { has_headers: true, body: &body, ..message(0, 0).record };
+    bench.send_route(NewRoute { record, ..message(0, 0) });
+    assert_eq!(bench.shard.state().next_due(), None, "old log entries replay as they did");
+
+    let mut bench = bench.at_version_4();
+    bench.send_route(NewRoute { record, ..message(0, 0) });
+    assert_eq!(bench.shard.state().next_due(), Some(600.into()));
+}
+
+/// The body of a record with one header, and neither key nor value.
+fn with_header(name: &str, value: &str) -> Vec<u8> {
+    [&[0, 0, 0, 1, name.len() as u8], name.as_bytes(), &[0, value.len() as u8], value.as_bytes(), &[0; 4]].concat()
+}
+
+#[test]
+fn accepted_bindings_bound_the_steps() {
+    let keys = [["a"; 128].join("."), (0..80).map(|word| word.to_string()).collect::<Vec<_>>().join(".")];
+    let patterns: [fn(usize) -> String; 4] = [
+        |index| (0..20).map(|bit| ["a.", "*."][index >> bit & 1]).collect::<String>() + "#",
+        |index| format!("#.a.#.a.#.{index}"),
+        |index| (0..10).fold("#".to_owned(), |key, bit| key + [".a", ".*"][index >> bit & 1]),
+        |index| format!("{}#.a", "*.".repeat(index % 100)) + &".a".repeat(index / 100),
+    ];
+
+    for pattern in patterns {
+        let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD).at_version_4();
+        let outcomes = bench.run(&(0..1000).map(|index| bind("a", &pattern(index))).collect::<Vec<_>>()).outcomes;
+        assert_eq!(outcomes[0], Outcome::Exchange { existed: false });
+        assert_eq!(outcomes[999], Outcome::Refused(ExchangeError::TooCostly { limit: 16_384 }.into()));
+
+        for key in &keys {
+            let (_, steps) = bench.match_cost(key);
+            assert!(steps <= 16_384, "{steps} steps for {}", pattern(0));
+        }
+    }
+}
+
+#[test]
+fn keys_of_one_shape_cost_as_much_as_one() {
+    let mut bench = Bench::with_exchange(ExchangeType::Topic, Defaults::BUILD).at_version_4();
+    let keys = (0..10_000).flat_map(|user| [format!("user.{user}.#"), format!("#.{user}.#")]);
+    let outcomes = bench.run(&keys.map(|key| bind("a", &key)).collect::<Vec<_>>()).outcomes;
+    assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Exchange { existed: false }));
+}
+
+#[test]
+fn cost_adds_up_across_exchanges() {
+    let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD).at_version_4();
+    let matching = |source: &str, key: usize| {
+        let mut binding = Binding::new(Destination::Topic("a".into()), &key.to_string());
+        binding.header_match.headers = (0..250).map(|index| (index.to_string(), None)).collect();
+        Command::Exchange(ExchangeCommand::Bind { source: source.into(), binding, owner: None }.into())
+    };
+    bench.run(&[exchange("y", ExchangeType::Headers), bind_to(Binding::new(Destination::Exchange("y".into()), ""))]);
+
+    let commands: Vec<_> = (0..40).flat_map(|key| [matching("x", key), matching("y", key)]).collect();
+    bench.run(&commands);
+    assert_eq!(bench.shard.state().catalog.exchanges.binding_count(), 1 + 16_384 / 250);
 }
 
 #[test]

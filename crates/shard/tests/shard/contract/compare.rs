@@ -143,7 +143,8 @@ fn compare_path(model: &mut Model, state: &State, id: PathId) -> Verdict {
         let key = |seq: u64| messages.get(seq).key;
         let in_partition = |text: String| format!("partition {number}: {text}");
         compare_pairs(path, number, partition, |seq| schedule.schedule.due_of(seq), last).map_err(in_partition)?;
-        compare_counters(path, number, partition, key, last).map_err(in_partition)?;
+        compare_counters(path, number, partition, key, last, &state.paths[&id].settings.rules())
+            .map_err(in_partition)?;
         for member in found.members.keys() {
             let resent: Vec<_> = partition.held_by(*member).map(|(seq, _)| seq.get()).collect();
             let leases = path.partitions[number].leases().filter(|(_, lease)| lease.member == *member);
@@ -230,6 +231,7 @@ fn compare_counters(
     partition: &PathPartition,
     key: impl Fn(u64) -> KeyHash,
     last: Seq,
+    rules: &mortarmq_delivery::PathRules,
 ) -> Verdict {
     let obligation = &path.partitions[number];
     let count = |test: &dyn Fn(&Open) -> bool| obligation.unsettled().filter(|(_, open)| test(open)).count() as u64;
@@ -257,7 +259,7 @@ fn compare_counters(
     let ready = ready(obligation, path.keeps_order(), key);
     for (what, found, counted) in [
         ("offered and not settled", partition.passed_over(), obligation.passed_over()),
-        ("under max_passed_over", partition.limited_entries(), obligation.limited_entries()),
+        ("under max_passed_over", partition.limited_entries(rules), obligation.limited_entries()),
         ("deferred", partition.deferred_entries(), count(&|open| open.stands == Stands::Deferred)),
         ("packed", partition.packed(), count(&|open| open.packed)),
         ("leased", partition.in_flight(), count(&|open| matches!(open.stands, Stands::Leased(_)))),

@@ -2,6 +2,7 @@
 //! and the status of each job, which the main model covers.
 
 mod forwarding;
+mod properties;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +10,7 @@ use mortarmq_delivery::{Death, DropReason, Front, JobState, MessageMeta};
 use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Settle};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::NewRecord;
+use mortarmq_shard::settings::UNSET;
 use mortarmq_shard::{
     Applied, BatchBuilder, BatchTime, ChangeJob, ChangeTopic, Command, CreateGroup, DeadLetter, Defaults, Effect,
     Grant, IndexRange, JobAction, Outcome, PublishRunBuilder, RecordSizes, Redrive, Refusal, SeekTarget, Setting,
@@ -34,13 +36,14 @@ struct History {
     stored: Messages,
     leases: Vec<(Partition, Seq, DeliveryId)>,
     redrives: Vec<Redrive>,
+    replayed: BTreeSet<(Partition, Seq)>,
     reached: BTreeSet<&'static str>,
 }
 
 #[test]
 fn p4_limits_hold_in_random_histories() {
     let mut reached = BTreeSet::new();
-    for seed in 0..100 {
+    for seed in 0..200 {
         println!("seed {seed}");
         let mut history = History::new(seed);
         for _ in 0..40 {
@@ -64,7 +67,15 @@ fn p4_limits_hold_in_random_histories() {
 }
 
 impl History {
+    /// A history with the group `default`. Half of them replay the rules of apply version 3.
     fn new(seed: u64) -> Self {
+        let mut history =
+            Self::without_group(seed, Defaults { apply_version: 3 + (seed % 2) as u32, ..Defaults::BUILD });
+        history.run(&create_group("default"));
+        history
+    }
+
+    fn without_group(seed: u64, defaults: Defaults) -> Self {
         let mut rng = Rng::new(seed);
         let mut settings = SettingsPatch::default();
         settings.add(*rng.pick(&[Setting::Partitions, Setting::MaxPriority]), rng.between(1, 2));
@@ -82,16 +93,10 @@ impl History {
             settings.add_text(Setting::DeadLetterExchange, "Failed");
         }
 
-        let (shard, stored, leases, redrives, reached) = Default::default();
-        let mut history = Self { shard, rng, now: ClusterTime::new(1), stored, leases, redrives, reached };
-        history.run(&Command::SetDefaults(Box::new(Defaults { apply_version: 3, ..Defaults::BUILD })));
+        let (shard, stored, leases, redrives, replayed, reached) = Default::default();
+        let mut history = Self { shard, rng, now: ClusterTime::new(1), stored, leases, redrives, replayed, reached };
+        history.run(&Command::SetDefaults(Box::new(defaults)));
         history.run(&Command::CreateTopic(CreateTopic { name: "jobs".to_owned(), settings }));
-        history.run(&Command::CreateGroup(CreateGroup {
-            topic: TOPIC,
-            group: "default".to_owned(),
-            settings: SettingsPatch::default(),
-            start: StartPolicy::Earliest,
-        }));
         history
     }
 
@@ -243,9 +248,11 @@ impl History {
     fn check_counts(&self, ready: &Messages) {
         let state = self.shard.state();
         assert_eq!(state.ready_messages(self.topic()), ready.len() as u64, "{ready:?}");
-        assert!(state.overflow(self.topic()).is_zero(), "{ready:?}");
+        let queue = &state.paths[&QUEUE];
+        assert!(state.overflow(queue).is_zero(), "{ready:?}");
         if self.has_passed_due() {
-            assert!(state.ready_bytes(self.topic()).is_none_or(|bytes| bytes == bytes_of(ready)), "{ready:?}");
+            let has_sizes = self.topic().settings.get(Setting::MaxReadyBytes) != UNSET;
+            assert!(!has_sizes || state.ready(queue).bytes == bytes_of(ready), "{ready:?}");
             assert!(!self.topic().evicts_overflow() || !self.is_over(ready.len(), bytes_of(ready)), "{ready:?}");
         }
     }
@@ -289,6 +296,10 @@ impl History {
         }
 
         for (at, kind) in removals(&applied) {
+            // From apply version 4 on, a replay is no work that a dead letter would have to report.
+            if self.replayed.contains(&at) && matches!(kind, LedgerKind::Dropped(_)) {
+                continue;
+            }
             let is_its_copy = |effect: &Effect| matches!(effect, Effect::Copy(copy) if (copy.envelope.partition, copy.envelope.seq) == at);
             let has_exchange = self.topic().settings.dead_letter_exchange().is_some();
             assert_eq!(matches!(kind, LedgerKind::Dead(_)), has_exchange, "P4: {at:?} is {kind:?}");
@@ -324,7 +335,7 @@ impl History {
             let MessageMeta { key_hash, size_bytes, .. } = self.stored[&(copy.to.partition, copy.envelope.seq)];
             let letter = DeadLetter {
                 seq: copy.to.seq,
-                path: QUEUE,
+                path: copy.envelope.path_id,
                 origin: copy.envelope.seq,
                 delivery: copy.envelope.delivery,
                 key_hash,
@@ -336,6 +347,12 @@ impl History {
             && let LedgerKind::Dropped(reason) = ledger.event.kind
         {
             self.reached.insert(reason.word());
+        } else if let Effect::Ledger(ledger) = effect
+            && ledger.event.kind == LedgerKind::Replayed
+            && self.shard.state().defaults().apply_version >= 4
+        {
+            let seqs = (0..ledger.event.count).map(|offset| ledger.event.first_seq.plus(offset.into()));
+            self.replayed.extend(seqs.map(|seq| (ledger.partition, seq)));
         }
     }
 
@@ -352,6 +369,11 @@ impl History {
     fn topic(&self) -> &Topic {
         &self.shard.state().topics[&TOPIC]
     }
+}
+
+fn create_group(name: &str) -> Command {
+    let settings = SettingsPatch::default();
+    Command::CreateGroup(CreateGroup { topic: TOPIC, group: name.to_owned(), settings, start: StartPolicy::Earliest })
 }
 
 /// The messages that have expired or were evicted.

@@ -14,7 +14,11 @@ impl Socket {
     pub(super) fn note_replies(&mut self, replies: &[Reply]) {
         for Reply { position, result } in replies {
             self.reported = self.reported.max(position.commit_index);
-            if let Ok(Response::Routed(Routed { result: RouteResult::QueueFull { .. }, .. })) = result {
+            if let Ok(Response::Routed(Routed {
+                result: RouteResult::QueueFull { .. } | RouteResult::Partial { .. },
+                ..
+            })) = result
+            {
                 self.full_replies += 1;
             }
         }

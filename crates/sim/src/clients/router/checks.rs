@@ -54,7 +54,7 @@ impl Router {
                 forwarded += 1;
             }
 
-            let checked = self.check_message(message, &queues, &mut counters);
+            let checked = self.check_message(message, &queues, state.defaults().apply_version, &mut counters);
             checked.map_err(|fault| format!("P4: a route {fault}: {message:?} is in the queues {queues:?}"))?;
         }
 
@@ -76,6 +76,7 @@ impl Router {
         &self,
         message: &Message,
         queues: &BTreeSet<usize>,
+        apply_version: u32,
         counters: &mut RouteCounters,
     ) -> Result<(), &'static str> {
         let (result, confirmed_us) = message.confirmed.ok_or("has no result")?;
@@ -86,7 +87,7 @@ impl Router {
         counters.received += 1;
         counters.copies += queues.len() as u64;
         match result {
-            RouteResult::Stored { .. } => counters.routed += 1,
+            RouteResult::Stored { .. } | RouteResult::Partial { .. } => counters.routed += 1,
             RouteResult::Unroutable => counters.unroutable += 1,
             RouteResult::QueueFull { .. } => counters.rejected += 1,
         }
@@ -95,11 +96,24 @@ impl Router {
         let bindings = || message.bindings.iter().filter_map(|number| self.bindings.get(*number));
         let may_reach = |queue| bindings().any(|binding| binding.queue == queue && binding.may_have_existed(&route_us));
 
-        if let RouteResult::QueueFull { topic } = result {
-            let is_possible = topic == self.topics[REJECTING] && may_reach(REJECTING);
-            return if is_possible { Ok(()) } else { Err("was refused without a target that rejects overflow") };
+        let is_partial = message.is_of_session && apply_version >= 4;
+        let was_refused = match result {
+            RouteResult::Stored { .. } | RouteResult::Unroutable => false,
+            RouteResult::QueueFull { topic } if topic == self.topics[REJECTING] => true,
+            RouteResult::Partial { copies: 1.., refused: 1 } if is_partial => true,
+            RouteResult::QueueFull { .. } | RouteResult::Partial { .. } => {
+                return Err("was refused by the wrong queue");
+            }
+        };
+        if was_refused && (!may_reach(REJECTING) || queues.contains(&REJECTING)) {
+            return Err("was refused without a target that rejects overflow");
         }
-        if bindings().any(|binding| binding.existed_throughout(&route_us) && !queues.contains(&binding.queue)) {
+        counters.refused_copies += u64::from(was_refused && apply_version >= 4);
+
+        // A full queue stops all copies of an atomic route, and only its own of a partial one.
+        let is_owed = |queue| !was_refused || (is_partial && queue != REJECTING);
+        let is_missing = |queue| is_owed(queue) && !queues.contains(&queue);
+        if bindings().any(|binding| binding.existed_throughout(&route_us) && is_missing(binding.queue)) {
             return Err("missed a confirmed binding");
         }
         if queues.iter().copied().all(may_reach) { Ok(()) } else { Err("reached a queue that was not bound") }

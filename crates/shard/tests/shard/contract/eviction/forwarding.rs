@@ -92,12 +92,13 @@ impl Model {
         let skipped = *rng.pick(&["narrow", "wide", "jobs", "jobs"]);
         let mut targets: Vec<_> = keys.iter().copied().filter(|key| !["absent", skipped].contains(key)).collect();
 
+        let waits_for_room = self.history.shard.state().defaults().apply_version < 4;
         let was_pending = self.is_pending(topic, partition, seq);
         let case = match () {
             () if seq != next || seq > last || range.is_empty() => "stale",
             () if !was_pending => "settled",
             () if targets.is_empty() => "no target",
-            () if targets.contains(&"narrow") && self.narrow == NARROW_MAX => "full target",
+            () if targets.contains(&"narrow") && self.narrow == NARROW_MAX && waits_for_room => "full target",
             () => "forwarded",
         };
         if !["stale", "full target"].contains(&case) {
@@ -129,7 +130,7 @@ impl Model {
     }
 }
 
-fn hop(keys: &[&str], skipped: &str) -> Hop {
+pub(super) fn hop(keys: &[&str], skipped: &str) -> Hop {
     let keys: Vec<_> = keys.iter().map(|key| key.as_bytes()).collect();
     let record = NewRecord {
         producer_id: ProducerId::ZERO,

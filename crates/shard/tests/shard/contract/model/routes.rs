@@ -99,7 +99,7 @@ impl Model {
             None => Outcome::Refused(Refusal::SeqGap { expected: (stream.results.len() as u64 + 1).into(), found }),
             Some(&(content, result)) if content == route.record.content_hash => {
                 self.reach("route repeated");
-                Outcome::Routed(Routed { result, deduplicated: true })
+                Outcome::Routed(Routed::repeat(result))
             }
             Some(_) => Outcome::Refused(Refusal::SeqReused { found }),
         };
@@ -114,7 +114,7 @@ impl Model {
         let now = self.time;
 
         if let Some(&(at, result)) = self.traffic(route.exchange()).keys.get(&key) {
-            let repeat = Outcome::Routed(Routed { result, deduplicated: true });
+            let repeat = Outcome::Routed(Routed::repeat(result));
             if now - at < 60_000 || (now - at < self.defaults().idempotency_window_ms && *seen.outcome == repeat) {
                 self.reach("key of a route repeated");
                 return seen.expect(&repeat);
@@ -163,7 +163,7 @@ impl Model {
         let copies = targets.len() as u32;
         self.reach(["unroutable", "one copy", "several copies"][targets.len().min(2)]);
         let result = if copies == 0 { RouteResult::Unroutable } else { RouteResult::Stored { copies } };
-        seen.expect(&Outcome::Routed(Routed { result, deduplicated: false }))
+        seen.expect(&Outcome::Routed(Routed::first(result)))
     }
 
     fn copy_refusal(&self, id: TopicIncarnation, route: &Route) -> Option<Refusal> {

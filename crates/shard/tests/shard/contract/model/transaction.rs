@@ -111,7 +111,8 @@ impl Model {
         let mut effects = seen.effects.iter().copied().filter(|effect| matches!(effect, Effect::Append(_)));
         for (route, routed) in routes.iter().zip(results) {
             let copies = if routed.deduplicated { 0 } else { routed.result.copies() as usize };
-            let own = Seen { outcome: &Outcome::Routed(*routed), effects: effects.by_ref().take(copies).collect() };
+            let own =
+                Seen { outcome: &Outcome::Routed(routed.clone()), effects: effects.by_ref().take(copies).collect() };
             self.run_route(route, &own)?;
         }
         allowed!(effects.next().is_none(), "P3: a commit stores more than it reports");

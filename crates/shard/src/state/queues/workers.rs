@@ -1,0 +1,201 @@
+//! The groups that do a topic's work. Their messages count toward its length limits, and their dead letters are forwarded.
+//!
+//! From apply version 4 on, these **working groups** are those that have had a consumer. While a topic has none, a single
+//! group stands in for them: `default`, or else the oldest. Before version 4, only `default` counted.
+//!
+//! A group that gets its first consumer may start with messages that the others have passed, and a seek may bring back some that
+//! it has finished itself. They are its **history**. It can receive them, but they never become its dead letters by expiry or
+//! overflow, and no limit applies to it until it has passed them. Otherwise, one look at a topic's past would stop its producers,
+//! or forward every finished job as expired.
+
+use std::sync::Arc;
+
+use mortarmq_delivery::{DropReason, Dropped, PathPartition};
+use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+
+use crate::queue::QUEUE_GROUP;
+use crate::state::paths::Paths;
+use crate::state::{PartitionState, Path, State, Topic, topic_of};
+
+impl Topic {
+    /// Its working groups under an apply version.
+    pub(crate) fn workers<'a>(&'a self, paths: &'a Paths, apply_version: u32) -> impl Iterator<Item = &'a Path> {
+        let stand_in = self.stand_in(apply_version).map(|id| &paths[id]);
+        let groups = self.has_read_group.then(|| self.paths.values()).into_iter().flatten();
+        groups.map(|id| &paths[id]).filter(|path| !path.is_unread).chain(stand_in)
+    }
+
+    /// Whether its messages count although it has no working group. They then wait for a group `default`.
+    #[must_use]
+    pub fn awaits_queue(&self, apply_version: u32) -> bool {
+        !self.has_read_group && self.stand_in(apply_version).is_none()
+    }
+
+    fn stand_in(&self, apply_version: u32) -> Option<&PathId> {
+        if self.has_read_group {
+            return None;
+        }
+        self.paths.get(QUEUE_GROUP).or_else(|| self.paths.values().min().filter(|_| apply_version >= 4))
+    }
+}
+
+impl Path {
+    /// Whether its position has passed its history.
+    pub(crate) fn has_passed_history(&self) -> bool {
+        self.history_ends.iter().all(|(partition, end)| self.partitions[partition.index()].position() >= *end)
+    }
+
+    /// Makes the messages below a sequence history.
+    pub(crate) fn extend_history(&mut self, partition: Partition, end: Seq) {
+        let known = self.history_ends.entry(partition).or_insert(end);
+        *known = end.max(*known);
+    }
+
+    fn is_history(&self, partition: Partition, seq: Seq) -> bool {
+        self.history_ends.get(&partition).is_some_and(|end| seq < *end)
+    }
+}
+
+impl State {
+    /// Whether a group is one of its topic's working groups.
+    #[must_use]
+    pub fn is_worker(&self, path: &Path) -> bool {
+        let topic = &self.topics[&path.topic];
+        match topic.stand_in(self.defaults().apply_version) {
+            Some(id) => topic.paths.get(&path.group) == Some(id),
+            None => topic.has_read_group && !path.is_unread,
+        }
+    }
+
+    /// Whether its topic's length limits apply to a group.
+    #[must_use]
+    pub fn is_length_limited(&self, path: &Path) -> bool {
+        self.topics[&path.topic].limits_ready() && self.is_worker(path) && path.has_passed_history()
+    }
+
+    /// Whether a group's dead letters go to its topic's dead-letter exchange, and include its expired and evicted messages.
+    #[must_use]
+    pub fn forwards(&self, path: &Path) -> bool {
+        self.topics[&path.topic].keeps_expired() && self.is_worker(path)
+    }
+
+    /// Whether a group's messages become dead letters when they expire, so that retention must not drop them first.
+    pub(crate) fn forwards_expired(&self, path: &Path) -> bool {
+        self.topics[&path.topic].has_ttl && self.forwards(path)
+    }
+
+    /// Whether a message that has expired or was evicted in a group becomes a dead letter.
+    pub(crate) fn becomes_dead_letter(&self, path: &Path, partition: Partition, dropped: &Dropped) -> bool {
+        let apply_version = self.defaults().apply_version;
+        if !self.forwards(path) {
+            return false;
+        }
+        if apply_version < 4 || dropped.source.is_some() {
+            return true;
+        }
+        if path.is_history(partition, dropped.seq) {
+            return false;
+        }
+
+        // A message expires in all groups at once. Only the last of them reports it, so that it is forwarded once.
+        let topic = &self.topics[&path.topic];
+        let index = topic.partitions[partition.index()].facts();
+        let will_report = |other: &Path| {
+            !other.is_history(partition, dropped.seq)
+                && other.partitions[partition.index()].is_expiring(dropped.seq, &index, self.now(topic))
+        };
+        dropped.reason != DropReason::Ttl || !topic.workers(&self.paths, apply_version).any(will_report)
+    }
+
+    /// Makes a group a working group, as it gets its first consumer.
+    pub(crate) fn add_worker(&mut self, id: PathId) {
+        let incarnation = self.paths[&id].topic;
+        let topic = &self.topics[&incarnation];
+        // Groups that keep working report what they still owe below their positions. A stand-in does not.
+        let ends =
+            if topic.has_read_group { self.lowest(topic, |_, own| own.position()) } else { self.finished_below(topic) };
+
+        self.begin_work(id, ends);
+        topic_of(&mut self.topics, incarnation).expect("looked up above").has_read_group = true;
+    }
+
+    /// Prepares the deletion of a group. If it is the only working group, returns what it has finished.
+    pub(crate) fn last_work(&self, id: PathId) -> Option<Vec<Seq>> {
+        let path = &self.paths[&id];
+        let topic = &self.topics[&path.topic];
+        let apply_version = self.defaults().apply_version;
+
+        let is_last =
+            apply_version >= 4 && self.is_worker(path) && topic.workers(&self.paths, apply_version).count() == 1;
+        is_last.then(|| self.finished_below(topic))
+    }
+
+    /// Hands the work to a stand-in, now or later, after the last working group was deleted.
+    pub(crate) fn end_work(&mut self, incarnation: TopicIncarnation, ends: Vec<Seq>) {
+        let apply_version = self.defaults().apply_version;
+        let topic = topic_of(&mut self.topics, incarnation).expect("looked up by the caller");
+        topic.has_read_group = false;
+        for (number, end) in ends.iter().enumerate().filter(|(_, end)| **end > Seq::FIRST) {
+            topic.partition_mut(number).expect("there is one end for each partition").kept.finished_below = *end;
+        }
+
+        if let Some(id) = topic.stand_in(apply_version).copied() {
+            self.begin_work(id, ends);
+        }
+    }
+
+    /// For each partition, a sequence below which no working group owes anything.
+    pub(crate) fn finished_below(&self, topic: &Topic) -> Vec<Seq> {
+        self.lowest(topic, PartitionState::settled_below)
+    }
+
+    /// For each partition, the lowest of a sequence among the working groups, or what a deleted one has finished.
+    fn lowest(&self, topic: &Topic, seq_of: fn(&PartitionState, &PathPartition) -> Seq) -> Vec<Seq> {
+        let end = |(number, stored): (usize, &Arc<PartitionState>)| {
+            let workers = topic.workers(&self.paths, self.defaults().apply_version);
+            let lowest = workers.map(|path| seq_of(stored, &path.partitions[number])).min();
+            lowest.unwrap_or_default().max(stored.kept.finished_below)
+        };
+        topic.partitions.iter().enumerate().map(end).collect()
+    }
+
+    /// Makes the groups that have had a consumer working groups, as apply version 4 begins. What a group lags behind `default`
+    /// is history, so that the upgrade neither evicts a backlog nor forwards anything twice.
+    pub(crate) fn add_stored_workers(&mut self, incarnation: TopicIncarnation) {
+        let topic = &self.topics[&incarnation];
+        let read: Vec<PathId> = topic.paths.values().copied().filter(|id| !self.paths[id].is_unread).collect();
+        let queue = topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]);
+        let mut ends = Vec::new();
+        if let Some(queue) = queue {
+            let end = |(own, stored): (&PathPartition, &PartitionState)| {
+                if queue.is_unread { stored.settled_below(own) } else { own.position() }
+            };
+            ends.extend(queue.partitions_of(topic).map(end));
+        }
+
+        for id in read {
+            if self.paths[&id].group != QUEUE_GROUP {
+                self.begin_work(id, ends.clone());
+            }
+            topic_of(&mut self.topics, incarnation).expect("looked up above").has_read_group = true;
+        }
+    }
+
+    /// Records a group's history, which ends at these sequences by partition. Under a byte limit, it begins to record sizes.
+    pub(crate) fn begin_work(&mut self, id: PathId, ends: Vec<Seq>) {
+        let path = self.paths.get_mut(&id).expect("looked up by the caller");
+        let topic = &self.topics[&path.topic];
+        for (number, end) in ends.into_iter().enumerate() {
+            if path.partitions[number].position() < end {
+                path.extend_history(Partition::from_index(number), end);
+            }
+        }
+
+        if topic.limits_bytes() && path.group != QUEUE_GROUP {
+            for number in 0..topic.partitions.len() {
+                let sizes = self.paths[&topic.paths[QUEUE_GROUP]].partitions[number].sizes();
+                self.paths.get_mut(&id).expect("looked up above").partitions.make(number).copy_sizes(sizes);
+            }
+        }
+    }
+}

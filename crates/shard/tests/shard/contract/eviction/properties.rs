@@ -1,0 +1,268 @@
+//! What a user expects of any combination of queue settings and groups. Unlike the models, these properties repeat no rule of the
+//! implementation. Apply version 3 breaks each of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_delivery::{Death, DropReason, JobState};
+use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Forward, Settle};
+use mortarmq_shard::ledger::LedgerKind;
+use mortarmq_shard::record::NewRecord;
+use mortarmq_shard::{
+    Applied, BatchBuilder, ChangeJob, ChangeTopic, Command, DeadLetterCode, Defaults, Effect, Grant, JobAction,
+    NewRoute, Outcome, RecordSizes, Route, RouteResult, Setting, SettingsPatch, SettleItem, SettleKind, Take, Times,
+};
+use mortarmq_types::{MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq};
+
+use super::forwarding::hop;
+use super::{History, TOPIC, create_group, removals};
+use crate::contract::families::{assert_movable, restart};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Property {
+    /// What one subscriber sets or does never changes what another receives.
+    Independence,
+    /// No redrive destroys a message.
+    Recovery,
+    /// A message that every consuming group has acked never becomes a dead letter.
+    FinalAck,
+    /// At depth 0, no limit on length or delays refuses a publish.
+    EmptyQueue,
+    /// Whatever waits progresses once its reason has gone.
+    Progress,
+}
+
+/// The topic `jobs` with random settings, a `neighbor` that gets the same messages, and a `target` for dead letters.
+struct World {
+    history: History,
+    /// The messages that each group with a consumer has acked.
+    acked: BTreeMap<PathId, BTreeSet<(Partition, Seq)>>,
+    /// The last sequence number of the publisher's session.
+    number: u64,
+    broken: BTreeSet<Property>,
+}
+
+const SIZE_BYTES: u32 = 10;
+const DELAYED_MAX: u64 = 6;
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the environment selects the length of the search")]
+fn properties_hold_for_all_queue_settings() {
+    for seed in 0..if std::env::var_os("MORTARMQ_FULL").is_some() { 2000 } else { 200 } {
+        assert_eq!(World::play(seed, 4), BTreeSet::new(), "seed {seed}");
+    }
+}
+
+#[test]
+fn version_3_breaks_each_property() {
+    let broken: BTreeSet<_> = (0..100).flat_map(|seed| World::play(seed, 3)).collect();
+    assert_eq!(broken.len(), 5, "only {broken:?}");
+}
+
+impl World {
+    /// Returns the properties that a random history breaks.
+    fn play(seed: u64, apply_version: u32) -> BTreeSet<Property> {
+        println!("seed {seed}");
+        let mut world = Self::new(seed, apply_version);
+        for _ in 0..60 {
+            world.step();
+            world.lead();
+        }
+        restart(&world.history.shard).unwrap();
+        assert_movable(&world.history.shard);
+
+        world.finish();
+        world.broken
+    }
+
+    fn new(seed: u64, apply_version: u32) -> Self {
+        let defaults = Defaults { apply_version, max_delayed_per_partition: DELAYED_MAX, ..Defaults::BUILD };
+        let mut history = History::without_group(seed, defaults);
+
+        let ttl_ms = *history.rng.pick(&[0, 600]);
+        let settings = SettingsPatch::of(vec![(Setting::TtlMs, ttl_ms), (Setting::RetentionBytes, 0)]);
+        history.run(&Command::ChangeTopic(ChangeTopic { topic: TOPIC, settings }));
+        for (name, limit) in [("neighbor", 1000), ("target", 2)] {
+            let settings = SettingsPatch::of(vec![(Setting::MaxReady, limit), (Setting::Partitions, 64)]);
+            history.run(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings }));
+        }
+        Self { history, acked: BTreeMap::new(), number: 0, broken: BTreeSet::new() }
+    }
+
+    fn step(&mut self) {
+        let rng = &mut self.history.rng;
+        let group = *rng.pick(&["mailers", "mailers", "mailers", "mailers", "default", "audit"]);
+        let delay_ms = *rng.pick(&[0, 0, 0, 200, 1_000_000]);
+
+        match rng.below(20) {
+            0..9 => _ = self.publish(delay_ms),
+            9..15 => self.work(group),
+            15 => _ = self.run(&create_group(group)),
+            16 | 17 => self.redrive(),
+            _ => self.history.now = self.history.now.after_ms(400),
+        }
+    }
+
+    /// Publishes to both topics, as an AMQP channel does. Returns whether `jobs` took the message.
+    fn publish(&mut self, delay_ms: u64) -> bool {
+        let record = NewRecord {
+            producer_id: ProducerId::new(1),
+            producer_seq: ProducerSeq::new(self.number + 1),
+            key: b"",
+            has_headers: false,
+            body: b"",
+        };
+        let route = NewRoute {
+            unresolved: Some(0),
+            times: Times { delay_ms, ttl_ms: 0 },
+            ..NewRoute::new("", &[b"jobs", b"neighbor"], record, RecordSizes::of_value(SIZE_BYTES))
+        };
+
+        let applied = self.run(&Command::Route(Route::new(&route).unwrap()));
+        let result = if let Outcome::Routed(routed) = &applied.outcomes[0] { Some(routed.result) } else { None };
+        self.number += u64::from(result.is_some());
+        self.expect(Property::Independence, self.stored_in(&applied, "neighbor"));
+        result == Some(RouteResult::Stored { copies: 2 })
+    }
+
+    /// Takes and settles a few messages.
+    fn work(&mut self, group: &str) {
+        self.run(&create_group(group));
+        let path = self.history.topic().paths[group];
+        self.acked.entry(path).or_default();
+
+        self.history.leases.clear();
+        let member = MemberId::new(self.history.shard.state().commit_index.get());
+        let partition = self.history.any_partition();
+        let range = Some(self.history.range(partition));
+        self.run(&Command::Deliver(Deliver {
+            path,
+            member,
+            grant: Grant::Take(Take::default()),
+            max_messages: 3,
+            range,
+        }));
+
+        for (partition, first_seq, first_delivery) in std::mem::take(&mut self.history.leases) {
+            let kind = match self.history.rng.below(6) {
+                0 => SettleKind::DeadLetter { error: String::new() },
+                1 => SettleKind::Nack { delay_ms: 300, error: String::new() },
+                _ => SettleKind::Ack,
+            };
+            if kind == SettleKind::Ack {
+                self.acked.entry(path).or_default().insert((partition, first_seq));
+            }
+            let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind }];
+            self.run(&Command::Settle(Settle { path, items }));
+        }
+    }
+
+    fn redrive(&mut self) {
+        let Some(redrive) = self.history.redrives.pop() else { return };
+        if self.run(&Command::Redrive(redrive.clone())).outcomes == [Outcome::Letters(vec![DeadLetterCode::Full])] {
+            self.history.redrives.push(redrive);
+        }
+
+        let is_overflow = |kind: &LedgerKind| {
+            matches!(kind, LedgerKind::Dropped(DropReason::Overflow) | LedgerKind::Dead(Death::Overflow))
+        };
+        let has_evicted = self.evict().iter().any(|applied| removals(applied).values().any(is_overflow));
+        self.expect(Property::Recovery, !has_evicted);
+    }
+
+    /// Does the leader's work: evicts, and forwards the dead letters. Most of them have no target, and stay.
+    fn lead(&mut self) {
+        self.evict();
+
+        for ((topic, partition), first) in self.history.shard.state().forwarding.clone() {
+            let last = self.history.shard.state().topics[&topic].partitions[partition.index()].last_seq;
+            for seq in (first.get()..=last.get()).map(Seq::new) {
+                let hop = Some(hop(&[*self.history.rng.pick(&["target", "absent", "absent"])], "jobs"));
+                self.run(&Command::Forward(Box::new(Forward { topic, partition, range: seq..seq.next(), hop })));
+            }
+        }
+        self.expect(Property::Progress, self.history.shard.state().forwarding.is_empty());
+    }
+
+    fn evict(&mut self) -> Vec<Applied> {
+        self.history.apply(BatchBuilder::default());
+        let partitions = (0..self.history.topic().partitions.len()).map(Partition::from_index);
+        let evict = Evict { topic: TOPIC, ranges: partitions.map(|partition| self.history.range(partition)).collect() };
+
+        let mut all = vec![self.run(&Command::Evict(evict.clone()))];
+        for path in self.history.topic().paths.clone().into_values() {
+            all.push(self.run(&Command::EvictGroup { path, evict: evict.clone() }));
+        }
+        all
+    }
+
+    /// Lets every TTL end, empties the groups that have had a consumer, and publishes again.
+    fn finish(&mut self) {
+        let settings = self.history.topic().settings.clone();
+        for _ in 0..2 {
+            self.history.now = self.history.now.after_ms(2000);
+            self.lead();
+        }
+        if settings.dead_letter_exchange().is_some() && settings.get(Setting::MaxPassedOver) > 100 {
+            let has_expired = |(at, fact): (&(Partition, Seq), &mortarmq_delivery::MessageMeta)| {
+                fact.has_expired(self.history.now.get().into()) && self.acked.keys().any(|id| self.waits(*id, *at))
+            };
+            self.expect(Property::Progress, !self.history.stored.iter().any(has_expired));
+        }
+
+        for path in self.acked.keys().copied().collect::<Vec<_>>() {
+            let group = self.history.shard.state().paths[&path].group.clone();
+            for (partition, seq) in self.history.stored.clone().into_keys() {
+                let action = JobAction::Cancel;
+                self.run(&Command::ChangeJob(ChangeJob {
+                    topic: TOPIC,
+                    group: group.clone(),
+                    partition,
+                    seq,
+                    action,
+                    request_id: 0,
+                }));
+            }
+            let state = self.history.shard.state();
+            assert_eq!(state.counters(&state.paths[&path]).depth, 0);
+        }
+
+        if !self.acked.is_empty() && self.history.topic().can_hold(SIZE_BYTES) {
+            let is_stored = self.publish(0) && (0..DELAYED_MAX).all(|_| self.publish(1_000_000));
+            self.expect(Property::EmptyQueue, is_stored);
+        }
+    }
+
+    /// Whether a message is ready in a group, and was not redriven, which would have ended its TTL.
+    fn waits(&self, id: PathId, (partition, seq): (Partition, Seq)) -> bool {
+        let state = self.history.shard.state();
+        let path = &state.paths[&id];
+        let job = state.job(TOPIC, &path.group, partition, seq, self.history.now).unwrap();
+        job.state == JobState::Ready && path.partitions[partition.index()].source_of(seq).is_none()
+    }
+
+    fn run(&mut self, command: &Command) -> Applied {
+        let mut batch = BatchBuilder::default();
+        batch.add(command);
+        let applied = self.history.apply(batch);
+
+        for effect in &applied.effects {
+            if let Effect::Copy(copy) = effect {
+                let at = (copy.envelope.partition, copy.envelope.seq);
+                let is_finished = !self.acked.is_empty() && self.acked.values().all(|acked| acked.contains(&at));
+                self.expect(Property::FinalAck, !is_finished);
+            }
+        }
+        applied
+    }
+
+    fn stored_in(&self, applied: &Applied, topic: &str) -> bool {
+        let (id, _) = self.history.shard.state().topic_by_name(topic).unwrap();
+        applied.effects.iter().any(|effect| matches!(effect, Effect::Append(append) if append.topic == id))
+    }
+
+    fn expect(&mut self, property: Property, holds: bool) {
+        if !holds {
+            self.broken.insert(property);
+        }
+    }
+}
