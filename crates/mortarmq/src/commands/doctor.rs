@@ -6,6 +6,7 @@ mod cluster;
 mod here;
 mod histogram;
 mod limits;
+mod queues;
 mod retention;
 mod schedules;
 mod settings;

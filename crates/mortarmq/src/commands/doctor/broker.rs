@@ -21,6 +21,7 @@ pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     rows.extend(super::retention::examine(&admin));
     rows.extend(super::schedules::examine(&admin));
     rows.extend(super::waiting::examine(&admin));
+    rows.extend(super::queues::examine(&admin));
     rows.extend(broker.certificates.iter().map(super::certificates::in_use));
     Ok(rows)
 }

@@ -1,10 +1,12 @@
 //! The settings of a queue in every tool, and `QUEUE_FULL` on every protocol.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::client::{Api, assert_fields, handle};
 use crate::sqs::{LISTEN, call, try_call};
-use crate::support::{Broker, broker_with_topic};
+use crate::support::{Broker, broker_with_topic, wait_for};
 
 #[test]
 fn p2_full_queue_refuses_every_protocol() {
@@ -32,6 +34,31 @@ fn p2_full_queue_refuses_every_protocol() {
     api.post("/v1/topics/jobs/transaction", transaction).expect_any(&[200, 202]);
     assert_eq!(jobs.drain("").len(), 2);
     assert!(api.get("/metrics").text.contains(r#"{topic="jobs",group="default",reason="overflow"} 1"#));
+}
+
+#[test]
+fn doctor_finds_work_that_stays() {
+    let (_directory, broker) = broker_with_topic(&[]);
+    let api = Api::new(&broker.listen.http);
+    assert!(!broker.run(&["doctor"]).stdout.contains("queues"));
+
+    api.create("full", json!({"max_ready": 1})).fill(1);
+    api.create("lost", json!({"max_ready": 0, "overflow": "evict", "dead_letter_exchange": "missing"})).fill(1);
+
+    let keyed = api.create("keyed", json!({"retry_backoff_base_ms": 3_600_000, "retry_backoff_max_ms": 3_600_000}));
+    keyed.produce("key=k", "1").expect(202);
+    keyed.settle(&keyed.take("group=billing"), "group=billing&settle=nack").expect(204);
+    keyed.produce("key=k", "2").expect(202);
+    keyed.consume("group=billing").expect(204);
+
+    let findings = ["full/default: it is full", "lost: 1 dead letters stay", "has failed 1 times, and its key waits"];
+    wait_for(Duration::from_secs(30), || {
+        let report = broker.run(&["doctor"]).stdout;
+        findings.iter().all(|finding| report.contains(finding)).then_some(())
+    });
+
+    let changed = broker.run(&["topics", "set", "keyed", "order=none"]);
+    assert!(changed.stderr.contains("existing groups: billing"), "{changed:?}");
 }
 
 #[test]

@@ -1,0 +1,90 @@
+//! Finds work that will not move by itself: a full queue without a consumer, dead letters that their exchange has not taken, and
+//! a key whose first message never succeeds.
+
+use mortarmq_admin_api::{GroupStats, GroupView, JobView, TopicView, total_backoff_ms};
+use mortarmq_wire::ErrorCode;
+
+use super::Row;
+use crate::admin::{Admin, Route};
+use crate::errors::Failure;
+use crate::output::{grouped, shell_word};
+
+/// One finding for each such group and cause.
+pub(super) fn examine(admin: &Admin) -> Vec<Row> {
+    findings(admin).unwrap_or_else(|failure| vec![Row::unknown(CHECK, failure.cause(), "mortarmq groups list")])
+}
+
+fn findings(admin: &Admin) -> Result<Vec<Row>, Failure> {
+    let mut rows = Vec::new();
+    for topic in admin.stats(None)?.topics {
+        for group in &topic.groups {
+            rows.extend(abandoned(&topic.topic, group));
+
+            for found in [unforwarded(admin, &topic.topic, group), failing_key(admin, &topic.topic, group)] {
+                match found {
+                    Err(failure)
+                        if matches!(failure.code(), Some(ErrorCode::UnknownTopic | ErrorCode::UnknownGroup)) => {}
+                    found => rows.extend(found?),
+                }
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn abandoned(topic: &str, group: &GroupStats) -> Option<Row> {
+    let detail = format!("{topic}/{}: it is full and has no consumer, so the topic refuses messages", group.group);
+    let command =
+        format!("mortarmq topics describe {}      (start a consumer, or raise the limit)", shell_word(topic.as_ref()));
+    (group.full && group.waiting_by.contains_key("no_consumer")).then(|| Row::finding(CHECK, detail, command))
+}
+
+fn unforwarded(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<Row>, Failure> {
+    let stays = group.group == "default" && group.depth > 0 && group.oldest_ready_s >= FORWARDED_WITHIN_S;
+    let Some(source) = topic.strip_prefix("$dlq.").filter(|_| stays) else { return Ok(None) };
+
+    let view: TopicView = admin.get(Route { path: &["v1", "topics", source], query: &[] })?;
+    let Some(exchange) = view.settings.get("dead_letter_exchange").and_then(|name| name.as_str()) else {
+        return Ok(None);
+    };
+
+    let detail = format!(
+        "{source}: {} dead letters stay on disk: the exchange {exchange:?} has no topic that takes them, or they would cycle",
+        grouped(group.depth)
+    );
+    let command = format!(
+        "mortarmq dlq list {}      (add a binding and redrive them, or purge them)",
+        shell_word(source.as_ref())
+    );
+    Ok(Some(Row::finding(CHECK, detail, command)))
+}
+
+fn failing_key(admin: &Admin, topic: &str, group: &GroupStats) -> Result<Option<Row>, Failure> {
+    if !group.waiting_by.contains_key("key_order") {
+        return Ok(None);
+    }
+    let view: GroupView = admin.get(Route { path: &["v1", "topics", topic, "groups", &group.group], query: &[] })?;
+    let blocked = view.waiting.iter().find(|wait| wait.reason == "key_order" && view.settings["max_attempts"] == 0);
+    let Some((partition, sequence)) = blocked.and_then(|wait| Some((wait.partition, wait.sequence?))) else {
+        return Ok(None);
+    };
+
+    let path = ["v1", "topics", topic, "jobs", &partition.to_string(), &(sequence - 1).to_string()];
+    let job: JobView = admin.get(Route { path: &path, query: &[("group", &group.group)] })?;
+
+    // The broker keeps no time of a first failure, but the backoffs of its attempts add up to about as much.
+    let mut settings = view.settings;
+    settings.insert("max_attempts".to_owned(), (u64::from(job.attempts) + 1).into());
+    if total_backoff_ms(&settings) < Some(FAILING_MS) {
+        return Ok(None);
+    }
+
+    let name = format!("{topic}/{}", group.group);
+    let detail = format!("{name}: message {partition}:{sequence} has failed {} times, and its key waits", job.attempts);
+    Ok(Some(Row::finding(CHECK, detail, format!("mortarmq groups set {} max_attempts=25", shell_word(name.as_ref())))))
+}
+
+const CHECK: &str = "queues";
+/// A dead letter that is older has been passed by the forwarder.
+const FORWARDED_WITHIN_S: u64 = 2;
+const FAILING_MS: u64 = 3_600_000;
