@@ -16,12 +16,15 @@ use super::series::Series;
 
 /// All series of one snapshot per shard. `per_partition` adds those that have a row per partition.
 pub(super) fn series(mut shards: Vec<StatsView>, per_partition: bool) -> Vec<Series> {
+    // A reply queue has a random name and may serve a single request, so its series would only fill the monitoring system.
+    for shard in &mut shards {
+        shard.topics.retain(|topic| !is_reply_queue(source_name(&topic.topic).unwrap_or(&topic.topic)));
+    }
+
     let mut all = Vec::from(shard_series(&shards));
     all.extend(placement_series(&shards));
 
-    let mut topics: Vec<_> = shards.iter_mut().flat_map(|shard| shard.topics.drain(..)).collect();
-    // A reply queue has a random name and may serve a single request, so its series would only fill the monitoring system.
-    topics.retain(|topic| !is_reply_queue(source_name(&topic.topic).unwrap_or(&topic.topic)));
+    let topics: Vec<_> = shards.iter_mut().flat_map(|shard| shard.topics.drain(..)).collect();
     let links: Vec<_> = shards.iter_mut().flat_map(|shard| shard.links.drain(..)).collect();
     let exchanges: Vec<_> = shards.iter_mut().flat_map(|shard| shard.exchanges.drain(..)).collect();
 
