@@ -224,11 +224,13 @@ def test_reply_address_is_secret(secured: Node, log_in: LogIn, confirming: Any, 
     (stored,) = (topic["name"] for topic in json.loads(topics)["topics"] if topic["name"].startswith(REPLY_TO + ".@"))
     for name in (stored, stored.replace("sha256", "secret"), stored.replace("sha256-", "")):
         forger.basic_publish("", name, b"forged")
+        assert secured.cli("pub", name, "forged").returncode != 0
 
     assert ready(forger, address) == 0
     forger.basic_publish("", address, b"amqp")
     secured.http("POST", f"/v1/topics/{address}/produce", b"http")
-    assert [body for _, _, body in replies.take(2)] == [b"amqp", b"http"]
+    assert secured.cli("pub", address, "wire").returncode == 0
+    assert [body for _, _, body in replies.take(3)] == [b"amqp", b"http", b"wire"]
 
 
 def test_unread_replies_are_limited(log_in: LogIn, confirming: Any, orders: None) -> None:

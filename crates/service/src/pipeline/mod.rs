@@ -10,7 +10,7 @@ mod route;
 mod topics;
 mod validation;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -57,6 +57,8 @@ pub struct Pipeline {
     open_pulls: usize,
     /// Whether the last open request is a lookup, after which there is no room.
     awaits_lookup: bool,
+    /// The addresses of reply queues in that lookup, by their stored names.
+    reply_addresses: BTreeMap<String, String>,
 }
 
 struct OpenRequest {
@@ -89,6 +91,7 @@ impl Queue {
             open_bytes: 0,
             open_pulls: 0,
             awaits_lookup: false,
+            reply_addresses: BTreeMap::new(),
         }
     }
 }

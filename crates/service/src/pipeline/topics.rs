@@ -1,5 +1,7 @@
 //! The topics of a pipeline: lookup, declare and delete, and the caller's grants on each.
 
+use std::borrow::Cow;
+
 use mortarmq_calls::{Failure, Reply, Request, Response};
 use mortarmq_shard::names::source_name;
 use mortarmq_types::TopicIncarnation;
@@ -9,6 +11,7 @@ use super::Pipeline;
 use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::queue::out_of_reach;
+use crate::replies::resolve_reply_address;
 
 /// A topic that the pipeline has returned. The grants are cached, because every publish needs them.
 pub(super) struct Topic {
@@ -29,7 +32,14 @@ impl Pipeline {
         }
 
         // With thousands of topics the reply can be 100,000 times the size of the request, so allow only one at a time.
-        self.push(Request::Metadata { names: names.collect() }, 0);
+        self.reply_addresses.clear();
+        let names = names.map(|name| {
+            let Cow::Owned(stored) = resolve_reply_address(&name) else { return name };
+            self.reply_addresses.insert(stored.clone(), name);
+            stored
+        });
+        let names = names.collect();
+        self.push(Request::Metadata { names }, 0);
         self.awaits_lookup = true;
         Ok(())
     }
@@ -116,18 +126,23 @@ impl Pipeline {
         }
 
         if let Ok(Response::Declared { topic, name, .. }) = &reply.result {
-            self.remember(*topic, name);
+            self.remember(*topic, name, name);
         } else if let Ok(Response::Metadata(view)) = &mut reply.result {
             view.topics.retain(|topic| self.caller.rights.may_see(&topic.name));
-            for topic in &view.topics {
-                self.remember(topic.topic, &topic.name);
+            for topic in &mut view.topics {
+                let shown = self.reply_addresses.remove(&topic.name).unwrap_or_else(|| topic.name.clone());
+                self.remember(topic.topic, &topic.name, &shown);
+                topic.name = shown;
             }
         }
     }
 
-    fn remember(&mut self, topic: TopicIncarnation, name: &str) {
+    /// `shown` is the name under which the client knows the topic. For a reply queue, only its address allows a publish.
+    fn remember(&mut self, topic: TopicIncarnation, name: &str, shown: &str) {
         if self.topics.len() < TOPICS_MAX {
-            let may_produce = self.caller.rights.may(Action::Produce, name);
+            let is_addressed =
+                resolve_reply_address(shown) == name || self.topics.get(&topic).is_some_and(|known| known.may_produce);
+            let may_produce = is_addressed && self.caller.rights.may(Action::Produce, name);
             let may_consume = self.caller.rights.may(Action::Consume, name);
             self.topics.insert(topic, Topic { name: name.into(), may_produce, may_consume });
         }
