@@ -1,6 +1,7 @@
 //! Free disk space, and the refusal of publishes while it is low (failure rule 8).
 
 use mortarmq_calls::Failure;
+use mortarmq_shard::exchange::COPY_BYTES_MAX;
 use mortarmq_wire::ErrorCode;
 
 use crate::base::{Base, NO_MAJORITY_TICKS};
@@ -45,6 +46,22 @@ impl Base {
             return None;
         };
         Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::StorageHighWatermark, text) })
+    }
+
+    /// Refuses a message whose copies could fill the disk at once, before the space is next checked.
+    pub(crate) fn check_space_for_copies(&self, bytes: u64) -> Result<(), Failure> {
+        let free_bytes = self.disk.free_bytes.saturating_sub(self.segments.unwritten_bytes());
+        if bytes <= COPY_BYTES_MAX.max(free_bytes / 2) {
+            return Ok(());
+        }
+
+        let text = format!(
+            "the copies of this message need {} MiB, more than half of the {} MiB that are free; nothing was stored: \
+             free space, or send a smaller message",
+            bytes >> 20,
+            free_bytes >> 20
+        );
+        Err(Failure::new(ErrorCode::TooLarge, text))
     }
 }
 

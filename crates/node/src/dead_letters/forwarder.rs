@@ -170,9 +170,7 @@ impl Lane {
             }
 
             let hop = found.and_then(|(record, died_at)| hop::build(state, source, partition, &record, died_at));
-            if let Some(hop) = &hop {
-                budget.charge(state, hop);
-            }
+            let hop = hop.filter(|hop| engine.base.check_space_for_copies(budget.charge(state, hop)).is_ok());
 
             let next = Forward { topic, partition, range: seq..seq.next(), hop };
             match &mut last {
@@ -212,13 +210,15 @@ impl Budget {
         self.steps > 0 && self.copy_bytes > 0 && !engine.writes.batch().is_full()
     }
 
-    fn charge(&mut self, state: &State, hop: &Hop) {
+    /// Returns the bytes of the copies.
+    fn charge(&mut self, state: &State, hop: &Hop) -> u64 {
         let mut steps_left = MATCH_STEPS_MAX;
         let copies = state.route_targets(&hop.route, &mut steps_left).map_or(1, |targets| targets.len().max(1));
         let bytes = copies as u64 * (u64::from(hop.route.record.payload_bytes) + COPY_OVERHEAD_BYTES);
 
         self.steps = self.steps.saturating_sub(MATCH_STEPS_MAX - steps_left);
         self.copy_bytes = self.copy_bytes.saturating_sub(bytes);
+        bytes
     }
 }
 

@@ -160,7 +160,8 @@ impl DiskSpace {
         let wanted_bytes = low_bytes * 2 + self.reserve.options().bytes - self.reserve.held_bytes();
         let missing_bytes = if is_low { wanted_bytes.saturating_sub(free_bytes) } else { 0 };
         let state = DiskState { is_low, free_bytes, missing_bytes };
-        let has_news = is_low || reported.is_none_or(|reported| reported.is_low);
+        let has_changed = |reported: DiskState| reported.free_bytes.abs_diff(free_bytes) >= REPORTED_CHANGE_BYTES;
+        let has_news = is_low || reported.is_none_or(|reported| reported.is_low || has_changed(reported));
         if has_news && *reported != Some(state) {
             *reported = Some(state);
             (self.listener)(DiskSpaceEvent::State(state));
@@ -210,3 +211,5 @@ impl Drop for WaitGuard {
 /// Upper bound on the low-space threshold, however large the reserve is.
 const LOW_BYTES_MAX: u64 = 64 << 20;
 const AMPLE_BYTES: u64 = 1 << 30;
+/// While space is not low, the loop hears only of larger changes. It needs them for the copies of wide routes.
+const REPORTED_CHANGE_BYTES: u64 = 128 << 20;

@@ -9,12 +9,19 @@ use mortarmq_shard::apply::COPY_OVERHEAD_BYTES;
 use mortarmq_shard::command::{Commit, ITEMS_MAX, Route, Settle};
 use mortarmq_shard::exchange::{APPLY_VERSION, MATCH_STEPS_MAX};
 use mortarmq_shard::{PublishRun, State};
-use mortarmq_types::MonotonicTime;
+use mortarmq_types::{MonotonicTime, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::address::ReplySlot;
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
+
+/// A route that the leader has matched.
+struct Matched {
+    targets: Vec<TopicIncarnation>,
+    /// What the matching and the further copies cost a batch.
+    charged_bytes: usize,
+}
 
 impl Engine {
     /// Adds as many routes as the open batch can take, and at least one. The others are first in line for the next batch.
@@ -28,7 +35,12 @@ impl Engine {
             if route.is_partial {
                 self.base.require_version(4)?;
             }
-            self.charge(&route, MATCH_STEPS_MAX);
+            let mut steps = MATCH_STEPS_MAX;
+            match self.match_route(&route, &mut steps) {
+                Ok(matched) => self.charge(&matched),
+                Err(failure) if admitted == 0 => return Err(failure),
+                Err(_) => break,
+            }
             admitted += 1;
             if self.writes.batch().is_full() {
                 break;
@@ -67,9 +79,11 @@ impl Engine {
             return Err(Failure::new(ErrorCode::TooLarge, text));
         }
 
+        // Nothing is charged before all have passed: a batch that is full of charges alone would never close.
         let mut steps = MATCH_STEPS_MAX;
-        for route in &commit.routes {
-            steps = self.charge(route, steps);
+        let matches = commit.routes.iter().map(|route| self.match_route(route, &mut steps));
+        for matched in matches.collect::<Result<Vec<_>, _>>()? {
+            self.charge(&matched);
         }
         self.writes.proposer_mut().open.add_commit(commit, WaiterKind::Connection(to));
         Ok(())
@@ -80,19 +94,22 @@ impl Engine {
         self.base.refusal_for_space().or_else(|| self.refusal_for_lag(run)).map_or(Ok(()), Err)
     }
 
-    /// Charges the open batch for matching a route and for its further copies. Returns the matching steps that are left.
-    fn charge(&mut self, route: &Route, steps: u32) -> u32 {
-        let mut steps_left = steps;
-        // Only apply refuses a route, because this one may be a repeat, or follow a change that is not applied yet.
-        let targets = self.base.state().route_targets(route, &mut steps_left).unwrap_or_default();
-        for target in &targets {
-            self.writes.expect_copies(*target, 1);
-        }
+    /// Finds a route's targets, and checks that the disk can take its copies.
+    fn match_route(&self, route: &Route, steps_left: &mut u32) -> Result<Matched, Failure> {
+        let steps = *steps_left;
+        // Only apply refuses a route for its targets, because this one may be a repeat, or follow a change that is not applied yet.
+        let targets = self.base.state().route_targets(route, steps_left).unwrap_or_default();
 
         let copy_bytes = targets.len().saturating_sub(1) * (route.record.record.len() + COPY_OVERHEAD_BYTES as usize);
-        let step_bytes = (steps - steps_left) as usize * STEP_BYTES;
-        self.writes.proposer_mut().open.charge(copy_bytes + step_bytes);
-        steps_left
+        self.base.check_space_for_copies(copy_bytes as u64)?;
+        Ok(Matched { targets, charged_bytes: copy_bytes + (steps - *steps_left) as usize * STEP_BYTES })
+    }
+
+    fn charge(&mut self, matched: &Matched) {
+        for target in &matched.targets {
+            self.writes.expect_copies(*target, 1);
+        }
+        self.writes.proposer_mut().open.charge(matched.charged_bytes);
     }
 }
 

@@ -101,6 +101,27 @@ fn rule_8_full_disk_passes_only_settles() {
 }
 
 #[test]
+fn rule_8_copies_must_fit_on_the_disk() {
+    let (mut rig, topics) = bound(300, RigOptions::DEFAULT);
+    rig.node.handle_disk(rig.now, DiskState { is_low: false, free_bytes: 400 << 20, missing_bytes: 0 });
+
+    let mut small_and_large = PublishRunBuilder::default();
+    for bytes in [100_000, 1 << 20] {
+        let value = vec![0; bytes as usize];
+        let record =
+            NewRecord { producer_id: 0.into(), producer_seq: 0.into(), key: b"", has_headers: false, body: &value };
+        let sizes = RecordSizes::of_value(bytes);
+        small_and_large.add_route(&NewRoute::new("events", &[b"key"], record, sizes)).unwrap();
+    }
+    for request in [Request::Publish(routes(1..2, 1 << 20)), commit(&[], small_and_large.take())] {
+        assert_eq!(send(&mut rig, request).err(), Some(ErrorCode::TooLarge));
+    }
+
+    send(&mut rig, Request::Publish(routes(1..2, 1))).unwrap();
+    assert_eq!(stored(&rig, topics[0]), 1, "a refusal leaves no charge behind");
+}
+
+#[test]
 fn p3_commit_can_be_repeated_after_a_restart() {
     for (run, messages) in [(Some(routes(2..4, 1)), 3), (None, 1)] {
         let (mut rig, held) = leased();
