@@ -74,6 +74,9 @@ pub struct DeadLetterInfo {
     pub error: String,
     /// Its state in the dead-letter topic: as in a trace, but `settled` for every settled one.
     pub standing: String,
+    /// Why it has not gone to its topic's dead-letter exchange; omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_forwarded: Option<String>,
 }
 
 /// The message that a dead letter was copied from.

@@ -18,6 +18,7 @@ use crate::api::views::{dead_letters, exchanges, links, stats};
 use crate::base::Freshness;
 use crate::cluster::peers::quorum_state;
 use crate::consume::Consumers;
+use crate::dead_letters::staying;
 use crate::engine::Engine;
 use crate::read::recent::Stored;
 use crate::schedules::publisher::Publisher;
@@ -170,7 +171,9 @@ fn messages_response(state: &State, reading: &PendingRead, messages: Vec<PeekedM
     let name = reading.name.clone();
     match reading.kind {
         ResponseKind::DeadLetters => {
-            QueryResponse::DeadLetters(dead_letters::view(state, reading.topic, name, messages))
+            let mut view = dead_letters::view(state, reading.topic, name, messages);
+            staying::explain(state, reading.topic, &mut view.dead_letters);
+            QueryResponse::DeadLetters(view)
         }
         ResponseKind::Messages | ResponseKind::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
     }

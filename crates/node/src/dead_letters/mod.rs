@@ -7,3 +7,4 @@ pub(crate) mod moves;
 mod page;
 pub(crate) mod redrives;
 mod run;
+pub(crate) mod staying;

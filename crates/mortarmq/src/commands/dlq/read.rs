@@ -1,11 +1,13 @@
 //! Reads dead letters through the admin API; shared by `dlq list` and `dlq peek`.
 
+use std::collections::BTreeMap;
+
 use mortarmq_admin_api::{DeadLetter, DeadLetterPage};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::commands::peek::partitions;
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs};
+use crate::output::{Cell, RowArgs, grouped, note};
 
 /// Arguments of `dlq list` and `dlq peek`.
 #[derive(Debug, clap::Args)]
@@ -34,6 +36,7 @@ impl DeadLetterArgs {
     /// Calls `take` for every unsettled dead letter, partition by partition.
     pub(super) fn each(&self, mut take: impl FnMut(&DeadLetter) -> Result<(), Failure>) -> Result<(), Failure> {
         let admin = Admin::new(&self.admin)?;
+        let mut staying = BTreeMap::<String, u64>::new();
         for partition in partitions(&admin, &self.topic, self.partition)? {
             let number = partition.to_string();
             let mut next = self.from.max(1);
@@ -46,10 +49,16 @@ impl DeadLetterArgs {
                 next = last.message.sequence.saturating_add(1);
                 for letter in found.dead_letters.iter().filter(|letter| letter.info.standing != SETTLED) {
                     take(letter)?;
+                    if let Some(reason) = &letter.info.not_forwarded {
+                        *staying.entry(reason.clone()).or_default() += 1;
+                    }
                 }
             }
         }
 
+        for (reason, count) in staying {
+            note(format_args!("{} not forwarded: {reason}", grouped(count)));
+        }
         super::policy::note_target(&admin, &self.topic);
         Ok(())
     }

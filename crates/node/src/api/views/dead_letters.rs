@@ -46,6 +46,7 @@ fn dead_letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
             status => status,
         }
         .to_owned(),
+        not_forwarded: None,
     };
     DeadLetterView { info, message }
 }

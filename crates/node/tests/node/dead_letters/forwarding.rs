@@ -212,6 +212,24 @@ fn p4_undeliverable_dead_letters_stay() {
 }
 
 #[test]
+fn dead_letter_says_why_it_stays() {
+    let mut queues = Queues::new();
+    queues.declare("tiny", json!({"max_message_bytes": 1}));
+
+    for (source, key, reason) in [("a", "absent", "no route"), ("b", "b", "a cycle"), ("c", "tiny", "\"tiny\" refused")]
+    {
+        queues.forward(source, key, json!({"max_ready": 0}));
+        queues.publish(source, 1000..1001);
+
+        let query =
+            Query::DeadLetters { topic: source.to_owned(), partition: Partition::ZERO, from: Seq::FIRST, max: 9 };
+        let Ok(QueryResponse::DeadLetters(page)) = queues.rig.query(query).unwrap().result else { panic!("no page") };
+        let found = page.dead_letters[0].info.not_forwarded.as_deref().unwrap();
+        assert!(found.starts_with(reason), "{found}");
+    }
+}
+
+#[test]
 fn named_group_is_forwarded() {
     let mut queues = Queues::new();
     queues.declare("target", json!({}));

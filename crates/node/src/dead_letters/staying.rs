@@ -1,0 +1,42 @@
+//! Explains why the dead letters that the forwarder has passed are still there.
+
+use mortarmq_calls::{DeadLetterView, PeekedMessage};
+use mortarmq_shard::exchange::MATCH_STEPS_MAX;
+use mortarmq_shard::{ExchangeError, Refusal, State, Topic};
+use mortarmq_types::{Partition, TopicIncarnation, WallTime};
+
+use super::hop;
+
+/// Adds the reasons to a page of a dead-letter topic, as far as the matching steps of one command allow.
+pub(crate) fn explain(state: &State, topic: TopicIncarnation, page: &mut [DeadLetterView]) {
+    let Some(source) = state.source_of(topic) else { return };
+
+    let mut steps = MATCH_STEPS_MAX;
+    for DeadLetterView { info, message } in page {
+        let forwarder = state.forwarding.get(&(topic, Partition::new(message.partition)));
+        if info.standing != "settled" && forwarder.is_none_or(|next| message.sequence < next.get()) {
+            info.not_forwarded = why_staying(state, source, message, &mut steps);
+        }
+    }
+}
+
+fn why_staying(state: &State, source: &Topic, message: &PeekedMessage, steps: &mut u32) -> Option<String> {
+    let exchange = source.settings.dead_letter_exchange()?;
+    let Some(hop) = hop::build(state, source, Partition::new(message.partition), &message.record, WallTime::ZERO)
+    else {
+        return Some("it has no space for the headers that forwarding adds".to_owned());
+    };
+
+    let targets = match state.route_targets(&hop.route, steps) {
+        Ok(targets) => targets,
+        Err(refusal @ Refusal::Exchange(ExchangeError::Unknown { .. })) => return Some(refusal.to_string()),
+        Err(_) => return None,
+    };
+    let mut names = targets.iter().map(|id| &state.topics[id].name);
+    Some(match (names.clone().next(), names.find(|name| !hop.skipped.contains(name))) {
+        (None, _) if exchange.is_empty() => "no route: no topic has the name of its routing key".to_owned(),
+        (None, _) => format!("no route: no binding of the exchange {exchange:?} matches it"),
+        (Some(name), None) => format!("a cycle: it has died in {name:?} since it was last rejected"),
+        (_, Some(name)) => format!("{name:?} refused it or had no space, or was not its target at the time"),
+    })
+}
