@@ -40,7 +40,8 @@ A consumer's protocol changes no setting. The presets differ only here:
 
 const EXCEPTIONS: &str = "
 - If a `simple` topic was created without naming a preset, its groups other than `default` have the `standard` order and backoff. This
-  does not hold for a group that was created before release 0.4.0, or where SQS has set these keys.
+  does not hold for a group that was created before release 0.4.0.
+  A queue of SQS sets these keys itself if the cluster has a default for one of them.
 - With `simple` or `amqp`, setting one backoff key gives the other its `standard` value, and a cluster default for `max_attempts` brings the
   `standard` backoff with it.
 - With `amqp`, the cluster default for the number of partitions does not apply.

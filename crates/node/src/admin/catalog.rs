@@ -32,7 +32,10 @@ pub(crate) fn catalog_change(base: &Base, change: CatalogChange) -> Result<(Comm
             profile,
             is_routed: _,
         } => {
-            let settings = new_topic_settings(settings, profile.as_deref())?;
+            let mut settings = new_topic_settings(settings, profile.as_deref())?;
+            if profile.is_some() {
+                base.state().defaults().omit_overrides(&mut settings);
+            }
             base.check_preset(&settings)?;
             let queue = options::change(&queue, Scope::Group)?;
             (

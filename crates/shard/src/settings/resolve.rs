@@ -55,6 +55,15 @@ impl Defaults {
         settings
     }
 
+    /// Removes the order and backoff that SQS gives a new queue only to override cluster defaults, if there are none. Its group `default`
+    /// has the same values without them, and its named groups get their own.
+    pub fn omit_overrides(&self, patch: &mut SettingsPatch) {
+        let has_default = [Setting::Order, BASE, MAX].into_iter().any(|setting| self.explicit(setting).is_some());
+        if self.apply_version >= 4 && !has_default && patch.get(Setting::Preset).is_none() {
+            patch.values.retain(|entry| !matches!(entry, (Setting::Order | BASE, 0)));
+        }
+    }
+
     /// The settings of a topic after a change.
     #[must_use]
     pub fn changed_topic(&self, topic: &TopicSettings, patch: &SettingsPatch) -> TopicSettings {
@@ -223,6 +232,11 @@ mod tests {
         assert_eq!(values(&upgraded, patch(Setting::Preset, Preset::Simple as u64), "billing"), [0, 0, 0]);
         assert_eq!(values(&upgraded, SettingsPatch::default(), "default"), [0, 0, 0]);
         assert_eq!(values(&CURRENT, SettingsPatch::default(), "billing"), [0, 0, 0]);
+
+        let mut of_sqs = SettingsPatch::of(vec![(Setting::RetryBackoffBaseMs, 0), (Setting::Order, 0)]);
+        upgraded.omit_overrides(&mut of_sqs);
+        assert_eq!(values(&upgraded, of_sqs.clone(), "billing"), [1, 1000, 0]);
+        assert_eq!(values(&upgraded, of_sqs, "default"), [0, 0, 0]);
     }
 
     #[test]
