@@ -84,9 +84,9 @@ def test_oversized_message_blocks_neither_forwarder_nor_link(node, confirming, n
     for size in (2000, 1):
         confirming.basic_publish("", source, bytes(size))
 
-    assert len(get(confirming, small)[2]) == 1
-    assert [len(get(confirming, name)[2]) for _ in range(2)] == [2000, 1]
-    assert node.balance(f"$dlq.{source}") == {"produced": 2, "dropped": 1, "depth": 1}
+    for target in (small, name):
+        assert [len(get(confirming, target)[2]) for _ in range(2)] == [2000, 1]
+    assert node.balance(f"$dlq.{source}") == {"produced": 2, "dropped": 2}
 
 
 def test_target_without_any_room_does_not_block_the_forwarder(confirming, queue, name):

@@ -137,7 +137,7 @@ def test_a_schema_refuses_in_order(node, channel, confirming, name, padding):
 
 @pytest.mark.usefixtures("node")
 def test_only_a_headers_exchange_needs_all_headers_to_fit(confirming):
-    properties = BasicProperties(headers={f"h{number}": number for number in range(100)})
+    properties = BasicProperties(headers={f"h{number}": number for number in range(249)})
     confirming.basic_publish("amq.direct", "", b"", properties)
 
     with refused(406, "headers exchange"):

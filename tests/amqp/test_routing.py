@@ -52,6 +52,31 @@ def test_headers(confirming, queue, arguments, matched):
     assert b"".join(drain(confirming, queue)) == matched
 
 
+def test_every_header_is_matched_behind_another_exchange(confirming, queue):
+    entry = f"{queue}.entry"
+    confirming.exchange_declare(entry, "fanout")
+    confirming.exchange_declare(queue, "headers")
+    confirming.exchange_bind(queue, entry)
+    confirming.queue_bind(queue, queue, arguments={"the-longest-name": 7})
+
+    for value in (7, 8):
+        headers = {str(number): "" for number in range(200)} | {"the-longest-name": value}
+        confirming.basic_publish(entry, "", str(value), BasicProperties(headers=headers))
+    assert drain(confirming, queue) == [b"7"]
+
+
+def test_bindings_with_other_arguments_are_separate(confirming, queue):
+    confirming.exchange_declare(queue, "fanout")
+    variants = [{"team": "a"}, None, {"team": "b"}]
+    for arguments in variants:
+        confirming.queue_bind(queue, queue, arguments=arguments)
+
+    for number, arguments in enumerate(variants):
+        confirming.queue_unbind(queue, queue, queue, arguments)
+        confirming.basic_publish(queue, "", str(number))
+    assert drain(confirming, queue) == [b"0", b"1"]
+
+
 def test_a_cycle_of_exchanges_stores_one_copy(confirming, queue):
     first, second = f"{queue}.1", f"{queue}.2"
     for exchange in (first, second):

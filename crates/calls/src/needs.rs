@@ -137,8 +137,11 @@ impl Needs {
     fn of_exchange(command: &ExchangeCommand) -> Self {
         match command {
             ExchangeCommand::Create(definition) => Self::exchange(&definition.name),
-            ExchangeCommand::Delete { name, .. } | ExchangeCommand::Unbind { source: name, .. } => Self::exchange(name),
-            ExchangeCommand::Bind { source, binding, .. } => {
+            ExchangeCommand::Delete { name, .. }
+            | ExchangeCommand::Unbind { source: name, .. }
+            | ExchangeCommand::Variant { source: name, is_bound: false, .. } => Self::exchange(name),
+            ExchangeCommand::Bind { source, binding, .. }
+            | ExchangeCommand::Variant { source, binding, is_bound: true, .. } => {
                 Self::exchange(source).with(Some(match &binding.destination {
                     Destination::Topic(name) => Key::Name(name.clone()),
                     Destination::Exchange(name) => Key::Exchange(name.clone()),

@@ -63,6 +63,12 @@ impl Queue {
         }
     }
 
+    /// Whether the cluster follows the rules of this release.
+    #[must_use]
+    pub fn is_fully_upgraded(&self) -> bool {
+        self.backend.is_fully_upgraded()
+    }
+
     /// The configured tokens and users.
     #[must_use]
     pub const fn access(&self) -> &Access {

@@ -23,7 +23,7 @@ impl Queue {
     /// If the operating system provides no randomness.
     pub fn new_reply_address(&self) -> Result<String, Failure> {
         // A node of release 0.3.0 would not find a queue under its digest, and would drop the replies.
-        let tag = if self.backend.is_fully_upgraded() { "secret-" } else { "" };
+        let tag = if self.is_fully_upgraded() { "secret-" } else { "" };
         Ok(format!("{REPLY_QUEUE_PREFIX}{tag}{:016x}{:016x}", random_id()?, random_id()?))
     }
 

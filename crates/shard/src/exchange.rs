@@ -12,7 +12,7 @@ mod matching;
 mod table;
 pub(crate) mod traffic;
 
-pub use binding::{Binding, Destination, HeaderMatch, MatchMode};
+pub use binding::{Binding, Destination, HeaderMatch, MatchMode, header_digest};
 pub use definition::{ExchangeDefinition, ExchangeId, ExchangeSettings, ExchangeType};
 pub use error::ExchangeError;
 pub(crate) use error::check_length;
@@ -27,8 +27,8 @@ pub const EXCHANGE_HEADER: &str = "mortarmq-exchange";
 /// The header that holds a message's first routing key.
 pub const ROUTING_KEY_HEADER: &str = "mortarmq-routing-key";
 
-/// The header that names, as a JSON list, the message's headers whose values are too long for its record. A binding that asks
-/// only for their presence finds them here, from apply version 4 on.
+/// The header that stands for the message's headers that do not fit into its record. It holds a [`header_digest`] of each, in which
+/// bindings find them from apply version 4 on.
 pub const OMITTED_HEADER: &str = "mortarmq-omitted-headers";
 
 /// The most exchanges in a shard.
@@ -41,6 +41,8 @@ pub const TABLE_BYTES_MAX: usize = 32 << 20;
 pub const KEY_BYTES_MAX: usize = 255;
 /// The most routing keys of one message.
 pub const ROUTING_KEYS_MAX: usize = 64;
+/// The most [variants](Exchange::variants) of a binding.
+pub const VARIANTS_MAX: usize = 32;
 /// The most matching steps of one command, which bounds how long it holds the event loop.
 pub const MATCH_STEPS_MAX: u32 = 65_536;
 /// The most matching steps that bindings may add up to for one routing key, from apply version 4 on.

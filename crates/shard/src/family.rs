@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use mortarmq_types::TopicIncarnation;
 
-use crate::placement::key_of;
+use crate::names::source_name;
 use crate::state::{State, Topic};
 
 pub use moves::{IMAGE_BYTES_MAX, Image, MOVES_MAX, Move, MoveError};
@@ -88,7 +88,7 @@ impl State {
     pub fn entity_of(&self, key: &Key) -> Option<Entity> {
         match key {
             Key::Id(id) => self.topics.contains_key(id).then_some(Entity::Topic(*id)),
-            Key::Name(name) => self.names.get(&key_of(name)).copied().map(Entity::Topic),
+            Key::Name(name) => self.topic_like(source_name(name).unwrap_or(name)).map(Entity::Topic),
             Key::Exchange(name) => self.catalog.exchanges.get(name).map(|_| Entity::Exchange(name.as_str().into())),
         }
     }

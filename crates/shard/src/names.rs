@@ -82,6 +82,24 @@ fn check(name: &str, punctuation: &'static str) -> Result<(), NameError> {
     Ok(())
 }
 
+/// The key under which a topic's name is unique. It ignores case, except in the vhost, so that no tenant can take another's names.
+///
+/// Keys sort as the lower-case names do, and a key is its own key: the places of the vhost's capitals follow the name.
+#[must_use]
+pub fn name_key(name: &str) -> String {
+    let mut key = name.to_ascii_lowercase();
+    for (place, _) in prefix_of(source_name(name).unwrap_or(name)).match_indices(|it: char| it.is_ascii_uppercase()) {
+        key.extend([" ", &place.to_string()]);
+    }
+    key
+}
+
+/// The lower-case name in a [key](name_key).
+#[must_use]
+pub fn lower_case_name(key: &str) -> &str {
+    key.split_once(' ').map_or(key, |(name, _)| name)
+}
+
 /// The name of a topic's dead-letter topic.
 #[must_use]
 pub fn dead_letter_name(topic: &str) -> String {

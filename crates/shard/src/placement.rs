@@ -22,7 +22,7 @@ pub use moves::{Decision, MoveRow, MoveTarget, NewMove, REASON_BYTES_MAX};
 
 use self::plan::Plan;
 use crate::family::Key;
-use crate::names::source_name;
+use crate::names::{name_key, source_name};
 
 /// The shards and their topics. The maps are persistent, because other threads and snapshots share the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -136,7 +136,7 @@ impl Placement {
         &self.shards
     }
 
-    /// The row of a topic, or of the source of a dead-letter topic. Case does not matter.
+    /// The row of a topic, or of the source of a dead-letter topic. Case matters only in its vhost.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&TopicRow> {
         self.topics.get(&key_of(name))
@@ -283,7 +283,7 @@ impl ShardRow {
 /// The name under which a topic and its dead-letter topic are placed.
 #[must_use]
 pub fn key_of(name: &str) -> String {
-    source_name(name).unwrap_or(name).to_ascii_lowercase()
+    name_key(source_name(name).unwrap_or(name))
 }
 
 /// The most shards of a cluster.

@@ -18,8 +18,9 @@ pub(crate) mod delays;
 pub mod holds;
 pub(crate) mod unfinished;
 
-use crate::names::source_name;
-use crate::settings::{Defaults, Setting, Source, TopicSettings, UNSET};
+use crate::dead_letter::DEAD_LETTER_GROUP;
+use crate::names::{name_key, source_name};
+use crate::settings::{Defaults, Preset, Setting, Source, TopicSettings, UNSET};
 use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, Path, State, Topic};
 use delays::{DueTimes, has_expired_in_delay};
@@ -64,6 +65,8 @@ pub struct Kept {
     pub(crate) abandoned_below: Seq,
     /// The topic's last working group had settled the messages below this sequence when it was deleted.
     pub(crate) finished_below: Seq,
+    /// From this sequence on, the forwarder has left only dead letters that were evicted for overflow; 0 if that is not known.
+    pub(crate) evicted_from: Seq,
     /// The newest messages, if they all have a TTL.
     pub(crate) ttl_run: Option<TtlRun>,
     /// Whether a dead letter was ever stored here, from apply version 3 on.
@@ -103,6 +106,7 @@ impl Default for Kept {
             due_times: DueTimes::default(),
             abandoned_below: Seq::ZERO,
             finished_below: Seq::ZERO,
+            evicted_from: Seq::ZERO,
             ttl_run: None,
             has_dead_letters: false,
         }
@@ -239,7 +243,7 @@ impl State {
 
     /// The topic whose retention settings apply to this one.
     fn retention_source<'a>(&'a self, topic: &'a Topic) -> &'a Topic {
-        let source = source_name(&topic.name).and_then(|name| self.names.get(&name.to_ascii_lowercase()));
+        let source = source_name(&topic.name).and_then(|name| self.names.get(&name_key(name)));
         source.map_or(topic, |source| &self.topics[source])
     }
 
@@ -276,7 +280,8 @@ impl State {
         let now = self.now_at(found, time);
 
         let beyond = self.age_target(found, number, now).max(retention.beyond_bytes(state));
-        let settled = (!retention.keep_settled).then(|| self.settled_target(found, number, now, pace)).flatten();
+        let settled = || self.settled_target(found, number, now, pace).max(self.evicted_target(found, number));
+        let settled = (!retention.keep_settled).then(settled).flatten();
         let uncopied = self.links_from(found).map(|link| link.partitions[number].position);
         let uncopied = uncopied.chain(self.forwarding.get(&(topic, partition)).copied());
         beyond.max(settled).map(|below| uncopied.fold(below, Seq::min)).filter(|below| *below > state.kept.first_seq)
@@ -328,6 +333,28 @@ impl State {
         Some(self.unfinished(topic, number, now).iter().map(|(_, stop)| stop.seq()).fold(below, Seq::min))
     }
 
+    /// The sequence below which evicted dead letters exceed [`EVICTED_BYTES_MAX`], if no other kind stays and nobody consumes them.
+    /// Their source's limit says to drop them, and only an exchange without a target has kept them.
+    fn evicted_target(&self, topic: &Topic, number: usize) -> Option<Seq> {
+        let stored = &topic.partitions[number];
+        if stored.kept.evicted_from == Seq::ZERO || topic.has_read_group {
+            return None;
+        }
+
+        // Only the preset `amqp` drops dead letters by default, and a retention that the user has set takes its place.
+        let is_preset = self.topic_setting_source(topic, Setting::RetentionMs) == Source::Preset;
+        if self.retention_source(topic).settings.preset() != Preset::Amqp
+            || !is_preset
+            || self.retention(topic).bytes != 0
+        {
+            return None;
+        }
+
+        let own = &self.paths[topic.paths.get(DEAD_LETTER_GROUP)?].partitions[number];
+        let below = stored.kept.marks.beyond_bytes(stored.bytes, EVICTED_BYTES_MAX);
+        below.filter(|_| stored.settled_below(own) >= stored.kept.evicted_from)
+    }
+
     /// The last mark below which every group has settled everything, or the end of a fully settled partition. A topic
     /// without groups has settled nothing.
     fn settled_target(&self, topic: &Topic, number: usize, now: Now, pace: TrimPace) -> Option<Seq> {
@@ -360,6 +387,8 @@ pub(crate) const fn marked_time(now: TopicTime, delay_ms: u64, apply_version: u3
 
 /// The most messages that one search passes over, which bounds the work of a `Trim`.
 const SCAN_MAX: usize = 256;
+/// The newest bytes of evicted dead letters that a partition keeps for a redrive.
+const EVICTED_BYTES_MAX: u64 = 16 << 20;
 /// The approximate number of marks per segment.
 const MARKS_PER_SEGMENT: u64 = 4;
 /// The approximate number of marks per retention limit. At most one interval is kept longer than necessary.

@@ -58,6 +58,7 @@ use crate::family::Move;
 use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::move_task::MoveTasks;
+use crate::names::name_key;
 use crate::placement::{AppliedPlacement, Placement};
 use crate::recurring::RecurringMessages;
 use crate::state::links::Links;
@@ -293,7 +294,7 @@ impl Loading {
         if self.partitions_total > PARTITIONS_MAX + self.head.priorities_max() {
             return Err(body.wrong("partitions", u64::from(partitions)));
         }
-        if self.names.insert(found.name.to_ascii_lowercase(), id).is_some() {
+        if self.names.insert(name_key(&found.name), id).is_some() {
             return Err(body.wrong("name", id.get()));
         }
         let has_flags = self.head.layout_version() >= 4;

@@ -49,8 +49,8 @@ pub struct FoundQueue {
 /// An exchange that exists.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FoundExchange {
-    /// Whether it routes by headers.
-    pub matches_headers: bool,
+    /// If it routes by headers, how many it can match beyond those that fit into a record.
+    pub omitted_headers_max: Option<usize>,
 }
 
 /// An exclusive queue that does not exist yet.

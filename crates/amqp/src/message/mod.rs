@@ -14,6 +14,7 @@ mod text;
 pub use deliver::{Delivered, Source};
 pub use mortarmq_service::contents::{Contents, PROPERTIES_HEADER};
 pub use properties::Properties;
+pub(crate) use publish::DIGESTS_MAX;
 pub use publish::{Encoded, Publish};
 pub use text::{json_text, value_text};
 

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::{BufMut, BytesMut};
 use mortarmq_service::contents::{PROPERTIES_HEADER, PROPERTY_BYTES_HEADER, RESERVED_PREFIX};
 use mortarmq_shard::deaths::{BCC_HEADER, CC_HEADER, PRIORITY_HEADER};
-use mortarmq_shard::exchange::{EXCHANGE_HEADER, KEY_BYTES_MAX, OMITTED_HEADER, ROUTING_KEY_HEADER, ROUTING_KEYS_MAX};
+use mortarmq_shard::exchange::{EXCHANGE_HEADER, OMITTED_HEADER, ROUTING_KEY_HEADER, ROUTING_KEYS_MAX, header_digest};
 use mortarmq_wire::frame::{MAX_HEADERS_LEN, MAX_VALUE_LEN};
 
 use super::MessageError;
@@ -38,8 +38,8 @@ pub struct Encoded<'a> {
     pub ttl_ms: u64,
     /// The further routing keys from `CC` and then `BCC`, without duplicates.
     pub more_keys: Vec<&'a str>,
-    /// Whether the record has every header that a binding could match.
-    pub headers_fit: bool,
+    /// The number of text headers that do not fit into the record.
+    pub omitted_headers: usize,
 }
 
 impl<'a> Publish<'a> {
@@ -82,10 +82,10 @@ impl<'a> Publish<'a> {
         } else {
             record.put(PROPERTY_BYTES_HEADER, Value::String(prefix.len().to_string().as_bytes()));
         }
-        let headers_fit = record.put_text_headers(&fields);
+        let omitted_headers = record.put_text_headers(&fields);
         record.finish(prefix, self.body)?;
 
-        Ok(Encoded { priority, ttl_ms, more_keys, headers_fit })
+        Ok(Encoded { priority, ttl_ms, more_keys, omitted_headers })
     }
 
     fn add_keys(&self, header: &str, keys: &mut Vec<&'a str>) -> Result<(), MessageError> {
@@ -156,34 +156,28 @@ impl<'a> RecordWriter<'a> {
         }
     }
 
-    /// Writes all text headers, or else the delay and the shortest ones. Returns whether bindings can match the message in full.
-    fn put_text_headers(&mut self, fields: &Fields<'_>) -> bool {
+    /// Writes all text headers, or else the delay, the shortest ones and digests of the others. Returns the number
+    /// of those others.
+    fn put_text_headers(&mut self, fields: &Fields<'_>) -> usize {
         let before = self.mark();
         if self.put_while_fitting(text_headers(fields)) {
-            return true;
+            return 0;
         }
         self.rewind(before);
 
-        let text_bytes = |value| {
+        let text = |value| {
             let mut text = BytesMut::new();
             put_text(&mut text, value);
-            text.len()
+            text
         };
-        let mut headers: Vec<_> = text_headers(fields).map(|(name, value)| (name, value, text_bytes(value))).collect();
-        headers.sort_by_key(|(name, _, bytes)| {
-            (*name != DELAY_HEADER.as_bytes(), *bytes > KEY_BYTES_MAX, name.len() + bytes)
-        });
+        let mut headers: Vec<_> = text_headers(fields).map(|(name, value)| (name, value, text(value))).collect();
+        headers.sort_by_key(|(name, _, text)| (*name != DELAY_HEADER.as_bytes(), name.len() + text.len()));
         self.put_while_fitting(headers.iter().map(|(name, value, _)| (*name, *value)));
 
-        // No binding has a value that long, so it can ask only whether such a header is present.
         let omitted = &headers[self.headers - before.headers..];
-        let names: Vec<_> = omitted.iter().filter_map(|(name, ..)| str::from_utf8(name).ok()).collect();
-        let is_unmatchable = omitted.iter().all(|(.., bytes)| *bytes > KEY_BYTES_MAX);
-        let can_list = is_unmatchable && names.iter().map(|name| name.len()).sum::<usize>() <= OMITTED_BYTES_MAX;
-        if can_list {
-            self.put_keys(OMITTED_HEADER, &names);
-        }
-        can_list
+        let digests = omitted.iter().take(DIGESTS_MAX).flat_map(|(name, _, text)| header_digest(name, text));
+        self.put(OMITTED_HEADER, Value::Bytes(&digests.collect::<Vec<_>>()));
+        omitted.len()
     }
 
     fn put_while_fitting<'v>(&mut self, headers: impl Iterator<Item = (&'v [u8], Value<'v>)>) -> bool {
@@ -263,7 +257,8 @@ fn scalars(table: Table<'_>) -> impl Iterator<Item = (&[u8], Value<'_>)> {
 const PROPERTY_BYTES_MAX: usize = 4 << 10;
 const TEXT_BYTES_MAX: usize = 4 << 10;
 const TEXT_HEADERS_MAX: usize = 48;
-const OMITTED_BYTES_MAX: usize = 512;
+/// The most headers of which a record keeps digests.
+pub(crate) const DIGESTS_MAX: usize = 200;
 
 /// Ten years, as in RabbitMQ.
 const EXPIRATION_MAX_MS: u64 = 315_360_000_000;

@@ -114,7 +114,7 @@ fn every_property_and_type_arrives_unchanged() {
     let bytes = [b"\xff\xfc\x01t\x01e".as_slice(), &length, EVERY_TYPE, rest].concat();
     let (encoded, delivery) = publish(&bytes).unwrap();
 
-    assert_eq!(encoded, Encoded { priority: 7, ttl_ms: 1, more_keys: vec![], headers_fit: true });
+    assert_eq!(encoded, Encoded { priority: 7, ttl_ms: 1, more_keys: vec![], omitted_headers: 0 });
     assert_eq!(Properties::parse(&bytes).unwrap().user_id(), Some(b"me".as_slice()));
     assert_eq!(
         Delivered::new(&delivery, SOURCE),
@@ -227,7 +227,7 @@ fn large_properties_precede_the_body() {
     let (encoded, delivery) = publish(&bytes).unwrap();
     let delivered = Delivered::new(&delivery, SOURCE);
 
-    assert!(encoded.headers_fit, "no binding can match so long a value");
+    assert_eq!(encoded.omitted_headers, 1);
     assert_eq!((&*delivered.properties, delivered.body), (&*bytes, b"body".as_slice()));
     assert_eq!(Contents::of(&delivery.record).value, b"body");
     assert_eq!(text_headers(&delivery), ["small=1"]);
@@ -243,7 +243,7 @@ fn shortest_headers_are_kept() {
         let bytes = properties(&[], &headers);
         let (encoded, delivery) = publish(&bytes).unwrap();
 
-        assert_eq!(encoded.headers_fit, count == 48);
+        assert_eq!(encoded.omitted_headers, count - 48);
         assert_eq!(text_headers(&delivery).iter().map(|pair| pair.len() - 1).max(), Some(48));
     }
 }

@@ -48,8 +48,8 @@ impl Topology {
         let binding = self.binding(source, destination, key, arguments).await?;
         self.check_destination(destination).await?;
 
-        let source = self.config.vhost.qualify(source);
-        self.retry(|| self.queue.bind(&self.caller, &source, binding.clone())).await?;
+        let (source, arguments) = (self.config.vhost.qualify(source), as_text(arguments));
+        self.retry(|| self.queue.bind(&self.caller, &source, binding.clone(), Some(&arguments))).await?;
         Ok(())
     }
 
@@ -69,8 +69,8 @@ impl Topology {
             self.queue_status(name).await?;
         }
 
-        let source = self.config.vhost.qualify(source);
-        self.if_present(|| self.queue.unbind(&self.caller, &source, binding.clone())).await?;
+        let (source, arguments) = (self.config.vhost.qualify(source), as_text(arguments));
+        self.if_present(|| self.queue.unbind(&self.caller, &source, binding.clone(), Some(&arguments))).await?;
         Ok(())
     }
 
@@ -104,6 +104,11 @@ impl Topology {
             Destination::Exchange(_) => Ok(()),
         }
     }
+}
+
+/// A table is sorted by name, so equal arguments give equal texts.
+fn as_text(arguments: &FieldTable) -> String {
+    serde_json::Value::Object(Arguments::from(arguments).0).to_string()
 }
 
 const MATCH: &str = "x-match";

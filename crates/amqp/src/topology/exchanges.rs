@@ -105,7 +105,10 @@ impl Topology {
             let exchange = self.config.vhost.describe("exchange", name);
             return Err(Exception::access_refused(format_args!("cannot publish to internal {exchange}")));
         }
-        Ok(FoundExchange { matches_headers: exchange.kind == ExchangeType::Headers })
+
+        // Nodes of 0.3.0 know no digests.
+        let most = if self.queue.is_fully_upgraded() { crate::message::DIGESTS_MAX } else { 0 };
+        Ok(FoundExchange { omitted_headers_max: (exchange.kind == ExchangeType::Headers).then_some(most) })
     }
 
     pub(super) async fn existing_exchange(&self, name: &str) -> Result<ExchangeRequest, Exception> {

@@ -69,7 +69,7 @@ pub(crate) async fn bind(
     Segments(name): Segments<String>,
     JsonBody(binding): JsonBody<Binding>,
 ) -> RouteResult {
-    let (position, ()) = node.queue().bind(&node.caller, &name, binding).await?;
+    let (position, ()) = node.queue().bind(&node.caller, &name, binding, None).await?;
     Ok(with_position(StatusCode::NO_CONTENT.into_response(), position))
 }
 
@@ -82,7 +82,7 @@ pub(crate) async fn unbind(
     Segments(name): Segments<String>,
     JsonBody(binding): JsonBody<Binding>,
 ) -> RouteResult {
-    let (position, ()) = node.queue().unbind(&node.caller, &name, binding).await?;
+    let (position, ()) = node.queue().unbind(&node.caller, &name, binding, None).await?;
     Ok(with_position(StatusCode::NO_CONTENT.into_response(), position))
 }
 

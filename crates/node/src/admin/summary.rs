@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{StalledGroup, SummaryView, TopicOrder, TopicRow, TopicTotals};
 use mortarmq_calls::TopicSelection;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
-use mortarmq_shard::names::{is_reserved, source_name};
+use mortarmq_shard::names::{is_reserved, lower_case_name, source_name};
 use mortarmq_shard::{State, Topic};
 use mortarmq_types::Cause;
 
@@ -25,7 +25,7 @@ pub(crate) fn view(engine: &Engine, consumers: &Consumers, selection: &TopicSele
     let mut rows = Vec::new();
     for (name, id) in &state.names {
         let is_visible = selection.visible.as_ref().is_none_or(|visible| visible.contains(id));
-        if is_reserved(name) || !is_visible || !name.contains(&search) {
+        if is_reserved(name) || !is_visible || !lower_case_name(name).contains(&search) {
             continue;
         }
         let topic = &*state.topics[id];

@@ -216,9 +216,13 @@ fn check(engine: &mut Engine, id: TopicIncarnation, time: ClusterTime) -> Vec<Wo
     }
 
     if topic.awaits_queue(state.defaults().apply_version) {
-        // A consumer that comes before the first message makes a group `default` unnecessary.
-        let is_empty = topic.partitions.iter().all(|stored| stored.last_seq == Seq::ZERO);
-        return vec![Work { steps: (topic.needs_queue() && !is_empty).into(), ..Work::retry(time) }];
+        // A consumer that comes in time makes a group `default` unnecessary.
+        let mut work = Work::retry(time);
+        match state.first_removal(topic) {
+            Some(at) if at > state.now_at(topic, time).cluster => work.check_by(topic.clock.cluster_time(at)),
+            found => work.steps = found.is_some().into(),
+        }
+        return vec![work];
     }
     evicted_groups(state, id).into_iter().map(|path| check_group(engine, path, time)).collect()
 }

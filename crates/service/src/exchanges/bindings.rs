@@ -10,21 +10,33 @@ use mortarmq_types::Position;
 use mortarmq_wire::ErrorCode;
 
 use super::{Page, unknown_exchange};
+use crate::access::digest_of;
 use crate::access::login::Caller;
 use crate::queue::Queue;
 
 impl Queue {
     /// Adds a binding, unless it exists. The caller needs `consume` on the source, and must be able to produce to the destination
-    /// or own it.
+    /// or own it. AMQP passes the arguments of its method, which select a [variant](Exchange::variants).
     ///
     /// # Errors
     /// `UNKNOWN_EXCHANGE` or `UNKNOWN_TOPIC` if an end is missing; `LINK_CONFLICT` if the topic cannot be bound.
-    pub async fn bind(&self, caller: &Caller, source: &str, binding: api::Binding) -> Result<(Position, ()), Failure> {
+    pub async fn bind(
+        &self,
+        caller: &Caller,
+        source: &str,
+        binding: api::Binding,
+        arguments: Option<&str>,
+    ) -> Result<(Position, ()), Failure> {
         let binding = parse(binding)?;
+        let variant = self.variant(arguments);
         let owner = self.authorize_binding(caller, source, &binding.destination).await?;
 
+        let is_bound = |exchange: &Exchange| match variant {
+            Some(variant) => exchange.variants(&binding).contains(&variant),
+            None => exchange.has_binding(&binding),
+        };
         let is_in_effect = |catalog: &Catalog| {
-            catalog.exchanges.get(source).is_some_and(|exchange| exchange.has_binding(&binding))
+            catalog.exchanges.get(source).is_some_and(is_bound)
                 && (owner.is_none() || owner.as_deref() == owner_of(catalog, &binding.destination))
         };
         // The first look spares a new binding the sync.
@@ -35,11 +47,15 @@ impl Queue {
             }
         }
 
-        let command = ExchangeCommand::Bind { source: source.to_owned(), binding, owner };
+        let source = source.to_owned();
+        let command = match variant {
+            Some(variant) => ExchangeCommand::Variant { source, binding, owner, variant, is_bound: true },
+            None => ExchangeCommand::Bind { source, binding, owner },
+        };
         Ok((self.change_exchange(caller, command).await?.0, ()))
     }
 
-    /// Removes a binding, if it exists. It needs the same rights as [`Self::bind`].
+    /// Removes a binding, or only the variant with these arguments, if it exists. It needs the same rights as [`Self::bind`].
     ///
     /// # Errors
     /// `UNKNOWN_EXCHANGE` if the source does not exist.
@@ -48,12 +64,22 @@ impl Queue {
         caller: &Caller,
         source: &str,
         binding: api::Binding,
+        arguments: Option<&str>,
     ) -> Result<(Position, ()), Failure> {
         let binding = parse(binding)?;
         let owner = self.authorize_binding(caller, source, &binding.destination).await?;
 
-        let command = ExchangeCommand::Unbind { source: source.to_owned(), binding, owner };
+        let source = source.to_owned();
+        let command = match self.variant(arguments) {
+            Some(variant) => ExchangeCommand::Variant { source, binding, owner, variant, is_bound: false },
+            None => ExchangeCommand::Unbind { source, binding, owner },
+        };
         Ok((self.change_exchange(caller, command).await?.0, ()))
+    }
+
+    fn variant(&self, arguments: Option<&str>) -> Option<u64> {
+        let digest = digest_of(arguments.filter(|_| self.is_fully_upgraded())?.as_bytes());
+        digest.first_chunk().copied().map(u64::from_be_bytes)
     }
 
     /// Lists the bindings that lead from an exchange. Any grant on it allows that.

@@ -202,11 +202,22 @@ impl Queue {
                 ("create exchange", &definition.name, json!(exchange_view(definition).definition()))
             }
             ExchangeCommand::Delete { name, .. } => ("delete exchange", name, json!({})),
-            ExchangeCommand::Bind { source, binding, .. } => ("bind", source, json!(bindings::view(binding))),
-            ExchangeCommand::Unbind { source, binding, .. } => ("unbind", source, json!(bindings::view(binding))),
+            ExchangeCommand::Bind { source, binding, .. }
+            | ExchangeCommand::Variant { source, binding, is_bound: true, .. } => {
+                ("bind", source, json!(bindings::view(binding)))
+            }
+            ExchangeCommand::Unbind { source, binding, .. }
+            | ExchangeCommand::Variant { source, binding, is_bound: false, .. } => {
+                ("unbind", source, json!(bindings::view(binding)))
+            }
         };
         let audit = Audit::new(&caller.rights, operation, name).with(&details);
-        let removes = matches!(command, ExchangeCommand::Delete { .. } | ExchangeCommand::Unbind { .. });
+        let removes = matches!(
+            command,
+            ExchangeCommand::Delete { .. }
+                | ExchangeCommand::Unbind { .. }
+                | ExchangeCommand::Variant { is_bound: false, .. }
+        );
 
         let operation = AdminOperation::Catalog(CatalogChange::Exchange(Box::new(command)));
         let result = self.run_operation(operation, None).await.and_then(|(position, response)| match response {

@@ -44,7 +44,7 @@ impl Queue {
             return Err(unknown_exchange(exchange));
         }
         // A leader of an earlier release could not decode the command.
-        if is_partial && !self.backend.is_fully_upgraded() {
+        if is_partial && !self.is_fully_upgraded() {
             return Err(failure(&Refusal::ApplyVersion { needed: 4, active: 3 }));
         }
         self.refuse_if_stopping()?;

@@ -22,7 +22,7 @@ pub(super) fn copy(
     let start = marked_time(now, delay_ms, apply_version);
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
     // At the shard's limit, no index entry is kept: it can be read again.
-    let wanted = has_room && !(topic.paths.is_empty() && topic.children.is_empty());
+    let wanted = has_room && topic.needs_index(apply_version);
     let found = topic.partition_mut(partition.index()).expect("the caller names a partition that exists");
     let seq = found.last_seq.next();
     found.last_seq = seq;

@@ -62,12 +62,11 @@ pub(super) fn check_unreserved(name: &str) -> Result<(), Refusal> {
 pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>, Refusal> {
     check_topic_name_at(state.defaults().apply_version, name).map_err(Refusal::Name)?;
 
-    let key = name.to_ascii_lowercase();
-    state.check_not_moving(|image| image.names.contains_key(&key))?;
+    state.check_not_moving(|image| image.topic_like(name).is_some())?;
 
-    let Some(incarnation) = state.names.get(&key) else { return Ok(None) };
-    let existing = &state.topics[incarnation].name;
-    if existing == name { Ok(Some(*incarnation)) } else { Err(Refusal::NameCase { existing: existing.clone() }) }
+    let Some(incarnation) = state.topic_like(name) else { return Ok(None) };
+    let existing = &state.topics[&incarnation].name;
+    if existing == name { Ok(Some(incarnation)) } else { Err(Refusal::NameCase { existing: existing.clone() }) }
 }
 
 /// Creates a topic that [`find`] did not find, if its settings and the partition limit allow it.

@@ -9,7 +9,7 @@
 use super::{append, create_group, create_topic};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
 use crate::effect::{CopyEffect, Effect, MessageLocation};
-use crate::names::dead_letter_name;
+use crate::names::{dead_letter_name, name_key};
 use crate::settings::{Preset, Setting, SettingsPatch};
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{State, Topic, topic_of};
@@ -50,9 +50,16 @@ pub(super) fn store(
     };
     let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
     let seq = append::copy(state, target, partition, fact, 0);
+    let is_evicted = reason == Death::Overflow && forwards_to.is_none() && state.defaults().apply_version >= 4;
     if state.defaults().apply_version >= 3 {
         let topic = topic_of(&mut state.topics, target).expect("appended to above");
-        topic.partition_mut(partition.index()).expect("appended to above").kept.has_dead_letters = true;
+        let kept = &mut topic.partition_mut(partition.index()).expect("appended to above").kept;
+        kept.has_dead_letters = true;
+        if !has_exchange {
+            kept.evicted_from = Seq::ZERO;
+        } else if is_evicted && kept.evicted_from == Seq::ZERO {
+            kept.evicted_from = seq;
+        }
     }
     if has_exchange && forwards_to.is_none() {
         state.forwarding.entry((target, partition)).or_insert(seq);
@@ -88,7 +95,7 @@ fn place(source: &Topic, target: &Topic, own: Partition, key: KeyHash) -> Partit
 fn topic_for(state: &mut State, source: TopicIncarnation) -> TopicIncarnation {
     let topic = &state.topics[&source];
     let name = dead_letter_name(&topic.name);
-    if let Some(found) = state.names.get(&name.to_ascii_lowercase()) {
+    if let Some(found) = state.names.get(&name_key(&name)) {
         return *found;
     }
     let partitions = topic.partitions.len();

@@ -1,7 +1,7 @@
 //! `Exchange`: creates or deletes an exchange, or adds or removes a binding.
 
 use crate::command::ExchangeCommand;
-use crate::exchange::{Binding, Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId};
+use crate::exchange::{Binding, Destination, Exchange, ExchangeDefinition, ExchangeError, ExchangeId, VARIANTS_MAX};
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::PlacementError;
 use crate::state::State;
@@ -41,6 +41,31 @@ pub(super) fn apply(state: &mut State, command: ExchangeCommand) -> Result<Outco
             }
             Ok(Outcome::Exchange { existed })
         }
+        ExchangeCommand::Variant { source, binding, owner, variant, is_bound } => {
+            let exchange = state.catalog.exchanges.find(&source)?;
+            let existed = exchange.has_binding(&binding);
+            let mut variants = exchange.variants(&binding).to_vec();
+            check_owner(state, &binding.destination, owner.as_deref())?;
+
+            variants.retain(|other| *other != variant);
+            if is_bound {
+                if variants.len() == VARIANTS_MAX {
+                    let what = "bindings that differ only in their arguments";
+                    return Err(Refusal::CatalogQuota { what, limit: VARIANTS_MAX });
+                }
+                if !existed {
+                    bind(state, &source, binding.clone())?;
+                }
+                variants.push(variant);
+            }
+
+            if !variants.is_empty() {
+                state.exchanges_mut().set_variants(&source, &binding, variants);
+            } else if existed {
+                state.unbind(&source, &binding);
+            }
+            Ok(Outcome::Exchange { existed })
+        }
     }
 }
 
@@ -69,8 +94,16 @@ fn create(state: &mut State, definition: ExchangeDefinition) -> Result<Outcome, 
         return Err(PlacementError::NoPermit.into());
     }
 
-    let exchange = Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into());
-    state.add_exchange(exchange)?;
+    let name = definition.name.clone();
+    state.add_exchange(Exchange::new(ExchangeId(state.commit_index), state.wall, definition.into()))?;
+
+    // It can join two exchanges, as the alternate of one that has the other as its own.
+    if state.defaults().apply_version >= 4
+        && let Err(error) = state.catalog.exchanges.check_cost(&name)
+    {
+        state.exchanges_mut().take(&name);
+        return Err(error.into());
+    }
     Ok(Outcome::Exchange { existed: false })
 }
 

@@ -1,6 +1,8 @@
 //! `Forward`: drops a dead letter as `redriven` and routes its new record. One command does both, and only at the forwarder's
 //! position, so each hop happens exactly once (P4).
 
+use std::ops::Range;
+
 use mortarmq_delivery::{DropReason, Refused};
 use mortarmq_types::{Seq, mutant};
 
@@ -9,9 +11,11 @@ use super::redrive::{DeadLetterPartition, book_of};
 use super::route::{self, Plan};
 use super::{deliver, drop_dead};
 use crate::command::{Forward, Hop};
+use crate::deaths::{DEATHS_HEADER, DeathReason, Deaths};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
-use crate::state::State;
+use crate::record::headers;
+use crate::state::{State, topic_of};
 
 pub(super) fn apply(state: &mut State, forward: Forward, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
     let Forward { topic, partition, range, hop } = forward;
@@ -19,6 +23,10 @@ pub(super) fn apply(state: &mut State, forward: Forward, effects: &mut Vec<Effec
     if range.is_empty() || state.forwarding.get(&(topic, partition)) != Some(&range.start) {
         return Ok(Outcome::Done);
     }
+
+    // The index entry of a dead letter has no reason, so retention learns it here. That is needed only among evicted ones.
+    let has_evicted = state.topics[&topic].partitions[partition.index()].kept.evicted_from != Seq::ZERO;
+    let is_other = has_evicted && (range.end != range.start.next() || !hop.as_ref().is_some_and(is_evicted));
 
     if let Some(hop) = hop {
         route::make_room(state, std::slice::from_ref(&hop.route));
@@ -46,6 +54,9 @@ pub(super) fn apply(state: &mut State, forward: Forward, effects: &mut Vec<Effec
         }
     }
 
+    if is_other {
+        protect_staying(state, &book, &range);
+    }
     if state.defaults().apply_version >= 4 {
         offer_staying(state, &book, range.end, effects);
     }
@@ -104,6 +115,22 @@ fn decide(state: &State, book: &DeadLetterPartition, seq: Seq, hop: &Hop) -> Ste
         Some(Refusal::DelayedFull { .. }) => Step::Wait,
         Some(Refusal::DelayQuota { .. }) => Step::Retry,
         Some(_) => Step::Stay,
+    }
+}
+
+fn is_evicted(hop: &Hop) -> bool {
+    let header = headers(&hop.route.record.record).find(|(name, _)| *name == DEATHS_HEADER.as_bytes());
+    let deaths = header.and_then(|(_, value)| Deaths::parse(value)).unwrap_or_default();
+    deaths.entries().first().is_some_and(|latest| latest.reason == DeathReason::Overflow)
+}
+
+/// Exempts the dead letters of a range from the limit on evicted ones, unless it has only one and that has left.
+fn protect_staying(state: &mut State, book: &DeadLetterPartition, range: &Range<Seq>) {
+    let number = book.partition.index();
+    if range.end != range.start.next() || state.paths[&book.path].partitions[number].owes(range.start, None) {
+        let topic = topic_of(&mut state.topics, book.topic).expect("looked up by the caller");
+        let stored = topic.partition_mut(number).expect("checked by the caller");
+        stored.kept.evicted_from = stored.kept.evicted_from.max(range.end.min(stored.last_seq.next()));
     }
 }
 

@@ -176,6 +176,9 @@ fn place(state: &mut State, name: String, among: &[ShardId]) -> Result<(), Refus
     if table.topic(&name).is_some() {
         return Ok(());
     }
+    if let Some(row) = state.row_like(&name) {
+        return Err(Refusal::NameCase { existing: row.permit.name.clone() });
+    }
 
     let candidates = among
         .iter()

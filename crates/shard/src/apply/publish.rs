@@ -375,7 +375,7 @@ impl<'a> Admission<'a> {
         let partition = self.topic.place(self.requested, &record, &mut round_robin);
         self.topic.round_robin = round_robin;
         // At the shard's limit, no index entry is kept: it can be read again.
-        let has_readers = !self.topic.paths.is_empty() || !self.topic.children.is_empty();
+        let has_readers = self.topic.needs_index(self.limits.apply_version);
         let wanted = has_readers && self.kept() < self.limits.state_entries_max;
         let expires_at_ms = self.expiry(record.times.ttl_ms);
         let state = self.topic.partition_mut(partition.index()).expect("routed to an existing partition");

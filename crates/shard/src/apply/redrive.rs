@@ -11,7 +11,7 @@ use crate::command::{DeadLetter, Redrive};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
-use crate::names::source_name;
+use crate::names::{name_key, source_name};
 use crate::outcome::{DeadLetterCode, Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::state::ready::Volume;
@@ -38,7 +38,7 @@ pub(super) fn book_of(
     let topic = state.topics.get(&id).ok_or(Refusal::UnknownTopic)?;
     // Only dead-letter topics hold dead letters.
     let source = source_name(&topic.name).ok_or(Refusal::UnknownTopic)?;
-    let source = *state.names.get(&source.to_ascii_lowercase()).expect("invariant 7: a dead-letter topic has a source");
+    let source = *state.names.get(&name_key(source)).expect("invariant 7: a dead-letter topic has a source");
     let count = topic.partitions.len();
     if partition.index() >= count {
         let partitions = u16::try_from(count).expect("at most 1024 partitions");

@@ -40,6 +40,8 @@ pub enum ExchangeCommand {
         /// If set, the owner that the destination must have.
         owner: Option<String>,
     },
+    /// Adds or removes one [variant](crate::exchange::Exchange::variants) of a binding. It needs apply version 4.
+    Variant { source: String, binding: Binding, owner: Option<String>, variant: u64, is_bound: bool },
 }
 
 impl ExchangeCommand {
@@ -51,7 +53,9 @@ impl ExchangeCommand {
         match self {
             Self::Create(definition) => definition.check(),
             Self::Delete { .. } => Ok(()),
-            Self::Bind { binding, .. } | Self::Unbind { binding, .. } => Ok(binding.check()?),
+            Self::Bind { binding, .. } | Self::Unbind { binding, .. } | Self::Variant { binding, .. } => {
+                Ok(binding.check()?)
+            }
         }
     }
 }
@@ -87,6 +91,7 @@ variants!(ExchangeCommand {
     1 => Delete { name, owner, if_unused },
     2 => Bind { source, binding, owner },
     3 => Unbind { source, binding, owner },
+    4 => Variant { source, binding, owner, variant, is_bound },
 });
 
 // Apply still rejects a truncated map of attributes or headers as too long.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::definition::PAIR_BYTES;
 use super::{ExchangeError, ExchangeType, KEY_BYTES_MAX, check_length};
@@ -88,11 +89,19 @@ impl Destination {
 }
 
 impl HeaderMatch {
-    /// The headers must be sorted.
-    pub(super) fn accepts(&self, headers: &[Header<'_>]) -> bool {
-        let is_present = |(name, value): (&String, &Option<String>)| match value {
-            Some(value) => headers.binary_search(&(name.as_bytes(), value.as_bytes())).is_ok(),
-            None => headers.binary_search_by_key(&name.as_bytes(), |(found, _)| found).is_ok(),
+    /// The headers must be sorted, and so must the digests of the omitted ones.
+    pub(super) fn accepts(&self, headers: &[Header<'_>], omitted: &[HeaderDigest]) -> bool {
+        let is_omitted = |name: &str, value: Option<&str>| {
+            let digest = header_digest(name.as_bytes(), value.unwrap_or_default().as_bytes());
+            let length = if value.is_some() { digest.len() } else { NAME_DIGEST_BYTES };
+            omitted.binary_search_by(|found| found[..length].cmp(&digest[..length])).is_ok()
+        };
+        let is_present = |(name, value): (&String, &Option<String>)| {
+            let found = match value {
+                Some(value) => headers.binary_search(&(name.as_bytes(), value.as_bytes())),
+                None => headers.binary_search_by_key(&name.as_bytes(), |(found, _)| found),
+            };
+            found.is_ok() || (!omitted.is_empty() && is_omitted(name, value.as_deref()))
         };
 
         match self.mode {
@@ -102,6 +111,17 @@ impl HeaderMatch {
     }
 }
 
+/// Six bytes of the hash of a header's name, and then six of the hash of its value.
+pub(super) type HeaderDigest = [u8; 2 * NAME_DIGEST_BYTES];
+
+/// The form in which a record keeps a header that it has no space for.
+#[must_use]
+pub fn header_digest(name: &[u8], value: &[u8]) -> [u8; 12] {
+    let hashes = [name, value].map(|part| xxh3_64(part).to_be_bytes());
+    std::array::from_fn(|index| hashes[index / NAME_DIGEST_BYTES][index % NAME_DIGEST_BYTES])
+}
+
+const NAME_DIGEST_BYTES: usize = 6;
 /// Several times as many as a record can have, because `any` may list alternatives.
 const MATCHED_HEADERS_MAX: usize = 255;
 /// Each word of a pattern can add a node to the trie, however short it is.

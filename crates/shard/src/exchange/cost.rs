@@ -39,6 +39,12 @@ struct Keys {
     bindings: u64,
 }
 
+/// The exchanges that messages can reach.
+struct Reached {
+    exchanges: usize,
+    steps: u64,
+}
+
 impl Cost {
     /// Records that the number of bindings with one key has changed.
     pub(super) fn change_key(&mut self, shape: Shape, before: u64, after: u64) {
@@ -95,14 +101,27 @@ impl Shape {
 }
 
 impl Exchanges {
-    /// Checks the steps of a message that passes through an exchange, wherever it enters. To stay cheap, this adds up all
-    /// exchanges that any such message can reach.
+    /// Checks the steps of a message that passes through an exchange, wherever it enters.
     pub(crate) fn check_cost(&self, name: &str) -> Result<(), ExchangeError> {
         let entries = reach(BTreeSet::from([name]), |name| self.sources_of(name).collect());
-        let visited = reach(entries, |name| self.get(name).into_iter().flat_map(Exchange::next_exchanges).collect());
+        if self.cost_from(entries.clone()).steps <= BINDING_STEPS_MAX {
+            return Ok(());
+        }
 
-        let steps: u64 = visited.iter().filter_map(|name| self.get(name)).map(|it| 1 + it.index.cost.steps).sum();
-        if steps > BINDING_STEPS_MAX { Err(ExchangeError::TooCostly { limit: BINDING_STEPS_MAX }) } else { Ok(()) }
+        // A message enters at only one of them. If they are too entangled to check each, their sum decides.
+        let mut exchanges = 0;
+        let is_cheap = |entry: &&str| {
+            let found = self.cost_from(BTreeSet::from([*entry]));
+            exchanges += found.exchanges;
+            found.steps <= BINDING_STEPS_MAX && exchanges <= CHECKED_EXCHANGES_MAX
+        };
+        if entries.iter().all(is_cheap) { Ok(()) } else { Err(ExchangeError::TooCostly { limit: BINDING_STEPS_MAX }) }
+    }
+
+    fn cost_from(&self, entries: BTreeSet<&str>) -> Reached {
+        let visited = reach(entries, |name| self.get(name).into_iter().flat_map(Exchange::next_exchanges).collect());
+        let steps = visited.iter().filter_map(|name| self.get(name)).map(|it| 1 + it.index.cost.steps).sum();
+        Reached { exchanges: visited.len(), steps }
     }
 }
 
@@ -115,5 +134,7 @@ fn reach<'a>(mut found: BTreeSet<&'a str>, next: impl Fn(&'a str) -> Vec<&'a str
     found
 }
 
+/// The most exchanges that the check of one bind visits.
+const CHECKED_EXCHANGES_MAX: usize = 8192;
 /// The words of the longest routing key, unless it has empty ones.
 const WORDS_MAX: u64 = KEY_BYTES_MAX.div_ceil(2) as u64;

@@ -59,7 +59,7 @@ impl State {
 
     /// Whether a routing key names a topic in another shard.
     fn is_elsewhere(&self, key: &[u8]) -> bool {
-        let row = str::from_utf8(key).ok().and_then(|name| self.placement.topic(name));
+        let row = str::from_utf8(key).ok().and_then(|name| self.row_like(name));
         row.is_some_and(|row| row.shard != self.shard_id())
     }
 
@@ -126,13 +126,13 @@ impl<'a> Walk<'a> {
     fn match_headers(&mut self, exchange: &'a Exchange) -> Result<(), ExchangeError> {
         let mut headers: Vec<_> = record::headers(&self.route.record.record).collect();
         let listed = headers.iter().find(|(name, _)| self.apply_version >= 4 && *name == OMITTED_HEADER.as_bytes());
-        let omitted: Vec<String> = listed.and_then(|(_, list)| serde_json::from_slice(list).ok()).unwrap_or_default();
-        headers.extend(omitted.iter().map(|name| (name.as_bytes(), UNMATCHED_VALUE)));
+        let mut omitted = listed.map(|(_, digests)| digests.as_chunks().0.to_vec()).unwrap_or_default();
+        omitted.sort_unstable();
         headers.sort_unstable();
 
         for (binding, target) in &exchange.bindings {
             spend(self.steps, binding.header_match.headers.len().max(1))?;
-            if binding.header_match.accepts(&headers) {
+            if binding.header_match.accepts(&headers, &omitted) {
                 self.reach(target);
             }
         }
@@ -159,6 +159,3 @@ impl<'a> Walk<'a> {
         }
     }
 }
-
-/// The value of a binding is text, and so never equals this.
-const UNMATCHED_VALUE: &[u8] = b"\xFF";

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Both ends of every binding exist. A bound topic has no schema, and is neither a delay child nor a dead-letter topic.
-//! 2. The indexes, `sources` and the totals follow from the bindings, and the totals are within their limits.
+//! 2. The indexes, `sources`, `alternates` and the totals follow from the exchanges, and the totals are within their limits.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
@@ -23,6 +23,8 @@ pub struct Exchanges {
     pub(crate) by_name: OrdMap<Arc<str>, Arc<Exchange>>,
     /// Each target with the exchanges that have a binding to it.
     sources: OrdSet<(Entity, Arc<str>)>,
+    /// The name of each alternate, which may not exist, with the exchanges that have it.
+    alternates: OrdSet<(Arc<str>, Arc<str>)>,
     binding_count: usize,
     pub(crate) bytes: usize,
 }
@@ -37,18 +39,26 @@ pub struct Exchange {
     /// Its name, owner and settings.
     pub definition: Arc<ExchangeDefinition>,
     pub(crate) bindings: OrdMap<Arc<Binding>, Entity>,
+    variants: OrdMap<Arc<Binding>, Box<[u64]>>,
     pub(super) index: Index,
 }
 
 impl Exchange {
     pub(crate) fn new(id: ExchangeId, created_at: WallTime, definition: Arc<ExchangeDefinition>) -> Self {
-        Self { id, created_at, definition, bindings: OrdMap::new(), index: Index::default() }
+        Self { id, created_at, definition, bindings: OrdMap::new(), variants: OrdMap::new(), index: Index::default() }
     }
 
     /// Whether it has exactly this binding.
     #[must_use]
     pub fn has_binding(&self, binding: &Binding) -> bool {
         self.bindings.contains_key(binding)
+    }
+
+    /// The variants under which AMQP clients have made a binding. A variant is a hash of the arguments. For those
+    /// clients each is a binding of its own, so this one stays until the last is removed.
+    #[must_use]
+    pub fn variants(&self, binding: &Binding) -> &[u64] {
+        self.variants.get(binding).map_or(&[], |variants| variants)
     }
 
     /// The number of its bindings.
@@ -149,6 +159,9 @@ impl Exchanges {
             self.sources.insert((target.clone(), Arc::clone(&name)));
         }
 
+        if let Some(alternate) = exchange.definition.settings.alternate.as_deref() {
+            self.alternates.insert((alternate.into(), Arc::clone(&name)));
+        }
         self.by_name.insert(name, Arc::new(exchange));
     }
 
@@ -163,10 +176,22 @@ impl Exchanges {
         self.binding_count += 1;
     }
 
+    /// Replaces the variants of a binding that exists, unless there are none.
+    pub(crate) fn set_variants(&mut self, source: &str, binding: &Binding, variants: Vec<u64>) {
+        if variants.is_empty() {
+            return;
+        }
+
+        let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("the caller found the binding"));
+        let (binding, _) = exchange.bindings.get_key_value(binding).expect("the caller found the binding");
+        exchange.variants.insert(Arc::clone(binding), variants.into());
+    }
+
     /// Removes a binding that exists. Adds its source to `unused` if that must now be deleted.
     pub(crate) fn unbind(&mut self, source: &str, binding: &Binding, unused: &mut Vec<Arc<str>>) {
         let exchange = Arc::make_mut(self.by_name.get_mut(source).expect("the caller found the binding"));
         let target = exchange.bindings.remove(binding).expect("the caller found the binding");
+        exchange.variants.remove(binding);
         let settings = &exchange.definition.settings;
         exchange.index.count(settings.kind, binding, &target, -1);
         self.binding_count -= 1;
@@ -205,14 +230,20 @@ impl Exchanges {
             self.bytes -= binding.bytes(exchange.definition.settings.kind);
             self.sources.remove(&(target.clone(), Arc::clone(&name)));
         }
+        if let Some(alternate) = exchange.definition.settings.alternate.as_deref() {
+            self.alternates.remove(&(alternate.into(), name));
+        }
         Some(exchange.id)
     }
 
-    /// The exchanges that have a binding to this one.
-    pub(super) fn sources_of(&self, name: &str) -> impl Iterator<Item = &str> {
+    /// The exchanges that can pass a message to this one.
+    pub(super) fn sources_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         let target = Entity::Exchange(name.into());
-        let sources = self.sources.range((target.clone(), Arc::<str>::default())..);
-        sources.map_while(move |(found, source)| (*found == target).then_some(&**source))
+        let bound = self.sources.range((target.clone(), Arc::<str>::default())..);
+        let bound = bound.map_while(move |(found, source)| (*found == target).then_some(&**source));
+
+        let others = self.alternates.range((Arc::<str>::from(name), Arc::<str>::default())..);
+        bound.chain(others.map_while(move |(found, source)| (**found == *name).then_some(&**source)))
     }
 
     fn first_source(&self, target: &Entity) -> Option<Arc<str>> {
@@ -298,6 +329,7 @@ impl State {
             for binding in exchange.bindings(None) {
                 let target = self.resolve(&binding.destination).expect("exchanges, invariant 1");
                 rebuilt.bind(&exchange.definition.name, binding.clone(), target);
+                rebuilt.set_variants(&exchange.definition.name, binding, exchange.variants(binding).to_vec());
             }
         }
 

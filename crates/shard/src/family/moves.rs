@@ -188,8 +188,8 @@ impl State {
 
     /// Describes a name or an id that both states have.
     fn conflict_with(&self, image: &Self) -> Option<String> {
-        if let Some(name) = image.names.keys().find(|name| self.names.contains_key(*name)) {
-            return Some(format!("topic {name:?}"));
+        if let Some(key) = image.names.keys().find(|key| self.names.contains_key(*key)) {
+            return Some(format!("topic {:?}", crate::names::lower_case_name(key)));
         }
         let reserved: BTreeSet<_> = self.reserved_incarnations().collect();
         let mut ids = image.topics.keys().copied().chain(image.reserved_incarnations());

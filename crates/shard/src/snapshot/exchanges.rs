@@ -6,6 +6,7 @@
 //! | id, created_at | 8, 8 | the commit index and wall clock at creation | two exchanges that share their traffic |
 //! | definition | 8 + n | as in its command | |
 //! | bindings | | per exchange: a count (8), then each binding (8 + n) as in its command, ascending | a missing destination |
+//! | variants | 1 + n × 8 | from version 4 on, after each binding | an unbind that removes more than it should |
 //! | traffic count | 8 | the remaining rows repeat, ordered by id | |
 //! | id | 8 | 0 for the default exchange | the traffic of a deleted exchange |
 //! | routed, unroutable, rejected, copies | 4 × 8 | | |
@@ -25,7 +26,7 @@ use super::head::Head;
 use super::section::{self, Body, NUMBER_MAX, Reader, Section};
 use super::{SnapshotError, StateSnapshot, families, topic};
 use crate::exchange::traffic::Traffic;
-use crate::exchange::{Binding, Exchange, ExchangeDefinition, ExchangeId, RouteCounters, RouteResult};
+use crate::exchange::{Binding, Exchange, ExchangeDefinition, ExchangeId, RouteCounters, RouteResult, VARIANTS_MAX};
 use crate::state::State;
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
@@ -46,6 +47,11 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
             out.put_u64(exchange.binding_count() as u64);
             for binding in exchange.bindings(None) {
                 put_sized(out, |out| binding.encode(out));
+                if snapshot.head.layout_version() >= 4 {
+                    let variants = exchange.variants(binding);
+                    out.put_u8(variants.len() as u8);
+                    out.extend(variants.iter().flat_map(|variant| variant.to_be_bytes()));
+                }
             }
         }
 
@@ -106,11 +112,20 @@ fn take_exchanges(body: &mut Body, state: &mut State) -> Result<Vec<String>, Sna
 }
 
 fn take_bindings(body: &mut Body, state: &mut State, source: &str) -> Result<(), SnapshotError> {
+    let has_variants = state.defaults().apply_version >= 4;
     let mut previous = None;
     for index in 0..body.u64()? {
         let binding = Binding::decode(body.long_bytes("binding")?).ok_or_else(|| body.wrong("binding", index))?;
         if previous.as_ref() >= Some(&binding) || state.bind(source, binding.clone()).is_err() {
             return Err(body.wrong("binding", index));
+        }
+        if has_variants {
+            let count = body.u8()?;
+            if usize::from(count) > VARIANTS_MAX {
+                return Err(body.wrong("variants", count.into()));
+            }
+            let variants = (0..count).map(|_| body.u64()).collect::<Result<_, _>>()?;
+            state.exchanges_mut().set_variants(source, &binding, variants);
         }
         previous = Some(binding);
     }

@@ -10,6 +10,7 @@
 //! | due time count | 8 | number of due times | |
 //! | due times | n × 16 | cluster time in ms (8), sequence (8); both ascending | a delayed message dropped too early (P4) |
 //! | finished_below | 8 | from version 4 on: what a deleted working group had settled | a finished job forwarded as expired (P6) |
+//! | evicted_from | 8 | from version 4 on: the sequence from which only evicted dead letters stay; 0 = none | a rejected message dropped by a default (P4) |
 //!
 //! # Path
 //! | field | bytes | meaning | guards against |

@@ -95,6 +95,7 @@ pub(super) fn put_all(out: &mut BytesMut, topics: &BTreeMap<TopicIncarnation, Ar
                 }
                 if version >= 4 {
                     out.put_u64(partition.kept.finished_below.get());
+                    out.put_u64(partition.kept.evicted_from.get());
                 }
             });
         }
@@ -210,6 +211,7 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head, now: Now) 
     }
     if head.layout_version() >= 4 {
         kept.finished_below = Seq::new(body.u64_in("finished_below", 0, last_seq.next().get())?);
+        kept.evicted_from = Seq::new(body.u64_in("evicted_from", 0, last_seq.next().get())?);
     }
     Ok(kept)
 }

@@ -3,6 +3,7 @@
 use super::entries::Entries;
 use super::links::Link;
 use super::{Path, State, dead_letters_fault};
+use crate::names::name_key;
 use crate::settings::{Setting, SettingsPatch};
 use mortarmq_types::{Partition, PathId, Seq};
 
@@ -21,7 +22,7 @@ impl State {
         for (incarnation, topic) in &self.topics {
             let listed = self.catalog.topic(&topic.name).map(|listing| (listing.id, listing.schema_version()));
             assert_eq!(listed, Some((*incarnation, topic.schema_version)), "catalog invariant 1");
-            assert_eq!(self.names.get(&topic.name.to_ascii_lowercase()), Some(incarnation), "invariant 1");
+            assert_eq!(self.names.get(&name_key(&topic.name)), Some(incarnation), "invariant 1");
             assert!(topic.paths.iter().all(|(_, path)| self.paths[path].topic == *incarnation), "invariant 1");
             topic.producers.check();
             assert!(self.has_valid_sizes(topic), "the sizes of the messages in {incarnation}");

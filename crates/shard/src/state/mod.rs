@@ -50,8 +50,9 @@ use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
-use crate::names::{dead_letter_name, source_name};
+use crate::names::{dead_letter_name, lower_case_name, name_key, source_name};
 use crate::nodes::NodeTable;
+use crate::placement::TopicRow;
 use crate::placement::{AppliedPlacement, Placement};
 use crate::producer::Producers;
 use crate::recurring::RecurringMessages;
@@ -280,9 +281,31 @@ impl State {
     /// The topic with exactly this name, including case.
     #[must_use]
     pub fn topic_by_name(&self, name: &str) -> Option<(TopicIncarnation, &Topic)> {
-        let incarnation = *self.names.get(&name.to_ascii_lowercase())?;
+        let incarnation = *self.names.get(&name_key(name))?;
         let topic = &self.topics[&incarnation];
         (topic.name == name).then_some((incarnation, topic))
+    }
+
+    /// The topic whose name collides with this one. Before apply version 4, the case of a vhost did not matter either.
+    pub(crate) fn topic_like(&self, name: &str) -> Option<TopicIncarnation> {
+        if self.defaults().apply_version >= 4 {
+            return self.names.get(&name_key(name)).copied();
+        }
+
+        let lower = name.to_ascii_lowercase();
+        let (key, id) = self.names.range(lower.clone()..).next()?;
+        (lower_case_name(key) == lower).then_some(*id)
+    }
+
+    /// As [`Self::topic_like`], in the placement table.
+    pub(crate) fn row_like(&self, name: &str) -> Option<&TopicRow> {
+        if self.defaults().apply_version >= 4 {
+            return self.placement.topic(name);
+        }
+
+        let lower = source_name(name).unwrap_or(name).to_ascii_lowercase();
+        let (key, row) = self.placement.topics.range(lower.clone()..).next()?;
+        (lower_case_name(key) == lower).then_some(row)
     }
 
     /// Assigns an incarnation.
@@ -316,7 +339,7 @@ impl State {
     #[must_use]
     pub fn dead_letters_of(&self, topic: TopicIncarnation) -> Option<TopicIncarnation> {
         let name = dead_letter_name(&self.topics.get(&topic)?.name);
-        self.names.get(&name.to_ascii_lowercase()).copied()
+        self.names.get(&name_key(&name)).copied()
     }
 
     /// A group's counters, summed over its partitions.
@@ -408,7 +431,7 @@ pub(crate) fn dead_letters_fault<T: std::borrow::Borrow<Topic>>(
     paths: &Paths,
 ) -> Option<&'static str> {
     let source = source_name(&topic.name)?;
-    let source = names.get(&source.to_ascii_lowercase()).and_then(|id| topics.get(id)).map(std::borrow::Borrow::borrow);
+    let source = names.get(&name_key(source)).and_then(|id| topics.get(id)).map(std::borrow::Borrow::borrow);
     let limits = |path: &PathId| paths[path].settings.get(Setting::MaxAttempts) != 0;
     match source {
         Some(found) if Some(found.name.as_str()) != source_name(&topic.name) => Some("source"),

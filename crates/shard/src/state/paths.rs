@@ -9,6 +9,7 @@
 
 use super::timers::{PathPartitionId, Timers};
 use super::{Path, State, Topic};
+use crate::names::name_key;
 use mortarmq_types::{MemberId, Partition, PathId, TopicIncarnation, TopicTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Index};
@@ -155,7 +156,7 @@ impl State {
 
         self.entries.age_keys(id, &topic);
         self.entries.age_producers(id, &topic);
-        self.names.insert(topic.name.to_ascii_lowercase(), id);
+        self.names.insert(name_key(&topic.name), id);
         self.topics.insert(id, Arc::new(topic));
     }
 
@@ -175,7 +176,7 @@ impl State {
 
     fn unlink(&mut self, id: TopicIncarnation) -> Remains {
         let topic = self.topics.remove(&id).expect("invariant 1: a name refers to a topic");
-        self.names.remove(&topic.name.to_ascii_lowercase());
+        self.names.remove(&name_key(&topic.name));
         Arc::make_mut(&mut self.catalog).unlist(&topic.name);
         self.unbind_topic(id, &topic.name);
         self.end_forwarding(id);

@@ -2,6 +2,7 @@
 
 use super::paths::Paths;
 use super::{PartitionState, State, Topic, topic_of};
+use crate::names::{dead_letter_name, name_key};
 use imbl::OrdMap;
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation, mutant};
 use std::collections::BTreeMap;
@@ -87,7 +88,7 @@ pub(crate) fn pins_of<T: std::borrow::Borrow<Topic>>(
     for (id, path) in paths.iter() {
         for (number, partition) in path.partitions.made() {
             for (_, source) in partition.sources() {
-                let name = crate::names::dead_letter_name(&topics[&path.topic].borrow().name).to_ascii_lowercase();
+                let name = name_key(&dead_letter_name(&topics[&path.topic].borrow().name));
                 let dead_letters = names.get(&name).ok_or((*id, source))?;
                 let last = topics[dead_letters].borrow().partitions.get(number).map(|partition| partition.last_seq);
                 let is_there = last.is_some_and(|last| source <= last);

@@ -1,11 +1,13 @@
 //! The ready messages of a topic's [working groups](super::queues::workers), and the limits on them.
 //! A message is ready if it is unsettled, due and not leased.
 
-use mortarmq_delivery::{Front, MessageMeta, PathPartition, Reach};
+use std::sync::Arc;
+
+use mortarmq_delivery::{Front, MessageIndex as _, MessageMeta, PathPartition, Reach};
 use mortarmq_types::{Partition, Seq, TopicIncarnation, TopicTime};
 
 use super::paths::Paths;
-use super::{Path, State, Topic};
+use super::{PartitionState, Path, State, Topic};
 use crate::command::{RecordSizes, Room};
 use crate::outcome::Refusal;
 use crate::queue::QUEUE_GROUP;
@@ -94,6 +96,12 @@ impl Topic {
         self.evicts_overflow() || self.keeps_expired()
     }
 
+    /// Whether the state should cache the index entries of new messages. Without a group, they tell when the first one expires.
+    #[inline]
+    pub(crate) fn needs_index(&self, apply_version: u32) -> bool {
+        !self.paths.is_empty() || !self.children.is_empty() || (apply_version >= 4 && self.keeps_expired())
+    }
+
     /// Whether the expired and evicted messages of its working groups become dead letters.
     pub(crate) fn keeps_expired(&self) -> bool {
         self.settings.dead_letter_exchange().is_some()
@@ -160,7 +168,9 @@ impl Topic {
 
     /// The groups to which the limits apply. `None` stands for a group `default` that is yet to be created.
     fn limited_groups<'a>(&'a self, queues: Queues<'a>) -> impl Iterator<Item = Option<&'a Path>> {
-        let workers = self.workers(queues.paths, queues.apply_version).filter(|path| path.has_passed_history());
+        let workers = self
+            .workers(queues.paths, queues.apply_version)
+            .filter(move |path| self.limits(path, queues.paths, queues.apply_version));
         workers.map(Some).chain(self.awaits_queue(queues.apply_version).then_some(None))
     }
 
@@ -237,6 +247,21 @@ impl State {
     #[must_use]
     pub fn ready_messages(&self, topic: &Topic) -> u64 {
         topic.ready(topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]), self.now(topic).delay).messages
+    }
+
+    /// When a topic without a group first has to remove a message, and thus needs a group to count it. 0 if that is unknown.
+    #[must_use]
+    pub fn first_removal(&self, topic: &Topic) -> Option<TopicTime> {
+        if topic.evicts_overflow() && self.ready_messages(topic) > topic.settings.get(Setting::MaxReady) {
+            return Some(TopicTime::ZERO);
+        }
+
+        let first_expiry = |stored: &Arc<PartitionState>| {
+            let first = stored.kept.first_seq.max(stored.kept.finished_below);
+            let fact = stored.facts().fact(first).filter(|_| stored.schedule.lowest().is_none());
+            (first <= stored.last_seq).then(|| TopicTime::new(fact.map_or(0, |fact| fact.expires_at_ms)))
+        };
+        topic.partitions.iter().filter(|_| topic.has_ttl && topic.keeps_expired()).filter_map(first_expiry).min()
     }
 
     /// The ready messages of a group. Their bytes are complete only under a byte limit.

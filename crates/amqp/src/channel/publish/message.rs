@@ -28,8 +28,8 @@ pub(in crate::channel) struct Message {
     returned: Option<Bytes>,
     priority: u8,
     ttl_ms: u64,
-    /// Whether the record has every header that a binding could match.
-    pub(super) headers_fit: bool,
+    /// The number of text headers that do not fit into the record.
+    pub(super) omitted_headers: usize,
     /// Whether another shard may have stored it after an earlier message had failed.
     pub(super) may_be_stored: bool,
     /// The result that it got then, if any.
@@ -77,7 +77,7 @@ impl Encoder {
             reply_to,
             body,
         };
-        let message::Encoded { priority, ttl_ms, more_keys, headers_fit } = content.encode(&mut self.buffer)?;
+        let message::Encoded { priority, ttl_ms, more_keys, omitted_headers } = content.encode(&mut self.buffer)?;
         let more_keys = more_keys.into_iter().map(|key| stored_key(vhost, publish, key)).collect();
         let record = self.buffer.split().freeze();
 
@@ -105,7 +105,7 @@ impl Encoder {
             returned,
             priority,
             ttl_ms,
-            headers_fit,
+            omitted_headers,
             may_be_stored: false,
             early_result: None,
             attempted_at: MonotonicTime::ZERO,

@@ -79,9 +79,8 @@ impl<U: Upstream> Channel<U> {
             return Ok(());
         };
 
-        if exchange.matches_headers && !message.headers_fit {
-            let text = "a headers exchange can match at most 48 headers in 4 KiB, apart from a few with values over 255 \
-                        bytes; send fewer headers";
+        if let Some(most) = exchange.omitted_headers_max.filter(|most| message.omitted_headers > *most) {
+            let text = format!("a headers exchange can match 48 headers in 4 KiB and {most} more; send fewer headers");
             return Err(Exception::precondition_failed(text));
         }
 
@@ -121,7 +120,7 @@ impl Exchanges {
         }
 
         let (exchange, found_at) = self.0.get(message.exchange())?;
-        (message.headers_fit || now.since_ms(*found_at) < TYPE_MAX_AGE_MS).then_some(*exchange)
+        (message.omitted_headers == 0 || now.since_ms(*found_at) < TYPE_MAX_AGE_MS).then_some(*exchange)
     }
 
     pub(super) fn insert(&mut self, now: MonotonicTime, name: String, exchange: FoundExchange) {

@@ -176,6 +176,9 @@ fn print(result: &str, id: Option<&str>, args: RowArgs) -> Result<(), Failure> {
 /// The ID of the conflicting topic. Like the server, compares names case-insensitively.
 async fn id_of(client: &Client, name: &str) -> Option<String> {
     let metadata = client.metadata(&[]).await.ok()?;
-    let topic = metadata.topics.into_iter().find(|topic| topic.name.eq_ignore_ascii_case(name))?;
+    let topic = metadata
+        .topics
+        .into_iter()
+        .find(|topic| mortarmq_server::name_key(&topic.name) == mortarmq_server::name_key(name))?;
     Some(topic.incarnation.to_hex())
 }

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_server::{CHILDREN_MAX, LINK_DELAY_MAX_MS, LinkError, RETENTION_MARGIN_MS, Scope, SettingsPatch};
+use mortarmq_server::{
+    CHILDREN_MAX, LINK_DELAY_MAX_MS, LinkError, RETENTION_MARGIN_MS, Scope, SettingsPatch, name_key,
+};
 
 use super::model::{Settings, Topology};
 use super::plan::{Action, Change, Subject};
 
 /// Checks the names and settings of a file.
 pub(super) fn check_values(wanted: &Topology, found: &Topology) -> Result<(), String> {
-    let mut names: BTreeMap<_, _> = found.topics.keys().map(|name| (name.to_ascii_lowercase(), name)).collect();
+    let mut names: BTreeMap<_, _> = found.topics.keys().map(|name| (name_key(name), name)).collect();
     for (name, topic) in &wanted.topics {
-        if let Some(other) = names.insert(name.to_ascii_lowercase(), name).filter(|other| *other != name) {
+        if let Some(other) = names.insert(name_key(name), name).filter(|other| *other != name) {
             return Err(format!("topic {name}: its name differs from {other} only in case"));
         }
 

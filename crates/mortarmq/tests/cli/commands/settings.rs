@@ -76,11 +76,12 @@ fn groups_follow_topic() {
     broker.restart();
 
     let warning = run(&broker, "topics set orders max_attempts=3");
-    assert!(warning.contains("group own keeps max_attempts=5") && !warning.contains("default"), "{warning}");
+    assert!(warning.contains("group own keeps max_attempts=5") && !warning.contains("default keeps"), "{warning}");
+    assert!(warning.contains("also applies to these existing groups: default\n"), "{warning}");
     assert_group(&broker, "orders/default", &["max_attempts 3 topic"]);
     assert_group(&broker, "orders/own", &["max_attempts 5 group"]);
 
-    run(&broker, warning.rsplit_once("mortarmq ").expect("a command").1);
+    run(&broker, warning.lines().find_map(|line| line.split_once("mortarmq ")).expect("a command").1);
     assert_group(&broker, "orders/own", &["max_attempts 3 topic"]);
 
     let warning = run(&broker, "topics set orders max_attempts=unset expire_idle_ms=1h");

@@ -150,7 +150,7 @@ fn waiting_consumer_goes_first() {
 
 #[test]
 fn expired_message_waits_behind_a_live_one() {
-    let mut queue = Queue::new(json!({"max_ready": 10}));
+    let mut queue = Queue::new(json!({"max_ready_bytes": 1000}));
     queue.publish(0..1, 5000);
     queue.publish(1..2, 10);
     queue.publish(2..3, 0);

@@ -257,6 +257,24 @@ fn rule_8_low_disk_trims_settled_messages() {
 /// The production segment size, so that every message of these tests would fit in the newest segment.
 const LARGE: RigOptions = RigOptions { segment_bytes: 64 << 20, journal_file_bytes: 8 << 20, ..RigOptions::DEFAULT };
 
+#[test]
+fn p4_only_evicted_dead_letters_are_limited_in_bytes() {
+    for (limit, is_limited) in [
+        (r#""max_ready":0"#, true),
+        (r#""ttl_ms":1"#, false),
+        (r#""max_ready":0,"dead_letter_retention_ms":60000"#, false),
+    ] {
+        let settings = format!(r#"{{"preset":"amqp","dead_letter_exchange":"absent",{limit}}}"#);
+        let (mut rig, topic) = rig_with(RigOptions { segment_bytes: 4 << 20, ..LARGE }, &settings);
+        store_large(&mut rig, topic, 600);
+        advance(&mut rig, 3000, &[]);
+
+        let state = rig.node.shard().state();
+        let kept_mib = state.topics[&state.dead_letters_of(topic).unwrap()].partitions[0].kept_bytes() >> 20;
+        assert!(kept_mib >= 16 && (kept_mib < 20) == is_limited, "{kept_mib} MiB with {limit}");
+    }
+}
+
 fn store_large(rig: &mut Rig, topic: TopicIncarnation, count: u64) {
     for _ in 0..count {
         rig.request(CONNECTION, vec![Request::Publish(run_of(topic, 0, 0, &[b'7'; 50_000], b""))]).expect("no crash");

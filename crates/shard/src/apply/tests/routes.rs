@@ -10,7 +10,7 @@ use crate::command::{
 };
 use crate::exchange::{
     Binding, COPIES_MAX, Destination, EXCHANGES_MAX, ExchangeDefinition, ExchangeError, ExchangeId, ExchangeSettings,
-    ExchangeType, MATCH_STEPS_MAX, MatchMode, OMITTED_HEADER, RouteCounters, RouteResult, Routed,
+    ExchangeType, MATCH_STEPS_MAX, MatchMode, OMITTED_HEADER, RouteCounters, RouteResult, Routed, header_digest,
 };
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
@@ -293,17 +293,21 @@ fn unused_priorities_leave_room_for_others() {
 }
 
 #[test]
-fn header_without_its_value_is_present() {
-    let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD).at_version_4();
-    for (topic, value) in [("a", None), ("b", Some(String::new()))] {
-        let mut binding = Binding::new(Destination::Topic(topic.into()), "");
-        binding.header_match.headers.insert("trace".into(), value);
-        bench.run(&[bind_to(binding)]);
-    }
+fn omitted_header_matches_by_its_digest() {
+    for (name, value, copies) in [("trace", "x", 2), ("trace", "y", 1), ("other", "x", 0)] {
+        let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD).at_version_4();
+        for (topic, value) in [("a", None), ("b", Some("x".to_owned()))] {
+            let mut binding = Binding::new(Destination::Topic(topic.into()), "");
+            binding.header_match.headers.insert("trace".into(), value);
+            bench.run(&[bind_to(binding)]);
+        }
 
-    let body = with_header(OMITTED_HEADER, r#"["trace"]"#);
-    let record = NewRecord { has_headers: true, body: &body, ..message(0, 0).record };
-    assert_eq!(bench.send_route(NewRoute { record, ..message(0, 0) }), first(RouteResult::Stored { copies: 1 }));
+        let digests = [header_digest(b"z", b""), header_digest(name.as_bytes(), value.as_bytes())];
+        let body = with_header(OMITTED_HEADER, digests.as_flattened());
+        let record = NewRecord { has_headers: true, body: &body, ..message(0, 0).record };
+        let expected = if copies == 0 { RouteResult::Unroutable } else { RouteResult::Stored { copies } };
+        assert_eq!(bench.send_route(NewRoute { record, ..message(0, 0) }), first(expected));
+    }
 }
 
 #[test]
@@ -316,7 +320,7 @@ fn fraction_of_a_delay_is_cut_off() {
     bench.run(&[delete, ExchangeCommand::Create(definition)].map(|command| Command::Exchange(command.into())));
     bench.run(&[bind("a", "")]);
 
-    let body = with_header("d", "600.37");
+    let body = with_header("d", b"600.37");
     let record = NewRecord { has_headers: true, body: &body, ..message(0, 0).record };
     bench.send_route(NewRoute { record, ..message(0, 0) });
     assert_eq!(bench.shard.state().next_due(), None, "old log entries replay as they did");
@@ -327,8 +331,8 @@ fn fraction_of_a_delay_is_cut_off() {
 }
 
 /// The body of a record with one header, and neither key nor value.
-fn with_header(name: &str, value: &str) -> Vec<u8> {
-    [&[0, 0, 0, 1, name.len() as u8], name.as_bytes(), &[0, value.len() as u8], value.as_bytes(), &[0; 4]].concat()
+fn with_header(name: &str, value: &[u8]) -> Vec<u8> {
+    [&[0, 0, 0, 1, name.len() as u8], name.as_bytes(), &[0, value.len() as u8], value, &[0; 4]].concat()
 }
 
 #[test]
@@ -375,6 +379,73 @@ fn cost_adds_up_across_exchanges() {
     let commands: Vec<_> = (0..40).flat_map(|key| [matching("x", key), matching("y", key)]).collect();
     bench.run(&commands);
     assert_eq!(bench.shard.state().catalog.exchanges.binding_count(), 1 + 16_384 / 250);
+}
+
+#[test]
+fn cost_adds_up_through_alternates() {
+    let mut bench = Bench::with_exchange(ExchangeType::Headers, Defaults::BUILD).at_version_4();
+    let create = |name: &str, alternate: &str| {
+        let settings =
+            ExchangeSettings { kind: ExchangeType::Headers, alternate: Some(alternate.into()), ..Default::default() };
+        Command::Exchange(
+            ExchangeCommand::Create(ExchangeDefinition { name: name.into(), settings, ..Default::default() }).into(),
+        )
+    };
+    let mut accepted = |source: &str, count: usize| {
+        bench.run(&[create("one", "x"), create("other", "x"), create("third", "missing")]);
+        let binds = (0..count).map(|key| {
+            let mut binding = Binding::new(Destination::Topic("a".into()), &key.to_string());
+            binding.header_match.headers = (0..250).map(|index| (index.to_string(), None)).collect();
+            Command::Exchange(ExchangeCommand::Bind { source: source.into(), binding, owner: None }.into())
+        });
+        let outcomes = bench.run(&binds.collect::<Vec<_>>()).outcomes;
+        outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Exchange { .. })).count()
+    };
+
+    let counts = ["one", "other", "third", "x"].map(|source| accepted(source, 50));
+    assert_eq!(counts, [50, 50, 50, 15], "no message passes both `one` and `other`");
+    assert!(matches!(bench.run(&[create("missing", "one")]).outcomes[0], Outcome::Refused(_)));
+}
+
+#[test]
+fn binding_outlasts_all_but_its_last_variant() {
+    let mut bench = Bench::with_exchange(ExchangeType::Fanout, Defaults::BUILD).at_version_4();
+    let steps = [(1, true, 1), (2, true, 1), (2, true, 1), (3, false, 1), (2, false, 1), (1, false, 0)];
+
+    for (variant, is_bound, expected) in steps {
+        let binding = Binding::new(Destination::Topic("a".into()), "");
+        let command = ExchangeCommand::Variant { source: "x".into(), binding, owner: None, variant, is_bound };
+        bench.run(&[Command::Exchange(command.into())]);
+
+        bench.shard = Shard::from_snapshot(snapshot(&bench.shard).freeze()).unwrap();
+        assert_eq!(bench.shard.state().catalog.exchanges.binding_count(), expected, "{variant} {is_bound}");
+    }
+
+    let binding = Binding::new(Destination::Topic("a".into()), "");
+    let bind = |variant| ExchangeCommand::Variant {
+        source: "x".into(),
+        binding: binding.clone(),
+        owner: None,
+        variant,
+        is_bound: true,
+    };
+    let outcomes =
+        bench.run(&(0..33).map(|variant| Command::Exchange(bind(variant).into())).collect::<Vec<_>>()).outcomes;
+    assert_eq!(outcomes.iter().position(|outcome| matches!(outcome, Outcome::Refused(_))), Some(32));
+}
+
+#[test]
+fn vhosts_that_differ_in_case_share_no_names() {
+    let mut bench = Bench::with_exchange(ExchangeType::Fanout, Defaults::BUILD);
+    let created = |bench: &mut Bench| {
+        let outcomes = bench.run(&["@Shop:a", "@shop:a", "@shoP:a", "@Shop:A"].map(|name| topic(name, &[]))).outcomes;
+        outcomes.iter().map(|outcome| matches!(outcome, Outcome::TopicDeclared { .. })).collect::<Vec<_>>()
+    };
+    assert_eq!(created(&mut bench), [true, false, false, false], "old log entries replay as they did");
+
+    let mut bench = bench.at_version_4();
+    assert_eq!(created(&mut bench), [true, true, true, false]);
+    assert!(Shard::from_snapshot(snapshot(&bench.shard).freeze()).unwrap().state() == bench.shard.state());
 }
 
 #[test]

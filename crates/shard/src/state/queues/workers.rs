@@ -5,7 +5,7 @@
 //!
 //! A group that gets its first consumer may start with messages that the others have passed, and a seek may bring back some that
 //! it has finished itself. They are its **history**. It can receive them, but they never become its dead letters by expiry or
-//! overflow, and no limit applies to it until it has passed them. Otherwise, one look at a topic's past would stop its producers,
+//! overflow, and as a rule no limit applies to it until it has passed them. Otherwise, one look at a topic's past would stop its producers,
 //! or forward every finished job as expired.
 
 use std::sync::Arc;
@@ -29,6 +29,16 @@ impl Topic {
     #[must_use]
     pub fn awaits_queue(&self, apply_version: u32) -> bool {
         !self.has_read_group && self.stand_in(apply_version).is_none()
+    }
+
+    /// Whether its length limits apply to one of its working groups. If they refuse messages, the only such group cannot lift them
+    /// with a seek.
+    pub(crate) fn limits(&self, path: &Path, paths: &Paths, apply_version: u32) -> bool {
+        let is_own = |(own, stored): (&PathPartition, &PartitionState)| own.position() >= stored.kept.finished_below;
+        path.has_passed_history()
+            || (!self.evicts_overflow()
+                && self.workers(paths, apply_version).count() == 1
+                && path.partitions_of(self).all(is_own))
     }
 
     fn stand_in(&self, apply_version: u32) -> Option<&PathId> {
@@ -70,7 +80,8 @@ impl State {
     /// Whether its topic's length limits apply to a group.
     #[must_use]
     pub fn is_length_limited(&self, path: &Path) -> bool {
-        self.topics[&path.topic].limits_ready() && self.is_worker(path) && path.has_passed_history()
+        let topic = &self.topics[&path.topic];
+        topic.limits_ready() && self.is_worker(path) && topic.limits(path, &self.paths, self.defaults().apply_version)
     }
 
     /// Whether a group's dead letters go to its topic's dead-letter exchange, and include its expired and evicted messages.

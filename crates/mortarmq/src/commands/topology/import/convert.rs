@@ -8,7 +8,7 @@ use mortarmq_amqp::Vhost;
 use mortarmq_amqp::topology::{
     Arguments, STANDARD_EXCHANGES, header_match, new_exchange, queue_settings, standard_exchange_type,
 };
-use mortarmq_server::{Scope, SettingsPatch, check_binding};
+use mortarmq_server::{Scope, SettingsPatch, check_binding, name_key};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -26,8 +26,7 @@ pub(super) fn topology(file: &Definitions, ignored_arguments: &[String], report:
     }
 
     let topology = Topology::default();
-    let mut converter =
-        Converter { file, ignored_arguments, policies, topology, lowercase_names: BTreeSet::new(), report };
+    let mut converter = Converter { file, ignored_arguments, policies, topology, name_keys: BTreeSet::new(), report };
     for queue in &file.queues {
         if let Err(cause) = converter.add_queue(queue) {
             converter.report.unsupported(&subject("queue", &queue.name, queue.vhost.as_deref()), cause);
@@ -67,7 +66,7 @@ struct Converter<'a> {
     policies: [Policies; 2],
     topology: Topology,
     /// The names of the topics so far.
-    lowercase_names: BTreeSet<String>,
+    name_keys: BTreeSet<String>,
     report: &'a mut Report,
 }
 
@@ -90,7 +89,7 @@ impl Converter<'_> {
         SettingsPatch::from_json(&settings, Scope::Topic)?;
 
         let name = vhost.qualify(&queue.name);
-        if !self.lowercase_names.insert(name.to_ascii_lowercase()) {
+        if !self.name_keys.insert(name_key(&name)) {
             return Err("another queue has the same name, or one that differs only in case".into());
         }
 

@@ -78,6 +78,18 @@ fn p6_finished_jobs_are_never_forwarded() {
 }
 
 #[test]
+fn consumer_that_comes_in_time_leaves_no_other_group() {
+    let mut queue = Queue::forwarding(json!({"ttl_ms": 5000, "max_ready": 5}));
+    queue.publish(0..5, 0);
+    queue.rig.advance(2000).unwrap();
+
+    queue.join_group("senders", 1, 10);
+    assert_eq!(queue.settle_all(1, &SettleKind::Ack).len(), 5);
+    queue.rig.advance(5000).unwrap();
+    assert_eq!(queue.rig.node.shard().state().topics[&queue.topic].paths.len(), 1);
+}
+
+#[test]
 fn late_group_stops_no_producer() {
     let mut queue = Queue::new(json!({"max_ready": 5, "overflow": "reject", "keep_settled": true}));
     queue.join_group("senders", 1, 100);

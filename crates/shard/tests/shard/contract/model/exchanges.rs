@@ -31,6 +31,7 @@ impl Model {
             }
             ExchangeCommand::Bind { source, binding, owner } => self.bind(source, binding, owner.as_ref()),
             ExchangeCommand::Unbind { source, binding, owner } => self.unbind(source, binding, owner.as_ref()),
+            ExchangeCommand::Variant { .. } => unreachable!("these histories end at apply version 3"),
         };
         seen.expect(&existed.map_or_else(Outcome::Refused, |existed| Outcome::Exchange { existed }))
     }
