@@ -45,6 +45,7 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"POST {T}/groups/{{group}}/resume": [("", None)],
     f"POST {T}/children": [("", {"child": "{other}"})],
     f"PUT {T}/schedules/{{name}}": [("", {"interval_ms": 3_600_000, "message": MESSAGE})],
+    f"POST {T}/schedules/{{name}}/reset": [("", None)],
     f"DELETE {T}/schedules/{{name}}": [("", None)],
     "POST /v1/topics": [("", {"name": "{other}-child", "parent": "{topic}"})],
     "POST /v1/exchanges/{name}/bind": [("", {"topic": "{topic}", "key": "more"})],

@@ -45,6 +45,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::schedules::list_schedules))
         .routes(routes!(to::schedules::list_topic_schedules))
         .routes(routes!(to::schedules::describe_schedule, to::schedules::set_schedule, to::schedules::delete_schedule))
+        .routes(routes!(to::schedules::reset_schedule))
         .routes(routes!(exchanges::list_exchanges, exchanges::create_exchange))
         .routes(routes!(exchanges::describe_exchange, exchanges::delete_exchange))
         .routes(routes!(exchanges::bind))

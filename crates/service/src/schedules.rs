@@ -69,6 +69,29 @@ impl Queue {
     /// # Errors
     /// `UNKNOWN_SCHEDULE` if it does not exist.
     pub async fn delete_schedule(&self, caller: &Caller, topic: &str, name: String) -> Result<(), Failure> {
+        self.edit_schedule(caller, topic, name, "delete schedule", ScheduleChange::Delete).await.map(drop)
+    }
+
+    /// Restarts a schedule that is ahead of the clock, and returns it. It needs the same rights as [`Self::delete_schedule`].
+    ///
+    /// # Errors
+    /// `UNKNOWN_SCHEDULE` if it does not exist.
+    pub async fn reset_schedule(&self, caller: &Caller, topic: &str, name: String) -> Result<ScheduleStatus, Failure> {
+        let response = self.edit_schedule(caller, topic, name, "reset schedule", ScheduleChange::Reset).await?;
+        let QueryResponse::ScheduleSet { mut status, .. } = response else { return Err(unexpected_response()) };
+
+        hide_messages(caller, &self.catalog(), std::slice::from_mut(&mut status));
+        Ok(status)
+    }
+
+    async fn edit_schedule(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        name: String,
+        operation: &'static str,
+        change: fn(Editor) -> ScheduleChange,
+    ) -> Result<QueryResponse, Failure> {
         caller.require_visible(topic)?;
         check_schedule_name(&name)?;
 
@@ -78,9 +101,9 @@ impl Queue {
             caller.require(Action::Produce, topic)?;
         }
 
-        let audit = Audit::new(&caller.rights, "delete schedule", topic).with(&json!({"schedule": name}));
-        let change = CatalogChange::Schedule { topic: id, name, change: ScheduleChange::Delete(editor) };
-        self.change_catalog(change, audit).await.map(drop)
+        let audit = Audit::new(&caller.rights, operation, topic).with(&json!({"schedule": name}));
+        let change = CatalogChange::Schedule { topic: id, name, change: change(editor) };
+        Ok(self.change_catalog(change, audit).await?.1)
     }
 
     async fn editor(&self, caller: &Caller, topic: &str) -> Result<Editor, Failure> {

@@ -222,6 +222,13 @@ impl State {
 }
 
 impl Recurring {
+    /// How far its last message or change lies in the future, if that is more than clocks normally differ.
+    #[must_use]
+    pub fn seconds_ahead(&self, now: WallTime) -> Option<u64> {
+        let reached = self.last.map_or(self.updated_at, |last| last.at.max(self.updated_at));
+        Some(reached.get().saturating_sub(now.get()) / 1000).filter(|seconds| *seconds > CLOCK_SKEW_S)
+    }
+
     /// Whether its message was checked against the current schema of its topic.
     #[must_use]
     pub fn is_validated(&self, topic: &Topic) -> bool {
@@ -274,3 +281,5 @@ pub const TOPIC_BYTES_MAX: usize = 4 << 20;
 pub(crate) const TOTAL_MAX: usize = 10_000;
 pub(crate) const TOTAL_BYTES_MAX: usize = 16 << 20;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// A smaller difference between the clocks of two leaders passes before anybody could act on it.
+const CLOCK_SKEW_S: u64 = 10;

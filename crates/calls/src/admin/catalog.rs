@@ -97,6 +97,8 @@ impl CatalogChange {
     /// The apply version from which every leader can decode this change.
     pub(super) const fn apply_version(&self) -> u32 {
         match self {
+            Self::Exchange(command) if matches!(**command, ExchangeCommand::Variant { .. }) => 4,
+            Self::Schedule { change: crate::ScheduleChange::Reset(_), .. } => 4,
             Self::CreateTopic { omits_queue: false, .. }
             | Self::ChangeTopic { .. }
             | Self::DeleteTopic { .. }

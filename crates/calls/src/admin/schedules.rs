@@ -24,6 +24,8 @@ pub enum ScheduleChange {
     Delete(Editor),
     /// Records the check of this revision's message against a later schema.
     Validate(CommitIndex, Validation),
+    /// Restarts it from now, if it is ahead of the clock. It needs apply version 4.
+    Reset(Editor),
 }
 
 /// A page of schedules to list.

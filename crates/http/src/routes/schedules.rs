@@ -1,4 +1,4 @@
-//! `/v1/schedules` and `/v1/topics/{topic}/schedules`: the five routes that manage schedules.
+//! `/v1/schedules` and `/v1/topics/{topic}/schedules`: the routes that manage schedules.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
@@ -113,6 +113,22 @@ pub(crate) async fn set_schedule(
 pub(crate) async fn delete_schedule(node: Context, Segments((topic, name)): Segments<(String, String)>) -> RouteResult {
     node.queue().delete_schedule(&node.caller, &topic, name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Restart a schedule that is ahead of the clock
+///
+/// After the clock was far ahead, a schedule waits for that time again. This restarts it from now. Any other schedule stays as it is.
+#[utoipa::path(post, path = "/v1/topics/{topic}/schedules/{name}/reset", tag = "schedules", params(Encoding),
+    responses((status = 200, description = "The schedule.", body = ScheduleView)),
+)]
+pub(crate) async fn reset_schedule(
+    node: Context,
+    Segments((topic, name)): Segments<(String, String)>,
+    parameters: Parameters,
+) -> RouteResult {
+    let encoding = Encoding::of(&parameters)?;
+    let status = node.queue().reset_schedule(&node.caller, &topic, name).await?;
+    json_with_status(StatusCode::OK, &view(status, encoding))
 }
 
 async fn list(node: &Context, topic: Option<String>, parameters: &Parameters) -> RouteResult {

@@ -55,6 +55,19 @@ pub(crate) enum Command {
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
+    /// Restart the schedules that are ahead of the clock
+    ///
+    /// After a clock was far ahead, schedules wait for that time again. Run this once the clock is right. The occurrences that they
+    /// published too early then happen again. Prints the restarted schedules, as `list` does.
+    #[command(after_help = "Examples:\n  mortarmq schedules reset\n  mortarmq schedules reset orders")]
+    Reset {
+        /// Only the schedules of this topic
+        topic: Option<String>,
+        #[command(flatten)]
+        admin: AdminArgs,
+        #[command(flatten)]
+        rows: RowArgs,
+    },
 }
 
 /// The arguments that name one schedule.
@@ -130,14 +143,8 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
             let view = spec.set(&Admin::new(&args.admin)?, &args.topic, &args.name)?;
             print(&[view], RowArgs { json: args.json, ..RowArgs::default() })
         }
-        Command::List { topic: Some(topic), admin, rows } => {
-            let route = Route { path: &["v1", "topics", topic, "schedules"], query: &[] };
-            print(&Admin::new(admin)?.get_of_topic::<SchedulePage>(topic, route)?.schedules, *rows)
-        }
-        Command::List { topic: None, admin, rows } => {
-            let too_old = || Failure::refused("this broker does not support schedules", "upgrade it");
-            print(&fetch_all(&Admin::new(admin)?)?.ok_or_else(too_old)?, *rows)
-        }
+        Command::List { topic, admin, rows } => print(&list(&Admin::new(admin)?, topic.as_deref())?, *rows),
+        Command::Reset { topic, admin, rows } => print(&reset(&Admin::new(admin)?, topic.as_deref())?, *rows),
         Command::Describe(args) => describe(args),
         Command::Delete { schedule: ScheduleArgs { topic, name, admin, rows }, confirm } => {
             confirm.ask(&format!("Delete schedule {name} of topic {topic}"), &admin.admin)?;
@@ -149,6 +156,27 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
             rows.finish()
         }
     }
+}
+
+fn list(admin: &Admin, topic: Option<&str>) -> Result<Vec<ScheduleView>, Failure> {
+    let Some(topic) = topic else {
+        return fetch_all(admin)?
+            .ok_or_else(|| Failure::refused("this broker does not support schedules", "upgrade it"));
+    };
+
+    let route = Route { path: &["v1", "topics", topic, "schedules"], query: &[] };
+    Ok(admin.get_of_topic::<SchedulePage>(topic, route)?.schedules)
+}
+
+/// Returns the schedules that the broker has restarted. It leaves those that are blocked for another reason.
+fn reset(admin: &Admin, topic: Option<&str>) -> Result<Vec<ScheduleView>, Failure> {
+    let mut restarted = Vec::new();
+    for old in list(admin, topic)?.iter().filter(|view| view.blocked.is_some()) {
+        let route = Route { path: &["v1", "topics", &old.topic, "schedules", &old.name, "reset"], query: &[] };
+        let new: ScheduleView = admin.post_of_topic(&old.topic, route, &serde_json::json!({}))?;
+        restarted.extend((new.updated_at_ms != old.updated_at_ms).then_some(new));
+    }
+    Ok(restarted)
 }
 
 /// Fetches all schedules that the caller may see; `None` if the broker is too old to have any.

@@ -7,7 +7,7 @@ use mortarmq_calendar::Occurrences;
 use mortarmq_calls::refusal::{failure, unknown};
 use mortarmq_calls::{Failure, QueryResponse, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 use mortarmq_shard::command::{Overdue, RecurringAction, RecurringCommand};
-use mortarmq_shard::recurring::{Definition, Recurring, TOPIC_BYTES_MAX};
+use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, TOPIC_BYTES_MAX};
 use mortarmq_shard::{Command, Outcome, Refusal, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
 use mortarmq_wire::ErrorCode;
@@ -19,7 +19,7 @@ use crate::schedules::publisher::Publisher;
 use crate::write::waiter::Change;
 
 impl Publisher {
-    /// The response to a [`ScheduleChange::Set`] that apply has accepted.
+    /// The response to a [`ScheduleChange::Set`] or [`ScheduleChange::Reset`] that apply has accepted.
     pub(crate) fn schedule_set(
         &self,
         base: &Base,
@@ -77,12 +77,10 @@ impl Publisher {
     }
 
     fn blocked_reason(&self, base: &Base, stored: &Recurring) -> Option<String> {
-        let reached = stored.last.map_or(stored.updated_at, |last| last.at.max(stored.updated_at));
-        let behind_s = reached.get().saturating_sub(base.wall.get()) / 1000;
-        if behind_s > CLOCK_SKEW_S {
+        if let Some(behind_s) = stored.seconds_ahead(base.wall) {
             return Some(format!(
                 "the leader's clock is {behind_s} s behind this schedule's last message or change; correct the clock, \
-                 or if it was ahead before, delete the schedule and set it again"
+                 or if it was ahead before, run `mortarmq schedules reset`"
             ));
         }
 
@@ -108,6 +106,15 @@ pub(crate) fn schedule_change(
                 None => RecurringAction::Set { editor, definition, schema_version, first_at },
             };
             (action, change)
+        }
+        ScheduleChange::Reset(editor) => {
+            base.require_version(4)?;
+            let stored = base.state().recurring.get(&found.name, &name);
+            let stored = stored.ok_or_else(|| failure(&RecurringError::Unknown(name.clone()).into()))?;
+
+            let first_at = first_after(&stored.definition, base.wall)?;
+            let change = Change::Schedule { topic: found.name.clone(), name: name.clone() };
+            (RecurringAction::Reset { editor, revision: stored.turn.revision, first_at }, change)
         }
         ScheduleChange::Delete(editor) => (RecurringAction::Delete(editor), Change::Other),
         ScheduleChange::Validate(revision, result) => (RecurringAction::Validate(revision, result), Change::Other),
@@ -150,12 +157,13 @@ fn first_occurrence(base: &Base, topic: &Topic, name: &str, definition: &Arc<Def
 
     // The last message may come from a leader whose clock was ahead.
     let last = state.recurring.get(&topic.name, name).and_then(|stored| stored.last);
-    let start = last.map(|last| last.at).unwrap_or_default().max(base.wall);
+    first_after(definition, last.map(|last| last.at).unwrap_or_default().max(base.wall))
+}
+
+fn first_after(definition: &Definition, start: WallTime) -> Result<WallTime, Failure> {
     let first_ms = calendar(&definition.timing).and_then(|calendar| calendar.first_after(start.get()));
-    first_ms.map(WallTime::new).map_err(|error| invalid(error.to_string()))
+    first_ms.map(WallTime::new).map_err(|error| Failure::new(ErrorCode::MalformedPayload, error.to_string()))
 }
 
 /// Counting takes a step per day, on the event loop.
 const OVERDUE_DAYS_MAX: usize = 4096;
-/// A smaller difference between the clocks of two leaders passes before anybody could act on it.
-const CLOCK_SKEW_S: u64 = 10;

@@ -175,6 +175,27 @@ fn clock_set_back_repeats_nothing() {
 }
 
 #[test]
+fn reset_restarts_only_a_schedule_that_is_ahead() {
+    let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
+    let reset = |node: &mut Scheduled| {
+        let change = ScheduleChange::Reset(Editor::default());
+        let change = CatalogChange::Schedule { topic: node.topic, name: "tick".to_owned(), change };
+        node.rig.admin(AdminOperation::Catalog(change)).unwrap().result.unwrap();
+    };
+
+    node.set_clock(1000);
+    node.set_clock(995);
+    reset(&mut node);
+    node.set_clock(996);
+    assert_eq!(node.messages(), [(1000, 999)], "a small skew repeats nothing");
+
+    node.set_clock(40);
+    reset(&mut node);
+    node.set_clock(41);
+    assert_eq!((node.messages(), node.blocked()), (vec![(1000, 999), (41, 0)], String::new()));
+}
+
+#[test]
 fn low_disk_reports_the_gap() {
     let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
     node.rig.node.handle_disk(node.rig.now, DiskState { is_low: true, ..DiskState::default() });

@@ -55,6 +55,15 @@ pub(super) fn apply(
             state.recurring.remove(&stored.topic, &name);
             Ok(Outcome::Changed)
         }
+        (RecurringAction::Reset { editor, revision, first_at }, Some(stored)) => {
+            check_editor(&editor, &stored)?;
+
+            if revision == stored.turn.revision && stored.seconds_ahead(state.wall).is_some() {
+                let turn = Turn { at: first_at, revision: state.commit_index };
+                state.recurring.insert(Recurring { turn, last: None, updated_at: state.wall, ..stored });
+            }
+            Ok(Outcome::RecurringSet { existed: true })
+        }
         (RecurringAction::Validate(revision, validation), Some(stored)) => {
             if revision != stored.turn.revision || validation.schema_version != topic.schema_version {
                 return Err(RecurringError::Outdated.into());

@@ -43,6 +43,9 @@ pub enum RecurringAction {
     Publish(Occurrence),
     /// As [`Self::Set`], for an overdue schedule that gets another timing. It needs apply version 4.
     Retime { editor: Editor, definition: Arc<Definition>, schema_version: u32, first_at: WallTime, overdue: Overdue },
+    /// Restarts this revision at an occurrence, if it is [ahead of the clock](crate::recurring::Recurring::seconds_ahead). It needs
+    /// apply version 4.
+    Reset { editor: Editor, revision: CommitIndex, first_at: WallTime },
 }
 
 /// The occurrences of a schedule that are due and have no message.
@@ -147,6 +150,7 @@ variants!(RecurringAction {
     2 => Validate(revision, validation),
     3 => Publish(occurrence),
     4 => Retime { editor, definition, schema_version, first_at, overdue },
+    5 => Reset { editor, revision, first_at },
 });
 fields!(Overdue { first, count });
 fields!(Editor { name, is_manager });

@@ -1,8 +1,8 @@
 //! The apply version that each command needs.
 
 use super::{
-    ChangeGroup, ChangeQueue, ChangeTopic, Command, CreateGroup, CreateQueue, CreateTopic, Deliver, Grant, JoinGroup,
-    PublishRecord, RecurringAction, SettleKind,
+    ChangeGroup, ChangeQueue, ChangeTopic, Command, CreateGroup, CreateQueue, CreateTopic, Deliver, ExchangeCommand,
+    Grant, JoinGroup, PublishRecord, RecurringAction, SettleKind,
 };
 
 impl Command {
@@ -40,7 +40,10 @@ impl Command {
     fn has_fields_of_version_4(&self) -> bool {
         match self {
             Self::Route(route) => route.is_partial,
-            Self::Recurring(command) => matches!(command.action, RecurringAction::Retime { .. }),
+            Self::Exchange(command) => matches!(**command, ExchangeCommand::Variant { .. }),
+            Self::Recurring(command) => {
+                matches!(command.action, RecurringAction::Retime { .. } | RecurringAction::Reset { .. })
+            }
             _ => false,
         }
     }

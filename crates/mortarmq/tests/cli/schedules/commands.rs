@@ -38,6 +38,17 @@ fn set_list_describe_delete() {
 }
 
 #[test]
+fn reset_leaves_a_schedule_that_waits_for_room() {
+    let (_folder, broker) = broker_with_topic(&[]);
+    broker.rows(&["topics", "set", "orders", "max_ready=0"]);
+    let row = broker.rows(&["schedules", "set", "orders", "sweep", "--interval", "1h", "--payload", "1"]);
+    assert!(row.contains("\tblocked\t"), "{row}");
+
+    assert_eq!(broker.rows(&["schedules", "reset"]), "");
+    assert_eq!(broker.rows(&["schedules", "list"]), row);
+}
+
+#[test]
 fn topology_round_trip() {
     let (folder, broker) = broker_with_topic(&[]);
     let created = "create\tschedule\torders/report\t\ncreate\tschedule\torders/sweep\t\n";

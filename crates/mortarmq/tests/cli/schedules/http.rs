@@ -113,7 +113,9 @@ fn grants_protect_messages_and_changes() {
 
     owner.put(PATH, yearly("secret")).expect_refused(403, "produce");
     let created = anna.put(PATH, yearly("secret")).expect(201).json();
-    assert_eq!(bob.put(PATH, yearly("secret")).expect(200).json(), created);
+    assert_eq!(anna.put(PATH, yearly("secret")).expect(200).json(), created);
+    bob.put(PATH, yearly("secret")).expect_refused(403, "creator");
+    bob.post(&format!("{PATH}/reset"), json!({})).expect_refused(403, "creator");
     bob.put(PATH, yearly("other")).expect_refused(403, "creator");
     bob.delete(PATH).expect_refused(403, "creator");
     reader.delete(PATH).expect_refused(403, "produce");

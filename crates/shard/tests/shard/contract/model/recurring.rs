@@ -21,7 +21,9 @@ impl Model {
         let current_version = topic.schema_version();
         let (case, outcome) = match (&command.action, topic.schedules.get_mut(&command.name)) {
             (RecurringAction::Set { .. }, _) => return self.set_schedule(command, seen),
-            (RecurringAction::Retime { .. }, _) => unreachable!("these histories end at apply version 3"),
+            (RecurringAction::Retime { .. } | RecurringAction::Reset { .. }, _) => {
+                unreachable!("these histories end at apply version 3")
+            }
             (_, None) => ("unknown schedule", refused(RecurringError::Unknown(command.name.clone()))),
             (RecurringAction::Delete(editor), Some(stored)) if may_change(editor, stored) => {
                 topic.schedules.remove(&command.name);
