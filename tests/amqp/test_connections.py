@@ -327,6 +327,17 @@ def test_idle_connection_memory(node: Node, tmp_path: Path) -> None:
         until(lambda: resident_bytes(node) - before < 800 * 64 * 1024)
 
 
+def test_channels_share_a_budget(tmp_path: Path) -> None:
+    node = Node(tmp_path, amqp=True, receive_budget_bytes="32MiB")
+    with running(node), Peer(node.amqp_url) as first, Peer(node.amqp_url) as greedy, Peer(node.amqp_url) as modest:
+        first.open(channels=2000)
+        greedy.open(channels=1088)
+        modest.open(channels=8)
+
+        reply = greedy.call(1089, Channel.Open(), object)
+        assert (reply if isinstance(reply, Connection.Close) else greedy.receive()).reply_code == 506
+
+
 def test_receive_budget(node: Node, tmp_path: Path) -> None:
     node = Node(tmp_path, amqp=True, receive_budget_bytes="32MiB")
     with running(node), Peer(node.amqp_url) as greedy, Peer(node.amqp_url) as other:

@@ -31,6 +31,8 @@ pub struct Queue {
     pub(crate) new_reply_queues: InFlight,
     pub(crate) slots: Slots,
     pub(crate) receive_budget: Arc<ReceiveBudget>,
+    /// Open channels last, so in the receive budget they could make a message wait forever.
+    pub(crate) channel_budget: Arc<ReceiveBudget>,
     pub(crate) resend_budget: ResendBudget,
     /// Held during a change of a profile, so that this node's changes do not conflict with each other.
     pub(crate) editing: tokio::sync::Mutex<()>,
@@ -55,6 +57,7 @@ impl Queue {
             new_reply_queues: InFlight::new("reply queue", REPLY_QUEUES_MAX),
             slots: Slots::new(),
             receive_budget: Arc::new(ReceiveBudget::new(limits.receive_budget_bytes)),
+            channel_budget: Arc::new(ReceiveBudget::new(limits.receive_budget_bytes)),
             resend_budget: ResendBudget::default(),
             editing: tokio::sync::Mutex::default(),
             synced_at: Mutex::default(),

@@ -55,6 +55,10 @@ impl<U: Upstream> Channels<U> {
         self.slots.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
     pub(super) fn contains(&self, number: u16) -> bool {
         self.slots.contains_key(&number)
     }

@@ -228,6 +228,10 @@ impl<A: Account> Connection<A> {
         self.channels.load().held_bytes + self.reply_bytes()
     }
 
+    pub(crate) fn channel_count(&self) -> usize {
+        self.channels.len()
+    }
+
     /// Whether the handshake is over, and closing has not begun.
     pub(crate) fn is_open(&self) -> bool {
         self.stage == Stage::Open

@@ -1,8 +1,10 @@
 //! Keeps a connection within the memory budgets that all connections share (failure rule 9).
 
+use std::net::IpAddr;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
+use mortarmq_service::Queue;
 use mortarmq_service::connection::Share;
 use mortarmq_types::MonotonicTime;
 
@@ -10,9 +12,10 @@ use super::account::Client;
 use crate::Exception;
 use crate::connection::{BODY_BYTES_MAX, Connection, Incomplete};
 
-/// A connection's use of the receive budget.
+/// A connection's use of the budgets for input and for channels.
 pub(super) struct Budgets {
     pub(super) share: Share,
+    channels: Share,
     /// Whether reading waits for the receive budget.
     is_paused: bool,
     /// While others wait for the reservation: the start of the current measurement, and the bytes received until then.
@@ -20,13 +23,25 @@ pub(super) struct Budgets {
 }
 
 impl Budgets {
-    pub(super) const fn new(share: Share) -> Self {
-        Self { share, is_paused: false, measured_from: None }
+    pub(super) fn new(queue: &Queue, name: Option<&str>, address: IpAddr) -> Self {
+        let (share, channels) = (queue.share(PROTOCOL, name, address), queue.channel_share(PROTOCOL, name, address));
+        Self { share, channels, is_paused: false, measured_from: None }
     }
 
-    /// Charges what the connection holds to the receive budget. `payload_bytes` is the size of the frame that has partly arrived.
+    /// Charges what the connection holds to the budgets. `payload_bytes` is the size of the frame that has partly arrived.
     /// Returns whether that has closed the connection.
     pub(super) fn update(&mut self, connection: &mut Connection<Client>, payload_bytes: usize) -> bool {
+        let channel_bytes = (connection.channel_count() * CHANNEL_BYTES).saturating_sub(Share::FREE_BYTES);
+        if channel_bytes != self.channels.reserved_bytes()
+            && !self.channels.try_resize(channel_bytes)
+            && connection.is_open()
+        {
+            connection.close(&Exception::resource_error(
+                "no memory for more channels; close unused ones, or raise receive_budget_bytes",
+            ));
+            return true;
+        }
+
         self.share.hold(connection.held_bytes());
         if self.reserve(connection.incomplete(payload_bytes)) {
             return false;
@@ -111,6 +126,10 @@ impl Budgets {
     }
 }
 
+/// The name of the protocol's accounts in the budgets.
+const PROTOCOL: &str = "amqp";
+/// The memory of a channel that has published and consumed.
+const CHANNEL_BYTES: usize = 8 << 10;
 /// How long a slow client may keep memory that others need.
 const GRACE_MS: u64 = 10_000;
 /// How long neither side may read. No heartbeat can time out in that state.

@@ -93,7 +93,7 @@ impl Api {
             address,
             connection: Connection::new(self.queue.now(), ChannelConfig { secret, client, ..self.config.clone() }),
             events: Events::for_current_task().await,
-            budgets: Budgets::new(self.queue.share(PROTOCOL, None, address)),
+            budgets: Budgets::new(&self.queue, None, address),
             requests: JoinSet::new(),
             timer: Box::pin(sleep(Duration::ZERO)),
             timer_at: None,
@@ -197,7 +197,7 @@ impl Driver {
             match joined {
                 Ok(Response::Login(result)) => {
                     if let Ok(client) = &result {
-                        self.budgets = Budgets::new(self.queue.share(PROTOCOL, client.name(), self.address));
+                        self.budgets = Budgets::new(&self.queue, client.name(), self.address);
                     }
                     self.connection.handle_login(result);
                     // A reload may have happened while the password was checked.
@@ -298,7 +298,5 @@ impl Driver {
     }
 }
 
-/// The name of the protocol's accounts in the receive budget.
-const PROTOCOL: &str = "amqp";
 /// Half of the second in which a change of a user must take effect.
 const CHECK_MS: u64 = 500;

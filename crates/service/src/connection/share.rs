@@ -38,6 +38,12 @@ impl Queue {
     pub fn share(&self, protocol: &'static str, name: Option<&str>, address: IpAddr) -> Share {
         Share::new(Arc::clone(&self.receive_budget), Arc::new((protocol, Identity::new(name, address))))
     }
+
+    /// As [`Self::share`], in the budget for open channels.
+    #[must_use]
+    pub fn channel_share(&self, protocol: &'static str, name: Option<&str>, address: IpAddr) -> Share {
+        Share::new(Arc::clone(&self.channel_budget), Arc::new((protocol, Identity::new(name, address))))
+    }
 }
 
 impl Share {
