@@ -3,13 +3,16 @@
 //! Binding keys have the same **shape** if they differ only in their literal words. A routing key can follow only one of them up
 //! to the first `#`, so a queue for each of many users costs no more than one. Only a `#` that is followed by further words lets
 //! several paths match at once.
+//!
+//! A step here is the time that it takes to reach one topic. Other work counts as several, so that no kind of binding makes matching
+//! take more than about 2 ms.
 
 use std::collections::BTreeSet;
 
 use imbl::OrdMap;
 
 use super::index::{ANY_WORDS, ONE_WORD};
-use super::{BINDING_STEPS_MAX, Exchange, ExchangeError, Exchanges, KEY_BYTES_MAX};
+use super::{BINDING_STEPS_MAX, Exchange, ExchangeError, ExchangeType, Exchanges, KEY_BYTES_MAX};
 
 /// The bindings of one exchange, as far as their cost goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,7 +74,8 @@ impl Cost {
 
     /// Adds or removes a binding of a headers exchange. Every publish tests all of them.
     pub(super) fn change_match(&mut self, pairs: usize, change: i32) {
-        self.steps = self.steps.saturating_add_signed(pairs.max(1) as i64 * i64::from(change));
+        let steps = 1 + pairs.max(1) as u64 * HEADER_STEPS;
+        self.steps = if change > 0 { self.steps + steps } else { self.steps - steps };
     }
 }
 
@@ -91,12 +95,16 @@ impl Shape {
 
         // A last `#` matches at once.
         let words = self.0.strip_suffix(&[Word::Any]).unwrap_or(&self.0);
-        let Some(first) = words.iter().position(|word| *word == Word::Any) else { return words.len() as u64 + widest };
+        let Some(first) = words.iter().position(|word| *word == Word::Any) else {
+            return words.len() as u64 * WORD_STEPS + widest;
+        };
 
         let rest = &words[first + 1..];
         let paths = if rest.contains(&Word::Any) { keys.count } else { 1 };
         let matches = if rest.contains(&Word::Any) { keys.count } else { WORDS_MAX };
-        first as u64 + paths * rest.len() as u64 * WORDS_MAX + keys.bindings.min(matches * widest)
+        first as u64 * WORD_STEPS
+            + paths * rest.len() as u64 * FLOATING_WORD_STEPS
+            + keys.bindings.min(matches * widest)
     }
 }
 
@@ -120,7 +128,13 @@ impl Exchanges {
 
     fn cost_from(&self, entries: BTreeSet<&str>) -> Reached {
         let visited = reach(entries, |name| self.get(name).into_iter().flat_map(Exchange::next_exchanges).collect());
-        let steps = visited.iter().filter_map(|name| self.get(name)).map(|it| 1 + it.index.cost.steps).sum();
+        let steps_of = |exchange: &Exchange| match exchange.definition.settings.kind {
+            ExchangeType::Headers => HEADERS_EXCHANGE_STEPS + exchange.index.cost.steps,
+            ExchangeType::Direct | ExchangeType::Fanout | ExchangeType::Topic => {
+                EXCHANGE_STEPS + exchange.index.cost.steps
+            }
+        };
+        let steps = visited.iter().filter_map(|name| self.get(name)).map(steps_of).sum();
         Reached { exchanges: visited.len(), steps }
     }
 }
@@ -134,6 +148,13 @@ fn reach<'a>(mut found: BTreeSet<&'a str>, next: impl Fn(&'a str) -> Vec<&'a str
     found
 }
 
+const EXCHANGE_STEPS: u64 = 20;
+/// Such an exchange first sorts the message's headers.
+const HEADERS_EXCHANGE_STEPS: u64 = 100;
+const HEADER_STEPS: u64 = 7;
+const WORD_STEPS: u64 = 4;
+/// A word after a `#` is tried at every word of the routing key.
+const FLOATING_WORD_STEPS: u64 = 2 * WORDS_MAX;
 /// The most exchanges that the check of one bind visits.
 const CHECKED_EXCHANGES_MAX: usize = 8192;
 /// The words of the longest routing key, unless it has empty ones.

@@ -35,8 +35,8 @@ pub enum ExchangeError {
     Invalid(&'static str),
     /// A binding would make every publish take too long.
     #[error(
-        "with this binding, matching one message could take more than {limit} steps: one for each topic and each header to \
-         compare, and 128 for each word after a `#` in a pattern; remove bindings, or use another exchange"
+        "matching one message could then take more than {limit} steps; remove bindings that compare headers or have words \
+         after a `#`, or use another exchange"
     )]
     TooCostly { limit: u64 },
     /// Routing would take more work than one command may.

@@ -378,7 +378,7 @@ fn cost_adds_up_across_exchanges() {
 
     let commands: Vec<_> = (0..40).flat_map(|key| [matching("x", key), matching("y", key)]).collect();
     bench.run(&commands);
-    assert_eq!(bench.shard.state().catalog.exchanges.binding_count(), 1 + 16_384 / 250);
+    assert_eq!(bench.shard.state().catalog.exchanges.binding_count(), 1 + 16_384 / (7 * 250));
 }
 
 #[test]
@@ -402,8 +402,8 @@ fn cost_adds_up_through_alternates() {
         outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Exchange { .. })).count()
     };
 
-    let counts = ["one", "other", "third", "x"].map(|source| accepted(source, 50));
-    assert_eq!(counts, [50, 50, 50, 15], "no message passes both `one` and `other`");
+    let counts = ["one", "other", "third", "x"].map(|source| accepted(source, 7));
+    assert_eq!(counts, [7, 7, 7, 2], "no message passes both `one` and `other`");
     assert!(matches!(bench.run(&[create("missing", "one")]).outcomes[0], Outcome::Refused(_)));
 }
 
