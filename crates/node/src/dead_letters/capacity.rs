@@ -5,7 +5,7 @@ use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{DeadLetterCode, Path, State};
 use mortarmq_types::{MonotonicTime, TopicIncarnation};
 
-use super::run::{Found, Run};
+use super::run::{Found, Run, count};
 
 impl Run {
     /// The code that a command would now return for a dead letter; `None` if its topic is gone.
@@ -25,8 +25,13 @@ impl Run {
 
     /// How many of the next dead letters are worth proposing now. Starts and ends the wait.
     pub(super) fn capacity(&mut self, state: &State, now: MonotonicTime) -> usize {
+        self.forget_returned(state);
+        let room = self.tightest_target(state).map_or(usize::MAX, |(room, _)| room);
+
         let Some(next) = self.found.front() else { return 0 };
-        if self.code_of(state, next).is_some_and(|code| self.is_retryable(state, next, code)) {
+        if (room == 0 && self.may_wait)
+            || self.code_of(state, next).is_some_and(|code| self.is_retryable(state, next, code))
+        {
             self.waiting_since.get_or_insert(now);
             if self.wait_deadline().is_none_or(|at| now < at) {
                 return 0;
@@ -34,8 +39,12 @@ impl Run {
             self.may_wait = false;
         }
         self.waiting_since = None;
+        if room == 0 {
+            self.found.drain(..).for_each(|_| count(&mut self.view, DeadLetterCode::Full));
+        }
+
         let free = self.free_entries(state).filter(|_| self.may_wait);
-        free.map_or(usize::MAX, |free| usize::try_from(free).unwrap_or(usize::MAX).max(1))
+        free.map_or(usize::MAX, |free| usize::try_from(free).unwrap_or(usize::MAX).max(1)).min(room)
     }
 
     /// When the current wait reaches the request's limit.
@@ -46,6 +55,10 @@ impl Run {
     /// The group whose consumers the run waits for.
     pub(super) fn waiting_for(&self, state: &State) -> Option<String> {
         let next = self.found.front().filter(|_| self.waiting_since.is_some())?;
+        if let Some((0, target)) = self.tightest_target(state) {
+            return Some(format!("of topic {}", target.name));
+        }
+
         let is_full = self.code_of(state, next) == Some(DeadLetterCode::Full);
         self.next_group(state).filter(|_| is_full).map(|path| path.group.clone())
     }

@@ -1,6 +1,7 @@
 //! Dead letters: redrives, purges, move tasks and the forwarder.
 
 mod capacity;
+mod downstream;
 pub(crate) mod forwarder;
 mod hop;
 pub(crate) mod moves;

@@ -15,6 +15,7 @@ use mortarmq_admin_api::{DeadLetterCounts, DeadLetterProgress};
 use mortarmq_calls::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
 use mortarmq_calls::{DeadLetterOperation, Failure, QueryResponse};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
+use mortarmq_shard::exchange::MATCH_STEPS_MAX;
 use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{DeadLetterCode, Outcome, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
@@ -24,6 +25,7 @@ use crate::api::config::Now;
 use crate::api::envelope::parse_dead_letter;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::base::Base;
+use crate::dead_letters::downstream::Downstream;
 use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Run, SeqRange, count, refuse};
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
@@ -96,6 +98,7 @@ impl Redrives {
             found: VecDeque::new(),
             is_reading: false,
             proposed: Vec::new(),
+            downstream: Downstream::default(),
             may_wait: operation.wait_ms != Some(0),
             waiting_since: None,
             view: DeadLetterCounts::default(),
@@ -176,6 +179,7 @@ impl Redrives {
             ReadResult::Records(records) => {
                 // Reads are limited by bytes, so only an empty result means that the rest of the range is missing.
                 let is_empty = records.is_empty();
+                let mut steps = MATCH_STEPS_MAX;
                 for stored in records {
                     if run.is_full() {
                         break;
@@ -185,6 +189,7 @@ impl Redrives {
                     if is_named || group.owes(stored.seq, None) {
                         let parsed = parse_dead_letter(stored.seq, &stored.record).ok();
                         run.enqueue_if_matching(partition, stored.seq, parsed);
+                        run.note_targets(state, stored.seq, &stored.record, &mut steps);
                     }
                 }
                 if is_empty {

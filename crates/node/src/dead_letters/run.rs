@@ -9,6 +9,7 @@ use mortarmq_shard::{Command, DeadLetterCode, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation, mutant};
 use mortarmq_wire::ErrorCode;
 
+use super::downstream::Downstream;
 use crate::api::envelope::ParsedDeadLetter;
 
 /// One redrive or purge.
@@ -25,6 +26,7 @@ pub(super) struct Run {
     pub(super) is_reading: bool,
     /// The dead letters of the command in flight.
     pub(super) proposed: Vec<Found>,
+    pub(super) downstream: Downstream,
     /// Whether it waits for capacity. It stops doing so once a wait has reached the request's limit.
     pub(super) may_wait: bool,
     /// When the current wait for capacity began.
@@ -129,6 +131,7 @@ impl Run {
         let handled = self.view.done + self.view.refused.values().sum::<u64>();
         assert!(self.found.len() as u64 + handled <= self.view.matched, "invariant 2: {:?}", self.view);
         self.proposed = self.found.drain(..count).collect();
+        self.downstream.note_proposed(&self.proposed);
         let taken = self.proposed.iter();
         let topic = self.dead_letters;
         let command = match self.operation.action {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{FROM_DISK, Queue};
 use crate::links::attach;
-use crate::support::{CONNECTION, RigOptions, number_of, publish, settle};
+use crate::support::{CONNECTION, RigOptions, number_of, publish, settle, subscribe};
 
 impl Queue {
     /// Forwards its dead letters to the topic `late`.
@@ -167,6 +167,22 @@ fn p4_redrive_forwards_again() {
     queue.publish(1..5, 0);
     queue.rig.advance(1000).unwrap();
     assert_eq!(queue.stored_in("late"), 5);
+}
+
+#[test]
+fn p4_redrive_evicts_nothing_in_a_target() {
+    let mut queue = Queue::forwarding(json!({"ttl_ms": 300}));
+    queue.publish(0..600, 0);
+    queue.rig.advance(1000).unwrap();
+
+    let late = queue.rig.declare_with("late", 0, r#"{"preset":"amqp","max_ready":20}"#).unwrap();
+    queue.begin_redrive(None);
+    queue.rig.advance(1000).unwrap();
+    assert_eq!(queue.stored_in("late"), 20);
+
+    queue.rig.request(CONNECTION, vec![subscribe(late, "default", 1, 1, 1000)]).unwrap();
+    queue.rig.advance(5000).unwrap();
+    assert_eq!(queue.rig.take_deliveries().len(), 600);
 }
 
 #[test]

@@ -1,0 +1,89 @@
+//! The topics behind a redrive. A dead letter that returns to a group without consumers expires at once and is forwarded again. No
+//! limit refuses it then, so the redrive itself must wait until the targets that evict have room.
+
+use std::collections::BTreeSet;
+
+use mortarmq_shard::record::open_record;
+use mortarmq_shard::state::ready::Volume;
+use mortarmq_shard::{Setting, State, Topic};
+use mortarmq_types::{Partition, Seq, TopicIncarnation, WallTime};
+
+use super::hop;
+use super::run::{Found, Run};
+
+/// What a run knows about those targets.
+#[derive(Debug, Default)]
+pub(super) struct Downstream {
+    /// The evicting targets of the dead letters that it has read.
+    targets: BTreeSet<TopicIncarnation>,
+    /// The dead letters that it has proposed, until their messages have expired again.
+    returned: Vec<(Partition, Seq)>,
+}
+
+impl Downstream {
+    pub(super) fn note_proposed(&mut self, proposed: &[Found]) {
+        if !self.targets.is_empty() {
+            self.returned.extend(proposed.iter().map(|found| (found.partition, found.seq)));
+        }
+    }
+}
+
+impl Run {
+    /// Finds the targets of the dead letter that was queued last, if this is its record. Matching takes from `steps`.
+    pub(super) fn note_targets(
+        &mut self,
+        state: &State,
+        seq: Seq,
+        record: &bytes::Bytes,
+        steps: &mut u32,
+    ) -> Option<()> {
+        let found = self.found.back().filter(|found| found.seq == seq)?;
+        let source = state.topics.get(&self.topic).filter(|topic| topic.has_ttl)?;
+        state.paths.get(&found.dead_letter?.path).filter(|path| path.is_unread && state.forwards(path))?;
+
+        let hop = hop::build(state, source, found.partition, &open_record(record).ok()?, WallTime::ZERO)?;
+        let evicts =
+            |id: &TopicIncarnation| state.topics[id].evicts_overflow() && !hop.skipped.contains(&state.topics[id].name);
+        self.downstream.targets.extend(state.route_targets(&hop.route, steps).ok()?.into_iter().filter(evicts));
+        Some(())
+    }
+
+    /// Forgets the dead letters whose messages have left the source again.
+    pub(super) fn forget_returned(&mut self, state: &State) {
+        let Some(topic) = state.topics.get(&self.dead_letters) else { return };
+        self.downstream.returned.retain(|(partition, seq)| topic.partitions[partition.index()].is_pinned(*seq));
+    }
+
+    /// The target with the least room, and how many of the next dead letters it can take.
+    pub(super) fn tightest_target<'a>(&self, state: &'a State) -> Option<(usize, &'a Topic)> {
+        let size_bytes = self.found.iter().filter_map(|found| Some(found.dead_letter?.size_bytes)).max()?;
+        let partitions = state.topics.get(&self.dead_letters)?.partitions.iter().enumerate();
+        let unforwarded = partitions.filter_map(|(number, stored)| {
+            Some(
+                stored
+                    .last_seq
+                    .next()
+                    .above(*state.forwarding.get(&(self.dead_letters, Partition::from_index(number)))?),
+            )
+        });
+
+        let targets = self.downstream.targets.iter().filter_map(|id| state.topics.get(id));
+        let (room, topic) =
+            targets.map(|topic| (room(state, topic, size_bytes), &**topic)).min_by_key(|(room, _)| *room)?;
+        let on_their_way = self.downstream.returned.len() as u64 + unforwarded.sum::<u64>();
+        Some((usize::try_from(room.saturating_sub(on_their_way)).unwrap_or(usize::MAX), topic))
+    }
+}
+
+/// The messages of this size that a topic can take without an eviction.
+fn room(state: &State, topic: &Topic, size_bytes: u32) -> u64 {
+    let groups = topic.paths.values().map(|id| &state.paths[id]).filter(|path| state.is_length_limited(path));
+    let unowed = topic.paths.is_empty().then(|| Volume { messages: state.ready_messages(topic), bytes: 0 });
+
+    let free = |ready: Volume| {
+        let by_bytes =
+            topic.settings.get(Setting::MaxReadyBytes).saturating_sub(ready.bytes) / u64::from(size_bytes.max(1));
+        topic.settings.get(Setting::MaxReady).saturating_sub(ready.messages).min(by_bytes)
+    };
+    groups.map(|path| state.ready(path)).chain(unowed).map(free).min().unwrap_or(u64::MAX)
+}
