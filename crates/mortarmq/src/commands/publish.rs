@@ -47,6 +47,9 @@ pub(crate) struct Args {
     /// Discard a message for which --exchange finds no topic, instead of failing
     #[arg(long, requires = "exchange", conflicts_with = "partition")]
     allow_unroutable: bool,
+    /// Store a message in the topics of --exchange that accept it, even if others are full
+    #[arg(long, requires = "exchange", conflicts_with = "partition")]
+    partial: bool,
     /// Read the value, or the lines, from this file instead of stdin
     #[arg(long, short, value_name = "FILE", conflicts_with = "value", value_parser = mortarmq_text::path::expand)]
     file: Option<PathBuf>,

@@ -86,7 +86,7 @@ impl Queue {
 
         let text = format!(
             "{subject} has reached max_ready or max_ready_bytes{others}, so no topic stored the message; retry when its \
-             consumers have caught up, with the next sequence number if the message has one"
+             consumers have caught up, with the next sequence number if the message has one, or let the others store it with `partial`"
         );
         Failure { retry_after_ms: FULL_RETRY_AFTER_MS, ..Failure::new(ErrorCode::QueueFull, text) }
     }

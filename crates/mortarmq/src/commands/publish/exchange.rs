@@ -43,6 +43,12 @@ pub(super) fn run(mut args: Args, exchange: &str) -> Result<(), Failure> {
                 .and_then(|body| send(&admin, exchange, &body, args.timeout))
                 .map_err(|failure| args.at(number, failure))?;
 
+            if let Some(count) = routed.refused_copies {
+                warn(format_args!(
+                    "message {number} was refused by {count} of its topics: {}",
+                    routed.refused_by.join(", ")
+                ));
+            }
             if routed.copies > 0 {
                 tally.count(&args, routed.deduplicated);
             }
@@ -74,7 +80,12 @@ fn request_body(args: &Args, number: u64, key: Option<&[u8]>, value: &[u8]) -> R
         "ttl_ms": args.ttl,
         "idempotency_key": args.idempotency_key_of(number).map_or_else(random_key, Ok)?,
     });
-    Ok(json!({"routing_key": args.routing_key, "mandatory": !args.allow_unroutable, "message": message}).to_string())
+    let mut body = json!({"routing_key": args.routing_key, "mandatory": !args.allow_unroutable, "message": message});
+    // An earlier release would refuse the field.
+    if args.partial {
+        body["partial"] = true.into();
+    }
+    Ok(body.to_string())
 }
 
 fn random_key() -> Result<String, Failure> {

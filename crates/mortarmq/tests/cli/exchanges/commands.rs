@@ -38,6 +38,22 @@ fn commands_print_their_columns() {
 }
 
 #[test]
+fn partial_publish_names_the_full_topic() {
+    let (_folder, broker) = broker_with_topic(&[]);
+    for line in [
+        "exchanges create events --type fanout",
+        "topics create full --set max_ready=0",
+        "exchanges bind events --topic full",
+        "exchanges bind events --topic orders",
+    ] {
+        broker.rows(&words(line));
+    }
+
+    let done = broker.run(&words("pub --exchange events --partial x"));
+    assert!(done.code == Some(0) && done.stdout == "1\n" && done.stderr.contains("topics: full"), "{done:?}");
+}
+
+#[test]
 fn mistakes_get_a_remedy() {
     let (_folder, broker) = broker_with_topic(&[]);
     for (line, code, text) in [
