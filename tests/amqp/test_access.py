@@ -222,14 +222,17 @@ def test_reply_address_is_secret(secured: Node, log_in: LogIn, confirming: Any, 
     forger = log_in("reader").channel()
     forger.confirm_delivery()
     (stored,) = (topic["name"] for topic in json.loads(topics)["topics"] if topic["name"].startswith(REPLY_TO + ".@"))
+    publish = ("pub", "--token", token("admin"))
     for name in (stored, stored.replace("sha256", "secret"), stored.replace("sha256-", "")):
         forger.basic_publish("", name, b"forged")
-        assert secured.cli("pub", name, "forged").returncode != 0
+        refusal = secured.cli(*publish, name, "forged")
+        assert refusal.returncode != 0
+        assert "AUTH_FAILED" not in refusal.stderr
 
     assert ready(forger, address) == 0
     forger.basic_publish("", address, b"amqp")
     secured.http("POST", f"/v1/topics/{address}/produce", b"http")
-    assert secured.cli("pub", address, "wire").returncode == 0
+    assert secured.cli(*publish, address, "wire").returncode == 0
     assert [body for _, _, body in replies.take(3)] == [b"amqp", b"http", b"wire"]
 
 
