@@ -383,6 +383,10 @@ impl Cluster {
         let in_flight = self.repairs.in_flight();
         assert!(in_flight <= IN_FLIGHT_MAX, "invariant 1: {in_flight} repairs are in flight");
         self.transfer_if_stuck(&mut engine.base, now);
+        // An idle leader sends no entry that this node could drop, so it must be asked for one.
+        if !engine.base.is_leader() && self.repairs.waits_for_checkpoint(&engine.base, now, 0) {
+            self.repairs.report_if_stuck(&mut engine.base);
+        }
         if self.repairs.open.len() <= OPEN_MAX / 2 {
             // Their damage was repaired with other ranges, or will be detected again now that there is capacity.
             let overflow = std::mem::take(&mut self.repairs.overflow);

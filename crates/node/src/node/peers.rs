@@ -167,7 +167,13 @@ impl Node {
                 serving.serve(&mut self.engine, now, from, Piece { snapshot, file, offset }, bytes);
             }
             CatchUpBody::Lost => serving.handle_lost(base, now, from),
-            CatchUpBody::Stuck { log_index } => serving.note_stuck(from, log_index),
+            CatchUpBody::Stuck { log_index } => {
+                serving.note_stuck(from, log_index);
+                // Only a snapshot beyond its log helps that node.
+                if base.is_leader() && log_index >= base.replica.last_log_index() {
+                    self.engine.writes.proposer_mut().force_batch();
+                }
+            }
             CatchUpBody::Supports { apply_version } => self.tasks.apply_versions.record(now, from, apply_version),
             CatchUpBody::Drained => transfers.handle_drained(from),
             CatchUpBody::Gone if base.is_leader() => serving.renew_offer(base, &mut self.tasks.checkpoints, snapshot),

@@ -243,6 +243,16 @@ fn p12_blocked_follower_recovers_early() {
 }
 
 #[test]
+fn p12_blocked_follower_recovers_in_an_idle_cluster() {
+    let (mut sim, _, node) = all_trimmed(Script::settings(32));
+    sim.stop_producers();
+    sim.run_for(20_000);
+
+    sim.resume_segments();
+    sim.expect_within(30_000, |sim| installed(sim, node) == 1);
+}
+
+#[test]
 fn p12_blocked_follower_keeps_quorum() {
     let (mut sim, leader, node) = blocked();
     sim.kill(3 - leader - node);
