@@ -32,7 +32,7 @@ use handshake::{Hello, Lane, LocalNode, Secret, Welcome, verify_proof, verify_we
 use mortarmq_calls::{Item, ToFollower, ToLeader};
 use mortarmq_replica::{Change, Membership};
 use mortarmq_server::config;
-use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
+use mortarmq_transport::mac::{FRAME_MAX, MacKey, MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::NodeId;
 use tokio::runtime::{Builder, Runtime};
 
@@ -70,7 +70,7 @@ fn hello(input: &[u8]) -> bool {
         assert!(verify_proof(&listener, &bytes, &welcome.bytes, wrong).is_err(), "a forged proof is accepted");
     }
     let others = verify_proof(&listener, &bytes, &welcome.bytes, &proof).expect("the proof is valid");
-    assert_eq!((keys.dialer, keys.listener), (others.dialer, others.listener));
+    assert_eq!(keys, others);
     true
 }
 
@@ -119,7 +119,8 @@ fn hellos() -> Vec<Vec<u8>> {
 fn sealed(input: &[u8]) -> bool {
     let Some((&[kind, high, low, amount], text)) = input.split_first_chunk() else { return false };
     let lines: Vec<&[u8]> = text[..text.len().min(4096)].split(|byte| *byte == b'\n').take(16).collect();
-    let (mut writer, mut original, mut ends) = (MacWriter::new(&KEY), BytesMut::new(), Vec::new());
+    let key = if kind < 128 { MacKey::Gcm } else { MacKey::Hmac };
+    let (mut writer, mut original, mut ends) = (MacWriter::new(key(KEY)), BytesMut::new(), Vec::new());
     for line in &lines {
         writer.seal(&mut original, |out| out.extend_from_slice(line));
         ends.push(original.len());
@@ -132,13 +133,13 @@ fn sealed(input: &[u8]) -> bool {
         _ => drop(bytes.splice(at..at, original[range].iter().copied())),
     }
     let intact = &lines[..ends.iter().take_while(|end| bytes.starts_with(&original[..**end])).count()];
-    assert_eq!(RUNTIME.block_on(read_frames(&bytes)), intact);
+    assert_eq!(RUNTIME.block_on(read_frames(key(KEY), &bytes)), intact);
     intact.len() == lines.len()
 }
 
-async fn read_frames(mut bytes: &[u8]) -> Vec<Bytes> {
-    let (mut reader, mut frames) = (MacReader::new(&KEY), Vec::new());
-    while let Ok(length) = read_length(&mut bytes).await
+async fn read_frames(key: MacKey, mut bytes: &[u8]) -> Vec<Bytes> {
+    let (mut reader, mut frames) = (MacReader::new(key), Vec::new());
+    while let Ok(length) = read_length(&mut bytes, FRAME_MAX).await
         && let Ok(frame) = read_payload(&mut bytes, &mut reader, length).await
     {
         frames.push(frame);

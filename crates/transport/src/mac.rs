@@ -1,34 +1,60 @@
-//! Numbered, MAC-protected frames, which cannot be modified, dropped, replayed or moved to another connection undetected.
+//! Numbered, authenticated frames, which cannot be modified, dropped, replayed or moved to another connection undetected.
 //!
-//! A frame is its length (u32, big-endian), the payload, and the first 16 bytes of HMAC-SHA-256 over frame number, length and
-//! payload, under the key for its direction. The frame number starts at 0 and is not transmitted.
+//! A frame is the length of its payload (u32, big-endian), the payload, and a tag under the key for its direction. The frame number
+//! starts at 0 and is not transmitted.
+//!
+//! | [`MacKey`] | Payload | Tag |
+//! |---|---|---|
+//! | `Hmac` | as it is | the first 16 bytes of HMAC-SHA-256 over frame number (u64), length and payload |
+//! | `Gcm` | encrypted | that of AES-256-GCM, with the frame number as the nonce (u96) and the length as associated data |
+//! | `Tls` | as it is | none |
 
 use std::io;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use hmac::{Hmac, KeyInit, Mac};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Adds a MAC to each outgoing frame.
+/// The key of one direction of one connection. It cannot be cloned, because two writers would repeat a nonce.
+#[derive(PartialEq, Eq)]
+pub enum MacKey {
+    /// HMAC-SHA-256, which release 0.3.0 uses.
+    Hmac([u8; 32]),
+    /// AES-256-GCM. In `ring` it is faster than its MAC alone, and many times faster than SHA-256 without processor support.
+    Gcm([u8; 32]),
+    /// None, because the connection's TLS session gives the same protection.
+    Tls,
+}
+
+/// Adds a tag to each outgoing frame.
 #[derive(Debug)]
-pub struct MacWriter {
-    key: Hmac<Sha256>,
+pub struct MacWriter(Direction);
+
+/// Verifies the tag of each incoming frame.
+#[derive(Debug)]
+pub struct MacReader(Direction);
+
+#[derive(Debug)]
+struct Direction {
+    algorithm: Algorithm,
+    /// The number of the next frame.
     number: u64,
 }
 
-/// Verifies the MAC of each incoming frame.
 #[derive(Debug)]
-pub struct MacReader {
-    key: Hmac<Sha256>,
-    number: u64,
+enum Algorithm {
+    Hmac(Box<Hmac<Sha256>>),
+    Gcm(Box<LessSafeKey>),
+    Tls,
 }
 
 impl MacWriter {
     /// Starts at frame 0.
     #[must_use]
-    pub fn new(key: &[u8; 32]) -> Self {
-        Self { key: Hmac::new_from_slice(key).expect("HMAC accepts a key of any length"), number: 0 }
+    pub fn new(key: MacKey) -> Self {
+        Self(Direction::new(key))
     }
 
     /// Appends an authenticated frame to `out`; `write` appends its payload.
@@ -39,52 +65,101 @@ impl MacWriter {
         let begin = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);
         write(out);
-        let length = out.len() - begin - LENGTH_BYTES;
-        let length = u32::try_from(length).expect("messages are far below 4 GiB").to_be_bytes();
-        out[begin..begin + LENGTH_BYTES].copy_from_slice(&length);
-        let seal = seal(&self.key, self.number, &out[begin..]);
-        out.extend_from_slice(&seal.finalize().into_bytes()[..SEAL_BYTES]);
-        self.number += 1;
+        let (length, payload) = out[begin..].split_at_mut(LENGTH_BYTES);
+        length.copy_from_slice(&encode_length(payload.len()));
+
+        let Direction { algorithm, number } = &mut self.0;
+        match algorithm {
+            Algorithm::Hmac(key) => {
+                let tag = hmac(key, *number, payload).finalize().into_bytes();
+                out.extend_from_slice(&tag[..TAG_BYTES]);
+            }
+            Algorithm::Gcm(key) => {
+                let tag = key.seal_in_place_separate_tag(nonce(*number), Aad::from(length), payload);
+                out.extend_from_slice(tag.expect("GCM takes up to 64 GiB").as_ref());
+            }
+            Algorithm::Tls => {}
+        }
+        *number += 1;
     }
 }
 
 impl MacReader {
     /// Starts at frame 0.
     #[must_use]
-    pub fn new(key: &[u8; 32]) -> Self {
-        Self { key: Hmac::new_from_slice(key).expect("HMAC accepts a key of any length"), number: 0 }
+    pub fn new(key: MacKey) -> Self {
+        Self(Direction::new(key))
     }
 
-    /// Verifies a frame and returns its payload. `rest` is the whole frame after the length prefix.
-    pub(crate) fn open(&mut self, length: [u8; LENGTH_BYTES], mut rest: Bytes) -> Option<Bytes> {
-        let seal_at = rest.len().checked_sub(SEAL_BYTES)?;
-        let given = rest.split_off(seal_at);
-        let mut mac = seal(&self.key, self.number, &length);
-        mac.update(&rest);
-        mac.verify_truncated_left(&given).ok()?;
-        self.number += 1;
-        Some(rest)
+    /// Verifies a frame and returns its payload. `rest` is the frame after its length prefix.
+    fn open(&mut self, length: usize, mut rest: BytesMut) -> Option<Bytes> {
+        let Direction { algorithm, number } = &mut self.0;
+        match algorithm {
+            Algorithm::Hmac(key) => hmac(key, *number, &rest[..length]).verify_truncated_left(&rest[length..]).ok()?,
+            Algorithm::Gcm(key) => {
+                key.open_in_place(nonce(*number), Aad::from(encode_length(length)), &mut rest).ok()?;
+            }
+            Algorithm::Tls => {}
+        }
+        *number += 1;
+        rest.truncate(length);
+        Some(rest.freeze())
     }
 }
 
-fn seal(key: &Hmac<Sha256>, number: u64, bytes: &[u8]) -> Hmac<Sha256> {
-    let mut mac = key.clone();
-    mac.update(&number.to_be_bytes());
-    mac.update(bytes);
-    mac
+impl Direction {
+    fn new(key: MacKey) -> Self {
+        let algorithm = match key {
+            MacKey::Hmac(key) => {
+                Algorithm::Hmac(Box::new(Hmac::new_from_slice(&key).expect("HMAC accepts a key of any length")))
+            }
+            MacKey::Gcm(key) => {
+                let key = UnboundKey::new(&AES_256_GCM, &key).expect("the key has 32 bytes");
+                Algorithm::Gcm(Box::new(LessSafeKey::new(key)))
+            }
+            MacKey::Tls => Algorithm::Tls,
+        };
+        Self { algorithm, number: 0 }
+    }
+
+    const fn tag_bytes(&self) -> usize {
+        if matches!(self.algorithm, Algorithm::Tls) { 0 } else { TAG_BYTES }
+    }
+}
+
+impl std::fmt::Debug for MacKey {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(match self {
+            Self::Hmac(_) => "Hmac(...)",
+            Self::Gcm(_) => "Gcm(...)",
+            Self::Tls => "Tls",
+        })
+    }
+}
+
+fn hmac(key: &Hmac<Sha256>, number: u64, payload: &[u8]) -> Hmac<Sha256> {
+    key.clone().chain_update(number.to_be_bytes()).chain_update(encode_length(payload.len())).chain_update(payload)
+}
+
+fn nonce(number: u64) -> Nonce {
+    let mut nonce = [0; NONCE_LEN];
+    nonce[NONCE_LEN - size_of::<u64>()..].copy_from_slice(&number.to_be_bytes());
+    Nonce::assume_unique_for_key(nonce)
+}
+
+fn encode_length(length: usize) -> [u8; LENGTH_BYTES] {
+    u32::try_from(length).expect("frames are far below 4 GiB").to_be_bytes()
 }
 
 /// Reads the payload length of the next frame, in bytes.
 ///
 /// # Errors
-/// An I/O error, or a length above the frame limit.
-pub async fn read_length(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
+/// An I/O error, or a length above `most`.
+pub async fn read_length(stream: &mut (impl AsyncRead + Unpin), most: usize) -> io::Result<usize> {
     let length = stream.read_u32().await? as usize;
-    if length > FRAME_MAX {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("frame of {length} bytes exceeds the limit of {FRAME_MAX}"),
-        ));
+    if length > most {
+        let text = format!("frame of {length} bytes exceeds the limit of {most}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     Ok(length)
 }
@@ -92,33 +167,39 @@ pub async fn read_length(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<us
 /// Reads and verifies the payload of a frame whose length has been read.
 ///
 /// # Errors
-/// An I/O error, or a MAC that is not valid for the next frame of this link.
+/// An I/O error, or a tag that is not valid for the next frame of this link.
 pub async fn read_payload(
     stream: &mut (impl AsyncRead + Unpin),
     opener: &mut MacReader,
     length: usize,
 ) -> io::Result<Bytes> {
-    let mut rest = BytesMut::zeroed(length + SEAL_BYTES);
-    stream.read_exact(&mut rest).await?;
-    let length = u32::try_from(length).expect("the length was read as a u32").to_be_bytes();
-    let opened = opener.open(length, rest.freeze());
+    let bytes = length + opener.0.tag_bytes();
+    let mut rest = BytesMut::with_capacity(bytes).limit(bytes);
+    while rest.has_remaining_mut() {
+        if stream.read_buf(&mut rest).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+
+    let opened = opener.open(length, rest.into_inner());
     opened.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "frame has an invalid MAC"))
 }
 
 /// The maximum payload size: an append message with one entry, which is a batch of commands.
 pub const FRAME_MAX: usize = 72 << 20;
-pub(crate) const LENGTH_BYTES: usize = 4;
-pub(crate) const SEAL_BYTES: usize = 16;
+const LENGTH_BYTES: usize = 4;
+const TAG_BYTES: usize = 16;
 
 #[cfg(test)]
 mod tests {
-    use super::{MacReader, MacWriter, read_length, read_payload};
+    use super::{FRAME_MAX, MacKey, MacReader, MacWriter, read_length, read_payload};
     use bytes::BytesMut;
 
     const KEY: [u8; 32] = [3; 32];
+    const KEYED: [fn([u8; 32]) -> MacKey; 2] = [MacKey::Hmac, MacKey::Gcm];
 
     async fn opened(opener: &mut MacReader, mut bytes: &[u8]) -> std::io::Result<Vec<u8>> {
-        let length = read_length(&mut bytes).await?;
+        let length = read_length(&mut bytes, FRAME_MAX).await?;
         Ok(read_payload(&mut bytes, opener, length).await?.to_vec())
     }
 
@@ -130,24 +211,48 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_sealed_is_opened_once_and_in_order() {
-        let (mut sealer, mut opener) = (MacWriter::new(&KEY), MacReader::new(&KEY));
-        let frames: Vec<_> =
-            [&b"first"[..], b"", b"third"].iter().map(|payload| sealed(&mut sealer, payload)).collect();
-        assert_eq!(opened(&mut opener, &frames[0]).await.expect("the first"), b"first");
-        assert!(opened(&mut opener, &frames[0]).await.is_err(), "repeated");
-        assert!(opened(&mut opener, &frames[2]).await.is_err(), "one was left out");
-        assert_eq!(opened(&mut opener, &frames[1]).await.expect("the second"), b"");
-        assert_eq!(opened(&mut opener, &frames[2]).await.expect("the third"), b"third");
-        assert!(opened(&mut MacReader::new(&[4; 32]), &frames[0]).await.is_err(), "of another link or direction");
+        for key in KEYED {
+            let (mut sealer, mut opener) = (MacWriter::new(key(KEY)), MacReader::new(key(KEY)));
+            let frames = [&b"first"[..], b"", b"third"].map(|payload| sealed(&mut sealer, payload));
+            assert_eq!(opened(&mut opener, &frames[0]).await.expect("the first"), b"first");
+            assert!(opened(&mut opener, &frames[0]).await.is_err(), "repeated");
+            assert!(opened(&mut opener, &frames[2]).await.is_err(), "one was left out");
+            assert_eq!(opened(&mut opener, &frames[1]).await.expect("the second"), b"");
+            assert_eq!(opened(&mut opener, &frames[2]).await.expect("the third"), b"third");
+            assert!(opened(&mut MacReader::new(key([4; 32])), &frames[0]).await.is_err(), "of another link");
+        }
     }
 
     #[tokio::test]
     async fn a_frame_of_which_one_bit_was_changed_is_not_opened() {
-        let frame = sealed(&mut MacWriter::new(&KEY), b"an entry");
-        for bit in 0..frame.len() * 8 {
-            let mut changed = frame.clone();
-            changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(opened(&mut MacReader::new(&KEY), &changed).await.is_err(), "bit {bit}");
+        for key in KEYED {
+            let frame = sealed(&mut MacWriter::new(key(KEY)), b"an entry");
+            for bit in 0..frame.len() * 8 {
+                let mut changed = frame.clone();
+                changed[bit / 8] ^= 1 << (bit % 8);
+                assert!(opened(&mut MacReader::new(key(KEY)), &changed).await.is_err(), "bit {bit}");
+            }
+        }
+    }
+
+    /// The expected bytes come from OpenSSL.
+    #[tokio::test]
+    async fn the_second_frame_has_the_documented_bytes() {
+        let keys = || [MacKey::Hmac(KEY), MacKey::Gcm(KEY), MacKey::Tls];
+        let expected = [
+            "000000026869414c2f98cad385c2278d23ba667c5f91",
+            "0000000290acc7f28638519451b7bb3eec553dd08b24",
+            "000000026869",
+        ];
+
+        for ((writing, reading), expected) in keys().into_iter().zip(keys()).zip(expected) {
+            let (mut sealer, mut opener) = (MacWriter::new(writing), MacReader::new(reading));
+            let frames = [b"hi"; 2].map(|payload| sealed(&mut sealer, payload));
+            assert_eq!(frames[1].iter().map(|byte| format!("{byte:02x}")).collect::<String>(), expected);
+
+            for frame in frames {
+                assert_eq!(opened(&mut opener, &frame).await.expect("it is intact"), b"hi");
+            }
         }
     }
 }

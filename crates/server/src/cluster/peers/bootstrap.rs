@@ -211,7 +211,7 @@ async fn query_peers(
 
 async fn query_peer(own: &LocalNode, node: NodeId) -> Result<(PeerReport, NodeTable), DialError> {
     let (stream, keys) = connect_to(own, node, Lane::Query).await?;
-    Ok(request_report(stream, &keys).await?)
+    Ok(request_report(stream, keys).await?)
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

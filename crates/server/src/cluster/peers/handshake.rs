@@ -14,10 +14,12 @@
 //! | count u8, the founders' ids u16 each, ascending | proof 32 bytes |
 //!
 //! Links need version 2, which came with release 0.3.0. Queries also accept version 1, so that an older node of another cluster is
-//! still recognized.
+//! still recognized. Version 3 only changes how frames are protected. The proofs cover the offered versions, so a third party cannot
+//! force a lower one.
 
 use bytes::{Buf, BufMut};
 use hmac::{Hmac, KeyInit, Mac};
+use mortarmq_transport::mac::MacKey;
 use mortarmq_types::NodeId;
 use sha2::Sha256;
 
@@ -139,9 +141,20 @@ pub(crate) struct Hello {
 type Nonce = [u8; 32];
 
 /// A link's MAC keys, named after the side that sends with each.
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Keys {
-    pub(crate) dialer: [u8; 32],
-    pub(crate) listener: [u8; 32],
+    pub(crate) dialer: MacKey,
+    pub(crate) listener: MacKey,
+}
+
+impl Keys {
+    /// The keys for a link with or without TLS. Both ends agree on that, because the proofs are bound to the session.
+    pub(crate) const fn for_link(self, is_tls: bool) -> Self {
+        match self.dialer {
+            MacKey::Gcm(_) if is_tls => Self { dialer: MacKey::Tls, listener: MacKey::Tls },
+            _ => self,
+        }
+    }
 }
 
 /// The reason why a peer handshake failed.
@@ -370,7 +383,9 @@ pub(crate) fn verify_proof(own: &LocalNode, hello_bytes: &[u8], welcome: &[u8], 
 }
 
 fn keys(secret: &Secret, hello: &[u8], welcome: &[u8]) -> Keys {
-    let key = |label| secret.mac(label, &[hello, welcome]).finalize().into_bytes().into();
+    let version = (&mut &*welcome).get_u16();
+    let algorithm = if version >= GCM_VERSION_MIN { MacKey::Gcm } else { MacKey::Hmac };
+    let key = |label| algorithm(secret.mac(label, &[hello, welcome]).finalize().into_bytes().into());
     Keys { dialer: key(DIALER_MAC_LABEL), listener: key(LISTENER_MAC_LABEL) }
 }
 
@@ -388,9 +403,11 @@ const SECRET_BYTES_MIN: usize = 16;
 const SECRET_BYTES_MAX: usize = 1024;
 const MAGIC: u32 = u32::from_be_bytes(*b"MMQL");
 /// The lowest and highest version of the peer protocol that this build speaks.
-pub(crate) const VERSIONS: (u16, u16) = (1, 2);
+pub(crate) const VERSIONS: (u16, u16) = (1, 3);
 /// The first version with streams.
 const LINK_VERSION_MIN: u16 = 2;
+/// The first version whose frames use AES-GCM, and no MAC inside TLS.
+const GCM_VERSION_MIN: u16 = 3;
 const HELLO_BYTES: usize = 4 + 2 + 2 + 1 + 2 + 2 + 4 + 16 + 32 + 1;
 const PROOF_BYTES: usize = 32;
 const WELCOME_BYTES: usize = 2 + 1 + 2 + 4 + 16 + 32 + PROOF_BYTES;

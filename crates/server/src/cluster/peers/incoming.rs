@@ -9,9 +9,9 @@ use bytes::BytesMut;
 use mortarmq_node::drive::{DataState, PeerReport};
 use mortarmq_node::{Peer, PeerFrame};
 use mortarmq_transport::Stream;
-use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
+use mortarmq_transport::mac::{FRAME_MAX, MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::{NodeId, ShardId};
-use tokio::io::{AsyncWriteExt, split};
+use tokio::io::{AsyncWriteExt, BufReader, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
@@ -165,6 +165,7 @@ pub(super) async fn accept_handshake(
     match verify_proof(&own, &bytes, &welcome.bytes, &proof) {
         Ok(keys) => {
             let Hello { from, incarnation, lane, .. } = hello;
+            let keys = keys.for_link(stream.is_tls());
             Ok(Some(InboundConnection { stream, keys, from, incarnation, lane, is_known: !dials.is_empty() }))
         }
         Err(refusal) => {
@@ -194,8 +195,9 @@ impl InboundConnection {
         let Self { stream, keys, from, incarnation, lane, .. } = self;
 
         statuses.arrived(from);
-        let (mut reader, mut writer) = split(stream);
-        let (mut opener, mut sealer) = (MacReader::new(&keys.dialer), MacWriter::new(&keys.listener));
+        let (reader, mut writer) = split(stream);
+        let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+        let (mut opener, mut sealer) = (MacReader::new(keys.dialer), MacWriter::new(keys.listener));
         let bytes_max = if lane == Lane::Log { LOG_BYTES_MAX } else { CONTROL_BYTES_MAX };
         let permits = Arc::new(Semaphore::new(bytes_max));
         // When to send the next heartbeat, and the next health report.
@@ -204,7 +206,7 @@ impl InboundConnection {
         loop {
             let length = {
                 // Keep this read alive across heartbeats: canceling it would lose a partially read length.
-                let read = read_length(&mut reader);
+                let read = read_length(&mut reader, FRAME_MAX);
                 tokio::pin!(read);
                 loop {
                     let mut out = BytesMut::new();
@@ -253,8 +255,8 @@ impl InboundConnection {
 
     /// Takes only the node table from an unknown peer. If that lists the peer, its next link is checked like any other.
     async fn read_introduction(mut self, own: &LocalNode) -> io::Result<()> {
-        let length = read_length(&mut self.stream).await?.min(REPORT_BYTES_MAX);
-        let frame = read_payload(&mut self.stream, &mut MacReader::new(&self.keys.dialer), length).await?;
+        let length = read_length(&mut self.stream, REPORT_BYTES_MAX).await?;
+        let frame = read_payload(&mut self.stream, &mut MacReader::new(self.keys.dialer), length).await?;
         own.directory.adopt(Arc::new(read_table(&frame).unwrap_or_default()));
         Ok(())
     }
@@ -262,8 +264,8 @@ impl InboundConnection {
     /// Answers one query about the state of this node's data directory.
     async fn serve_query(self, inbound: &InboundState) -> io::Result<()> {
         let Self { mut stream, keys, from, incarnation, .. } = self;
-        let mut opener = MacReader::new(&keys.dialer);
-        let length = read_length(&mut stream).await?.min(QUERY_BYTES_MAX);
+        let mut opener = MacReader::new(keys.dialer);
+        let length = read_length(&mut stream, QUERY_BYTES_MAX).await?;
         let query = read_payload(&mut stream, &mut opener, length).await?;
 
         let inboxes = inbound.published().inboxes.clone();
@@ -290,7 +292,7 @@ impl InboundConnection {
             (state, current, table)
         };
         let report = PeerReport { state, requester_incarnation };
-        MacWriter::new(&keys.listener).seal(&mut out, |out| put_report(out, report, &table));
+        MacWriter::new(keys.listener).seal(&mut out, |out| put_report(out, report, &table));
         stream.write_all(&out).await?;
         stream.flush().await
     }
@@ -305,6 +307,8 @@ const LOG_BYTES_MAX: usize = 32 << 20;
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// The minimum interval between the heartbeats that acknowledge a peer's traffic.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// Small frames take one system call together. Most of a larger one bypasses the buffer.
+const READ_BUFFER_BYTES: usize = 32 << 10;
 const QUERY_BYTES_MAX: usize = 64;
 
 #[cfg(test)]

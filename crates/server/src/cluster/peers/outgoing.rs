@@ -157,7 +157,7 @@ impl OutboundConnection {
                         self.statuses.reset_reports(self.node);
                     }
                     self.statuses.connected(self.node);
-                    let ended = self.run(stream, &keys).await;
+                    let ended = self.run(stream, keys).await;
                     // Ignore incoming connections from the time when the link was up.
                     arrival = self.statuses.next_arrival(self.node);
                     self.queue.set_up(false);
@@ -194,12 +194,12 @@ impl OutboundConnection {
     }
 
     /// Sends until the link fails or the queue is closed.
-    async fn run(&self, stream: Stream, keys: &Keys) -> io::Result<()> {
+    async fn run(&self, stream: Stream, keys: Keys) -> io::Result<()> {
         let (reader, writer) = split(stream);
         let responses = AckTimer(Mutex::new(None));
-        let opener = MacReader::new(&keys.listener);
+        let opener = MacReader::new(keys.listener);
         tokio::select! {
-            written = self.write(writer, MacWriter::new(&keys.dialer), &responses) => written,
+            written = self.write(writer, MacWriter::new(keys.dialer), &responses) => written,
             read = responses.read(reader, opener, |heartbeat| self.handle_heartbeat(heartbeat)) => read,
             () = responses.missed() => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding")),
         }
@@ -255,8 +255,8 @@ impl AckTimer {
 
     async fn read(&self, mut reader: ReadHalf<Stream>, mut opener: MacReader, heard: impl Fn(&[u8])) -> io::Result<()> {
         loop {
-            let length = read_length(&mut reader).await?;
-            let heartbeat = read_payload(&mut reader, &mut opener, length.min(HEARTBEAT_BYTES_MAX)).await?;
+            let length = read_length(&mut reader, HEARTBEAT_BYTES_MAX).await?;
+            let heartbeat = read_payload(&mut reader, &mut opener, length).await?;
             // A health report is sent unasked, so it does not show that the peer receives anything.
             if health_report::read(&heartbeat).is_none() {
                 *self.since() = None;
@@ -328,6 +328,7 @@ pub(super) async fn connect(own: &LocalNode, dial: &Dial, lane: Lane) -> Result<
         let bytes = tls::channel_binding(bytes, &stream)?;
         let (proof, keys) = verify_welcome(own, &hello, &bytes, &welcome).map_err(DialError::Refused)?;
         write_message(&mut stream, &proof).await?;
+        let keys = keys.for_link(stream.is_tls());
         Ok((stream, keys))
     };
     let late = || DialError::Unreachable(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response"));

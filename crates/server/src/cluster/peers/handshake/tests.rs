@@ -36,7 +36,7 @@ fn handshake(dialer: &LocalNode, to: u16, listener: &LocalNode, lane: Lane, is_o
     let (proof, keys) = verify_welcome(dialer, &hello, &bytes, &welcome.bytes)?;
     welcome.verdict?;
     let others = verify_proof(listener, &bytes, &welcome.bytes, &proof)?;
-    assert_eq!((keys.dialer, keys.listener), (others.dialer, others.listener));
+    assert_eq!(keys, others);
     assert_ne!(keys.dialer, keys.listener);
     Ok(())
 }
@@ -60,13 +60,33 @@ fn handshake_accepts_only_same_cluster() {
 #[test]
 fn highest_common_version_is_used() {
     for (dialer, listener, expected) in
-        [(VERSIONS, VERSIONS, Ok(2)), ((2, 3), VERSIONS, Ok(2)), ((3, 3), VERSIONS, Err(Refusal::Version))]
+        [(VERSIONS, VERSIONS, Ok(3)), ((2, 4), VERSIONS, Ok(3)), ((4, 4), VERSIONS, Err(Refusal::Version))]
     {
         let dialer = LocalNode { versions: dialer, ..node(0) };
         let listener = LocalNode { versions: listener, ..node(1) };
         let version = Hello::new(&dialer, listener.node, Lane::Log, [1; 32]).version(&listener);
 
         assert_eq!(handshake(&dialer, 1, &listener, Lane::Log, true).map(|()| version), expected);
+    }
+}
+
+#[test]
+fn version_selects_the_mac_and_cannot_be_lowered_on_the_way() {
+    let speaking = |id, highest| LocalNode { versions: (1, highest), ..node(id) };
+    let hello_of = |highest| Hello::new(&speaking(0, highest), NodeId::new(1), Lane::Log, [1; 32]);
+    let mac = |offered, heard, listener_highest, is_tls| {
+        let (offered_hello, heard) = (hello_of(offered), hello_of(heard));
+        let welcome = Welcome::new(&speaking(1, listener_highest), &heard, &heard.encode(), true, [2; 32]);
+        let (_, keys) = verify_welcome(&speaking(0, offered), &offered_hello, &offered_hello.encode(), &welcome.bytes)?;
+        Ok(format!("{:?}", keys.for_link(is_tls).dialer))
+    };
+
+    assert_eq!(mac(3, 3, 3, false), Ok("Gcm(...)".to_owned()));
+    assert_eq!(mac(3, 3, 3, true), Ok("Tls".to_owned()));
+    for is_tls in [false, true] {
+        assert_eq!(mac(2, 2, 3, is_tls), Ok("Hmac(...)".to_owned()));
+        assert_eq!(mac(3, 3, 2, is_tls), Ok("Hmac(...)".to_owned()));
+        assert_eq!(mac(3, 2, 3, is_tls), Err(Refusal::Secret));
     }
 }
 

@@ -71,7 +71,7 @@ async fn data_state(own: LocalNode, node: NodeId) -> Option<DataState> {
         }
 
         if let Ok((stream, keys)) = connected {
-            return request_report(stream, &keys).await.ok().map(|(report, _)| report.state);
+            return request_report(stream, keys).await.ok().map(|(report, _)| report.state);
         }
     }
     None

@@ -20,15 +20,15 @@ use crate::cluster::peers::handshake::{Keys, Lane, LocalNode, Refusal};
 use crate::cluster::peers::report::{REPORT_BYTES_MAX, read_report};
 
 /// Requests the peer's report over a new connection.
-pub(crate) async fn request_report(mut stream: Stream, keys: &Keys) -> io::Result<(PeerReport, NodeTable)> {
+pub(crate) async fn request_report(mut stream: Stream, keys: Keys) -> io::Result<(PeerReport, NodeTable)> {
     let exchange = async {
         let mut out = BytesMut::new();
-        MacWriter::new(&keys.dialer).seal(&mut out, |out| out.put_u32(APPLY_VERSION_MAX));
+        MacWriter::new(keys.dialer).seal(&mut out, |out| out.put_u32(APPLY_VERSION_MAX));
         stream.write_all(&out).await?;
         stream.flush().await?;
 
-        let length = read_length(&mut stream).await?.min(REPORT_BYTES_MAX);
-        let response = read_payload(&mut stream, &mut MacReader::new(&keys.listener), length).await?;
+        let length = read_length(&mut stream, REPORT_BYTES_MAX).await?;
+        let response = read_payload(&mut stream, &mut MacReader::new(keys.listener), length).await?;
         read_report(&response).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unrecognized response"))
     };
 

@@ -1,14 +1,19 @@
 //! The send queue of one outbound link.
+//!
+//! After each commit, Raft sends every follower an append without entries, which the follower answers. Nobody's confirmation waits for
+//! such a **commit notice**, so it stays queued for a moment. Under load the next append replaces it, which halves the messages.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use mortarmq_node::{NodeTable, PeerFrame};
 use mortarmq_transport::mac::MacWriter;
 use mortarmq_types::ShardId;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::peers::handshake::Lane;
 use crate::cluster::peers::report::put_table;
@@ -32,6 +37,13 @@ struct Waiting {
     is_closed: bool,
 }
 
+impl Waiting {
+    /// Whether every message, if there is any, can wait.
+    fn has_only_notices(&self) -> bool {
+        self.messages.iter().all(|(_, message)| is_commit_notice(message))
+    }
+}
+
 impl Queue {
     pub(super) fn new(lane: Lane, total_bytes: Arc<AtomicUsize>) -> Self {
         Self { lane, waiting: Mutex::default(), wake: Notify::new(), total_bytes }
@@ -39,10 +51,12 @@ impl Queue {
 
     /// Takes the oldest message.
     fn pop(&self, waiting: &mut Waiting) -> Option<(ShardId, PeerFrame)> {
-        let (shard, message) = waiting.messages.pop_front()?;
+        waiting.messages.pop_front().inspect(|(_, message)| self.uncount(waiting, message))
+    }
+
+    fn uncount(&self, waiting: &mut Waiting, message: &PeerFrame) {
         waiting.bytes -= message.held_bytes();
         self.total_bytes.fetch_sub(message.held_bytes(), Ordering::Relaxed);
-        Some((shard, message))
     }
 
     /// Whether a log link may queue this much more. One with an empty queue always may, so that no slow node stops the others.
@@ -70,12 +84,18 @@ impl Queue {
             Lane::Log if !waiting.is_up || !self.has_room(&waiting, bytes) => return,
             Lane::Log => {}
         }
-        let was_empty = waiting.messages.is_empty();
+
+        let was_idle = waiting.has_only_notices();
+        let is_outdated =
+            |(own, last): &mut (ShardId, PeerFrame)| *own == shard && is_commit_notice(last) && is_append(&message);
+        if let Some((_, notice)) = waiting.messages.pop_back_if(is_outdated) {
+            self.uncount(&mut waiting, &notice);
+        }
         waiting.messages.push_back((shard, message));
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         waiting.bytes += bytes;
         drop(waiting);
-        if was_empty {
+        if was_idle {
             self.wake.notify_one();
         }
     }
@@ -109,6 +129,7 @@ impl Queue {
 
     /// Waits for messages and encodes about one buffer of them into `out`, with MACs. Returns `false` once the queue is closed.
     pub(super) async fn take(&self, sealer: &mut MacWriter, out: &mut BytesMut) -> bool {
+        let mut notices_due_at = None;
         loop {
             let taken: Vec<(ShardId, PeerFrame)> = {
                 let mut waiting = self.waiting();
@@ -119,8 +140,12 @@ impl Queue {
                     sealer.seal(out, |out| put_table(out, &table));
                     return true;
                 }
+
+                notices_due_at = (!waiting.messages.is_empty() && waiting.has_only_notices())
+                    .then(|| notices_due_at.unwrap_or_else(|| Instant::now() + NOTICE_DELAY));
                 let (mut taken, mut bytes) = (Vec::new(), 0);
                 while bytes < WRITE_BYTES
+                    && notices_due_at.is_none_or(|due_at| due_at <= Instant::now())
                     && let Some((shard, message)) = self.pop(&mut waiting)
                 {
                     bytes += message.held_bytes();
@@ -129,7 +154,10 @@ impl Queue {
                 taken
             };
             if taken.is_empty() {
-                self.wake.notified().await;
+                match notices_due_at {
+                    Some(due_at) => _ = timeout_at(due_at, self.wake.notified()).await,
+                    None => self.wake.notified().await,
+                }
                 continue;
             }
             for (shard, message) in taken {
@@ -146,6 +174,16 @@ impl Drop for Queue {
     }
 }
 
+fn is_append(frame: &PeerFrame) -> bool {
+    matches!(frame, PeerFrame::Log(message) if message.is_of_log())
+}
+
+fn is_commit_notice(frame: &PeerFrame) -> bool {
+    matches!(frame, PeerFrame::Log(message) if message.is_of_log() && !message.has_entries())
+}
+
+/// How long a commit notice waits for an append that replaces it. A follower applies the last entry of a burst this much later.
+const NOTICE_DELAY: Duration = Duration::from_millis(1);
 /// The limit on queued control messages per link: more than a node sends between two clock readings.
 const CONTROL_MESSAGES_MAX: usize = 256;
 /// The limit on log bytes queued for one node.

@@ -66,7 +66,8 @@ async fn proofs_are_bound_to_tls_session() {
     let (stream, keys) = dialed.expect("they are of one cluster");
     let link = met.expect("a link");
     assert!(stream.is_tls() && link.stream.is_tls());
-    assert_eq!((keys.dialer, keys.listener), (link.keys.dialer, link.keys.listener));
+    assert_eq!(keys, link.keys);
+    assert_eq!(keys.dialer, mortarmq_transport::mac::MacKey::Tls);
     let hello = b"hello".to_vec();
     let bound = super::channel_binding(hello.clone(), &stream).expect("it is done");
     assert_eq!(bound, super::channel_binding(hello.clone(), &link.stream).expect("it is done"));
