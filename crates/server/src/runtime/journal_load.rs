@@ -26,9 +26,9 @@ impl JournalLoad {
         Self { begun: now, idle_since: None, is_heavy: false, light_writes: 0, may_prepare: false }
     }
 
-    pub(crate) fn begin_write(&mut self, now: Instant, bytes: usize) {
+    pub(crate) fn begin_write(&mut self, now: Instant, bytes: usize, has_peers: bool) {
         self.is_heavy = bytes >= OVERLAP_BYTES;
-        if self.is_heavy || self.is_idle(now) {
+        if self.is_heavy || (has_peers && bytes >= CLUSTER_LIGHT_BYTES) || self.is_idle(now) {
             self.light_writes = 0;
         }
 
@@ -76,6 +76,8 @@ impl JournalLoad {
 const IDLE: Duration = Duration::from_millis(5);
 /// Beside a slower write, a thread switch costs next to nothing.
 const FAST_WRITE: Duration = Duration::from_millis(2);
+/// With larger batches, a leader gains more from serving its clients while it writes.
+const CLUSTER_LIGHT_BYTES: usize = 2 << 10;
 /// Keeps a load with batches of mixed sizes from moving the sockets back and forth.
 const LIGHT_WRITES_MIN: u32 = 8;
 
@@ -87,7 +89,7 @@ mod tests {
         let mut load = JournalLoad::new(now);
         for _ in 0..LIGHT_WRITES_MIN {
             assert!(!load.is_light(now));
-            load.begin_write(now, 300);
+            load.begin_write(now, 300, false);
             load.end_write(now, FAST_WRITE);
         }
         load
@@ -103,9 +105,19 @@ mod tests {
             [(now + IDLE, 300, FAST_WRITE), (now, OVERLAP_BYTES, FAST_WRITE), (now, 300, 2 * FAST_WRITE)]
         {
             let mut load = light_load(now);
-            load.begin_write(at, bytes);
+            load.begin_write(at, bytes, false);
             load.end_write(at, took);
             assert!(!load.is_light(at), "{load:?}");
+        }
+    }
+
+    #[test]
+    fn light_load_ends_sooner_in_a_cluster() {
+        let now = Instant::now();
+        for has_peers in [false, true] {
+            let mut load = light_load(now);
+            load.begin_write(now, CLUSTER_LIGHT_BYTES, has_peers);
+            assert_eq!(load.is_light(now), !has_peers);
         }
     }
 
@@ -119,7 +131,7 @@ mod tests {
         assert_eq!(load.until_preparation(now), Some(IDLE));
         assert_eq!(load.until_preparation(now + IDLE), Some(Duration::ZERO));
 
-        load.begin_write(now, 300);
+        load.begin_write(now, 300, false);
         assert_eq!(load.until_preparation(now + IDLE), None);
     }
 }

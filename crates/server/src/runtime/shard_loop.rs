@@ -119,9 +119,13 @@ impl ShardLoop {
         self.channels.events.poll_wait(context, sleep, timeout)
     }
 
-    /// Whether the shard thread should serve the sockets too. A cluster never does: it replicates while it writes.
+    /// Whether the shard thread should serve the sockets too.
     pub(crate) fn wants_sockets(&self) -> bool {
-        !self.node.has_peers() && !self.is_host_told && self.load.is_light(Instant::now())
+        !self.is_host_told && self.load.is_light(Instant::now())
+    }
+
+    pub(crate) fn has_peers(&self) -> bool {
+        self.node.has_peers()
     }
 
     pub(crate) const fn has_woken_tasks(&self) -> bool {
@@ -350,7 +354,8 @@ impl ShardLoop {
     /// Queues a journal write. A large one ends the turn, so that the standby thread applies the previous batch meanwhile.
     fn begin_write(&mut self, ready_number: u64, batch: JournalBatch) {
         self.turns.journal_begun();
-        self.load.begin_write(Instant::now(), batch.entries.iter().map(|entry| entry.data.len()).sum());
+        let bytes = batch.entries.iter().map(|entry| entry.data.len()).sum();
+        self.load.begin_write(Instant::now(), bytes, self.node.has_peers());
         self.send_to_journal(JournalJob::Append { ready_number, batch });
 
         if self.load.is_heavy() && !self.node.has_peers() && self.node.has_unapplied_entries() {

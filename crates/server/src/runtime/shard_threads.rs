@@ -119,6 +119,11 @@ async fn turn_beside_sockets(slot: &mut Option<ShardLoop>, jobs: &Receiver<Journ
 
         match job {
             None => serve_sockets(shard_loop, sockets).await,
+            // The peer links send first, so that the followers write while the leader does.
+            Some(job) if shard_loop.has_peers() => {
+                yield_now().await;
+                return Loan::Continues(job);
+            }
             Some(job) if !shard_loop.has_woken_tasks() => return Loan::Continues(job),
             job => return Loan::Ends(job),
         }

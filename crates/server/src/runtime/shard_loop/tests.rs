@@ -124,9 +124,9 @@ fn slow_journal_write_stops_polling() {
     while !fixture.shard_loop.turns.is_journal_busy() {
         fixture.shard_loop.wait_and_turn();
     }
-    fixture.shard_loop.load.begin_write(Instant::now() + Duration::from_secs(3600), 0);
+    fixture.shard_loop.load.begin_write(Instant::now() + Duration::from_secs(3600), 0, false);
     assert_eq!(fixture.shard_loop.sleep_plan().sleep, Sleep::Writing, "it has only just begun");
-    fixture.shard_loop.load.begin_write(Instant::now(), 0);
+    fixture.shard_loop.load.begin_write(Instant::now(), 0, false);
     while fixture.shard_loop.load.write_age(Instant::now()) < WRITE_POLL_MAX {
         std::thread::yield_now();
     }
