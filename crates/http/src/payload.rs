@@ -29,10 +29,15 @@ pub(crate) struct Encoding {
 
 impl Encoding {
     pub(crate) fn of(parameters: &Parameters) -> Result<Self, Refusal> {
-        match parameters.text("payload_encoding")?.as_deref() {
+        Self::named("payload_encoding", parameters)
+    }
+
+    /// The encoding in the parameter of this name.
+    pub(crate) fn named(name: &str, parameters: &Parameters) -> Result<Self, Refusal> {
+        match parameters.text(name)?.as_deref() {
             None | Some("") => Ok(Self { is_base64: false }),
             Some("base64") => Ok(Self { is_base64: true }),
-            Some(_) => Err(Refusal::parameter("payload_encoding must be base64 or absent")),
+            Some(_) => Err(Refusal::parameter(format!("{name} must be base64 or absent"))),
         }
     }
 

@@ -269,7 +269,7 @@ const SETTLE_OPTIONS: &[&str] = &[
 ];
 /// The parameters for which taking the first of two values would route, settle or remove the wrong thing.
 const SINGLE_VALUED: &[&str] =
-    &["dry_run", "extend", "group", "if_unused", "mandatory", "receipt_handle", "routing_key", "settle"];
+    &["dry_run", "extend", "group", "if_unused", "mandatory", "receipt_handle", "receive", "routing_key", "settle"];
 const SUFFIXES: &[&str] = &["", "id", "messages", "ms", "name", "s", "sec", "seconds", "secs"];
 /// These two bound the time spent on comparing names.
 const NAMES_MAX: usize = 100;

@@ -20,6 +20,11 @@ pub trait Backend: Send + Sync + 'static {
         self.submit(Call::Query(query), responder)
     }
 
+    /// Runs `submit`, and lets the node see the calls that it starts all at once, so that they share a commit.
+    fn together(&self, submit: &mut dyn FnMut()) {
+        submit();
+    }
+
     /// Reports that nobody waits for a call any longer.
     fn abandon(&self, id: u64);
 

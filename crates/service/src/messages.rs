@@ -1,6 +1,9 @@
 //! The operations on messages: publish, receive, settle and replay.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_calls::refusal::unexpected_response;
@@ -273,6 +276,41 @@ impl Queue {
             Ok((reply.position, results))
         })
         .await
+    }
+
+    /// Settles leases, and leases the next messages of their group in the same commit. The receive does not wait, so that the
+    /// confirmation never waits for a publish. It can fail by itself.
+    ///
+    /// # Errors
+    /// As [`Self::settle`]. Any new leases are then released.
+    pub async fn settle_and_receive(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        items: &[(Receipt, SettleKind)],
+        terms: Receive<'_>,
+    ) -> Result<(Position, Vec<Settlement>, Result<Messages, Failure>), Failure> {
+        assert_eq!(terms.wait_ms, 0, "a confirmation must not wait for a long poll");
+        let mut settle = pin!(self.settle(caller, topic, terms.group, items));
+        let mut receive = pin!(self.receive(caller, topic, terms));
+
+        // The first poll of each starts its call.
+        let (mut settled, mut received) = (Poll::Pending, Poll::Pending);
+        poll_fn(|context| {
+            self.backend.together(&mut || {
+                settled = settle.as_mut().poll(context);
+                if settled.is_pending() {
+                    received = receive.as_mut().poll(context);
+                }
+            });
+            Poll::Ready(())
+        })
+        .await;
+
+        // The receive ends last, so that nothing delays its messages after it has checked their leases (failure rule 7).
+        let (position, settlements) = if let Poll::Ready(result) = settled { result } else { settle.await }?;
+        let received = if let Poll::Ready(result) = received { result } else { receive.await };
+        Ok((position, settlements, received))
     }
 
     /// Reads one message without leasing it; `None` if no message has this sequence yet.

@@ -88,6 +88,14 @@ impl Backend for LoopBackend {
         id
     }
 
+    fn together(&self, submit: &mut dyn FnMut()) {
+        // The host shares the callers' threads, and passes on all calls of its turn in one frame.
+        match &self.replica {
+            Some(replica) => replica.send_together(submit),
+            None => submit(),
+        }
+    }
+
     fn abandon(&self, id: u64) {
         // The replica passes this on if it does not have the call, so it follows a call that the replica has passed on.
         match &self.replica {

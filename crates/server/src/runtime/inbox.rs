@@ -86,6 +86,8 @@ struct EventQueue {
     journal_jobs: u64,
     /// The standby thread's sleep mode, if it is asleep and has not been woken.
     standby_sleep: Option<Sleep>,
+    /// The number of senders inside [`EventSender::send_together`].
+    holds: usize,
     /// The number of live senders.
     senders: usize,
     /// Whether the receiving end still exists.
@@ -132,6 +134,13 @@ impl InboxState {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn wake_if_due(&self, mut queue: MutexGuard<'_, EventQueue>) {
+        let sleep = *queue.sleeper();
+        if sleep.is_some_and(|sleep| queue.should_wake(sleep)) {
+            self.wake(queue);
+        }
+    }
+
     /// Wakes the thread that runs the next turn, and clears its sleep state so that later senders skip the wake-up.
     fn wake(&self, mut queue: MutexGuard<'_, EventQueue>) {
         *queue.sleeper() = None;
@@ -155,10 +164,20 @@ impl EventSender {
             return;
         }
         queue.push(event, deferrable);
-        let sleep = *queue.sleeper();
-        if sleep.is_some_and(|sleep| queue.should_wake(sleep)) {
-            self.0.wake(queue);
+        if queue.holds == 0 || queue.is_urgent {
+            self.0.wake_if_due(queue);
         }
+    }
+
+    /// Runs `send`, which must not block. The requests that it sends wake no thread until it returns.
+    pub(crate) fn send_together(&self, send: impl FnOnce()) {
+        self.0.lock().holds += 1;
+        send();
+
+        let mut queue = self.0.lock();
+        queue.holds -= 1;
+        // Waiting for the other holds too could take forever, because they may overlap.
+        self.0.wake_if_due(queue);
     }
 }
 

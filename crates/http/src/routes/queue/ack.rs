@@ -1,17 +1,24 @@
 //! `POST /v1/topics/{topic}/ack`: acks, nacks, extends, releases, postpones or dead-letters one lease or a batch of them.
+//! A batch can lease the next messages in the same commit.
 
+use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{ErrorCode, Failure, Outcome, Settlement};
+use mortarmq_service::Receive;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
+use super::worker::{ClientPort, identify_worker};
 use super::{group_of, handle, lease_of, with_position};
 use crate::body::{self, Bounded, RawBody};
 use crate::intake::Context;
-use crate::parameters::{Parameters, Segments};
+use crate::parameters::{Headers, Parameters, Segments};
+use crate::payload::{Encoding, Message};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json};
 use crate::unknown_input::check_ack_body;
@@ -25,9 +32,22 @@ struct AckBatch {
 }
 
 /// The results of a batch, in the order of its handles.
-#[derive(Serialize, ToSchema)]
-struct AckResults {
-    results: Vec<AckResult>,
+#[derive(Default, Serialize, ToSchema)]
+struct AckResults<'a> {
+    results: &'a [AckResult],
+    /// With `receive`: the messages that were available.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<Vec<Message<'a>>>,
+    /// Replaces `messages` if only the receive has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    receive_error: Option<ErrorBody>,
+}
+
+/// The messages that an ack asks for.
+struct Next {
+    max_messages: u32,
+    lease_ms: Option<u32>,
+    encoding: Encoding,
 }
 
 /// The response that a request with only this handle would get.
@@ -56,6 +76,10 @@ struct AckResult {
         ("delivery_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Another name of `lease_ms`."),
         ("delay_ms" = Option<u64>, Query, description = "The delay of a postponement, or of a nack (at most 12 hours)."),
         ("reason" = Option<String>, Query, description = "The error text of a nack or dead letter."),
+        ("receive" = Option<u32>, Query, minimum = 1, maximum = 100,
+            description = "With a batch: also leases up to this many messages of the group, in the same commit and without waiting."),
+        ("receive_lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The `lease_ms` of those messages."),
+        ("receive_encoding" = Option<String>, Query, pattern = "^base64$", description = "Their `payload_encoding`."),
     ),
     request_body = Option<AckBatch>,
     responses(
@@ -68,12 +92,15 @@ struct AckResult {
 )]
 pub(crate) async fn answer(
     node: Context,
+    port: Option<Extension<ClientPort>>,
     Segments(topic): Segments<String>,
     parameters: Parameters,
     body: RawBody,
+    Headers(headers): Headers,
 ) -> RouteResult {
     let (kind, group, single) = (kind_of(&parameters)?, group_of(&parameters)?, parameters.text("receipt_handle")?);
     let is_single = single.is_some();
+    let next = next_of(&parameters, is_single)?;
     let handles = match single {
         Some(handle) => Vec::from_iter((!handle.is_empty()).then_some(handle)),
         None if body.bytes()?.len() > body::SMALL_BYTES => {
@@ -96,18 +123,63 @@ pub(crate) async fn answer(
         return Err(malformed());
     }
     let items: Vec<_> = receipts.iter().flatten().map(|receipt| (*receipt, kind.clone())).collect();
-    let (position, settlements) = node.queue().settle(&node.caller, &topic, &group, &items).await?;
+    let (position, settlements, received) = if let Some(Next { max_messages, lease_ms, encoding }) = next {
+        let terms = Receive {
+            group: &group,
+            max_messages,
+            max_bytes: PAYLOAD_BYTES_MAX,
+            wait_ms: 0,
+            lease_ms,
+            partition: None,
+            visibility: None,
+            worker: &identify_worker("http", &node.caller, &headers, port.as_deref()),
+        };
+        let (position, settlements, received) =
+            Box::pin(node.queue().settle_and_receive(&node.caller, &topic, &items, terms)).await?;
+        (position, settlements, Some((received, encoding)))
+    } else {
+        let (position, settlements) = node.queue().settle(&node.caller, &topic, &group, &items).await?;
+        (position, settlements, None)
+    };
+
     let retried = settlements.contains(&Settlement::Retried).then_some([("mortar-deduplicated", "true")]);
     let mut settlements = settlements.into_iter();
     let mut results = receipts.iter().map(|receipt| match receipt.and_then(|_| settlements.next()) {
         Some(settlement) => outcome_of(settlement, &kind, &group),
         None => Err(malformed()),
     });
-    let response = match is_single {
-        true => results.try_for_each(|result| result).map(|()| StatusCode::NO_CONTENT).into_response(),
-        false => json(&AckResults { results: results.map(batch_result).collect() })?,
+    let response = if is_single {
+        results.try_for_each(|result| result).map(|()| StatusCode::NO_CONTENT).into_response()
+    } else {
+        let results = &results.map(batch_result).collect::<Vec<_>>();
+        match received {
+            None => json(&AckResults { results, ..AckResults::default() })?,
+            Some((Ok(messages), encoding)) => leased::respond(&node, &topic, messages, encoding, |messages, line| {
+                to_line(&AckResults { results, messages: Some(messages), receive_error: None }, line)
+            }),
+            Some((Err(failure), _)) => {
+                let (_, error) = Refusal::from(failure).into_parts();
+                json(&AckResults { results, messages: None, receive_error: Some(error) })?
+            }
+        }
     };
     Ok(with_position((retried, response).into_response(), position))
+}
+
+/// The parameters have names of their own, which release 0.3.0 ignores. It thus settles, and its response lacks `messages`.
+fn next_of(parameters: &Parameters, is_single: bool) -> Result<Option<Next>, Refusal> {
+    let narrow = |number: u64| u32::try_from(number).expect("the range fits in 32 bits");
+    let lease_ms = parameters.number_unless_empty("receive_lease_ms", 0..=LEASE_MAX_MS)?.map(narrow);
+    let encoding = Encoding::named("receive_encoding", parameters)?;
+
+    match parameters.number_unless_empty("receive", 1..=MESSAGES_MAX)?.map(narrow) {
+        Some(_) if is_single => Err(Refusal::parameter("receive needs receipt_handles in the body")),
+        Some(max_messages) => Ok(Some(Next { max_messages, lease_ms, encoding })),
+        None if lease_ms.is_some() || parameters.count("receive_encoding") > 0 => {
+            Err(Refusal::parameter("receive_lease_ms and receive_encoding need receive"))
+        }
+        None => Ok(None),
+    }
 }
 
 /// The action that the query asks for. A parameter that the action would ignore is an error, because it suggests a mistake.

@@ -1,27 +1,25 @@
 //! `GET /v1/topics/{topic}/consume`: leases messages, or replays one by its offset.
 
 use axum::Extension;
-use axum::body::Body;
 use axum::http::header::ALLOW;
 use axum::http::{Method, StatusCode};
-use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
-use mortarmq_calls::{Delivery, ErrorCode, GroupName, Received};
-use mortarmq_service::{Messages, Permit, Receive};
-use mortarmq_types::{MonotonicTime, Partition, Seq};
+use axum::response::IntoResponse as _;
+use mortarmq_calls::ErrorCode;
+use mortarmq_service::Receive;
+use mortarmq_types::{Partition, Seq};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
 use super::worker::{ClientPort, identify_worker};
-use super::{group_of, handle, lease_of, partition_of};
-use crate::body::SMALL_BYTES;
+use super::{group_of, lease_of, partition_of};
 use crate::cross_site::{is_cross_site, is_prefetch, names_its_client};
 use crate::duration;
 use crate::intake::{Context, wrong_method};
 use crate::parameters::{Headers, Parameters, Segments};
-use crate::payload::{Encoding, Lease, Message};
+use crate::payload::{Encoding, Message};
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, json, json_body};
+use crate::response::{RouteResult, json};
 
 /// One message, or a list of them if the request has `max`.
 #[derive(Serialize, ToSchema)]
@@ -29,14 +27,6 @@ use crate::response::{RouteResult, json, json_body};
 enum Consumed<'a> {
     One(Box<Message<'a>>),
     Batch { messages: Vec<Message<'a>> },
-}
-
-/// The form of the response.
-#[derive(Clone, Copy)]
-struct Format {
-    is_batch: bool,
-    has_priorities: bool,
-    encoding: Encoding,
 }
 
 /// Consume messages
@@ -67,7 +57,7 @@ pub(crate) async fn answer(
     parameters: Parameters,
     Headers(headers): Headers,
 ) -> RouteResult {
-    let (max, partition) = (parameters.number_unless_empty("max", 1..=100)?, partition_of(&parameters)?);
+    let (max, partition) = (parameters.number_unless_empty("max", 1..=MESSAGES_MAX)?, partition_of(&parameters)?);
     if max.is_some() && !names_its_client(&headers) {
         return Err(Refusal::parameter("a batch consume needs a non-empty X-Narad-Client header"));
     }
@@ -112,8 +102,14 @@ pub(crate) async fn answer(
     // Both share the connection's read buffer, which a waiting consumer should not keep.
     drop((headers, parameters));
     let messages = node.queue().receive(&node.caller, &topic, terms).await?;
-    let has_priorities = node.queue().catalog().has_priorities(&topic);
-    let mut response = respond(&node, &topic, messages, Format { is_batch: max.is_some(), has_priorities, encoding });
+    let mut response = if messages.received.messages.is_empty() {
+        StatusCode::NO_CONTENT.into_response()
+    } else {
+        leased::respond(&node, &topic, messages, encoding, |mut messages, line| match max {
+            Some(_) => to_line(&Consumed::Batch { messages }, line),
+            None => to_line(&Consumed::One(Box::new(messages.remove(0))), line),
+        })
+    };
     if wait_ms > max_wait_ms {
         let used = duration::format_ms(max_wait_ms).try_into().expect("digits and letters are a valid header");
         response.headers_mut().insert("x-narad-wait-clamped", used);
@@ -130,67 +126,3 @@ async fn replay(node: &Context, topic: &str, partition: Partition, seq: Seq, enc
         None => Ok(StatusCode::NO_CONTENT.into_response()),
     }
 }
-
-fn respond(node: &Context, topic: &str, Messages { received, now, permit }: Messages, format: Format) -> Response {
-    let Received { group, mut messages, .. } = received;
-    if messages.is_empty() {
-        return StatusCode::NO_CONTENT.into_response();
-    }
-    // Escapes can make a payload six times as long. Messages that do not fit are released, the newest first.
-    let (mut line, mut count) = (render(topic, &group, &messages, now, format), messages.len());
-    while line.len() > RESPONSE_BYTES_MAX && count > 1 {
-        count /= 2;
-        line = render(topic, &group, &messages[..count], now, format);
-    }
-    node.queue().release(Received { group, messages: messages.split_off(count), is_repeatable: false });
-    json_body(if line.len() > SMALL_BYTES {
-        Body::from(Bytes::from_owner(Counted { line, _permit: permit }))
-    } else {
-        line.into()
-    })
-}
-
-fn render<'a>(
-    topic: &'a str,
-    group: &'a GroupName,
-    deliveries: &'a [Delivery],
-    now: MonotonicTime,
-    Format { is_batch, has_priorities, encoding }: Format,
-) -> Vec<u8> {
-    let message = |delivery: &'a Delivery| {
-        let Delivery { delivery_id, attempt, cause, previous, lease_until, .. } = *delivery;
-        let lease = Lease {
-            receipt_handle: Some(handle::format(group.receipt(delivery))),
-            group: Some(&group.name),
-            lease_ms: Some(lease_until.since_ms(now)),
-            delivery_id: Some(delivery_id.get()),
-            attempt: Some(attempt.get().into()),
-            cause: Some(cause.word()),
-            previous_delivery_id: Some(previous.get()),
-        };
-        Message::delivered(topic, delivery, lease, encoding).with_priority(has_priorities)
-    };
-    let consumed = match deliveries {
-        [one] if !is_batch => Consumed::One(Box::new(message(one))),
-        all => Consumed::Batch { messages: all.iter().map(message).collect() },
-    };
-    let mut line = Vec::with_capacity(deliveries.iter().map(|delivery| delivery.record.body().len() + 512).sum());
-    serde_json::to_writer(&mut line, &consumed).expect("numbers, strings and lists always serialize");
-    line.push(b'\n');
-    line
-}
-
-/// A large response, which counts toward its caller's limit until it is written.
-struct Counted {
-    line: Vec<u8>,
-    _permit: Permit,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.line
-    }
-}
-
-const PAYLOAD_BYTES_MAX: u64 = 4 << 20;
-const RESPONSE_BYTES_MAX: usize = 8 << 20;

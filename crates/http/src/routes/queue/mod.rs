@@ -4,6 +4,7 @@ pub(crate) mod ack;
 pub(super) mod batch;
 pub(crate) mod consume;
 mod handle;
+mod leased;
 mod options;
 pub(crate) mod produce;
 pub(crate) mod produce_batch;

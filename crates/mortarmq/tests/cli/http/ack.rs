@@ -205,3 +205,41 @@ fn dead_letters_can_be_consumed_replayed_and_redriven() {
     assert_eq!(sorted_payloads(&orders.drain("")), [1]);
     dead_letters.consume("").expect(204);
 }
+
+#[test]
+fn an_ack_receives_the_next_message_of_its_key_and_waits_for_none() {
+    let (_node, api) = Cluster::single();
+    let orders = api.create("orders", json!({"partitions": 1, "order": "key", "max_in_flight": 1}));
+    orders.produce("key=k", "1").expect(202);
+    orders.produce("key=k", "2").expect(202);
+    let first = orders.take("");
+
+    let query = "receive=5&receive_lease_ms=7000&receive_encoding=base64";
+    let body = orders.settle_batch(&[handle(&first)], query).expect(200).json();
+    assert_eq!(body["results"], json!([{"status": 204}]));
+    assert_eq!(column(&body["messages"], "payload"), json!(["Mg=="]));
+    let second = &body["messages"][0];
+    assert!((1..=7000).contains(&second["lease_ms"].as_u64().expect("a number")), "{second}");
+
+    let body = orders.settle_batch(&[handle(second)], query).expect(200).json();
+    assert_eq!(body, json!({"results": [{"status": 204}], "messages": []}));
+    assert_fields(&orders.get("/groups/default").json(), json!({"delivered": 2, "depth": 0}));
+}
+
+#[test]
+fn p6_a_failed_receive_does_not_hide_its_ack() {
+    let (_node, api) = Cluster::single();
+    let orders = api.create("orders", json!({"partitions": 1}));
+    orders.fill(2);
+    let first = orders.take("");
+
+    orders.settle(&first, "receive=1").expect_refused(400, "receive needs receipt_handles");
+    for query in ["receive=101", "receive_lease_ms=1000", "receive_encoding=base64", "receive=1&receive_encoding=hex"] {
+        orders.settle_batch(&[handle(&first)], query).expect_refused(400, "receive");
+    }
+
+    let body = orders.settle_batch(&[handle(&first)], "receive=1&receive_lease_ms=5").expect(200).json();
+    assert_eq!((&body["results"], body.get("messages")), (&json!([{"status": 204}]), None));
+    assert_fields(&body["receive_error"], json!({"code": "MALFORMED_PAYLOAD", "outcome": "refused"}));
+    assert_fields(&orders.get("/groups/default").json(), json!({"delivered": 1, "depth": 1, "in_flight": 0}));
+}

@@ -207,3 +207,15 @@ fn both_ends_detect_close() {
         assert!(matches!(responder.try_recv(), Err(tokio::sync::oneshot::error::TryRecvError::Closed)));
     }
 }
+
+#[test]
+fn requests_that_are_sent_together_wake_the_loop_once_all_are_there() {
+    let (sender, _inbox) = inbox();
+    sender.send_together(|| {
+        assert!(!wakes(&sender, Sleep::AnyEvent, publishes(1)));
+        *sender.0.lock().sleeper() = Some(Sleep::AnyEvent);
+    });
+    assert_eq!(sender.0.lock().sleeper().take(), None);
+
+    sender.send_together(|| assert!(wakes(&sender, Sleep::AnyEvent, Event::Stop), "invariant 2"));
+}

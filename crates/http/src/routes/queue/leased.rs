@@ -1,0 +1,91 @@
+//! The responses that carry leased messages: that of a consume, and that of an ack which also receives.
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use mortarmq_calls::{Delivery, GroupName, Received};
+use mortarmq_service::{Messages, Permit};
+use mortarmq_types::MonotonicTime;
+use serde::Serialize;
+
+use super::handle;
+use crate::body::SMALL_BYTES;
+use crate::intake::Context;
+use crate::payload::{Encoding, Lease, Message};
+use crate::response::json_body;
+
+/// The most messages of one response.
+pub(super) const MESSAGES_MAX: u64 = 100;
+/// The size after which a receive takes no further message.
+pub(super) const PAYLOAD_BYTES_MAX: u64 = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+
+/// Responds with the JSON of a body that `write` builds around the messages, with the help of [`to_line`].
+pub(super) fn respond(
+    node: &Context,
+    topic: &str,
+    Messages { received, now, permit }: Messages,
+    encoding: Encoding,
+    write: impl Fn(Vec<Message<'_>>, Vec<u8>) -> Vec<u8>,
+) -> Response {
+    let Received { group, mut messages, .. } = received;
+    let has_priorities = node.queue().catalog().has_priorities(topic);
+    let render = |deliveries: &[Delivery]| {
+        let bytes = deliveries.iter().map(|delivery| delivery.record.body().len() + 512).sum();
+        let message = |delivery| leased(topic, &group, delivery, now, encoding).with_priority(has_priorities);
+        write(deliveries.iter().map(message).collect(), Vec::with_capacity(bytes))
+    };
+
+    // Escapes can make a payload six times as long. Messages that do not fit are released, the newest first.
+    let (mut line, mut count) = (render(&messages), messages.len());
+    while line.len() > RESPONSE_BYTES_MAX && count > 1 {
+        count /= 2;
+        line = render(&messages[..count]);
+    }
+    node.queue().release(Received { group, messages: messages.split_off(count), is_repeatable: false });
+
+    json_body(if line.len() > SMALL_BYTES {
+        Body::from(Bytes::from_owner(Counted { line, _permit: permit }))
+    } else {
+        line.into()
+    })
+}
+
+/// Appends a body to an empty buffer, as one line of JSON.
+pub(super) fn to_line(body: &impl Serialize, mut line: Vec<u8>) -> Vec<u8> {
+    serde_json::to_writer(&mut line, body).expect("numbers, strings and lists always serialize");
+    line.push(b'\n');
+    line
+}
+
+fn leased<'a>(
+    topic: &'a str,
+    group: &'a GroupName,
+    delivery: &'a Delivery,
+    now: MonotonicTime,
+    encoding: Encoding,
+) -> Message<'a> {
+    let Delivery { delivery_id, attempt, cause, previous, lease_until, .. } = *delivery;
+    let lease = Lease {
+        receipt_handle: Some(handle::format(group.receipt(delivery))),
+        group: Some(&group.name),
+        lease_ms: Some(lease_until.since_ms(now)),
+        delivery_id: Some(delivery_id.get()),
+        attempt: Some(attempt.get().into()),
+        cause: Some(cause.word()),
+        previous_delivery_id: Some(previous.get()),
+    };
+    Message::delivered(topic, delivery, lease, encoding)
+}
+
+/// A large response, which counts toward its caller's limit until it is written.
+struct Counted {
+    line: Vec<u8>,
+    _permit: Permit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.line
+    }
+}
