@@ -97,6 +97,12 @@ impl<U: Upstream> Channel<U> {
             (None, None) => false,
             // A client that sends gets without reading must not fill the memory.
             (Some(Step::Pull(_)), _) if frames.writer.is_full() && !frames.is_muted => false,
+            (None, Some(Input::Method(method)))
+                if let AMQPClass::Basic(basic::AMQPMethod::Get(get)) = &**method
+                    && self.members.can_join_acks(get.queue.as_str()) =>
+            {
+                self.publisher.is_idle()
+            }
             (Some(_), _) | (None, Some(Input::Method(_))) => self.is_committed(),
             (None, Some(_)) => true,
         }

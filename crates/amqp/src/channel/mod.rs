@@ -3,8 +3,8 @@
 //! `methods` runs the client's inputs in order. `publish` and `consume` turn them into requests, and repeat those across a failover.
 //!
 //! # Invariants
-//! 1. A synchronous method starts only after the client's earlier publishes and settles are committed, so its reply confirms
-//!    them (P1, P6).
+//! 1. A synchronous method is answered only after the client's earlier publishes and settles are committed, so its reply confirms
+//!    them (P1, P6). It also starts only then, except that a `basic.get` may share a commit with the acks of earlier gets.
 //! 2. A request whose outcome stays unknown closes the connection (P2).
 
 mod close;
@@ -363,7 +363,9 @@ impl<U: Upstream> Channel<U> {
             Err(exception) => self.abort(exception),
         }
 
-        let count = self.members.send(self.now, self.config.secret, &mut self.upstream);
+        let is_idle =
+            self.accepts_input() && self.step.is_none() && self.lookup.is_none() && self.inbox.front().is_none();
+        let count = self.members.send(self.now, self.config.secret, is_idle, &mut self.upstream);
         self.senders.extend(repeat_n(Sender::Members, count));
     }
 

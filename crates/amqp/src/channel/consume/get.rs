@@ -28,6 +28,7 @@ impl<U: Upstream> Channel<U> {
             return self.request(TopologyRequest::FindQueue(method.queue.to_string()), Lookup::Get(method));
         };
 
+        self.members.request_settles();
         self.members.request(subscription, Request::Pull);
         self.step = Some(Step::Pull(Box::new(Pull { method, subscription, delivery: None, ready: 0 })));
     }

@@ -20,12 +20,17 @@ use crate::Exception;
 use crate::channel::retry::Retry;
 use crate::channel::{ChannelConfig, Upstream};
 
+/// A client that polls sends its next `basic.get` right after its ack, or within a round trip if it needs none.
+const ACK_HOLD_MS: u64 = 2;
+
 #[derive(Default)]
 pub(in crate::channel) struct Members {
     by_subscription: BTreeMap<u16, Member>,
     last_subscription: u16,
     /// The settles since the last send.
     settles: BTreeMap<(u16, Urgency), Vec<SingleSettle>>,
+    /// Until when they wait for the next `basic.get`, if they do.
+    held_until: Option<MonotonicTime>,
     unsent: Vec<Task>,
     in_flight: VecDeque<Task>,
     /// The open pull, which is answered outside the order of replies.
@@ -87,9 +92,14 @@ impl Members {
         self.awaited == 0 && self.settles.keys().all(|(_, urgency)| *urgency == Urgency::Background)
     }
 
+    /// Whether all that remains to be committed are unsent acks of earlier gets on this queue. The next get can share their commit.
+    pub(in crate::channel) fn can_join_acks(&self, queue: &str) -> bool {
+        self.awaited == 0 && self.acked_getter().is_some_and(|member| member.name == queue)
+    }
+
     pub(in crate::channel) fn deadline(&self) -> Option<MonotonicTime> {
         let retries = self.unsent.iter().map(Task::due);
-        retries.chain(self.heartbeats.map(Heartbeats::due)).min()
+        retries.chain(self.heartbeats.map(Heartbeats::due)).chain(self.held_until).min()
     }
 
     /// The name of the queue for direct reply-to.
@@ -197,13 +207,29 @@ impl Members {
         self.retire(subscription)
     }
 
-    /// Sends the requests that are due. Returns the number of replies that they need.
-    pub(in crate::channel) fn send(&mut self, now: MonotonicTime, secret: u64, upstream: &mut impl Upstream) -> usize {
-        self.add_heartbeats(now);
+    /// Turns the settles into requests, which then precede any later one.
+    pub(super) fn request_settles(&mut self) {
+        self.held_until = None;
         while let Some(((subscription, urgency), settles)) = self.settles.pop_first() {
             for chunk in settles.chunks(ITEMS_MAX) {
                 self.add_task(subscription, Request::Settle(chunk.to_vec()), urgency);
             }
+        }
+    }
+
+    /// Sends the requests that are due. Returns the number of replies that they need. If the channel `is_idle`, the acks of gets
+    /// first wait a moment for the next get.
+    pub(in crate::channel) fn send(
+        &mut self,
+        now: MonotonicTime,
+        secret: u64,
+        is_idle: bool,
+        upstream: &mut impl Upstream,
+    ) -> usize {
+        self.add_heartbeats(now);
+        let holds_acks = is_idle && self.acked_getter().is_some();
+        if !holds_acks || *self.held_until.get_or_insert(now.after_ms(ACK_HOLD_MS)) <= now {
+            self.request_settles();
         }
 
         let before = self.in_flight.len();
@@ -266,6 +292,15 @@ impl Members {
 
     pub(in crate::channel) fn shrink(&mut self) {
         self.in_flight.shrink_to_fit();
+    }
+
+    /// The member that serves `basic.get`, if the unsent settles are all its acks.
+    fn acked_getter(&self) -> Option<&Member> {
+        let ((getter, _), _) = self.settles.first_key_value()?;
+        let member = self.get(*getter).filter(|member| matches!(member.purpose, Purpose::Get { .. }))?;
+
+        let are_acks = |settles: &[SingleSettle]| settles.iter().all(|settle| settle.kind == SettleKind::Ack);
+        self.settles.iter().all(|((own, _), settles)| own == getter && are_acks(settles)).then_some(member)
     }
 
     fn add_task(&mut self, subscription: u16, request: Request, urgency: Urgency) {

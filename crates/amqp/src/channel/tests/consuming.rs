@@ -77,10 +77,75 @@ fn a_repeated_pull_answers_one_get() {
     assert_eq!(rig.frames(), "GetOk");
 
     rig.wait(0);
+    rig.wait_for_deadline();
     rig.reply([settled(SettleCode::Done)]);
     rig.wait_for_deadline();
     rig.wait_for_deadline();
     assert_eq!(rig.requests(), "Ack 7, Heartbeat, Leave(Release)", "an unused member leaves");
+}
+
+/// A channel that has answered one get, with the delivery 7.
+fn after_a_get(no_ack: bool) -> Rig {
+    let mut rig = Rig::new();
+    rig.basic(get(no_ack));
+    rig.find_queue();
+    rig.reply([joined()]);
+    rig.deliver(&[7]);
+    rig.event(pull_end(1));
+    rig.reply([Ok(Response::Ready(1))]);
+    assert_eq!(rig.frames(), "GetOk");
+
+    rig.requests();
+    rig.wait(0);
+    rig
+}
+
+fn get(no_ack: bool) -> Basic {
+    Basic::Get(basic::Get { queue: "q".into(), no_ack })
+}
+
+fn pull_end(count: u16) -> PipelineEvent {
+    PipelineEvent::PullEnded { subscription: 1, position: Position::default(), result: Ok(count) }
+}
+
+#[test]
+fn a_get_shares_the_commit_of_the_last_ack() {
+    for no_ack in [false, true] {
+        let mut rig = after_a_get(no_ack);
+        if !no_ack {
+            rig.ack(1);
+        }
+        assert_eq!(rig.requests(), "");
+
+        rig.basic(get(no_ack));
+        assert_eq!(rig.requests(), "Ack 7, Pull");
+    }
+}
+
+#[test]
+fn p6_a_get_is_not_answered_before_the_ack_that_it_joined() {
+    let mut rig = after_a_get(false);
+    rig.ack(1);
+    rig.basic(get(false));
+    rig.reply([UNKNOWN]);
+    rig.event(pull_end(0));
+    rig.wait_for_deadline();
+    assert_eq!((rig.requests(), rig.frames()), ("Ack 7, Pull, Ack 7".to_owned(), String::new()));
+
+    rig.reply([settled(SettleCode::Again)]);
+    assert_eq!(rig.frames(), "GetEmpty");
+}
+
+#[test]
+fn the_ack_of_a_get_waits_for_nothing_else() {
+    let endings: [fn(&mut Rig); 4] =
+        [|rig| rig.wait(2), |rig| rig.basic(Basic::Qos(basic::Qos::default())), Rig::close, Rig::lose_socket];
+    for end in endings {
+        let mut rig = after_a_get(false);
+        rig.ack(1);
+        end(&mut rig);
+        assert_eq!(rig.requests(), "Ack 7");
+    }
 }
 
 #[test]
