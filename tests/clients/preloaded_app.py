@@ -10,7 +10,7 @@ from mortarmq import Client, MortarMQError
 client = Client()
 client.create_topic("orders", partitions=1, schema={"type": "object", "required": ["amount"]})
 
-# httpx soon drops a socket that others use, so the workers send their first publishes together.
+# The client soon drops a socket that others use, so the workers send their first publishes together.
 all_started = multiprocessing.Barrier(int(os.environ["WEB_CONCURRENCY"]))
 started = set()
 connected = set()

@@ -5,8 +5,11 @@ import inspect
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urlsplit
 
+import httpx
 import pytest
 
 from mortarmq import AsyncClient, AsyncWorker, Client, Worker
@@ -131,6 +134,32 @@ def stub():
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.requests, server.url = [], f"http://127.0.0.1:{server.server_address[1]}"
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def relay(broker):
+    """A proxy that passes each route and a function that forwards the request to `intercept`, for the response."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def respond(self):
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            request = http.build_request(self.command, self.path, content=body, headers=self.headers.items())
+            response = server.intercept(urlsplit(self.path).path.rpartition("/")[2], lambda: http.send(request))
+            with suppress(OSError):
+                self.send_response(response.status_code)
+                self.end_headers()
+                self.wfile.write(response.content)
+
+        do_GET = do_POST = respond
+
+    with (
+        httpx.Client(base_url=broker.url, trust_env=False) as http,
+        ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server,
+    ):
+        server.url = f"http://127.0.0.1:{server.server_address[1]}"
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()

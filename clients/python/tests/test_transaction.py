@@ -1,10 +1,7 @@
 """Acking and publishing in one commit: from a handler, and with the plain call."""
 
 import json
-import threading
 import time
-from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
 import httpx
@@ -23,32 +20,6 @@ ACKED = {"error": "stale", "code": "STALE_OWNER", "outcome": "refused", "acked":
 @pytest.fixture
 def target(client, topic):
     return client.create_topic(f"{topic}-out", partitions=1)["name"]
-
-
-@pytest.fixture
-def relay(broker):
-    """A proxy that passes each route and a function that forwards the request to `intercept`, for the response."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def respond(self):
-            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            request = http.build_request(self.command, self.path, content=body, headers=self.headers.items())
-            response = server.intercept(urlsplit(self.path).path.rpartition("/")[2], lambda: http.send(request))
-            with suppress(OSError):
-                self.send_response(response.status_code)
-                self.end_headers()
-                self.wfile.write(response.content)
-
-        do_GET = do_POST = respond
-
-    with (
-        httpx.Client(base_url=broker.url, trust_env=False) as http,
-        ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server,
-    ):
-        server.url = f"http://127.0.0.1:{server.server_address[1]}"
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        yield server
-        server.shutdown()
 
 
 def texts(client, topic):

@@ -45,7 +45,7 @@ export function checkJson(value: unknown, name: string): void {
   if (Array.isArray(json)) {
     for (const item of json) checkJson(item, name);
   } else if (kindOf(json) === "Object") {
-    for (const [key, item] of Object.entries(json as object)) checkJson(item, key);
+    for (const key of Object.keys(json as object)) checkJson((json as Record<string, unknown>)[key], key);
   } else if (!Object.is(json, value)) {
     checkJson(json, name);
   } else {
@@ -59,5 +59,7 @@ function lossy(what: string, name: string): TypeError {
 
 /** The built-in type, such as `Map`. An instance of an ordinary class is an `Object`. */
 function kindOf(value: unknown): string {
+  // The general way takes a tenth of the time of a publish.
+  if (value && Object.getPrototypeOf(value) === Object.prototype) return "Object";
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 
 import { checkJson, checkNames, checkNoOptions, warn, warnOfOptions } from "./checks.js";
+import { Combiner } from "./combine.js";
 import { ConflictError, InvalidRequestError, JobConflictError, OutcomeUnknownError } from "./errors.js";
 import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
 import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
@@ -79,6 +80,7 @@ export let nodesOf: (client: Client) => Nodes;
 /** A client. It connects with its first request, and needs no closing. */
 export class Client {
   readonly #nodes: Nodes;
+  readonly #combiner = new Combiner();
 
   static {
     nodesOf = (client) => client.#nodes;
@@ -100,7 +102,8 @@ export class Client {
     warnOfOptions(arguments[3]);
     checkNames(options, PUBLISH_OPTIONS);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
-    const [published] = await this.#produce(topic, [{ ...options, value, idempotencyKey }], idempotencyKey, {});
+    const message = { ...options, value, idempotencyKey };
+    const [published] = await this.#produce(topic, [message], idempotencyKey, { combiner: this.#combiner });
     return published as Published;
   }
 
@@ -110,7 +113,7 @@ export class Client {
     checkIdempotencyKey(options.idempotencyKey);
     if (messages.length === 0) return [];
     const identity = options.idempotencyKey ?? randomUUID();
-    return this.#produce(topic, messages, identity, { "idempotency-key": encodeURI(identity) });
+    return this.#produce(topic, messages, identity, { headers: { "idempotency-key": encodeURI(identity) } });
   }
 
   /**
@@ -440,10 +443,16 @@ export class Client {
     topic: string,
     messages: readonly Outgoing[],
     identity: string,
-    headers: Record<string, string>,
+    options: Pick<Request, "headers" | "combiner">,
   ): Promise<Published[]> {
     const body = { messages: encodeBatch(messages) };
-    const request: Request = { method: "POST", path: path(topic, "produce", "batch"), body, headers, span: { topic } };
+    const request: Request = {
+      method: "POST",
+      path: path(topic, "produce", "batch"),
+      body,
+      span: { topic },
+      ...options,
+    };
     return locations(await this.#storeOnce(request, identity));
   }
 

@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { checkJson, warn } from "./checks.js";
+import type { Combiner, Sent } from "./combine.js";
 import {
   AuthenticationError,
   ConflictError,
@@ -17,9 +18,9 @@ import {
   type MortarMQError,
   type RefusedError,
 } from "./errors.js";
+import { exchange, type HttpRequest, type HttpResponse } from "./http.js";
 import type { Delivery } from "./message.js";
 import type { Nodes } from "./nodes.js";
-import { Timeout } from "./timeout.js";
 import type { Job } from "./views.js";
 
 export interface Request {
@@ -41,11 +42,13 @@ export interface Request {
   finalCode?: string;
   /** Whether a 0.2.0 broker lacks the route. */
   isNewRoute?: boolean;
+  /** Set if its body has only `messages`, with one message, which may share a request with others. */
+  combiner?: Combiner;
   /** Describes the request for tracing. With `topic`, it publishes the `messages` or the `message` of its body. */
   span?: { topic: string } | { action: string; messages: Delivery[] };
 }
 
-type Attempt = { body: unknown } | Failure;
+export type Attempt = { body: unknown } | Failure;
 
 interface Failure {
   error: MortarMQError;
@@ -70,16 +73,20 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
       `the request has ${Buffer.byteLength(body)} bytes, and the limit is ${request.sizeMax}`,
     );
   }
-  const headers = { ...nodes.headers, ...request.headers };
-  // Without the last two options, `fetch` copies the body in case of a redirect.
-  const init: RequestInit = { method, body, headers, redirect: "error", window: null };
+  const headers = request.headers ? Object.assign({}, nodes.headers, request.headers) : nodes.headers;
+  const sendOnce = async (body: string | undefined): Promise<Sent> => {
+    const [url, sentAt] = [nodes.current, performance.now()];
+    // A node that hangs gets a third of the time, so that two others can be tried.
+    const limitMs = timeoutMs / 3 + (request.waitMs ?? 0);
+    return { url, sentAt, result: await attempt(url, target, { method, headers, body }, limitMs, signal) };
+  };
+
   const failures = new Map<string, MortarMQError>();
   let deadline = performance.now() + timeoutMs;
   let unknown: MortarMQError | undefined;
   for (let count = 1; ; count++) {
-    const [url, sentAt] = [nodes.current, performance.now()];
-    // A node that hangs gets a third of the time, so that two others can be tried.
-    const result = await attempt(url, target, init, timeoutMs / 3 + (request.waitMs ?? 0), signal);
+    const shared = count === 1 && body ? await request.combiner?.attempt(target, body, sendOnce) : undefined;
+    const { url, sentAt, result } = shared ?? (await sendOnce(body));
     if ("body" in result) return result.body as T;
     let { error } = result;
     if (request.isNewRoute && error.status === 404 && !error.code) {
@@ -161,34 +168,28 @@ export function transaction(
 async function attempt(
   url: string,
   target: string,
-  init: RequestInit,
+  request: HttpRequest,
   limitMs: number,
   signal: AbortSignal | undefined,
 ): Promise<Attempt> {
   signal?.throwIfAborted();
-  // `AbortSignal.any` would leak memory for as long as the worker's signal lives.
-  const controller = new AbortController();
-  const abort = (): void => {
-    controller.abort(new Error("timed out"));
-  };
-  const timeout = new Timeout(limitMs, abort);
-  signal?.addEventListener("abort", abort);
-  let response: Response, text: string;
+  let response: HttpResponse;
   try {
-    response = await fetch(url + target, { ...init, signal: controller.signal });
-    text = await response.text();
+    response = await exchange(url + target, request, limitMs, signal);
   } catch (error) {
     signal?.throwIfAborted();
     return { error: errorWithoutResponse(url, error as SystemError) };
-  } finally {
-    timeout.clear();
-    signal?.removeEventListener("abort", abort);
   }
-  const body = parseJson(target.includes("payload_encoding=base64") ? quoteLongIds(text) : text);
+
+  const { status, text } = response;
+  if (status >= 300 && status < 400) {
+    return { error: new InvalidRequestError(`${url} responded with a redirect`, { remedy: UnreachableError.remedy }) };
+  }
+  const body = parseJson(target.includes("_encoding=base64") ? quoteLongIds(text) : text);
   for (const warning of body?.warnings ?? []) warn(warning);
-  if (response.status === 204 || (response.ok && body)) return { body };
-  const retryAfterMs = response.status === 429 ? 1000 * Number(response.headers.get("retry-after")) || 0 : 0;
-  return { error: errorOfResponse(url, response.status, body, text), isStale: body?.stale, retryAfterMs };
+  if (status === 204 || (status < 300 && body)) return { body };
+  const retryAfterMs = status === 429 ? 1000 * Number(response.retryAfter) || 0 : 0;
+  return { error: errorOfResponse(url, status, body, text), isStale: body?.stale, retryAfterMs };
 }
 
 interface SystemError extends Error {
@@ -200,12 +201,10 @@ interface SystemError extends Error {
 }
 
 function errorWithoutResponse(url: string, cause: SystemError): MortarMQError {
-  const { message, code = "", syscall } = cause.cause?.errors?.[0] ?? cause.cause ?? cause;
+  const inner = cause.cause ?? cause;
+  const { message, code = "", syscall } = inner.errors?.[0] ?? inner;
   if (/CERT|UNABLE_TO_VERIFY/.test(code)) {
     return new UnreachableError(`cannot connect to ${url}: ${message}`, { cause, remedy: TLS_REMEDY });
-  }
-  if (message === "unexpected redirect") {
-    return new InvalidRequestError(`${url} responded with a redirect`, { cause, remedy: UnreachableError.remedy });
   }
   const isUnsent =
     syscall === "connect" ||
@@ -266,7 +265,8 @@ function backoffMs(rounds: number, timeoutMs: number): number {
   return Math.min(FIRST_PAUSE_MS * 2 ** (rounds - 1), timeoutMs / 20, 1000) * (1 - Math.random() / 2);
 }
 
-function queryString(query: Request["query"] = {}): string {
+function queryString(query: Request["query"]): string {
+  if (!query) return "";
   const parameters = new URLSearchParams();
   for (const [name, value] of Object.entries(query)) if (value !== undefined) parameters.set(name, String(value));
   return parameters.size ? `?${parameters.toString()}` : "";

@@ -3,7 +3,11 @@
 import os
 import sys
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
 
 ProcessId = tuple[int, int]
 _fork_depth = 0
@@ -15,6 +19,22 @@ def process_id() -> ProcessId:
     Neither part is enough: a pid can be reused, and a server that forks in C may not run Python's fork hooks.
     """
     return os.getpid(), _fork_depth
+
+
+class PerProcess(Generic[T]):
+    """A value that each process creates for itself.
+
+    A child keeps its parent's value untouched. Closing a connection there could wait for a lock that no thread will
+    release, end the parent's TLS session, or remove a socket from the parent's event loop.
+    """
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._values: dict[ProcessId, T] = {}
+
+    def get(self) -> T:
+        process = process_id()
+        return self._values.get(process) or self._values.setdefault(process, self._create())
 
 
 class ExitInChild:

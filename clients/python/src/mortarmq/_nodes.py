@@ -6,7 +6,7 @@ import ssl
 from base64 import b64encode
 from collections.abc import Sequence
 
-import httpx
+from ._http import parse_url
 
 
 class Nodes:
@@ -45,13 +45,14 @@ def _base_url(text: str) -> str:
     if "@" in text:
         raise ValueError("a URL must not contain credentials: pass `token` or `auth`")
     try:
-        url = httpx.URL(text)
-        is_valid = url.scheme in ("http", "https") and url.host and (url.port or 0) < 65536
-    except httpx.InvalidURL:
+        is_valid = parse_url(text) and "?" not in text and "#" not in text
+    except ValueError:
         is_valid = False
-    if not is_valid or "?" in text or "#" in text:
+    if not is_valid:
         raise ValueError(f"{text!r} is not the URL of a node, such as http://127.0.0.1:7191")
-    return str(url).rstrip("/")
+
+    scheme, _, rest = text.partition(":")
+    return f"{scheme.lower()}:{rest}".rstrip("/")
 
 
 def _authorization(token: str | None, auth: tuple[str, str] | None) -> dict[str, str]:

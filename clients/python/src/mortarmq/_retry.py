@@ -11,9 +11,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
-import httpx
-
 from . import errors
+from ._http import ConnectError, HttpRequest, Response, Timeouts, TransportError, parse_url
 from ._nodes import Nodes
 from .message import Delivery, log
 
@@ -23,6 +22,10 @@ _FIRST_PAUSE = 0.02
 _PUNCTUAL = 0.05
 """A timeout that fires later than this was held up by a blocked event loop."""
 _LATE_REPEATS_MAX = 3
+_TIMEOUT_MAX = 2_000_000
+"""A socket takes no longer one."""
+
+Result = Response | TransportError
 
 
 class Sending(NamedTuple):
@@ -59,6 +62,8 @@ class Request:
     """Whether a 0.2.0 broker lacks the route."""
     final_code: str | None = None
     """An error code that is usually retried, but not for this request."""
+    is_combinable: bool = False
+    """Whether its body has only `messages`, with one message, which may share a request with others."""
 
 
 class Attempts:
@@ -68,11 +73,13 @@ class Attempts:
         self._nodes, self._request = nodes, request
         self._timeout = request.timeout or nodes.timeout
         self._deadline = time.monotonic() + self._timeout
-        query = urlencode({name: value for name, value in request.query.items() if value is not None})
-        self._target = f"/v1{request.path}?{query}".rstrip("?")
-        self._content = None if request.body is None else _encode_json(request.body).encode()
-        if (size := len(self._content or b"")) > request.size_max:
+        query = [(name, str(value)) for name, value in request.query.items() if value is not None]
+        self._target = f"/v1{request.path}?{_encode_query(tuple(query))}" if query else f"/v1{request.path}"
+        self.content = b"" if request.body is None else _encode_json(request.body).encode()
+        if (size := len(self.content)) > request.size_max:
             raise errors.InvalidRequestError(f"the request has {size} bytes, and the limit is {request.size_max}")
+        # A node that hangs gets a third of the time, so that two others can be tried.
+        self.timeouts = Timeouts(_finite(self._timeout / 3), _finite(self._timeout / 3 + request.wait))
         self._count = 0
         self._late_repeats = 0
         self._retry_after = 0.0
@@ -80,28 +87,26 @@ class Attempts:
         self._unknown: errors.MortarMQError | None = None
         self.body: Any = None
 
-    def next(self) -> httpx.Request:
+    def next(self) -> HttpRequest:
         self._url, self._sent_at = self._nodes.current, time.monotonic()
         self._count += 1
-        # A node that hangs gets a third of the time, so that two others can be tried.
-        limit = self._timeout / 3
-        timeout = httpx.Timeout(_finite(limit), read=_finite(limit + self._request.wait))
-        return httpx.Request(
-            self._request.method,
-            _parse_url(self._url + self._target),
-            content=self._content,
-            headers={**self._nodes.headers, **self._request.headers},
-            extensions={"timeout": timeout.as_dict()},
-        )
+        headers = {**self._nodes.headers, **self._request.headers}
+        return HttpRequest(self._request.method, parse_url(self._url + self._target), headers, self.content)
 
-    def discount_if_late(self, result: httpx.Response | httpx.RequestError) -> bool:
+    def share_attempt(self, other: "Attempts") -> None:
+        """Takes the place of `next` if the request of `other` carries this one's message too."""
+        self._url, self._sent_at = other._url, other._sent_at
+        self._count += 1
+
+    def discount_if_late(self, result: Result) -> bool:
         """Whether a blocked event loop has made the connection time out. That attempt and its time then do not count.
 
         A read needs no such care: asyncio polls its sockets before it runs overdue timers. A connection takes several
         turns of the loop.
         """
         elapsed = time.monotonic() - self._sent_at
-        is_late = isinstance(result, httpx.ConnectTimeout) and elapsed > self._timeout / 3 + _PUNCTUAL
+        is_timeout = isinstance(result, ConnectError) and isinstance(result.__cause__, TimeoutError)
+        is_late = is_timeout and elapsed > self._timeout / 3 + _PUNCTUAL
         # After an unknown outcome, the deadline also keeps a repeat within the broker's window (P3).
         if not is_late or self._unknown or self._late_repeats == _LATE_REPEATS_MAX:
             return False
@@ -111,14 +116,14 @@ class Attempts:
         self._deadline += elapsed
         return True
 
-    def accept(self, result: httpx.Response | httpx.RequestError) -> bool:
+    def accept(self, result: Result) -> bool:
         """Whether the request has succeeded, and `body` is set. Raises its error if a retry cannot help."""
         is_transient, self._retry_after = True, 0.0
-        if isinstance(result, httpx.RequestError):
+        if isinstance(result, TransportError):
             error = _error_without_response(self._url, result)
         else:
-            self.body = _parse_json(result)
-            if result.status_code == 204 or (result.is_success and self.body is not None):
+            self.body = result.body
+            if result.status == 204 or (200 <= result.status < 300 and self.body is not None):
                 for warning in (self.body or {}).get("warnings", ()):
                     log.warning("%s", warning)
                 return True
@@ -134,8 +139,8 @@ class Attempts:
                 return True
             is_stale = self.body is not None and "stale" in self.body
             is_transient = is_stale or isinstance(error, errors.OutcomeUnknownError | errors.UnavailableError)
-            if result.status_code == 429 and (seconds := result.headers.get("Retry-After", "")).isdecimal():
-                self._retry_after = float(seconds)
+            if result.status == 429 and result.retry_after.isdecimal():
+                self._retry_after = float(result.retry_after)
         if isinstance(error, errors.OutcomeUnknownError):
             error = self._note_unknown(error)
         self._failures[self._url] = error
@@ -179,21 +184,20 @@ class Attempts:
         return self._unknown
 
 
-def _error_without_response(url: str, cause: httpx.RequestError) -> errors.MortarMQError:
-    text = str(cause) or type(cause).__name__
+def _error_without_response(url: str, cause: TransportError) -> errors.MortarMQError:
     error: errors.MortarMQError
-    if isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout):
-        error = errors.UnreachableError(f"cannot connect to {url}: {text}")
-        if _is_caused_by(cause, ssl.SSLCertVerificationError):
+    if isinstance(cause, ConnectError):
+        error = errors.UnreachableError(f"cannot connect to {url}: {cause}")
+        if isinstance(cause.__cause__, ssl.SSLCertVerificationError):
             error.remedy = _TLS_REMEDY
     else:
-        error = errors.OutcomeUnknownError(f"no response from {url}: {text}")
-    error.__cause__ = cause
+        error = errors.OutcomeUnknownError(f"no response from {url}: {cause}")
+    error.__cause__ = cause.__cause__
     return error
 
 
-def _error_of_response(url: str, response: httpx.Response, body: dict[str, Any]) -> errors.MortarMQError:
-    status = response.status_code
+def _error_of_response(url: str, response: Response, body: dict[str, Any]) -> errors.MortarMQError:
+    status = response.status
     kind = _BY_STATUS.get(status, errors.UnavailableError if status >= 500 else errors.InvalidRequestError)
     error: errors.MortarMQError
     if body.keys() >= {"error", "code", "outcome"}:
@@ -212,7 +216,8 @@ def _error_of_response(url: str, response: httpx.Response, body: dict[str, Any])
             if error.committed is False:
                 error.remedy = "Publish the output if you need it: the messages were acked without it."
     else:
-        text = f"{url} responded with status {status}, but not as a broker does: {response.text[:200]!r}"
+        start = response.content[:800].decode(errors="replace")[:200]
+        text = f"{url} responded with status {status}, but not as a broker does: {start!r}"
         # A proxy can fail after it has passed the request on.
         error = kind(text) if 300 <= status < 500 else errors.OutcomeUnknownError(text)
         if isinstance(error, errors.NotFoundError | errors.InvalidRequestError | errors.StaleLeaseError):
@@ -227,23 +232,11 @@ def _copy(error: errors.MortarMQError, kind: type[errors.MortarMQError]) -> erro
     return copy
 
 
-def _is_caused_by(error: BaseException | None, kind: type[BaseException]) -> bool:
-    return error is not None and (isinstance(error, kind) or _is_caused_by(error.__cause__ or error.__context__, kind))
-
-
-def _parse_json(response: httpx.Response) -> dict[str, Any] | None:
-    try:
-        body = json.loads(response.content)
-    except ValueError:
-        return None
-    return body if isinstance(body, dict) else None
-
-
 def _finite(seconds: float) -> float | None:
-    return seconds if math.isfinite(seconds) else None
+    return seconds if seconds < _TIMEOUT_MAX else None
 
 
-_parse_url = functools.lru_cache(256)(httpx.URL)
+_encode_query = functools.lru_cache(256)(urlencode)
 _encode_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 _TLS_REMEDY = "Pass the broker's CA certificate as `tls_ca` or in MORTARMQ_TLS_CA, and use a host name that it covers."
 UPGRADE_REMEDY = "This needs MortarMQ 0.3.0 or later on every node."

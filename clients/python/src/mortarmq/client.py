@@ -1,25 +1,24 @@
-"""The blocking and the asyncio client. They perform the I/O of the same operations.
-
-They use the transports of httpx. Its clients would add cookies, proxy variables and a log line for every poll.
-"""
+"""The blocking and the asyncio client. They perform the I/O of the same operations."""
 
 import asyncio
 import functools
 import inspect
 import os
 import ssl
+import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
 
-import httpx
-
 from . import _operations as operations
+from ._combine import PATIENCE, Batches
 from ._durations import Duration, seconds
-from ._fork import ProcessId, process_id
+from ._fork import PerProcess
+from ._http import AsyncTransport, Transport
 from ._nodes import Nodes
 from ._operations import Operation, exchanges, jobs
-from ._retry import Attempts, Request
+from ._retry import Attempts, Request, Result
 from .errors import MortarMQError
 
 if TYPE_CHECKING:
@@ -28,11 +27,13 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
-H = TypeVar("H", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
+H = TypeVar("H", Transport, AsyncTransport)
+E = TypeVar("E", threading.Event, asyncio.Event)
 
 
-class _BaseClient(Generic[H]):
+class _BaseClient(Generic[H, E]):
     _transport: type[H]
+    _event: type[E]
 
     def __init__(
         self,
@@ -59,21 +60,17 @@ class _BaseClient(Generic[H]):
         if tracing is not None and (isinstance(tracing, type) or not hasattr(tracing, "_process")):
             raise TypeError("tracing must be `mortarmq.otel.OpenTelemetry()`, or None")
 
-        self._tracing = tracing
-        self._nodes = Nodes(urls, token, auth, tls_ca, seconds("timeout", timeout))
-        # A child keeps its parent's transport untouched. Closing it could wait for a lock that no thread will release,
-        # end the parent's TLS sessions, or remove sockets from the parent's event loop.
-        self._transports: dict[ProcessId, H] = {process_id(): self._new_transport()}
+        self._start(Nodes(urls, token, auth, tls_ca, seconds("timeout", timeout)), tracing)
+
+    def _start(self, nodes: Nodes, tracing: "OpenTelemetry | None") -> None:
+        self._nodes, self._tracing = nodes, tracing
+        # Processes that shared a connection would read each other's responses.
+        self._transports: PerProcess[H] = PerProcess(functools.partial(self._transport, nodes.tls))
+        self._batches: PerProcess[Batches[E]] = PerProcess(functools.partial(Batches, self._event))
 
     @property
     def _http(self) -> H:
-        """This process's transport. Processes that shared a connection would read each other's responses."""
-        process = process_id()
-        return self._transports.get(process) or self._transports.setdefault(process, self._new_transport())
-
-    def _new_transport(self) -> H:
-        limits = httpx.Limits(max_connections=None, max_keepalive_connections=100)
-        return self._transport(verify=self._nodes.tls, limits=limits)
+        return self._transports.get()
 
 
 def _as_method(operation: Callable[..., object], method: F) -> F:
@@ -122,10 +119,11 @@ def _awaitable(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["As
     return _as_method(operation, method)
 
 
-class Client(_BaseClient[httpx.HTTPTransport]):
+class Client(_BaseClient[Transport, threading.Event]):
     """A blocking client. Threads can share one, and a forked child opens its own connections."""
 
-    _transport = httpx.HTTPTransport
+    _transport = Transport
+    _event = threading.Event
 
     publish = _blocking(operations.publish)
     publish_batch = _blocking(operations.publish_batch)
@@ -187,22 +185,39 @@ class Client(_BaseClient[httpx.HTTPTransport]):
 
     def _send_with_retries(self, request: Request) -> Any:
         attempts = Attempts(self._nodes, request)
-        while True:
-            result: httpx.Response | httpx.RequestError
-            try:
-                result = self._http.handle_request(attempts.next())
-                result.read()
-            except httpx.RequestError as error:
-                result = error
-            if attempts.accept(result):
-                return attempts.body
+        result = self._send_combined(request.path, attempts) if request.is_combinable else None
+        while not attempts.accept(result or self._http.send(attempts.next(), attempts.timeouts)):
+            result = None
             time.sleep(attempts.pause())
+        return attempts.body
+
+    def _send_combined(self, path: str, attempts: Attempts) -> Result | None:
+        batches = self._batches.get()
+        if not (place := batches.join(path, threading.get_ident(), attempts)):
+            return None
+
+        batch, index = place
+        if index > 0:
+            connect, silence = attempts.timeouts
+            if not batch.done.wait(connect and silence and PATIENCE + connect + silence):
+                batches.finish(batch)
+            return batch.result_of(index)
+
+        try:
+            if batch.previous:
+                batch.previous.wait(PATIENCE)
+            if request := batches.seal(batch):
+                batch.result = self._http.send(request, attempts.timeouts)
+        finally:
+            batches.finish(batch)
+        return batch.result_of(index)
 
 
-class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
+class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
     """A client for asyncio. Tasks of one event loop can share it, and a forked child opens its own connections."""
 
-    _transport = httpx.AsyncHTTPTransport
+    _transport = AsyncTransport
+    _event = asyncio.Event
 
     publish = _awaitable(operations.publish)
     publish_batch = _awaitable(operations.publish_batch)
@@ -246,7 +261,7 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
 
     async def aclose(self) -> None:
         """Closes this process's connections."""
-        await self._http.aclose()
+        await self._http.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -257,9 +272,7 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
     def _to_blocking(self) -> Client:
         """A client with the same nodes and credentials, and its own connections."""
         client = Client.__new__(Client)
-        client._nodes = self._nodes
-        client._tracing = self._tracing
-        client._transports = {}
+        client._start(self._nodes, self._tracing)
         return client
 
     async def _send(self, request: Request) -> Any:
@@ -272,15 +285,32 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
 
     async def _send_with_retries(self, request: Request) -> Any:
         attempts = Attempts(self._nodes, request)
+        shared = await self._send_combined(request.path, attempts) if request.is_combinable else None
         while True:
-            result: httpx.Response | httpx.RequestError
-            try:
-                result = await self._http.handle_async_request(attempts.next())
-                await result.aread()
-            except httpx.RequestError as error:
-                result = error
+            result, shared = shared or await self._http.send(attempts.next(), attempts.timeouts), None
             if attempts.discount_if_late(result):
                 continue
             if attempts.accept(result):
                 return attempts.body
             await asyncio.sleep(attempts.pause())
+
+    async def _send_combined(self, path: str, attempts: Attempts) -> Result | None:
+        batches = self._batches.get()
+        if not (place := batches.join((path, asyncio.get_running_loop()), asyncio.current_task(), attempts)):
+            return None
+
+        batch, index = place
+        if index > 0:
+            await batch.done.wait()
+            return batch.result_of(index)
+
+        try:
+            if batch.previous:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(PATIENCE):
+                        await batch.previous.wait()
+            if request := batches.seal(batch):
+                batch.result = await self._http.send(request, attempts.timeouts)
+        finally:
+            batches.finish(batch)
+        return batch.result_of(index)

@@ -1,4 +1,8 @@
-/** The requests of a worker. Loops poll for messages, renew their leases and settle them. */
+/**
+ * The requests of a worker. Loops poll for messages, renew their leases and settle them.
+ *
+ * A busy worker does not poll: each settlement also asks for the next messages, which saves a request and a sync.
+ */
 
 import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
@@ -17,7 +21,7 @@ import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type S
 import { encodeBatch, type Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { isTransient, path, send, transaction, UPGRADE_REMEDY, type Request } from "../request.js";
-import { Standby } from "../standby/index.js";
+import { Standby, type Received, type ResponseBody } from "../standby/index.js";
 import { Timeout } from "../timeout.js";
 import type { Group, Topic } from "../views.js";
 
@@ -48,6 +52,9 @@ export class Consumer {
   #order: string | undefined;
   #settings: Group["settings"] | undefined;
   #limitsReadAt = -Infinity;
+  #pollOnlyUntil = -Infinity;
+  /** Whether a request asks for messages. No two may fill the same free slots. */
+  #isReceiving = false;
   /** Whether any message has had a key. `undefined` until the first message. */
   #hasKeys: boolean | undefined;
   /** The handlers that are still running although their messages were nacked. */
@@ -172,11 +179,12 @@ export class Consumer {
   async #poll(untilEmpty: boolean): Promise<void> {
     // The first poll does not wait, so that a mistake in the configuration shows at once.
     for (let hasConnected = false; ;) {
-      await this.#until(() => this.#isStopping || this.leases.wanted() > 0);
-      // Other handlers may be about to block this turn, and nothing renews the leases of an unread response.
-      await nextTurn();
-      this.#recordTurn();
+      await this.#until(() => this.#isStopping || this.#mustPoll());
+      await this.#awaitQuietTurn();
       if (this.#isStopping) return;
+      if (!this.#mustPoll()) continue;
+
+      this.#isReceiving = true;
       try {
         if (this.#mustReadLimits()) {
           await this.#readLimits();
@@ -193,8 +201,29 @@ export class Consumer {
       } catch (error) {
         if (!isTransient(error) || (!hasConnected && error instanceof UnreachableError)) throw error;
         await this.#backOff("receive messages", error, this.#polling);
+      } finally {
+        this.#isReceiving = false;
       }
     }
+  }
+
+  /** Other handlers may be about to block this turn, and nothing renews the leases of an unread response. */
+  async #awaitQuietTurn(): Promise<void> {
+    await nextTurn();
+    this.#recordTurn();
+  }
+
+  #mustPoll(): boolean {
+    return this.#canReceive() && !(this.leases.settlements.length > 0 && this.#canSettleAndReceive());
+  }
+
+  #canReceive(): boolean {
+    return !this.#isReceiving && this.leases.wanted() > 0;
+  }
+
+  #canSettleAndReceive(): boolean {
+    const isPollOnly = this.#standby.isPolling || this.#mustReadLimits() || performance.now() < this.#pollOnlyUntil;
+    return !isPollOnly && !this.#isStopping && this.#canReceive();
   }
 
   #mustReadLimits(): boolean {
@@ -234,7 +263,7 @@ export class Consumer {
   async #receive(waitMs: number): Promise<Lease[]> {
     const { topic, group, leaseMs } = this.#options;
     const max = this.#batchSize();
-    const { messages, shared } = await this.#standby.receive({
+    const received = await this.#standby.receive({
       method: "GET",
       path: path(topic, "consume"),
       query: { group, max, wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
@@ -242,9 +271,12 @@ export class Consumer {
       waitMs,
       signal: this.#polling.signal,
     });
+    return this.#toLeases(received);
+  }
 
-    if (messages.length > 0) this.#leaseMs = shared.leaseMs;
-    return messages.map((fields, index) => new Lease(fields, shared, index));
+  #toLeases({ body: { messages = [] }, leaseMs, shared, first }: Received): Lease[] {
+    if (messages.length > 0) this.#leaseMs = leaseMs;
+    return messages.map((fields, index) => new Lease(fields, shared, first + index));
   }
 
   async #accept(received: Lease[]): Promise<void> {
@@ -292,17 +324,20 @@ export class Consumer {
       for (;;) {
         await this.#until(() => this.#running.signal.aborted || this.leases.settlements.length > 0);
         this.#running.signal.throwIfAborted();
-        await this.#until(() => this.leases.isBatchComplete(), LINGER_MS, { extensions: 0 });
-        const batch = this.leases.nextBatch();
-        const settlement = batch[0]?.settlement;
+        await this.#until(() => this.#isSettlementDue(), LINGER_MS, { extensions: 0 });
+        await this.#awaitQuietTurn();
+
+        const receives = this.#canSettleAndReceive();
+        this.#isReceiving ||= receives;
         try {
-          const ended = await this.#sendSettlement(batch, settlement);
-          if (settlement === ACK) this.#lose(ended, "they ended before their acks, so they may be handled again");
-          this.leases.removeBatch(batch);
-          this.changed();
+          await this.#settleBatch(this.leases.nextBatch(), receives);
         } catch (error) {
           if (!isTransient(error)) throw error;
+          this.#pollOnlyUntil = performance.now() + POLL_ONLY_MS;
           await this.#backOff("settle messages", error, this.#running);
+        } finally {
+          if (receives) this.#isReceiving = false;
+          this.changed();
         }
       }
     } finally {
@@ -310,9 +345,40 @@ export class Consumer {
     }
   }
 
-  async #sendSettlement(batch: Lease[], settlement: Settlement | undefined): Promise<Lease[]> {
+  #isSettlementDue(): boolean {
+    return this.leases.isBatchComplete() || (this.leases.isStarved() && this.#canSettleAndReceive());
+  }
+
+  async #settleBatch(batch: Lease[], receives: boolean): Promise<void> {
+    const settlement = batch[0]?.settlement;
+    const { body, received } = await this.#sendSettlement(batch, settlement, receives);
+
+    if (settlement === ACK)
+      this.#lose(ended(batch, body), "they ended before their acks, so they may be handled again");
+    if (receives && !body.messages) this.#pollOnlyUntil = performance.now() + POLL_ONLY_MS;
+
     try {
-      return await this.#ack(batch, settlement);
+      // This comes first, or a stopping worker would not wait to release these messages.
+      if (received.length > 0) await this.#accept(received);
+    } catch (error) {
+      if (isTransient(error))
+        this.#warn(`cannot read the order of the group, and keeps that of each key: ${error.problem}`);
+      else if (!this.#polling.signal.aborted) this.stop({ error });
+    }
+    this.leases.removeBatch(batch);
+  }
+
+  async #sendSettlement(
+    batch: Lease[],
+    settlement: Settlement | undefined,
+    receives: boolean,
+  ): Promise<{ body: ResponseBody; received: Lease[] }> {
+    try {
+      if (!receives) return { body: await send(this.#nodes, this.#ackRequest(batch, settlement)), received: [] };
+
+      const terms = { receive: this.#batchSize(), receive_lease_ms: this.#options.leaseMs, receive_encoding: "base64" };
+      const response = await this.#standby.receive(this.#ackRequest(batch, { ...settlement, ...terms }));
+      return { body: response.body, received: this.#toLeases(response) };
     } catch (error) {
       if (settlement?.settle !== "postpone" || !(error instanceof RefusedError)) throw error;
       const { problem, code, status } = error;
@@ -322,7 +388,7 @@ export class Consumer {
       const details = { code, status, remedy: UPGRADE_REMEDY };
       this.stop({ error: new RefusedError(`cannot postpone a message: ${problem}`, details) });
     }
-    return this.#ack(batch, RELEASE);
+    return this.#sendSettlement(batch, RELEASE, false);
   }
 
   async #renew(): Promise<void> {
@@ -338,11 +404,11 @@ export class Consumer {
   async #extend(batch: Lease[], leaseMs: number): Promise<void> {
     const [sentAt, timeoutMs] = [performance.now(), Math.min(leaseMs, this.#nodes.timeoutMs)];
     try {
-      const ended = await this.#ack(batch, { extend: "true", lease_ms: leaseMs }, timeoutMs);
-      for (const lease of batch)
-        if (!ended.includes(lease)) lease.deadline = Math.max(lease.deadline, sentAt + leaseMs);
+      const request = this.#ackRequest(batch, { extend: "true", lease_ms: leaseMs });
+      const gone = ended(batch, await send(this.#nodes, { ...request, timeoutMs }));
+      for (const lease of batch) if (!gone.includes(lease)) lease.deadline = Math.max(lease.deadline, sentAt + leaseMs);
       // A message that was acked in the meantime has no lease either, but that does not affect its successor.
-      this.#lose(ended.filter(isUnfinished), "the broker has ended them");
+      this.#lose(gone.filter(isUnfinished), "the broker has ended them");
     } catch (error) {
       // `#expire` deals with leases that cannot be renewed.
       if (!isTransient(error)) throw error;
@@ -385,20 +451,19 @@ export class Consumer {
     this.changed();
   }
 
-  /** Settles or extends leases, and returns those that had ended. */
-  async #ack(batch: Lease[], action: Request["query"], timeoutMs?: number): Promise<Lease[]> {
+  /** The request that settles or extends leases. */
+  #ackRequest(batch: Lease[], action: Request["query"]): Request {
     const messages = batch.map(({ message }) => message);
-    const { results } = await send<{ results: { status: number; acked?: true }[] }>(this.#nodes, {
+    return {
       method: "POST",
       path: path(this.#options.topic, "ack"),
       query: { group: this.#options.group, ...action },
       body: { receipt_handles: messages.map((message) => message.receiptHandle) },
       span: action?.settle ? { action: String(action.settle), messages } : undefined,
       finalCode: action?.settle === "postpone" ? "UPGRADE_REQUIRED" : undefined,
-      timeoutMs,
+      headers: this.#headers,
       signal: this.#running.signal,
-    });
-    return batch.filter((_, index) => results[index]?.status !== 204 && !results[index]?.acked);
+    };
   }
 
   async #backOff(action: string, error: MortarMQError, { signal }: AbortController): Promise<void> {
@@ -443,6 +508,11 @@ function endsWithin(running: Promise<unknown>, limitMs: number): Promise<boolean
   });
 }
 
+/** The leases that had ended before an ack request. */
+function ended(batch: Lease[], { results = [] }: ResponseBody): Lease[] {
+  return batch.filter((_, index) => results[index]?.status !== 204 && !results[index]?.acked);
+}
+
 function isUnfinished(lease: Lease): boolean {
   return !lease.isDecided;
 }
@@ -457,6 +527,8 @@ const LINGER_MS = 2;
 const CANCELLATION_MS = 1000;
 /** Beyond `concurrency`. Each may hold memory and sockets, which only the end of the process frees. */
 const ABANDONED_MAX = 100;
+/** How long a worker only polls after a settlement has failed to receive: in an outage, or on a 0.3.0 broker. */
+const POLL_ONLY_MS = 10_000;
 /** Without a timeout, a handler is reported after this many lease lengths. */
 const SLOW_LEASES = 10;
 /** Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones. */

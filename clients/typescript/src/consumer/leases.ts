@@ -4,7 +4,7 @@ import { isDeepStrictEqual } from "node:util";
 
 import { LeaseLostError, type HandlerTimeoutError } from "../errors.js";
 import { Delivery, type DeliveryFields } from "../message.js";
-import type { SharedLeases } from "../standby/index.js";
+import type { SharedLeases } from "../standby/pages.js";
 
 /** The broker's limit on the messages of one consume or ack. */
 export const BATCH_MAX = 100;
@@ -231,10 +231,16 @@ export class Leases {
     return this.settlements.length >= BATCH_MAX || this.unfinished === 0;
   }
 
+  /** Whether a handler is idle because every message has started. */
+  isStarved(): boolean {
+    return this.#running === this.unfinished && this.unfinished < this.#concurrency;
+  }
+
   /** The oldest settlements, as far as they are equal. They stay in the queue until `removeBatch`. */
   nextBatch(): Lease[] {
     const batch = this.settlements.slice(0, BATCH_MAX);
-    const end = batch.findIndex(({ settlement }) => !isDeepStrictEqual(settlement, batch[0]?.settlement));
+    const first = batch[0]?.settlement;
+    const end = batch.findIndex(({ settlement }) => settlement !== first && !isDeepStrictEqual(settlement, first));
     return end < 0 ? batch : batch.slice(0, end);
   }
 

@@ -11,6 +11,7 @@ import { warn } from "../checks.js";
 import { LEASE_MIN_MS, type LeaseFields } from "../consumer/leases.js";
 import type { Nodes } from "../nodes.js";
 import { send, type Request } from "../request.js";
+import { Pages, type Slots } from "./pages.js";
 
 /** Introduces a worker to the thread. */
 export interface Registration {
@@ -25,18 +26,16 @@ export interface Registration {
   origin: number;
 }
 
-/** The leases of one response. Both threads see the same memory in the typed arrays. */
-export interface SharedLeases {
-  handles: string[];
-  leaseMs: number;
-  deadlines: Float64Array;
-  /** 1 for a lease that needs no more renewals. */
-  ended: Uint8Array;
+/** The response to a consume or an ack. */
+export interface ResponseBody {
+  messages?: LeaseFields[];
+  results?: { status: number; acked?: true }[];
 }
 
-export interface Received {
-  messages: LeaseFields[];
-  shared: SharedLeases;
+export interface Received extends Slots {
+  body: ResponseBody;
+  /** The length for which the leases are renewed. */
+  leaseMs: number;
 }
 
 export class Standby {
@@ -45,6 +44,9 @@ export class Standby {
   /** Until when the thread polls. */
   #delegatedUntil = 0;
   readonly #channel = new MessageChannel();
+  readonly #pages = new Pages((page) => {
+    if (thread) this.#channel.port1.postMessage(page);
+  });
   readonly #progressAt = new Float64Array(new SharedArrayBuffer(8));
 
   constructor(nodes: Nodes, { topic, group }: { topic: string; group: string }) {
@@ -65,9 +67,14 @@ export class Standby {
     this.#channel.port1.on("close", () => this.#channel.port1.emit("message", undefined));
   }
 
-  /** Sends a consume request, and shares its leases with the thread. */
+  /** Whether the thread sends the requests that receive messages. Those must then be polls. */
+  get isPolling(): boolean {
+    return Boolean(thread) && performance.now() < this.#delegatedUntil;
+  }
+
+  /** Sends a request that receives messages, and shares their leases with the thread. */
   async receive(request: Request): Promise<Received> {
-    if (thread && performance.now() < this.#delegatedUntil) {
+    if (this.isPolling) {
       const received = await this.#delegate(request);
       if (received) return received;
 
@@ -76,13 +83,8 @@ export class Standby {
     }
 
     const sentAt = performance.now();
-    const received = await poll(this.#nodes, request, () => {
-      // After a block, the response may have been waiting since the request.
-      const now = performance.now();
-      return thread && now < this.#delegatedUntil ? sentAt : now;
-    });
-    if (thread && received.messages.length > 0) this.#channel.port1.postMessage(received.shared);
-    return received;
+    // After a block, the response may have been waiting since the request.
+    return poll(this.#nodes, request, this.#pages, () => (this.isPolling ? sentAt : performance.now()));
   }
 
   /** Call it regularly. A pause of more than `limitMs` between calls counts as a block. */
@@ -110,18 +112,15 @@ export class Standby {
   }
 }
 
-/** Sends a consume request. `leasedAt` is called after the response, for the time from which its leases count. */
-export async function poll(nodes: Nodes, request: Request, leasedAt: () => number): Promise<Received> {
-  const { messages = [] } = (await send<{ messages: LeaseFields[] } | undefined>(nodes, request)) ?? {};
+/** Sends a request that receives. `leasedAt` is called after the response, for the time from which its leases count. */
+export async function poll(nodes: Nodes, request: Request, pages: Pages, leasedAt: () => number): Promise<Received> {
+  const body = (await send<ResponseBody | undefined>(nodes, request)) ?? {};
+  const { messages = [] } = body;
 
-  const start = leasedAt();
-  const deadlines = new Float64Array(new SharedArrayBuffer(8 * messages.length));
-  deadlines.set(messages.map((fields) => start + fields.lease_ms));
-
-  const leaseMs = Math.max(Number(request.query?.lease_ms ?? messages.at(-1)?.lease_ms ?? 0), LEASE_MIN_MS);
-  const handles = messages.map((fields) => fields.receipt_handle);
-  const ended = new Uint8Array(new SharedArrayBuffer(messages.length));
-  return { messages, shared: { handles, leaseMs, deadlines, ended } };
+  const askedMs = request.query?.lease_ms ?? request.query?.receive_lease_ms;
+  const leaseMs = Math.max(Number(askedMs ?? messages.at(-1)?.lease_ms ?? 0), LEASE_MIN_MS);
+  const { shared, first } = pages.add(messages, leasedAt(), leaseMs);
+  return { body, leaseMs, shared, first };
 }
 
 /** The zero of this thread's `performance.now`, on a monotonic clock that all threads share. */

@@ -7,7 +7,8 @@ import { MortarMQError } from "../errors.js";
 import { BATCH_MAX } from "../consumer/leases.js";
 import { Nodes } from "../nodes.js";
 import { path, send, type Request } from "../request.js";
-import { clockOrigin, poll, type Registration, type SharedLeases } from "./index.js";
+import { clockOrigin, poll, type Registration } from "./index.js";
+import { handleAt, Pages, type SharedLeases } from "./pages.js";
 
 interface Slot {
   shared: SharedLeases;
@@ -20,6 +21,7 @@ class Renewer {
   readonly #nodes: Nodes;
   readonly #clockOffset: number;
   readonly #running = new AbortController();
+  readonly #pages = new Pages((page) => this.#held.push(page));
   #held: SharedLeases[] = [];
 
   constructor(worker: Registration) {
@@ -53,26 +55,25 @@ class Renewer {
       timeoutMs: Math.min(this.#nodes.timeoutMs, POLL_TIMEOUT_MS),
       signal: this.#running.signal,
     };
-    const received = await poll(this.#nodes, limited, () => this.#now()).catch(() => undefined);
-
-    if (received) this.#held.push(received.shared);
+    const received = await poll(this.#nodes, limited, this.#pages, () => this.#now()).catch(() => undefined);
     this.#worker.port.postMessage(received);
   }
 
   #overdue(shared: SharedLeases): Slot[] {
     const now = this.#now();
     const blockedMs = now - (this.#worker.progressAt[0] ?? 0);
-    if (blockedMs > BLOCKED_LEASES_MAX * shared.leaseMs) return [];
 
     const slots = [];
     for (const [index, deadline] of shared.deadlines.entries()) {
-      if (!shared.ended[index] && now < deadline && deadline < now + shared.leaseMs / 2) slots.push({ shared, index });
+      const leaseMs = shared.lengthsMs[index] ?? 0;
+      const isDue = !shared.ended[index] && now < deadline && deadline < now + leaseMs / 2;
+      if (isDue && blockedMs <= BLOCKED_LEASES_MAX * leaseMs) slots.push({ shared, index });
     }
     return slots;
   }
 
   async #extend(slots: Slot[]): Promise<void> {
-    const leaseMs = Math.max(...slots.map(({ shared }) => shared.leaseMs));
+    const leaseMs = Math.max(...slots.map(({ shared, index }) => shared.lengthsMs[index] ?? 0));
     const deadline = this.#now() + leaseMs;
 
     try {
@@ -80,7 +81,7 @@ class Renewer {
         method: "POST",
         path: path(this.#worker.topic, "ack"),
         query: { group: this.#worker.group, extend: "true", lease_ms: leaseMs },
-        body: { receipt_handles: slots.map(({ shared, index }) => shared.handles[index]) },
+        body: { receipt_handles: slots.map(({ shared, index }) => handleAt(shared, index)) },
         timeoutMs: Math.min(leaseMs, this.#nodes.timeoutMs),
       });
 

@@ -1,8 +1,12 @@
-"""The requests of a worker. Loops poll for messages, renew their leases and settle them."""
+"""The requests of a worker. Loops poll for messages, renew their leases and settle them.
+
+A busy worker does not poll: each settlement also asks for the next messages, which saves a request and a sync.
+"""
 
 import math
 import os
 import socket
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -43,6 +47,8 @@ _ABANDONED_MAX = 100
 _LIMITS = ("rate_limit", "max_leases", "max_priority")
 """Messages that wait in a worker would start in a burst, keep leases from idle workers, or overtake urgent ones."""
 _LIMITS_INTERVAL = 5.0
+_POLL_ONLY_INTERVAL = 10.0
+"""How long a worker only polls after a settlement has failed to receive: in an outage, or on a 0.3.0 broker."""
 _SLOW_LEASES = 10
 """Without a timeout, a handler is reported after this many lease lengths."""
 
@@ -82,6 +88,9 @@ class Consumer:
         self._order: str | None = None
         self._settings: dict[str, Any] = {}
         self._limits_read_at = -math.inf
+        self._poll_only_until = -math.inf
+        self._receiving = threading.Lock()
+        """Held while a request asks for messages, so that no two fill the same free slots."""
         self._has_keys: bool | None = None
         """Whether any message has had a key. `None` until the first message."""
         self._until_empty = self._is_stopping = self._is_done = False
@@ -161,9 +170,11 @@ class Consumer:
         # The first poll does not wait, so that a mistake in the configuration shows at once.
         wait = 0.0
         while True:
-            await self._threads.wait(lambda: self._is_stopping or self._has_capacity())
+            await self._threads.wait(lambda: self._is_stopping or self._must_poll())
             if self._is_stopping:
                 return
+            if not self._receiving.acquire(blocking=False):
+                continue
             try:
                 if self._must_read_limits():
                     await self._read_limits()
@@ -182,9 +193,18 @@ class Consumer:
                 if not wait and isinstance(error, UnreachableError):
                     raise
                 await self._back_off(self._threads, "receive messages", error)
+            finally:
+                self._receiving.release()
 
-    def _has_capacity(self) -> bool:
-        return self.leases.wanted() > 0 and self._runtime.blocked_for() < _POLL_WAIT
+    def _must_poll(self) -> bool:
+        return self._can_receive() and not (self.leases.has_settlements() and self._can_settle_and_receive())
+
+    def _can_receive(self) -> bool:
+        return not self._receiving.locked() and self.leases.wanted() > 0 and self._runtime.blocked_for() < _POLL_WAIT
+
+    def _can_settle_and_receive(self) -> bool:
+        is_allowed = not self._is_stopping and not self._must_read_limits() and time.monotonic() > self._poll_only_until
+        return is_allowed and self._can_receive()
 
     def _must_read_limits(self) -> bool:
         holds_several = self._options.concurrency + self._options.prefetch > 1
@@ -219,11 +239,14 @@ class Consumer:
             "lease_ms": lease and milliseconds("lease", lease),
             "payload_encoding": "base64",
         }
-        if (body := await self._read("consume", query=query, wait=wait)) is None:
-            return []
-        now = time.monotonic()
-        self._lease = lease or max(body["messages"][-1]["lease_ms"] / 1000, 1.0)
-        return [Lease(decode_delivery(fields, group), now + fields["lease_ms"] / 1000) for fields in body["messages"]]
+        body = await self._read("consume", query=query, wait=wait)
+        return self._to_leases(body["messages"] if body else [])
+
+    def _to_leases(self, messages: list[dict[str, Any]]) -> list[Lease]:
+        group, now = self._options.group, time.monotonic()
+        if messages:
+            self._lease = self._options.lease or max(messages[-1]["lease_ms"] / 1000, 1.0)
+        return [Lease(decode_delivery(fields, group), now + fields["lease_ms"] / 1000) for fields in messages]
 
     async def _accept(self, received: list[Lease]) -> None:
         keys = [key for lease in received if (key := lease.key)]
@@ -269,22 +292,51 @@ class Consumer:
             await self._threads.wait(lambda: self._is_done or self.leases.has_settlements())
             if self._is_done:
                 return
-            await self._threads.wait(self.leases.is_batch_complete, _LINGER)
+            await self._threads.wait(self._is_settlement_due, _LINGER)
             if not (batch := self.leases.next_batch()):
                 continue
-            assert batch[0].settlement is not None
-            try:
-                ended = await self._send_settlement(batch, batch[0].settlement)
-            except _TRANSIENT as error:
-                await self._back_off(self._threads, "settle messages", error)
-                continue
-            if batch[0].settlement is ACK:
-                self._lose(ended, "they ended before their acks, so they may be handled again")
-            self.leases.remove_batch(batch)
 
-    async def _send_settlement(self, batch: list[Lease], settlement: Settlement) -> list[Lease]:
+            receives = self._can_settle_and_receive() and self._receiving.acquire(blocking=False)
+            try:
+                await self._settle_batch(batch, receives=receives)
+            except _TRANSIENT as error:
+                self._poll_only_until = time.monotonic() + _POLL_ONLY_INTERVAL
+                await self._back_off(self._threads, "settle messages", error)
+            finally:
+                if receives:
+                    self._receiving.release()
+                self._threads.notify()
+
+    def _is_settlement_due(self) -> bool:
+        return self.leases.is_batch_complete() or (self.leases.is_starved() and self._can_settle_and_receive())
+
+    async def _settle_batch(self, batch: list[Lease], *, receives: bool) -> None:
+        settlement, lease = batch[0].settlement, self._options.lease
+        assert settlement is not None
+        terms = {
+            "receive": self._batch_size(),
+            "receive_lease_ms": lease and milliseconds("lease", lease),
+            "receive_encoding": "base64",
+        }
+        body = await self._send_settlement(batch, settlement, terms if receives else {})
+
+        if settlement is ACK:
+            self._lose(_ended(batch, body), "they ended before their acks, so they may be handled again")
+        if receives and "messages" not in body:
+            self._poll_only_until = time.monotonic() + _POLL_ONLY_INTERVAL
+
         try:
-            return await self._ack(batch, settlement._asdict())
+            # This comes first, or a stopping worker would not wait to release these messages.
+            await self._accept(self._to_leases(body.get("messages", [])))
+        except _TRANSIENT as error:
+            self._warn(f"cannot read the order of the group, and keeps that of each key: {error.args[0]}")
+        except MortarMQError as error:
+            self.stop(error)
+        self.leases.remove_batch(batch)
+
+    async def _send_settlement(self, batch: list[Lease], settlement: Settlement, terms: dict[str, Any]) -> Any:
+        try:
+            return await self._ack(batch, settlement._asdict() | terms)
         except (InvalidRequestError, UnavailableError) as error:
             if settlement.settle != "postpone" or not (error.status == 400 or error.code == "UPGRADE_REQUIRED"):
                 raise
@@ -311,7 +363,7 @@ class Consumer:
 
     async def _extend(self, batch: list[Lease], seconds: float) -> None:
         sent_at, action = time.monotonic(), {"extend": "true", "lease_ms": milliseconds("lease", seconds)}
-        ended = await self._ack(batch, action, timeout=min(seconds, self._options.timeout))
+        ended = _ended(batch, await self._ack(batch, action, timeout=min(seconds, self._options.timeout)))
         for lease in set(batch).difference(ended):
             lease.deadline = sent_at + seconds
         self._lose_unfinished(ended, "the broker has ended them")
@@ -365,18 +417,18 @@ class Consumer:
             self._warn(f"lost {len(leases)} leases: {cause}")
             self.leases.lose(leases)
 
-    async def _ack(self, batch: list[Lease], action: dict[str, Any], timeout: float | None = None) -> list[Lease]:
-        """Settles or extends leases, and returns those that had ended."""
+    async def _ack(self, batch: list[Lease], action: dict[str, Any], timeout: float | None = None) -> Any:
+        """Settles or extends leases, and returns the response."""
         target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
         body = {"receipt_handles": [lease.message.receipt_handle for lease in batch]}
-        request = Request("POST", target, query, body, timeout=timeout, is_abandoned=lambda: self._is_done)
+        request = Request(
+            "POST", target, query, body, self._headers, timeout=timeout, is_abandoned=lambda: self._is_done
+        )
         if "settle" in action:
             request.span = Settling(action["settle"], [lease.message for lease in batch])
         if action.get("settle") == "postpone":
             request.final_code = "UPGRADE_REQUIRED"
-
-        results = zip(batch, (await self._threads.send(request))["results"], strict=True)
-        return [lease for lease, result in results if result["status"] != 204 and not result.get("acked")]
+        return await self._threads.send(request)
 
     async def _back_off(self, runtime: Threads | Tasks, action: str, error: MortarMQError) -> None:
         self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
@@ -394,3 +446,9 @@ class Consumer:
     def _warn(self, text: str) -> None:
         if not self._is_done:
             log.warning("%s/%s: %s", self._options.topic, self._options.group, text)
+
+
+def _ended(batch: list[Lease], response: Any) -> list[Lease]:
+    """The leases that had ended before an ack request."""
+    results = zip(batch, response["results"], strict=True)
+    return [lease for lease, result in results if result["status"] != 204 and not result.get("acked")]

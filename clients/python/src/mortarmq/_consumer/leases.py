@@ -102,7 +102,7 @@ class Leases:
         self._lock = threading.Lock()
         self._held: dict[Lease, None] = {}
         self._by_key: dict[Key, deque[Lease]] = {}
-        self._runnable = 0
+        self._runnable = self._running = 0
         self._isolated: Lease | None = None
         self._settlements: deque[Lease] = deque()
         self._is_closed = False
@@ -151,6 +151,7 @@ class Leases:
             if now >= lease.deadline:
                 self._lose(lease)
             lease.is_started = lease.settlement is None
+            self._running += lease.is_started
             if not lease.is_started:
                 self._advance(lease)
             return lease.is_started
@@ -244,6 +245,10 @@ class Leases:
         """Whether waiting would not add to the next batch of settlements."""
         return len(self._settlements) >= BATCH_MAX or not self.unfinished
 
+    def is_starved(self) -> bool:
+        """Whether a handler is idle because every message has started."""
+        return self._running == self.unfinished < self._concurrency
+
     def next_batch(self) -> list[Lease]:
         """The oldest settlements, as far as they are equal. They stay in the queue until `remove_batch`."""
         with self._lock:
@@ -259,6 +264,7 @@ class Leases:
     def _decide(self, lease: Lease, settlement: Settlement) -> None:
         lease.settlement = settlement
         self.unfinished -= 1
+        self._running -= lease.is_started
         if settlement is COMMITTED:
             self._remove(lease)
         else:

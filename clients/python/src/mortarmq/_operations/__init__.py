@@ -1,5 +1,6 @@
 """The methods of the clients. Each yields its requests, and is sent their responses or thrown their errors."""
 
+import functools
 import math
 import secrets
 from collections.abc import Generator, Iterable, Mapping, Sequence
@@ -261,6 +262,7 @@ def balance(topic: str | None = None) -> Operation[views.Balance]:
     return cast(views.Balance, (yield Request("GET", "/balance", {"topic": topic})))
 
 
+@functools.lru_cache(1024)
 def path(*names: str) -> str:
     return "/topics/" + segments(names, "a topic, group or schedule")
 
@@ -305,6 +307,7 @@ def _produce(
 ) -> Operation[list[Published]]:
     route = path(topic, "produce", "batch")
     request = Request("POST", route, body={"messages": messages}, headers=headers, span=Sending(topic))
+    request.is_combinable = len(messages) == 1 and not headers
     return _published((yield from store_once(request, identity)))
 
 

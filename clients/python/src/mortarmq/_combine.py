@@ -1,0 +1,116 @@
+"""Lets concurrent publishes to one topic share a request. There is no I/O here.
+
+A publish that finds a request in flight waits for it, and later ones join it. Only their first attempt is shared. The
+broker stores all messages of a request or none, so after a failure each call continues alone, with its own idempotency
+key and its own outcome.
+"""
+
+import asyncio
+import threading
+from collections.abc import Callable, Hashable
+from typing import Generic, TypeVar
+
+from ._http import HttpRequest, Response, TransportError
+from ._retry import Attempts, Result
+
+E = TypeVar("E", threading.Event, asyncio.Event)
+
+PATIENCE = 0.1
+"""The longest wait for the previous request, which may have gone to a node that hangs."""
+_MESSAGES_MAX = 1000
+_BYTES_MAX = 256 * 2**10
+"""Well below the limits of proxies. A larger request would save no more time."""
+_PREFIX, _SUFFIX = b'{"messages":[', b"]}"
+
+
+class Batch(Generic[E]):
+    """The calls of one request. The first sends it, and the others wait for `done`."""
+
+    def __init__(self, key: Hashable, sender: Hashable, previous: E | None, done: E) -> None:
+        self.key, self.sender = key, sender
+        self.previous: E | None = previous
+        """Is set when the request before this one has ended."""
+        self.done: E = done
+        self.calls: list[Attempts] = []
+        self.size = 0
+        self.is_open = True
+        self.result: Result | None = None
+        """`None` until the request is sent."""
+
+    def result_of(self, index: int) -> Result | None:
+        """What the request has done for one call. `None` if that must send its message alone to find out."""
+        result = self.result
+        if len(self.calls) == 1 or not isinstance(result, Response):
+            return result
+
+        body = result.body or {}
+        if 200 <= result.status < 300:
+            stored = body.get("messages")
+            is_complete = isinstance(stored, list) and len(stored) == len(self.calls)
+            return result._replace(body={"messages": [body["messages"][index]]} if is_complete else None)
+
+        # A refusal may be due to another message, or to their number.
+        outcome = body.get("outcome", "refused" if result.status < 500 else "unknown")
+        return None if outcome == "refused" else result
+
+
+class Batches(Generic[E]):
+    """The latest batch of each topic. Its sender calls `seal`, sets the `result`, and in any case calls `finish`."""
+
+    def __init__(self, new_event: Callable[[], E]) -> None:
+        self._new_event: Callable[[], E] = new_event
+        self._lock = threading.Lock()
+        self._latest: dict[Hashable, Batch[E]] = {}
+
+    def join(self, key: Hashable, caller: Hashable, call: Attempts) -> tuple[Batch[E], int] | None:
+        """Returns the batch of a call and its index there, or `None` if it must go alone.
+
+        A signal handler may publish in the middle of another publish, so no `caller` ever waits for itself.
+        """
+        if len(call.content) > _BYTES_MAX or not self._lock.acquire(blocking=False):
+            return None
+        try:
+            batch = self._latest.get(key)
+            if batch and batch.sender == caller:
+                return None
+
+            if not (batch and batch.is_open and _has_room(batch, call)):
+                # A full batch is not waited for, so no call waits for more than one request.
+                previous = batch.done if batch and not batch.is_open else None
+                batch = self._latest[key] = Batch(key, caller, previous, self._new_event())
+
+            batch.calls.append(call)
+            batch.size += len(call.content)
+            return batch, len(batch.calls) - 1
+        finally:
+            self._lock.release()
+
+    def seal(self, batch: Batch[E]) -> HttpRequest | None:
+        """Admits no more calls, and starts the attempt of each. Returns `None` if they have stopped waiting."""
+        with self._lock:
+            if not batch.is_open:
+                return None
+            batch.is_open = False
+
+            first, *others = batch.calls
+            request = first.next()
+            for call in others:
+                call.share_attempt(first)
+            batch.result = TransportError("the call that was sending the request was interrupted")
+
+        if not others:
+            return request
+        messages = [call.content[len(_PREFIX) : -len(_SUFFIX)] for call in batch.calls]
+        return request._replace(content=_PREFIX + b",".join(messages) + _SUFFIX)
+
+    def finish(self, batch: Batch[E]) -> None:
+        """Wakes its calls. Each of them may do this, because a signal can keep the sender from it."""
+        with self._lock:
+            batch.is_open = False
+            if self._latest.get(batch.key) is batch:
+                del self._latest[batch.key]
+        batch.done.set()
+
+
+def _has_room(batch: Batch[E], call: Attempts) -> bool:
+    return len(batch.calls) < _MESSAGES_MAX and batch.size + len(call.content) <= _BYTES_MAX

@@ -1,0 +1,100 @@
+"""The forms of HTTP that a proxy in front of the broker may use."""
+
+import asyncio
+import gc
+import socket
+import threading
+import time
+
+import pytest
+
+from mortarmq import AsyncClient, InvalidRequestError, OutcomeUnknownError
+
+BODY = b'{"messages":[{"partition":0,"offset":6}]}'
+PLAIN = b"HTTP/1.1 202 Accepted\r\nContent-Length: %d\r\n\r\n%s" % (len(BODY), BODY)
+
+
+@pytest.fixture
+def serve():
+    """Starts a server that answers each request with these pieces. Returns its URL and its list of connections."""
+
+    def serve(*pieces, closes=False):
+        def accept():
+            while True:
+                try:
+                    connections.append(listener.accept()[0])
+                except OSError:
+                    return
+                threading.Thread(target=respond, args=(connections[-1],), daemon=True).start()
+
+        def respond(connection):
+            try:
+                while connection.recv(65536):
+                    for piece in pieces:
+                        connection.sendall(piece)
+                        time.sleep(0.01)
+                    if closes:
+                        return connection.close()
+            except OSError:
+                pass
+
+        threading.Thread(target=accept, daemon=True).start()
+        return f"http://127.0.0.1:{listener.getsockname()[1]}", connections
+
+    connections = []
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield serve
+        listener.shutdown(socket.SHUT_RDWR)
+    for connection in connections:
+        connection.close()
+
+
+@pytest.mark.parametrize(
+    ("pieces", "closes", "connections"),
+    [
+        ([PLAIN[:9], PLAIN[9:-3], PLAIN[-3:]], False, 1),
+        ([b"HTTP/1.1 103 Early Hints\r\n\r\n", PLAIN], False, 1),
+        (
+            [b"HTTP/1.1 202 \r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n" % (len(BODY), BODY), b"0\r\n\r\n"],
+            False,
+            1,
+        ),
+        ([b"HTTP/1.1 202 Accepted\r\n\r\n", BODY], True, 2),
+        ([PLAIN.replace(b"\r\n", b"\r\nConnection: close\r\n", 1)], False, 2),
+        ([PLAIN], True, 2),
+        ([PLAIN, PLAIN.replace(b"6}", b"1}")], False, 2),
+        ([PLAIN + PLAIN.replace(b"6}", b"1}")], False, 2),
+    ],
+    ids=["split", "interim", "chunked", "until closed", "close", "closed while idle", "surplus", "surplus at once"],
+)
+def test_a_response_is_read_and_only_a_clean_connection_is_reused(connect, serve, pieces, closes, connections):
+    url, accepted = serve(*pieces, closes=closes)
+    client = connect(url, timeout=6)
+    for _ in range(2):
+        assert client.publish("t", 1).sequence == 7
+        time.sleep(0.2)
+    assert len(accepted) == connections
+
+
+@pytest.mark.parametrize(
+    ("piece", "closes", "cause"),
+    [(PLAIN[:-1], True, "closed|reset"), (PLAIN[:-1], False, "timed out"), (b"SSH-2.0\r\n", False, "not HTTP")],
+)
+def test_p2_a_broken_response_is_an_unknown_outcome(connect, serve, piece, closes, cause):
+    url, _ = serve(piece, closes=closes)
+    with pytest.raises(OutcomeUnknownError, match=cause):
+        connect(url, timeout=0.5).publish("t", 1)
+
+
+def test_a_refusal_is_read_although_the_server_hangs_up_early(connect, serve):
+    url, _ = serve(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n", closes=True)
+    with pytest.raises(InvalidRequestError, match="client_max_body_size"):
+        connect(url).publish_batch("t", [bytes(2**20)] * 10)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_an_async_client_outlives_its_event_loop(broker, topic):
+    client = AsyncClient(broker.url)
+    assert [asyncio.run(client.publish(topic, 1)).sequence for _ in range(2)] == [1, 2]
+    asyncio.run(client.aclose())
+    gc.collect()
