@@ -6,14 +6,11 @@ Each server is driven by its own load tool. The two take turns, and start on an 
 import csv
 import json
 import os
-import socket
 import statistics
 import subprocess
-import tempfile
 from typing import NamedTuple
 
-from harness import until
-from harness.nodes import free_port
+from harness.redis import running_redis
 
 ROUNDS = 3
 SECONDS = 2
@@ -64,26 +61,11 @@ def measure_mortarmq(load: Load) -> Result:
     return Result(row["per_s"], row["p50_us"] / 1000, row["p99_us"] / 1000)
 
 
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
 def measure_redis(load: Load) -> Result:
-    port = free_port()
-    server = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-    server += ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
-    client = ["redis-benchmark", "-h", "127.0.0.1", "-p", str(port), "--csv", "-n", str(load.redis_messages)]
-    client += ["-c", str(load.connections), "-P", str(load.in_flight), "-x", "XADD", "jobs", "*", "value"]
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        subprocess.Popen(server, cwd=directory, stdout=subprocess.DEVNULL) as redis,
-    ):
-        try:
-            until(lambda: is_listening(port))
-            (row,) = csv.DictReader(output_of(client, os.urandom(load.size // 2).hex()).splitlines())
-        finally:
-            redis.kill()
+    with running_redis() as port:
+        client = ["redis-benchmark", "-h", "127.0.0.1", "-p", str(port), "--csv", "-n", str(load.redis_messages)]
+        client += ["-c", str(load.connections), "-P", str(load.in_flight), "-x", "XADD", "jobs", "*", "value"]
+        (row,) = csv.DictReader(output_of(client, os.urandom(load.size // 2).hex()).splitlines())
     return Result(float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]))
 
 
