@@ -96,17 +96,24 @@ def test_a_request_that_hangs_holds_up_no_other_publish(connect, relay, topic):
             is_done.set()
 
 
-def test_canceling_one_call_does_not_fail_those_in_its_request(broker, topic):
+@pytest.mark.parametrize(("earlier", "stored"), [("", "abc"), ("0", "0bc")], ids=["sent", "waiting"])
+def test_canceling_one_call_does_not_affect_those_in_its_request(broker, topic, earlier, stored):
+    async def start(client, values):
+        calls = [asyncio.create_task(client.publish(topic, value)) for value in values]
+        for _ in range(2):
+            await asyncio.sleep(0)
+        return calls
+
     async def main():
         async with AsyncClient(broker.url) as client:
-            first, sender, *others = (asyncio.create_task(client.publish(topic, value)) for value in "abcd")
-            await first
-            sender.cancel()
-            await asyncio.gather(*others)
-            return [message.text for message in await client.peek(topic)]
+            others = await start(client, earlier)
+            first, *rest = await start(client, "abc")
+            first.cancel()
 
-    assert sorted(set(stored := asyncio.run(main())) - {"b"}) == ["a", "c", "d"]
-    assert len(stored) == len(set(stored))
+            assert not any(it.deduplicated for it in await asyncio.gather(*others, *rest))
+            return "".join(sorted(message.text for message in await client.peek(topic)))
+
+    assert asyncio.run(main()) == stored
 
 
 def test_a_signal_handler_can_publish_during_a_publish(relay, topic):

@@ -8,6 +8,9 @@
  * idempotency key and its own outcome.
  */
 
+// The import keeps working when a test fakes the timers.
+import { nextTick } from "node:process";
+
 import { OutcomeUnknownError } from "./errors.js";
 import type { Attempt } from "./request.js";
 
@@ -63,7 +66,7 @@ export class Combiner {
       await ended;
       // The callers that a response has woken publish again before the next tick.
       await new Promise((resolve) => {
-        process.nextTick(resolve);
+        nextTick(resolve);
       });
 
       batch.isOpen = false;

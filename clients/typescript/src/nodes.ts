@@ -50,7 +50,12 @@ export class Nodes {
     this.current = this.urls[0];
     this.timeoutMs = timeoutMs;
     // The broker takes `x-narad-client` as proof that no web page sent the request.
-    this.headers = { "x-narad-client": "mortarmq-js", "content-type": "application/json", ...authorization(options) };
+    this.headers = {
+      "x-narad-client": "mortarmq-js",
+      "user-agent": "node",
+      "content-type": "application/json",
+      ...authorization(options),
+    };
   }
 
   get tracing(): Tracing | undefined {

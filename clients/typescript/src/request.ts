@@ -73,11 +73,12 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
       `the request has ${Buffer.byteLength(body)} bytes, and the limit is ${request.sizeMax}`,
     );
   }
-  const headers = request.headers ? Object.assign({}, nodes.headers, request.headers) : nodes.headers;
   const sendOnce = async (body: string | undefined): Promise<Sent> => {
     const [url, sentAt] = [nodes.current, performance.now()];
     // A node that hangs gets a third of the time, so that two others can be tried.
     const limitMs = timeoutMs / 3 + (request.waitMs ?? 0);
+    // A dispatcher may write this node's host into the headers.
+    const headers = Object.assign({}, nodes.headers, request.headers);
     return { url, sentAt, result: await attempt(url, target, { method, headers, body }, limitMs, signal) };
   };
 

@@ -24,20 +24,21 @@ _PREFIX, _SUFFIX = b'{"messages":[', b"]}"
 
 
 class Batch(Generic[E]):
-    """The calls of one request. The first sends it, and the others wait for `done`."""
+    """The calls of one request, which wait for `done`."""
 
     def __init__(self, key: Hashable, sender: Hashable, previous: E | None, done: E) -> None:
         self.key, self.sender = key, sender
         self.previous: E | None = previous
         """Is set when the request before this one has ended."""
         self.done: E = done
-        self.calls: list[Attempts] = []
+        self.calls: dict[Attempts, int] = {}
+        """With the index of each message in the request, once that is sent."""
         self.size = 0
         self.is_open = True
         self.result: Result | None = None
         """`None` until the request is sent."""
 
-    def result_of(self, index: int) -> Result | None:
+    def result_of(self, call: Attempts) -> Result | None:
         """What the request has done for one call. `None` if that must send its message alone to find out."""
         result = self.result
         if len(self.calls) == 1 or not isinstance(result, Response):
@@ -47,7 +48,7 @@ class Batch(Generic[E]):
         if 200 <= result.status < 300:
             stored = body.get("messages")
             is_complete = isinstance(stored, list) and len(stored) == len(self.calls)
-            return result._replace(body={"messages": [body["messages"][index]]} if is_complete else None)
+            return result._replace(body={"messages": [body["messages"][self.calls[call]]]} if is_complete else None)
 
         # A refusal may be due to another message, or to their number.
         outcome = body.get("outcome", "refused" if result.status < 500 else "unknown")
@@ -62,14 +63,15 @@ class Batches(Generic[E]):
         self._lock = threading.Lock()
         self._latest: dict[Hashable, Batch[E]] = {}
 
-    def join(self, key: Hashable, caller: Hashable, call: Attempts) -> tuple[Batch[E], int] | None:
-        """Returns the batch of a call and its index there, or `None` if it must go alone.
+    def join(self, key: Hashable, caller: Hashable, call: Attempts) -> Batch[E] | None:
+        """Returns the batch of a call, or `None` if it must go alone. The `caller` of a new batch is its `sender`.
 
-        A signal handler may publish in the middle of another publish, so no `caller` ever waits for itself.
+        A signal handler may publish in the middle of another publish, so no caller ever waits for itself.
         """
-        if len(call.content) > _BYTES_MAX or not self._lock.acquire(blocking=False):
+        if len(call.content) > _BYTES_MAX or self._lock.locked():
             return None
-        try:
+
+        with self._lock:
             batch = self._latest.get(key)
             if batch and batch.sender == caller:
                 return None
@@ -79,23 +81,28 @@ class Batches(Generic[E]):
                 previous = batch.done if batch and not batch.is_open else None
                 batch = self._latest[key] = Batch(key, caller, previous, self._new_event())
 
-            batch.calls.append(call)
+            batch.calls[call] = 0
             batch.size += len(call.content)
-            return batch, len(batch.calls) - 1
-        finally:
-            self._lock.release()
+            return batch
+
+    def withdraw(self, batch: Batch[E], call: Attempts) -> None:
+        """Leaves out the message of a canceled call, unless it was sent."""
+        with self._lock:
+            if batch.is_open:
+                del batch.calls[call]
 
     def seal(self, batch: Batch[E]) -> HttpRequest | None:
         """Admits no more calls, and starts the attempt of each. Returns `None` if they have stopped waiting."""
         with self._lock:
-            if not batch.is_open:
+            if not (batch.is_open and batch.calls):
                 return None
             batch.is_open = False
 
             first, *others = batch.calls
             request = first.next()
-            for call in others:
+            for index, call in enumerate(others, 1):
                 call.share_attempt(first)
+                batch.calls[call] = index
             batch.result = TransportError("the call that was sending the request was interrupted")
 
         if not others:

@@ -214,7 +214,7 @@ class _SocketConnection:
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if url.scheme == "https":
-                self._socket = tls.wrap_socket(self._socket, server_hostname=url.host)
+                self._socket = _for_http_1(tls).wrap_socket(self._socket, server_hostname=url.host)
         except BaseException:
             self._socket.close()
             raise
@@ -385,7 +385,7 @@ class AsyncTransport:
                 await asyncio.shield(connection.closed)
 
     async def _connect(self, url: Url, timeout: float | None) -> _LoopConnection:
-        tls = self._tls if url.scheme == "https" else None
+        tls = _for_http_1(self._tls) if url.scheme == "https" else None
         # A race of addresses that is canceled can leave its socket to the garbage collector, so only names get one.
         is_name = ":" not in url.host and not url.host.replace(".", "").isdecimal()
         delay = _NEXT_ADDRESS_DELAY if is_name else None
@@ -395,6 +395,12 @@ class AsyncTransport:
                 _LoopConnection, url.host, url.port, ssl=tls, happy_eyeballs_delay=delay
             )
         return connection
+
+
+def _for_http_1(tls: ssl.SSLContext) -> ssl.SSLContext:
+    """The application may share its context with a library that offers HTTP/2."""
+    tls.set_alpn_protocols(["http/1.1"])
+    return tls
 
 
 def _caused_by(kind: type[TransportError], cause: Exception) -> TransportError:

@@ -12,10 +12,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
 
 from . import _operations as operations
-from ._combine import PATIENCE, Batches
+from ._combine import PATIENCE, Batch, Batches
 from ._durations import Duration, seconds
 from ._fork import PerProcess
-from ._http import AsyncTransport, Transport
+from ._http import AsyncTransport, Timeouts, Transport
 from ._nodes import Nodes
 from ._operations import Operation, exchanges, jobs
 from ._retry import Attempts, Request, Result
@@ -67,6 +67,7 @@ class _BaseClient(Generic[H, E]):
         # Processes that shared a connection would read each other's responses.
         self._transports: PerProcess[H] = PerProcess(functools.partial(self._transport, nodes.tls))
         self._batches: PerProcess[Batches[E]] = PerProcess(functools.partial(Batches, self._event))
+        self._senders: set[asyncio.Task[None]] = set()
 
     @property
     def _http(self) -> H:
@@ -193,15 +194,14 @@ class Client(_BaseClient[Transport, threading.Event]):
 
     def _send_combined(self, path: str, attempts: Attempts) -> Result | None:
         batches = self._batches.get()
-        if not (place := batches.join(path, threading.get_ident(), attempts)):
+        if not (batch := batches.join(path, thread := threading.get_ident(), attempts)):
             return None
 
-        batch, index = place
-        if index > 0:
+        if batch.sender != thread:
             connect, silence = attempts.timeouts
             if not batch.done.wait(connect and silence and PATIENCE + connect + silence):
                 batches.finish(batch)
-            return batch.result_of(index)
+            return batch.result_of(attempts)
 
         try:
             if batch.previous:
@@ -210,7 +210,7 @@ class Client(_BaseClient[Transport, threading.Event]):
                 batch.result = self._http.send(request, attempts.timeouts)
         finally:
             batches.finish(batch)
-        return batch.result_of(index)
+        return batch.result_of(attempts)
 
 
 class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
@@ -261,6 +261,8 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
 
     async def aclose(self) -> None:
         """Closes this process's connections."""
+        own = [sender for sender in self._senders if sender.get_loop() is asyncio.get_running_loop()]
+        await asyncio.gather(*(sender for sender in own if sender.cancel()), return_exceptions=True)
         await self._http.close()
 
     async def __aenter__(self) -> Self:
@@ -296,21 +298,28 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
 
     async def _send_combined(self, path: str, attempts: Attempts) -> Result | None:
         batches = self._batches.get()
-        if not (place := batches.join((path, asyncio.get_running_loop()), asyncio.current_task(), attempts)):
+        if not (batch := batches.join((path, asyncio.get_running_loop()), attempts, attempts)):
             return None
 
-        batch, index = place
-        if index > 0:
-            await batch.done.wait()
-            return batch.result_of(index)
+        # The request has a task of its own, so that canceling one call does not affect the others.
+        if batch.sender is attempts:
+            self._senders.add(sender := asyncio.create_task(self._send_batch(batches, batch, attempts.timeouts)))
+            sender.add_done_callback(self._senders.remove)
+            sender.add_done_callback(lambda _: batches.finish(batch))
 
         try:
-            if batch.previous:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(PATIENCE):
-                        await batch.previous.wait()
-            if request := batches.seal(batch):
-                batch.result = await self._http.send(request, attempts.timeouts)
-        finally:
-            batches.finish(batch)
-        return batch.result_of(index)
+            await batch.done.wait()
+        except asyncio.CancelledError:
+            batches.withdraw(batch, attempts)
+            raise
+        return batch.result_of(attempts)
+
+    async def _send_batch(
+        self, batches: Batches[asyncio.Event], batch: Batch[asyncio.Event], timeouts: Timeouts
+    ) -> None:
+        if batch.previous:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PATIENCE):
+                    await batch.previous.wait()
+        if request := batches.seal(batch):
+            batch.result = await self._http.send(request, timeouts)

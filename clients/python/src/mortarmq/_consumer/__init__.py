@@ -176,6 +176,9 @@ class Consumer:
             if not self._receiving.acquire(blocking=False):
                 continue
             try:
+                # A settlement may have filled the free slots in the meantime.
+                if not self.leases.wanted():
+                    continue
                 if self._must_read_limits():
                     await self._read_limits()
                     continue
