@@ -8,12 +8,11 @@ key and its own outcome.
 import asyncio
 import threading
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from typing import Generic, TypeVar
 
 from ._http import HttpRequest, Response, TransportError
 from ._retry import Attempts, Result
-
-E = TypeVar("E", threading.Event, asyncio.Event)
 
 PATIENCE = 0.1
 """The longest wait for the previous request, which may have gone to a node that hangs."""
@@ -21,6 +20,29 @@ _MESSAGES_MAX = 1000
 _BYTES_MAX = 256 * 2**10
 """Well below the limits of proxies. A larger request would save no more time."""
 _PREFIX, _SUFFIX = b'{"messages":[', b"]}"
+
+
+class Latch:
+    """An event for threads. A signal's exception could leave the lock of a `threading.Event` held for good."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._gate = threading.Lock()
+        self._gate.acquire()
+
+    def set(self) -> None:
+        self._is_set = True
+        with suppress(RuntimeError):
+            self._gate.release()
+
+    def wait(self, timeout: float | None) -> bool:
+        # Each waiter passes the gate on to the next.
+        if not self._is_set and self._gate.acquire(timeout=-1 if timeout is None else timeout):
+            self.set()
+        return self._is_set
+
+
+E = TypeVar("E", Latch, asyncio.Event)
 
 
 class Batch(Generic[E]):

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
 
 from . import _operations as operations
-from ._combine import PATIENCE, Batch, Batches
+from ._combine import PATIENCE, Batch, Batches, E, Latch
 from ._durations import Duration, seconds
 from ._fork import PerProcess
 from ._http import AsyncTransport, Timeouts, Transport
@@ -28,7 +28,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 H = TypeVar("H", Transport, AsyncTransport)
-E = TypeVar("E", threading.Event, asyncio.Event)
 
 
 class _BaseClient(Generic[H, E]):
@@ -120,11 +119,11 @@ def _awaitable(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["As
     return _as_method(operation, method)
 
 
-class Client(_BaseClient[Transport, threading.Event]):
+class Client(_BaseClient[Transport, Latch]):
     """A blocking client. Threads can share one, and a forked child opens its own connections."""
 
     _transport = Transport
-    _event = threading.Event
+    _event = Latch
 
     publish = _blocking(operations.publish)
     publish_batch = _blocking(operations.publish_batch)
