@@ -46,13 +46,16 @@ impl World {
     pub(super) fn join(&mut self, number: usize) {
         let consumer = &self.consumers[number];
         if consumer.member.is_some_and(|member| Some(member.topic) != consumer.incarnation) {
-            // The topic was deleted, and the member's deliveries with it.
-            let heard_ns = consumer.heard_ns;
-            self.record_left(number, heard_ns, None);
-            self.be_another(number);
+            self.forget_deleted_member(number);
         }
         let resumed = self.consumers[number].member;
         self.join_as(number, resumed);
+    }
+
+    /// The topic was deleted, and the member's deliveries with it.
+    fn forget_deleted_member(&mut self, number: usize) {
+        self.record_left(number, self.consumers[number].heard_ns, None);
+        self.be_another(number);
     }
 
     /// Resumes the given member, or joins as a new one.
@@ -114,6 +117,14 @@ impl World {
                     self.letters.insert(found.topic, source);
                     self.consumers[number].incarnation = Some(found.topic);
                     return self.join(number);
+                }
+
+                // The successor of a deleted topic may never get a dead letter, and so never end the old member by a join.
+                let (consumer, current) = (&self.consumers[number], self.topics.get(topic).current);
+                let source = consumer.member.and_then(|member| self.letters.get(&member.topic).copied());
+                let is_deleted = view.topics.is_empty() && source.is_some() && source != current;
+                if is_deleted && self.is_healing && !consumer.plans.is_empty() {
+                    self.forget_deleted_member(number);
                 }
             }
             Ok(other) => return self.fail(format!("unexpected response to a topic lookup: {other:?}")),
