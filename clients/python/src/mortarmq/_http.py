@@ -177,7 +177,12 @@ class _Pool(Generic[C]):
                 return connection
             connection.close()
 
-    def put(self, node: Hashable, connection: C) -> None:
+    def release(self, node: Hashable, connection: C, *, is_reusable: bool) -> None:
+        """Keeps a connection for the next request, or closes it."""
+        if not is_reusable:
+            connection.close()
+            return
+
         now = time.monotonic()
         with self._optional_thread_lock:
             (idle := self._idle[node]).append((connection, now))
@@ -265,10 +270,7 @@ class Transport:
         except (OSError, TransportError) as error:
             return _caused_by(TransportError, error)
         finally:
-            if is_reusable:
-                self._pool.put(node, connection)
-            else:
-                connection.close()
+            self._pool.release(node, connection, is_reusable=is_reusable)
 
     def close(self) -> None:
         self._pool.clear()
@@ -374,10 +376,7 @@ class AsyncTransport:
         except (OSError, TransportError) as error:
             return _caused_by(TransportError, error)
         finally:
-            if is_reusable:
-                self._pool.put(node, connection)
-            else:
-                connection.close()
+            self._pool.release(node, connection, is_reusable=is_reusable)
 
     async def close(self) -> None:
         for connection in self._pool.clear():
