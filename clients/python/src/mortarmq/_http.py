@@ -56,6 +56,8 @@ class Response(NamedTuple):
     content: bytes
     body: dict[str, Any] | None
     """The content, if it is a JSON object."""
+    headers: Mapping[bytes, bytes] = {}
+    """With names in lower case."""
 
 
 class TransportError(Exception):
@@ -138,7 +140,7 @@ class _Parser:
 
         if (status := self._parser.get_status_code()) >= 200 and not self._response:
             retry_after = self._headers.get(b"retry-after", b"").decode("latin-1")
-            self._response = Response(status, retry_after, content, _parse_json(content))
+            self._response = Response(status, retry_after, content, _parse_json(content), self._headers)
             self.is_reusable = self._parser.should_keep_alive()
 
 

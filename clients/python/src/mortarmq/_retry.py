@@ -58,8 +58,12 @@ class Request:
     """A body of more bytes is refused without being sent."""
     span: Sending | Settling | None = None
     """Describes the request for tracing."""
-    is_new_route: bool = False
-    """Whether a 0.2.0 broker lacks the route."""
+    since: str | None = None
+    """The release that added the route, unless every broker has it."""
+    delay: float = 0
+    """How long to sleep before the first attempt."""
+    is_answered_in_headers: bool = False
+    """Whether the caller gets the `Mortar-` headers of the response, without that prefix, in place of its body."""
     final_code: str | None = None
     """An error code that is usually retried, but not for this request."""
     is_combinable: bool = False
@@ -75,7 +79,7 @@ class Attempts:
         self._deadline = time.monotonic() + self._timeout
         query = [(name, str(value)) for name, value in request.query.items() if value is not None]
         self._target = f"/v1{request.path}?{_encode_query(tuple(query))}" if query else f"/v1{request.path}"
-        self.content = b"" if request.body is None else _encode_json(request.body).encode()
+        self.content = b"" if request.body is None else encode_json(request.body).encode()
         if (size := len(self.content)) > request.size_max:
             raise errors.InvalidRequestError(f"the request has {size} bytes, and the limit is {request.size_max}")
         # A node that hangs gets a third of the time, so that two others can be tried.
@@ -123,13 +127,15 @@ class Attempts:
             error = _error_without_response(self._url, result)
         else:
             self.body = result.body
+            if self._request.is_answered_in_headers and b"mortar-offset" in result.headers:
+                self.body = _mortar_headers(result)
             if result.status == 204 or (200 <= result.status < 300 and self.body is not None):
                 for warning in (self.body or {}).get("warnings", ()):
                     log.warning("%s", warning)
                 return True
             error = _error_of_response(self._url, result, self.body or {})
-            if self._request.is_new_route and error.status == 404 and error.code is None:
-                error.remedy = f"{UPGRADE_REMEDY} If the broker has that, check the URL."
+            if self._request.since and error.status == 404 and error.code is None:
+                error.remedy = f"{upgrade_remedy(self._request.since)} If the broker has that, check the URL."
             if self._unknown and isinstance(error, errors.StaleLeaseError) and error.acked:
                 # A plain ack proves that no attempt has committed, so the outcome is known.
                 if error.committed is False:
@@ -182,6 +188,15 @@ class Attempts:
         self._unknown.args = (f"{self._unknown.args[0]}; a retry failed too: {error.args[0]}",)
         self._unknown.__cause__ = error
         return self._unknown
+
+
+def upgrade_remedy(release: str) -> str:
+    return f"This needs MortarMQ {release} or later on every node."
+
+
+def _mortar_headers(response: Response) -> dict[str, str]:
+    headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in response.headers.items()}
+    return {name.removeprefix("mortar-"): value for name, value in headers.items() if name.startswith("mortar-")}
 
 
 def _error_without_response(url: str, cause: TransportError) -> errors.MortarMQError:
@@ -237,9 +252,8 @@ def _finite(seconds: float) -> float | None:
 
 
 _encode_query = functools.lru_cache(256)(urlencode)
-_encode_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
+encode_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
 _TLS_REMEDY = "Pass the broker's CA certificate as `tls_ca` or in MORTARMQ_TLS_CA, and use a host name that it covers."
-UPGRADE_REMEDY = "This needs MortarMQ 0.3.0 or later on every node."
 _PROXY_LIMIT_REMEDY = (
     "The request is too large, probably for a proxy: raise its limit, such as nginx's `client_max_body_size`. "
     "Bytes and text grow by a third in Base64."
@@ -248,7 +262,7 @@ _REMEDY_BY_CODE = {
     "EXCHANGE_EXISTS_MISMATCH": "An exchange cannot change: use another name, or delete it first.",
     "NO_ROUTE": "Check the routing key and `list_bindings`, or pass `mandatory=False` to discard such messages.",
     "UNKNOWN_EXCHANGE": "Check the name. `create_exchange` creates an exchange.",
-    "UNKNOWN_JOB": "Check the topic and the position. A group has no jobs from before its start.",
+    "UNKNOWN_JOB": "Check the topic and the position, or the id. A group has no jobs from before its start.",
     "UNKNOWN_SCHEDULE": "Check the name. `schedules` lists them.",
     "QUEUE_FULL": "Add consumers, or raise the topic's `max_ready` or `max_ready_bytes`.",
     "UPGRADE_REQUIRED": "Finish upgrading every node.",

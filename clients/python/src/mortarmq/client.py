@@ -7,17 +7,19 @@ import os
 import ssl
 import threading
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
 
 from . import _operations as operations
+from . import views
 from ._combine import PATIENCE, Batch, Batches, E, Latch
 from ._durations import Duration, seconds
 from ._fork import PerProcess
 from ._http import AsyncTransport, Timeouts, Transport
 from ._nodes import Nodes
 from ._operations import Operation, exchanges, jobs
+from ._operations import schedules as scheduling
 from ._retry import Attempts, Request, Result
 from .errors import MortarMQError
 
@@ -85,36 +87,14 @@ def _as_method(operation: Callable[..., object], method: F) -> F:
 
 def _blocking(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["Client", P], T]:
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        steps = operation(*args, **kwargs)
-        try:
-            request = next(steps)
-            while True:
-                try:
-                    body = self._send(request)
-                except MortarMQError as error:
-                    request = steps.throw(error)
-                else:
-                    request = steps.send(body)
-        except StopIteration as end:
-            return cast(T, end.value)
+        return self._run(operation(*args, **kwargs))
 
     return _as_method(operation, method)
 
 
 def _awaitable(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
     async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        steps = operation(*args, **kwargs)
-        try:
-            request = next(steps)
-            while True:
-                try:
-                    body = await self._send(request)
-                except MortarMQError as error:
-                    request = steps.throw(error)
-                else:
-                    request = steps.send(body)
-        except StopIteration as end:
-            return cast(T, end.value)
+        return await self._run(operation(*args, **kwargs))
 
     return _as_method(operation, method)
 
@@ -150,12 +130,19 @@ class Client(_BaseClient[Transport, Latch]):
     cancel = _blocking(jobs.cancel)
     reschedule = _blocking(jobs.reschedule)
     run_now = _blocking(jobs.run_now)
+    retry = _blocking(jobs.retry)
+    cancel_batch = _blocking(jobs.cancel_batch)
+    run_now_batch = _blocking(jobs.run_now_batch)
+    retry_batch = _blocking(jobs.retry_batch)
     pause = _blocking(jobs.pause)
     resume = _blocking(jobs.resume)
-    set_schedule = _blocking(jobs.set_schedule)
-    get_schedule = _blocking(jobs.get_schedule)
-    schedules = _blocking(jobs.schedules)
-    delete_schedule = _blocking(jobs.delete_schedule)
+    set_schedule = _blocking(scheduling.set_schedule)
+    get_schedule = _blocking(scheduling.get_schedule)
+    schedules = _blocking(scheduling.schedules)
+    delete_schedule = _blocking(scheduling.delete_schedule)
+    pause_schedule = _blocking(scheduling.pause_schedule)
+    resume_schedule = _blocking(scheduling.resume_schedule)
+    run_schedule = _blocking(scheduling.run_schedule)
     route = _blocking(exchanges.route)
     create_exchange = _blocking(exchanges.create_exchange)
     get_exchange = _blocking(exchanges.get_exchange)
@@ -164,6 +151,14 @@ class Client(_BaseClient[Transport, Latch]):
     bind = _blocking(exchanges.bind)
     unbind = _blocking(exchanges.unbind)
     list_bindings = _blocking(exchanges.list_bindings)
+
+    def list_jobs(self, topic: str, state: views.JobFilter, *, group: str | None = None) -> Iterator[views.Job]:
+        """The `delayed`, `retrying`, `running` or `dead` jobs of a group, by position. It reads a page at a time."""
+        token = None
+        while token != "":
+            page = self._send(jobs.page_of_jobs(topic, state, group, token))
+            yield from page["jobs"]
+            token = page["next_page_token"]
 
     def close(self) -> None:
         """Closes this process's connections."""
@@ -175,7 +170,28 @@ class Client(_BaseClient[Transport, Latch]):
     def __exit__(self, *exception: object) -> None:
         self.close()
 
+    def _to_async(self) -> "AsyncClient":
+        """A client with the same nodes and credentials, and its own connections."""
+        client = AsyncClient.__new__(AsyncClient)
+        client._start(self._nodes, self._tracing)
+        return client
+
+    def _run(self, steps: Operation[T]) -> T:
+        try:
+            request = next(steps)
+            while True:
+                try:
+                    body = self._send(request)
+                except MortarMQError as error:
+                    request = steps.throw(error)
+                else:
+                    request = steps.send(body)
+        except StopIteration as end:
+            return cast(T, end.value)
+
     def _send(self, request: Request) -> Any:
+        if request.delay:
+            time.sleep(request.delay)
         if not (self._tracing and request.span):
             return self._send_with_retries(request)
 
@@ -243,12 +259,19 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
     cancel = _awaitable(jobs.cancel)
     reschedule = _awaitable(jobs.reschedule)
     run_now = _awaitable(jobs.run_now)
+    retry = _awaitable(jobs.retry)
+    cancel_batch = _awaitable(jobs.cancel_batch)
+    run_now_batch = _awaitable(jobs.run_now_batch)
+    retry_batch = _awaitable(jobs.retry_batch)
     pause = _awaitable(jobs.pause)
     resume = _awaitable(jobs.resume)
-    set_schedule = _awaitable(jobs.set_schedule)
-    get_schedule = _awaitable(jobs.get_schedule)
-    schedules = _awaitable(jobs.schedules)
-    delete_schedule = _awaitable(jobs.delete_schedule)
+    set_schedule = _awaitable(scheduling.set_schedule)
+    get_schedule = _awaitable(scheduling.get_schedule)
+    schedules = _awaitable(scheduling.schedules)
+    delete_schedule = _awaitable(scheduling.delete_schedule)
+    pause_schedule = _awaitable(scheduling.pause_schedule)
+    resume_schedule = _awaitable(scheduling.resume_schedule)
+    run_schedule = _awaitable(scheduling.run_schedule)
     route = _awaitable(exchanges.route)
     create_exchange = _awaitable(exchanges.create_exchange)
     get_exchange = _awaitable(exchanges.get_exchange)
@@ -257,6 +280,17 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
     bind = _awaitable(exchanges.bind)
     unbind = _awaitable(exchanges.unbind)
     list_bindings = _awaitable(exchanges.list_bindings)
+
+    async def list_jobs(
+        self, topic: str, state: views.JobFilter, *, group: str | None = None
+    ) -> AsyncIterator[views.Job]:
+        """As `Client.list_jobs`, for `async for`."""
+        token = None
+        while token != "":
+            page = await self._send(jobs.page_of_jobs(topic, state, group, token))
+            for job in page["jobs"]:
+                yield job
+            token = page["next_page_token"]
 
     async def aclose(self) -> None:
         """Closes this process's connections."""
@@ -276,7 +310,22 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
         client._start(self._nodes, self._tracing)
         return client
 
+    async def _run(self, steps: Operation[T]) -> T:
+        try:
+            request = next(steps)
+            while True:
+                try:
+                    body = await self._send(request)
+                except MortarMQError as error:
+                    request = steps.throw(error)
+                else:
+                    request = steps.send(body)
+        except StopIteration as end:
+            return cast(T, end.value)
+
     async def _send(self, request: Request) -> Any:
+        if request.delay:
+            await asyncio.sleep(request.delay)
         if not (self._tracing and request.span):
             return await self._send_with_retries(request)
 

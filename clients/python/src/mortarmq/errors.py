@@ -76,9 +76,9 @@ class ConflictError(RefusedError):
 
 
 class JobConflictError(ConflictError):
-    """A job cannot be changed, because it is running or has ended."""
+    """A job cannot be changed, because of its state."""
 
-    remedy = "Only a job that waits can be canceled or rescheduled."
+    remedy = "Only a job that waits can be canceled or rescheduled, and only a dead one can be retried."
     job: Job
 
     @property

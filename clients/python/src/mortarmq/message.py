@@ -3,10 +3,11 @@
 import json
 import logging
 from binascii import a2b_base64, b2a_base64
+from collections import UserList
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn, Self, TypeVar
 
 from ._durations import Duration, milliseconds
 from .errors import HandlerTimeoutError, LeaseLostError, Postpone
@@ -39,13 +40,32 @@ class Publish:
     """As for `Client.publish_batch`. If there are none, the handled message is only acked."""
 
 
-class Published(NamedTuple):
-    """The location of a stored message."""
-
+class _PublishedFields(NamedTuple):
     partition: int
     sequence: int
     deduplicated: bool
     """Whether an earlier request had stored it, possibly an earlier attempt of the same call."""
+
+
+class Published(_PublishedFields):
+    """The location of a stored message. It unpacks and compares as `(partition, sequence, deduplicated)`."""
+
+    id: str | None = None
+    """The job's id. `None` from a broker of 0.3.0 or earlier."""
+    topic: str | None = None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A 0.3.0 client cannot unpickle a `Published` with attributes, but it ignores those of the argument of `_make`.
+        fields = UserList(self)
+        vars(fields).update(vars(self))
+        return self._make, (fields,)
+
+    @classmethod
+    def _make(cls, iterable: Iterable[Any]) -> Self:  # type: ignore[override]
+        published = cls(*iterable)
+        published.id = getattr(iterable, "id", None)
+        published.topic = getattr(iterable, "topic", None)
+        return published
 
 
 class Routed(NamedTuple):
@@ -74,6 +94,8 @@ class Message:
     """With `producer_seq`, it identifies the publish. Both are 0 if that had no producer id, as from this client."""
     producer_seq: int = 0
     priority: int = 0
+    id: str | None = field(default=None, compare=False)
+    """The job's id. `None` from a broker of 0.3.0 or earlier."""
 
     @property
     def text(self) -> str:
@@ -136,6 +158,8 @@ class DeadLetter:
     """`nacked`, `lease_expired`, `consumer_lost`, `rejected`, `ttl` or `overflow`."""
     error: str
     attempts: int
+    job_id: str | None = field(default=None, compare=False)
+    """The id of the job that failed, for `Client.retry`."""
 
 
 handled: ContextVar[Message | None] = ContextVar("mortarmq_handled", default=None)
@@ -192,6 +216,7 @@ def decode(kind: type[M], fields: dict[str, Any], *more: Any) -> M:
         producer_id=fields.get("producer_id", 0),
         producer_seq=fields.get("producer_seq", 0),
         priority=fields.get("priority", 0),
+        id=fields.get("id"),
     )
 
 
@@ -206,8 +231,17 @@ def check_str(name: str, value: object) -> None:
         raise TypeError(f"{name} must be a str, not {type(value).__name__}")
 
 
+def warning_for_delay(delay_ms: int) -> str | None:
+    if delay_ms < _TIMESTAMP_MIN_MS:
+        return None
+    return f"a delay of {delay_ms // _YEAR_MS} years looks like a timestamp; pass the seconds from now"
+
+
 def _warning_for(fields: dict[str, Any]) -> str | None:
     """Describes a valid message that its sender is unlikely to have meant."""
+    if "delay_ms" in fields and (warning := warning_for_delay(fields["delay_ms"])):
+        return warning
+
     if 0 < fields.get("ttl_ms", 0) <= fields.get("delay_ms", 0):
         return (
             "a message will be dropped before it is due: its ttl counts from the publish, so it must exceed its delay"
@@ -243,5 +277,8 @@ def _text(fields: dict[str, Any], name: str) -> str:
     return a2b_base64(text).decode(errors="surrogateescape") if f"{name}_encoding" in fields else text
 
 
+_YEAR_MS = 365 * 86_400_000
+_TIMESTAMP_MIN_MS = 10**12
+"""As a timestamp, this is in 2001. As a delay, it is 31 years."""
 _NOT_JSON = (str, bytes, bytearray, memoryview)
 _decode_json = json.JSONDecoder().decode

@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-Preset = Literal["standard", "simple", "amqp"]
+Preset = Literal["standard", "simple", "jobs", "amqp"]
 Source = Literal["group", "topic", "cluster", "preset", "stored"]
 """Where a setting's value comes from. A broker from before `apply_version` 3 reports no sources or preset."""
 
@@ -79,6 +79,8 @@ JobState = Literal["pending", "scheduled", "leased", "unreadable", "acked", "dea
 class Job(TypedDict):
     """One message in one group."""
 
+    id: NotRequired[str]
+    """Absent from a broker of 0.3.0 or earlier."""
     topic: str
     group: str
     partition: int
@@ -93,6 +95,25 @@ class Job(TypedDict):
     reason: str | None
     """Why it waits."""
     waiting: NotRequired[Wait]
+    result: NotRequired[Any]
+    """The value of its ack. Absent unless it is acked, and the credentials may produce or consume."""
+    result_error: NotRequired[str | None]
+    """Why its worker could not store the result."""
+
+
+JobFilter = Literal["delayed", "retrying", "running", "dead"]
+
+
+class JobChange(TypedDict):
+    """The outcome for one job of a batch."""
+
+    id: str
+    status: int
+    """The HTTP status that a request for this job alone would have had. 200 is success."""
+    job: NotRequired[Job]
+    error: NotRequired[str]
+    code: NotRequired[str]
+    outcome: NotRequired[Literal["refused", "unknown"]]
 
 
 class Schedule(TypedDict):
@@ -103,6 +124,9 @@ class Schedule(TypedDict):
     interval_ms: int | None
     next_at_ms: int
     last_at_ms: int | None
+    last_id: NotRequired[str | None]
+    """The id of the last job that it has published."""
+    paused: NotRequired[bool]
     published: int
     missed: int
     blocked: str | None

@@ -15,6 +15,7 @@ from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options
 from ._consumer.handler import (
+    OUTAGE_PAUSE,
     HandlerCall,
     InheritedPoolError,
     check_callable,
@@ -36,8 +37,6 @@ R = TypeVar("R")
 
 _REASON_MAX = 1024
 """In bytes. The broker keeps no more, and a proxy may refuse a longer URL."""
-_OUTAGE_PAUSE = 1.0
-"""A released message returns at once, so the worker holds it this long while the database is unavailable."""
 
 
 class _BaseWorker(Generic[C, R]):
@@ -218,7 +217,7 @@ class Worker(_BaseWorker[Client, object]):
             return self._process(consumer, lease)
         except BaseException as error:
             if is_outage(error):
-                time.sleep(_OUTAGE_PAUSE)
+                time.sleep(OUTAGE_PAUSE)
             return self._settlement_of(message, error)
 
     def _process(self, consumer: Consumer, lease: Lease) -> Settlement:
@@ -295,7 +294,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
         except BaseException as error:
             if is_outage(error):
                 with suppress(asyncio.CancelledError):
-                    await asyncio.sleep(_OUTAGE_PAUSE)
+                    await asyncio.sleep(OUTAGE_PAUSE)
             return self._settlement_of(message, error)
 
     async def _process(self, consumer: Consumer, lease: Lease) -> Settlement:

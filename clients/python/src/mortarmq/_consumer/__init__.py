@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from .._durations import milliseconds
 from .._operations import path, transaction
-from .._retry import UPGRADE_REMEDY, Request, Settling
+from .._retry import Request, Settling, upgrade_remedy
 from ..errors import (
     ForbiddenError,
     InvalidRequestError,
@@ -31,7 +31,7 @@ from ..message import Publish, decode_delivery, encode_batch, log
 from .leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Key, Lease, Leases, Settlement
 from .runtime import Tasks, Threads
 
-_TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
+TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
 _POLL_WAIT = 1.0
 """A stopping worker waits for its last poll. If it hung up, the leases in a response on its way would expire."""
 _TICK = 0.05
@@ -73,6 +73,9 @@ class Consumer:
     every ready handler, and many short ones can together outlast a lease.
     """
 
+    _timeout_option = "handler_timeout"
+    _poll_wait = _POLL_WAIT
+
     def __init__(self, runtime: Threads | Tasks, options: Options, on_ready: Callable[[Lease], None]) -> None:
         self._threads = runtime.threads if isinstance(runtime, Tasks) else runtime
         self.leases = Leases(options.concurrency, options.prefetch, on_ready, self._threads.notify)
@@ -104,18 +107,20 @@ class Consumer:
 
     async def run(self, *, until_empty: bool) -> None:
         self._until_empty = until_empty
-        for loop in (self._poll, self._settle, self._renew, self._expire):
-            self._loops.add(loop)
-            self._threads.spawn(self._supervise(loop))
+        self._start(self._poll, self._settle, self._renew, self._expire)
         try:
             await self._runtime.wait(lambda: self._is_stopping)
         finally:
-            try:
-                self.stop()
-                await self._shut_down()
-            finally:
-                self._is_done = True
-                self._threads.notify()
+            await self.close()
+
+    async def close(self) -> None:
+        """Stops, waits for the running handlers and their settlements, and ends the loops."""
+        try:
+            self.stop()
+            await self._shut_down()
+        finally:
+            self._is_done = True
+            self._threads.notify()
 
     async def commit(self, lease: Lease, output: Publish) -> Settlement:
         """Acks a message with its handler's output. Raises a refusal, unless the lease has ended."""
@@ -148,14 +153,14 @@ class Consumer:
                 if error.committed is False or not may_be_committed:
                     self._warn("dropped the output of a handler: its message was already acked")
                 return COMMITTED
-            except _TRANSIENT as error:
+            except TRANSIENT as error:
                 may_be_committed |= isinstance(error, OutcomeUnknownError)
                 await self._back_off(self._runtime, "commit a transaction", error)
         return RELEASE
 
     async def _shut_down(self) -> None:
         leases, wait = self.leases, self._runtime.wait
-        await wait(lambda: self._poll not in self._loops, 2 * _POLL_WAIT)
+        await wait(lambda: self._poll not in self._loops, self._poll_wait + _POLL_WAIT)
         await wait(lambda: not leases.unfinished, self._options.grace)
         self._lose_unfinished(leases.ending_before(math.inf), "their handlers outlasted the grace period")
         await wait(lambda: not leases.unfinished, _CANCELLATION)
@@ -184,13 +189,13 @@ class Consumer:
                     continue
 
                 received = await self._receive(wait)
-                wait = _TICK if self._until_empty else _POLL_WAIT
+                wait = _TICK if self._until_empty else self._poll_wait
                 await self._accept(received)
                 if self._until_empty and not received and self.leases.is_empty():
                     group = await self._read("groups", self._options.group or "default")
                     if group["depth"] == 0 and "stale" not in group:
                         self.stop()
-            except _TRANSIENT as error:
+            except TRANSIENT as error:
                 if self._is_stopping:
                     return
                 if not wait and isinstance(error, UnreachableError):
@@ -302,7 +307,7 @@ class Consumer:
             receives = self._can_settle_and_receive() and self._receiving.acquire(blocking=False)
             try:
                 await self._settle_batch(batch, receives=receives)
-            except _TRANSIENT as error:
+            except TRANSIENT as error:
                 self._poll_only_until = time.monotonic() + _POLL_ONLY_INTERVAL
                 await self._back_off(self._threads, "settle messages", error)
             finally:
@@ -316,22 +321,22 @@ class Consumer:
     async def _settle_batch(self, batch: list[Lease], *, receives: bool) -> None:
         settlement, lease = batch[0].settlement, self._options.lease
         assert settlement is not None
-        terms = {
-            "receive": self._batch_size(),
-            "receive_lease_ms": lease and milliseconds("lease", lease),
-            "receive_encoding": "base64",
-        }
-        body = await self._send_settlement(batch, settlement, terms if receives else {})
+        terms = {}
+        if receives:
+            lease_ms = lease and milliseconds("lease", lease)
+            terms = {"receive": self._batch_size(), "receive_lease_ms": lease_ms, "receive_encoding": "base64"}
+        body = await self._send_settlement(batch, settlement, terms)
 
-        if settlement is ACK:
+        if settlement.settle == "ack":
             self._lose(_ended(batch, body), "they ended before their acks, so they may be handled again")
         if receives and "messages" not in body:
             self._poll_only_until = time.monotonic() + _POLL_ONLY_INTERVAL
 
         try:
             # This comes first, or a stopping worker would not wait to release these messages.
-            await self._accept(self._to_leases(body.get("messages", [])))
-        except _TRANSIENT as error:
+            if receives:
+                await self._accept(self._to_leases(body.get("messages", [])))
+        except TRANSIENT as error:
             self._warn(f"cannot read the order of the group, and keeps that of each key: {error.args[0]}")
         except MortarMQError as error:
             self.stop(error)
@@ -346,7 +351,7 @@ class Consumer:
 
             # A nack would cost the attempt, and a released message would return to this worker at once.
             error.args = (f"cannot postpone a message: {error.args[0]}",)
-            error.remedy = UPGRADE_REMEDY
+            error.remedy = upgrade_remedy("0.3.0")
             self.stop(error)
         return await self._ack(batch, RELEASE._asdict())
 
@@ -359,10 +364,10 @@ class Consumer:
 
             due = self.leases.ending_before(time.monotonic() + lease * 2 / 3)
             # `_expire` deals with leases that cannot be renewed.
-            with suppress(*_TRANSIENT):
+            with suppress(*TRANSIENT):
                 for first in range(0, len(due), BATCH_MAX):
                     await self._extend(due[first : first + BATCH_MAX], lease)
-            await self._threads.sleep(_TICK)
+            await self._next_tick()
 
     async def _extend(self, batch: list[Lease], seconds: float) -> None:
         sent_at, action = time.monotonic(), {"extend": "true", "lease_ms": milliseconds("lease", seconds)}
@@ -379,7 +384,12 @@ class Consumer:
                 self._enforce_timeout(timeout)
             else:
                 self._report_slow_handlers()
-            await self._threads.sleep(_TICK)
+            await self._next_tick()
+
+    async def _next_tick(self) -> None:
+        """Without leases there is nothing to check, so an idle consumer does not wake up."""
+        await self._threads.sleep(_TICK)
+        await self._threads.wait(lambda: self._is_done or not self.leases.is_empty())
 
     def _enforce_timeout(self, timeout: float) -> None:
         for lease in self._running_for(timeout + _CANCELLATION):
@@ -406,7 +416,7 @@ class Consumer:
         for lease in self.leases.running_before(time.monotonic() - limit):
             if not lease.is_reported_slow:
                 lease.is_reported_slow = True
-                self._warn_of_handler(lease, f"has run for {limit:.0f} s; set `handler_timeout` to limit that")
+                self._warn_of_handler(lease, f"has run for {limit:.0f} s; set `{self._timeout_option}` to limit that")
 
     def _warn_of_handler(self, lease: Lease, text: str) -> None:
         self._warn(f"the handler of {lease.message.partition}:{lease.message.sequence} {text}")
@@ -422,6 +432,9 @@ class Consumer:
 
     async def _ack(self, batch: list[Lease], action: dict[str, Any], timeout: float | None = None) -> Any:
         """Settles or extends leases, and returns the response."""
+        return await self._threads.send(self._ack_request(batch, action, timeout))
+
+    def _ack_request(self, batch: list[Lease], action: dict[str, Any], timeout: float | None) -> Request:
         target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
         body = {"receipt_handles": [lease.message.receipt_handle for lease in batch]}
         request = Request(
@@ -431,11 +444,16 @@ class Consumer:
             request.span = Settling(action["settle"], [lease.message for lease in batch])
         if action.get("settle") == "postpone":
             request.final_code = "UPGRADE_REQUIRED"
-        return await self._threads.send(request)
+        return request
 
     async def _back_off(self, runtime: Threads | Tasks, action: str, error: MortarMQError) -> None:
         self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
         await runtime.sleep(min(self._options.timeout / 20, 1))
+
+    def _start(self, *loops: Callable[[], Awaitable[None]]) -> None:
+        for loop in loops:
+            self._loops.add(loop)
+            self._threads.spawn(self._supervise(loop))
 
     async def _supervise(self, loop: Callable[[], Awaitable[None]]) -> None:
         try:

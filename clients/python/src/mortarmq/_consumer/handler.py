@@ -16,6 +16,8 @@ from .leases import Lease
 _FUNCTIONS = (FunctionType, MethodType, functools.partial)
 _UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, map)
 _FUTURES = (asyncio.Future, concurrent.futures.Future)
+OUTAGE_PAUSE = 1.0
+"""A released message returns at once, so the worker holds it this long while the database is unavailable."""
 _OUTAGE_NOTE = "The database was unavailable, so the idempotent function did not run."
 
 

@@ -92,8 +92,7 @@ def publish_batch(
     if not encoded:
         return []
     identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
-    check_str("idempotency_key", identity)
-    return (yield from _produce(topic, encoded, identity, {"Idempotency-Key": quote(identity, safe=_UNESCAPED)}))
+    return (yield from _produce(topic, encoded, identity, idempotency_header(identity)))
 
 
 def ack_and_publish(
@@ -110,7 +109,7 @@ def ack_and_publish(
     if isinstance(receipt_handles, str):
         raise TypeError("receipt_handles must be a list of handles, not a str")
     body = yield transaction(source, group, list(receipt_handles), target, encode_batch(messages))
-    return _published(body) if "messages" in body else None
+    return _published(target, body) if "messages" in body else None
 
 
 def create_topic(
@@ -127,7 +126,8 @@ def create_topic(
         exist_ok: Return an existing topic as it is. If it differs in a given `preset` or `max_priority`, this raises
             `ConflictError`. Other differences are logged.
         preset: Supplies the settings that nobody sets. `standard`, the default, keeps key order, backs off, and
-            dead-letters a message after five attempts. `simple` has no order, backoff or attempt limit.
+            dead-letters a message after five attempts. `jobs` has no order, and retries for about a day. `simple` has
+            no order, backoff or attempt limit.
         default_group: Whether to create the group `default` now. If nobody reads it, its backlog only grows.
     """
     body = {key: value for key, value in encode_settings(settings).items() if value is not None} | {"name": name}
@@ -285,6 +285,11 @@ def all_pages(request: Request, field: str) -> Operation[list[Any]]:
     return items
 
 
+def idempotency_header(identity: str) -> dict[str, str]:
+    check_str("idempotency_key", identity)
+    return {"Idempotency-Key": quote(identity, safe=_UNESCAPED)}
+
+
 def store_once(request: Request, identity: str) -> Operation[Any]:
     """Sends a publish. If its outcome is unknown, the error names its idempotency key."""
     try:
@@ -293,6 +298,21 @@ def store_once(request: Request, identity: str) -> Operation[Any]:
         error.idempotency_key = identity
         error.remedy = f"It may be stored: publish it again with idempotency_key={identity!r} to store it only once."
         raise
+
+
+def to_published(topic: str, fields: dict[str, Any]) -> Published:
+    """Reads an element of the response to a batch produce."""
+    published = Published(fields["partition"], fields["offset"] + 1, bool(fields.get("deduplicated")))
+    published.id = fields.get("id")
+    published.topic = topic
+
+    if fields.get("canceled"):
+        log.warning(
+            "%s: nothing will run, because the idempotency key is that of the canceled job %s; use another key",
+            topic,
+            published.id,
+        )
+    return published
 
 
 def transaction(source: str, group: str, handles: list[str], target: str, messages: list[dict[str, object]]) -> Request:
@@ -308,11 +328,11 @@ def _produce(
     route = path(topic, "produce", "batch")
     request = Request("POST", route, body={"messages": messages}, headers=headers, span=Sending(topic))
     request.is_combinable = len(messages) == 1 and not headers
-    return _published((yield from store_once(request, identity)))
+    return _published(topic, (yield from store_once(request, identity)))
 
 
-def _published(body: dict[str, Any]) -> list[Published]:
-    return [Published(it["partition"], it["offset"] + 1, "deduplicated" in it) for it in body["messages"]]
+def _published(topic: str, body: dict[str, Any]) -> list[Published]:
+    return [to_published(topic, fields) for fields in body["messages"]]
 
 
 def _create_topic(body: dict[str, object], preset: str) -> Operation[Any]:
@@ -343,7 +363,7 @@ def _page(topic: str, route: str, partition: int, first: int, limit: int) -> Req
 def _dead_letter(fields: dict[str, Any]) -> DeadLetter:
     message, origin = decode(Message, fields["message"]), fields["origin"]
     location = (origin["path"].rpartition("/")[2], origin["partition"], origin["sequence"])
-    return DeadLetter(message, *location, fields["reason"], fields["error"], fields["attempts"])
+    return DeadLetter(message, *location, fields["reason"], fields["error"], fields["attempts"], fields.get("job_id"))
 
 
 def _settle_dead_letters(topic: str, action: str, selection: Selection) -> Operation[views.DeadLetterCounts]:

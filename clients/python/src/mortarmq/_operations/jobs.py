@@ -1,37 +1,61 @@
-"""The methods for one job, for pausing a group, and for schedules."""
+"""The methods for jobs, and for pausing a group."""
 
-from collections.abc import Mapping
-from contextvars import Context
-from typing import cast
-from zoneinfo import ZoneInfo
+import time
+from collections.abc import Iterable
+from dataclasses import replace
+from datetime import timedelta
+from enum import Enum
+from typing import Any, cast
 
 from .. import views
-from .._durations import Duration, milliseconds
+from .._durations import Duration, milliseconds, seconds
 from .._retry import Request
-from ..errors import JobConflictError, OutcomeUnknownError
-from ..message import DeadLetter, Message, Outgoing, Published, encode_batch
-from . import Operation, all_pages, path
+from ..errors import JobConflictError, OutcomeUnknownError, UnavailableError, UnreachableError
+from ..message import DeadLetter, Message, Published, log, warning_for_delay
+from . import Operation, path, segments
 
-Position = Published | Message | DeadLetter | tuple[int, int]
+ENDED = ("acked", "dead", "canceled", "dropped", "settled")
+_PAGE_SIZE = 1000
+_WAIT_MAX = 30.0
+"""The longest wait of one request. A proxy may end a longer one."""
+_WAIT_INTERVAL_MIN = 0.25
+"""Keeps a caller from spinning if the broker does not let its requests wait."""
 
 
-def job(topic: str, position: Position, *, group: str | None = None) -> Operation[views.Job]:
-    """The state of a job, with its due time, attempts and last error.
+class _Omitted(Enum):
+    OMITTED = "omitted"
+
+
+_OMITTED = _Omitted.OMITTED
+Position = Published | Message | DeadLetter | tuple[int, int] | _Omitted
+
+
+def job(
+    topic: str | Published, position: Position = _OMITTED, *, group: str | None = None, wait: Duration = 0
+) -> Operation[views.Job]:
+    """The state of a job, with its due time, attempts, last error and result.
+
+    Like every method for one job, it takes the job's id, the result of `publish`, or a topic and a position.
 
     Args:
+        topic: Without a `position`, the job's id or the result of `publish`.
         position: The result of `publish`, a message, or `(partition, sequence)`.
         group: Defaults to the topic's only group, or else to `default`.
+        wait: Seconds to wait for the job to end, or `math.inf`. After that, its current state is returned.
     """
-    return cast(views.Job, (yield Request("GET", _job_path(topic, position), {"group": group}, is_new_route=True)))
+    request = _request("GET", topic, position, "", {"group": group})
+    if not (timeout := seconds("wait", wait)) >= 0:
+        raise ValueError(f"wait must be at least 0, not {wait}")
+    return cast(views.Job, (yield from _wait_for_end(request, timeout)) if timeout else (yield request))
 
 
-def cancel(topic: str, position: Position, *, group: str | None = None) -> Operation[views.Job]:
+def cancel(topic: str | Published, position: Position = _OMITTED, *, group: str | None = None) -> Operation[views.Job]:
     """Drops a waiting job, so that its group does not run it. It also succeeds if the job is already canceled.
 
     Raises:
         JobConflictError: The job is running or has ended.
     """
-    request = Request("POST", f"{_job_path(topic, position)}/cancel", {"group": group}, is_new_route=True)
+    request = _request("POST", topic, position, "/cancel", {"group": group})
     try:
         return cast(views.Job, (yield request))
     except (JobConflictError, OutcomeUnknownError) as error:
@@ -41,83 +65,127 @@ def cancel(topic: str, position: Position, *, group: str | None = None) -> Opera
         raise
 
 
-def reschedule(topic: str, position: Position, delay: Duration, *, group: str | None = None) -> Operation[views.Job]:
-    """Makes a waiting job due `delay` seconds from now.
+def reschedule(
+    topic: str | Published,
+    position: Position | Duration = _OMITTED,
+    delay: Duration | _Omitted = _OMITTED,
+    *,
+    group: str | None = None,
+) -> Operation[views.Job]:
+    """Makes a waiting job due `delay` seconds from now: `reschedule(id, 60)` or `reschedule(topic, position, 60)`.
 
     Raises:
         JobConflictError: The job is running or has ended.
     """
-    query = {"group": group, "delay_ms": milliseconds("delay", delay)}
-    request = Request("POST", f"{_job_path(topic, position)}/reschedule", query, is_new_route=True)
-    return cast(views.Job, (yield request))
+    if isinstance(delay, _Omitted):
+        if not isinstance(position, int | float | timedelta):
+            raise TypeError("reschedule needs a delay, in seconds or as a timedelta")
+        return (yield from reschedule(topic, _OMITTED, position, group=group))
+
+    delay_ms = milliseconds("delay", delay)
+    if warning := warning_for_delay(delay_ms):
+        log.warning("%s", warning)
+
+    query = {"group": group, "delay_ms": delay_ms}
+    return cast(views.Job, (yield _request("POST", topic, position, "/reschedule", query)))
 
 
-def run_now(topic: str, position: Position, *, group: str | None = None) -> Operation[views.Job]:
+def run_now(topic: str | Published, position: Position = _OMITTED, *, group: str | None = None) -> Operation[views.Job]:
     """Ends the delay or backoff of a job. It still waits for its turn. Otherwise like `reschedule`."""
     return reschedule(topic, position, 0, group=group)
 
 
+def retry(topic: str | Published, position: Position = _OMITTED, *, group: str | None = None) -> Operation[views.Job]:
+    """Runs a dead job again. It keeps its id, and its attempts start again.
+
+    Raises:
+        JobConflictError: The job is not dead.
+        OutcomeUnknownError: It may be retried. Check its state first, because it may also have died again.
+    """
+    request = _request("POST", topic, position, "/retry", {"group": group})
+    return cast(views.Job, (yield replace(request, is_repeatable=False, since="0.4.0")))
+
+
+def cancel_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[list[views.JobChange]]:
+    """Cancels up to 1,000 jobs. Each succeeds or fails alone, so check the `status` of each outcome."""
+    changes = yield from _change_batch("cancel", ids, {"group": group})
+    return [
+        {"id": it["id"], "status": 200, "job": it["job"]} if "job" in it and it["job"]["state"] == "canceled" else it
+        for it in changes
+    ]
+
+
+def run_now_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[list[views.JobChange]]:
+    """Ends the delay or backoff of up to 1,000 jobs. Otherwise like `cancel_batch`."""
+    return _change_batch("reschedule", ids, {"group": group, "delay_ms": 0})
+
+
+def retry_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[list[views.JobChange]]:
+    """Runs up to 1,000 dead jobs again. Otherwise like `cancel_batch`."""
+    return _change_batch("retry", ids, {"group": group})
+
+
 def pause(topic: str, group: str = "default") -> Operation[views.Group]:
     """Stops deliveries to a group. Publishing continues, and workers finish the messages that they hold."""
-    return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "pause"), is_new_route=True)))
+    return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "pause"), since="0.3.0")))
 
 
 def resume(topic: str, group: str = "default") -> Operation[views.Group]:
     """Ends a pause."""
-    return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "resume"), is_new_route=True)))
+    return cast(views.Group, (yield Request("POST", path(topic, "groups", group, "resume"), since="0.3.0")))
 
 
-def set_schedule(
-    topic: str,
-    name: str,
-    value: object,
-    *,
-    cron: str | None = None,
-    time_zone: str | ZoneInfo | None = None,
-    interval: Duration | None = None,
-    key: str | None = None,
-    headers: Mapping[str, str] | None = None,
-    ttl: Duration | None = None,
-    priority: int | None = None,
-) -> Operation[views.Schedule]:
-    """Creates or replaces a schedule, which publishes a message once per occurrence. A repeat changes nothing.
-
-    Args:
-        value: With `key`, `headers`, `ttl` and `priority`, as for `publish`.
-        cron: An expression such as "0 9 * * MON-FRI".
-        time_zone: The zone of `cron`, such as "Europe/Berlin". Defaults to UTC.
-        interval: Seconds between occurrences, in place of `cron`.
-    """
-    # An empty context keeps the trace of a calling handler out of all future messages.
-    (message,) = Context().run(encode_batch, [Outgoing(value, key=key, headers=headers, ttl=ttl, priority=priority)])
-
-    interval_ms = None if interval is None else milliseconds("interval", interval)
-    zone_name = None if time_zone is None else str(time_zone)
-    fields = {"cron": cron, "time_zone": zone_name, "interval_ms": interval_ms, "message": message}
-    body = {field: given for field, given in fields.items() if given is not None}
-
-    request = Request("PUT", path(topic, "schedules", name), body=body, is_new_route=True, final_code="QUOTA_EXCEEDED")
-    return cast(views.Schedule, (yield request))
+def page_of_jobs(topic: str, state: views.JobFilter, group: str | None, token: str | None) -> Request:
+    query = {"state": state, "group": group, "limit": _PAGE_SIZE, "page_token": token}
+    return Request("GET", path(topic, "jobs"), query, since="0.4.0")
 
 
-def get_schedule(topic: str, name: str) -> Operation[views.Schedule]:
-    """A schedule with its next occurrence and counters."""
-    return cast(views.Schedule, (yield Request("GET", path(topic, "schedules", name), is_new_route=True)))
+def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
+    deadline = time.monotonic() + timeout
+    delay = 0.0
+    while True:
+        sent_at = time.monotonic() + delay
+        wait = min(max(deadline - sent_at, 0), _WAIT_MAX)
+        query = {**request.query, "wait": f"{milliseconds('wait', wait)}ms"}
+        try:
+            # A repeat of this request would begin its wait again, and so outlast the deadline.
+            found = yield replace(request, query=query, wait=wait, delay=delay, is_abandoned=lambda: True)
+        except (UnavailableError, UnreachableError):
+            found = yield replace(request, is_abandoned=lambda: time.monotonic() >= deadline)
+
+        now = time.monotonic()
+        if found["state"] in ENDED or now >= deadline:
+            return found
+        delay = max(min(sent_at + _WAIT_INTERVAL_MIN, deadline) - now, 0)
 
 
-def schedules(topic: str | None = None) -> Operation[list[views.Schedule]]:
-    """The schedules of a topic, or of all topics on which the credentials have a grant."""
-    route = "/schedules" if topic is None else path(topic, "schedules")
-    return all_pages(Request("GET", route, is_new_route=True), "schedules")
+def _change_batch(action: str, ids: Iterable[str], fields: dict[str, object]) -> Operation[list[views.JobChange]]:
+    listed = list(ids)
+    if isinstance(ids, str) or not all(isinstance(it, str) for it in listed):
+        raise TypeError("ids must be a list of job ids, each a str")
+    if not listed:
+        return []
+
+    body = {"ids": listed} | {name: value for name, value in fields.items() if value is not None}
+    request = Request("POST", f"/jobs/{action}", body=body, is_repeatable=action != "retry", since="0.4.0")
+    return cast(list[views.JobChange], (yield request)["results"])
 
 
-def delete_schedule(topic: str, name: str) -> Operation[None]:
-    """Deletes a schedule. The messages that it has published stay."""
-    yield Request("DELETE", path(topic, "schedules", name), is_repeatable=False, is_new_route=True)
+def _request(method: str, first: object, position: object, action: str, query: dict[str, Any]) -> Request:
+    """A request for one job. `first` is its topic if there is a position."""
+    if position is not _OMITTED:
+        return Request(method, _path_of_position(cast(str, first), position) + action, query, since="0.3.0")
+    if isinstance(first, Published) and first.id is None and first.topic is not None:
+        return _request(method, first.topic, first, action, query)
+
+    job_id = first.id if isinstance(first, Published) else first
+    if not isinstance(job_id, str):
+        raise TypeError("pass the id of a job, the result of `publish`, or a topic and a position")
+    return Request(method, f"/jobs/{segments([job_id], 'a job')}{action}", query, since="0.4.0")
 
 
-def _job_path(topic: str, position: Position) -> str:
-    if isinstance(position, Message) and position.topic != topic:
+def _path_of_position(topic: str, position: object) -> str:
+    if isinstance(position, Message | Published) and position.topic not in (topic, None):
         raise ValueError(f"the message is in the topic {position.topic!r}, not in {topic!r}")
     if isinstance(position, Message | DeadLetter):
         position = (position.partition, position.sequence)
@@ -128,4 +196,7 @@ def _job_path(topic: str, position: Position) -> str:
             if partition < 0 or sequence < 1:
                 raise ValueError(f"{partition}:{sequence} is no position: partitions start at 0, and sequences at 1")
             return path(topic, "jobs", str(partition), str(sequence - 1))
-    raise TypeError("position must be the result of `publish`, a message, or (partition, sequence) as integers")
+    raise TypeError(
+        "position must be the result of `publish`, a message, or (partition, sequence) as integers; "
+        "pass an id without a topic"
+    )

@@ -1,0 +1,84 @@
+"""The methods for schedules."""
+
+import secrets
+from collections.abc import Mapping
+from contextvars import Context
+from typing import cast
+from zoneinfo import ZoneInfo
+
+from .. import views
+from .._durations import Duration, milliseconds
+from .._retry import Request
+from ..message import Outgoing, Published, encode_batch
+from . import Operation, all_pages, idempotency_header, path, store_once, to_published
+
+
+def set_schedule(
+    topic: str,
+    name: str,
+    value: object,
+    *,
+    cron: str | None = None,
+    time_zone: str | ZoneInfo | None = None,
+    interval: Duration | None = None,
+    key: str | None = None,
+    headers: Mapping[str, str] | None = None,
+    ttl: Duration | None = None,
+    priority: int | None = None,
+) -> Operation[views.Schedule]:
+    """Creates or replaces a schedule, which publishes a message once per occurrence. A repeat changes nothing.
+
+    Args:
+        value: With `key`, `headers`, `ttl` and `priority`, as for `publish`.
+        cron: An expression such as "0 9 * * MON-FRI".
+        time_zone: The zone of `cron`, such as "Europe/Berlin". Defaults to UTC.
+        interval: Seconds between occurrences, in place of `cron`.
+    """
+    # An empty context keeps the trace of a calling handler out of all future messages.
+    (message,) = Context().run(encode_batch, [Outgoing(value, key=key, headers=headers, ttl=ttl, priority=priority)])
+
+    interval_ms = None if interval is None else milliseconds("interval", interval)
+    zone_name = None if time_zone is None else str(time_zone)
+    fields = {"cron": cron, "time_zone": zone_name, "interval_ms": interval_ms, "message": message}
+    body = {field: given for field, given in fields.items() if given is not None}
+
+    request = Request("PUT", path(topic, "schedules", name), body=body, since="0.3.0", final_code="QUOTA_EXCEEDED")
+    return cast(views.Schedule, (yield request))
+
+
+def get_schedule(topic: str, name: str) -> Operation[views.Schedule]:
+    """A schedule with its next occurrence and counters."""
+    return cast(views.Schedule, (yield Request("GET", path(topic, "schedules", name), since="0.3.0")))
+
+
+def schedules(topic: str | None = None) -> Operation[list[views.Schedule]]:
+    """The schedules of a topic, or of all topics on which the credentials have a grant."""
+    route = "/schedules" if topic is None else path(topic, "schedules")
+    return all_pages(Request("GET", route, since="0.3.0"), "schedules")
+
+
+def delete_schedule(topic: str, name: str) -> Operation[None]:
+    """Deletes a schedule. The messages that it has published stay."""
+    yield Request("DELETE", path(topic, "schedules", name), is_repeatable=False, since="0.3.0")
+
+
+def pause_schedule(topic: str, name: str) -> Operation[views.Schedule]:
+    """Stops a schedule from publishing. It stays paused if `set_schedule` replaces it."""
+    return cast(views.Schedule, (yield Request("POST", path(topic, "schedules", name, "pause"), since="0.4.0")))
+
+
+def resume_schedule(topic: str, name: str) -> Operation[views.Schedule]:
+    """Ends the pause of a schedule."""
+    return cast(views.Schedule, (yield Request("POST", path(topic, "schedules", name, "resume"), since="0.4.0")))
+
+
+def run_schedule(topic: str, name: str, *, idempotency_key: str | None = None) -> Operation[Published]:
+    """Publishes the message of a schedule now, in addition to its occurrences. Otherwise like `publish`."""
+    identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
+    route = path(topic, "schedules", name, "run")
+    request = Request("POST", route, headers=idempotency_header(identity), since="0.4.0", is_answered_in_headers=True)
+    headers = yield from store_once(request, identity)
+
+    position = {name: int(headers[name]) for name in ("partition", "offset")}
+    flags = {name: headers.get(name) == "true" for name in ("deduplicated", "canceled")}
+    return to_published(topic, {"id": headers["id"], **position, **flags})
