@@ -26,9 +26,13 @@ def create(node: Node, name: str, **settings: Any) -> None:
     node.http("POST", "/v1/topics", {"name": name, "partitions": 1} | settings)
 
 
-def publish(node: Node, topic: str, messages: list[dict[str, Any]]) -> None:
+def publish(node: Node, topic: str, messages: list[dict[str, Any]]) -> list[str]:
+    """Returns the jobs' ids."""
+    ids: list[str] = []
     for start in range(0, len(messages), 1000):
-        node.http("POST", f"/v1/topics/{topic}/produce/batch", {"messages": messages[start : start + 1000]})
+        response = node.http("POST", f"/v1/topics/{topic}/produce/batch", {"messages": messages[start : start + 1000]})
+        ids += [message["id"] for message in response.json()["messages"]]
+    return ids
 
 
 def consume(node: Node, topic: str, count: int = 1, **query: Any) -> list[str]:
@@ -41,6 +45,12 @@ def consume(node: Node, topic: str, count: int = 1, **query: Any) -> list[str]:
 def settle(node: Node, topic: str, handles: list[str], **query: Any) -> None:
     if handles:
         node.http("POST", f"/v1/topics/{topic}/ack?{urlencode(query)}", {"receipt_handles": handles})
+
+
+def finish(node: Node, topic: str, **outcome: Any) -> None:
+    """Acks the next message with a `result` or a `result_error`."""
+    (handle,) = consume(node, topic)
+    node.http("POST", f"/v1/topics/{topic}/ack?{urlencode({'receipt_handle': handle})}", outcome)
 
 
 def reject(node: Node, topic: str, count: int, error: str, **query: Any) -> None:

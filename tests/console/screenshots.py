@@ -16,7 +16,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Page
 
-from browser import chromium, consume, create, publish, reject, settle
+from browser import chromium, consume, create, finish, publish, reject, settle
 from harness.nodes import Cluster, Node, running, token, token_entry
 
 PAGES = {
@@ -29,6 +29,8 @@ PAGES = {
     "message": "topics/orders/messages/0/1",
     "delayed-job": "topics/reports/jobs/0/0",
     "paused-job": "topics/reports/jobs/2/0",
+    "finished-job": "topics/invoices/messages/0/1",
+    "dead-job": "topics/invoices/messages/0/2",
     "priorities": "topics/reports/messages",
     "schedules": "schedules",
     "topic-schedules": "topics/reports/schedules",
@@ -44,6 +46,13 @@ PAGES = {
 # Messages per round, and the share of them that consumers keep up with.
 TRAFFIC = {"orders": (60, 1.0), "emails": (40, 0.9), "thumbnails": (25, 0.6), "webhooks": (30, 1.0)}
 NUMBERS = itertools.count(1000)
+STACK_TRACE = """KeyError: 'currency'
+Traceback (most recent call last):
+  File "/app/shop/tasks.py", line 31, in invoice
+    total = format_total(order)
+  File "/app/shop/money.py", line 12, in format_total
+    return format_amount(order["total"], order["currency"])
+KeyError: 'currency'"""
 
 
 def send(node: Node, topic: str, count: int) -> None:
@@ -66,7 +75,7 @@ def fail_some(node: Node) -> None:
 
 
 def hold_jobs(node: Node) -> None:
-    """Creates a paused topic with priorities, a delayed job and a schedule."""
+    """Creates a paused topic with priorities, a delayed job and two schedules."""
     create(node, "reports", partitions=3, max_priority=2, rate_limit=10)
     node.http("POST", "/v1/topics/reports/groups/default/pause")
 
@@ -74,6 +83,16 @@ def hold_jobs(node: Node) -> None:
     publish(node, "reports", [{**report, "delay_ms": 3_600_000}, {**report, "priority": 2}])
     schedule = {"cron": "0 9 * * MON-FRI", "time_zone": "Europe/Berlin", "message": report}
     node.http("PUT", "/v1/topics/reports/schedules/daily-sales", schedule)
+    node.http("PUT", "/v1/topics/reports/schedules/weekly-sales", schedule | {"cron": "@weekly"})
+    node.http("POST", "/v1/topics/reports/schedules/weekly-sales/pause")
+
+
+def end_jobs(node: Node) -> None:
+    """Creates a topic with a job that has a result, and a dead one with a stack trace."""
+    create(node, "invoices", preset="jobs")
+    publish(node, "invoices", [{"payload": {"order": order}} for order in [998, 999]])
+    finish(node, "invoices", result={"invoice": 9007199254740993, "url": "https://example.com/invoices/998.pdf"})
+    reject(node, "invoices", 1, STACK_TRACE)
 
 
 def route_some(node: Node) -> None:
@@ -136,6 +155,7 @@ def capture(page: Page, node: Node, folder: Path) -> None:
     create(node, "orders-audit", parent="orders", fanout_delay_ms=3_600_000)
     fail_some(node)
     hold_jobs(node)
+    end_jobs(node)
     route_some(node)
     with traffic(node):
         page.goto(f"{node.console}#/")

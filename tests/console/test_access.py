@@ -3,8 +3,9 @@
 import pytest
 from playwright.sync_api import expect
 
-from browser import create, publish, reject
+from browser import create, finish, publish, reject
 from harness.nodes import Node, running, token, token_entry
+from test_jobs import block
 
 PASSWORD = "pässword: with a colon"
 
@@ -56,8 +57,27 @@ def test_a_producer_sees_its_topics_but_no_payloads_and_changes_nothing(page, no
     page.goto(f"{node.console}#/topics/orders/messages/0/1")
     expect(page.get_by_role("alert")).to_contain_text("consume not allowed")
     expect(page.get_by_text("Became a dead letter")).to_be_visible()
-    expect(page.get_by_role("button", name="Publish again")).to_be_disabled()
+    for name in ["Retry", "Publish again"]:
+        expect(page.get_by_role("button", name=name)).to_be_disabled()
     assert "secret" not in page.content()
+
+
+def test_a_producer_reads_a_result(page, node):
+    (job,) = publish(node, "orders", [{"payload": 1}])
+    finish(node, "orders", result=17)
+    page.goto(f"{node.console}#/jobs/{job}")
+    enter(page, "Token", token("shop"))
+    expect(block(page, "Result")).to_have_text("17")
+
+
+def test_a_consumer_controls_no_schedules(page, node):
+    node.http("PUT", "/v1/topics/orders/schedules/report", {"cron": "@yearly", "message": {"payload": 1}})
+    page.goto(f"{node.console}#/topics/orders/schedules")
+    page.get_by_role("button", name="Password").click()
+    page.get_by_label("User name").fill("anna")
+    enter(page, "Password", PASSWORD)
+    for name in ["Run now", "Pause"]:
+        expect(page.get_by_role("button", name=name)).to_be_disabled()
 
 
 def test_a_producer_controls_no_jobs(page, node):

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from browser import create, publish, reject
 from harness.nodes import Node, running, token, token_entry
-from screenshots import PAGES, hold_jobs, route_some
+from screenshots import PAGES, end_jobs, hold_jobs, route_some
 
 AXE = Path(__file__).parents[2] / "crates/console/node_modules/axe-core/axe.min.js"
 LONG_NAME = "n" * 200
@@ -37,6 +37,7 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
         reject(node, "orders", 30, "card declined")
         reject(node, "orders", 1, "e" * 500)
         hold_jobs(node)
+        end_jobs(node)
         route_some(node)
         page.goto(f"{node.console}console/runbooks/RB-6-link-lags")
         found = findings(page)
@@ -53,13 +54,19 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
             PAGES["exchange"]: ["Add a binding", "Delete"],
             PAGES["message"]: ["Publish again"],
             PAGES["delayed-job"]: ["Reschedule", "Cancel"],
-            PAGES["topic-schedules"]: ["Create a schedule", "Delete"],
+            PAGES["topic-schedules"]: ["Create a schedule", "Run now", "Delete"],
         }
-        for path in [*PAGES.values(), f"topics/{LONG_NAME}", f"topics/{LONG_NAME}/messages/0/1", "topics/missing"]:
+        for path in [
+            *PAGES.values(),
+            f"topics/{LONG_NAME}",
+            f"topics/{LONG_NAME}/messages/0/1",
+            "topics/missing",
+            "jobs/x",
+        ]:
             page.goto(f"{node.console}#/{path}")
             found += findings(page)
             for name in dialogs.get(path, []):
-                page.get_by_role("button", name=name).click()
+                page.get_by_role("button", name=name).first.click()
                 found += findings(page)
                 page.keyboard.press("Escape")
         node.kill()

@@ -1,4 +1,4 @@
-"""Finding a job, reading why it has not run, and making it run from its page."""
+"""Reading why a job has not run, and making it run from its page."""
 
 import os
 import subprocess
@@ -30,6 +30,11 @@ def press(page, *names):
         page.get_by_role("button", name=name, exact=True).click()
 
 
+def block(page, title):
+    """The text block of the card with this title."""
+    return page.locator(".card", has=page.get_by_role("heading", name=title, exact=True)).locator("pre")
+
+
 def run_next(node):
     message = node.http("GET", f"{TOPIC}/consume?wait=20s").json()
     settle(node, "orders", [message["receipt_handle"]])
@@ -38,22 +43,6 @@ def run_next(node):
 
 def status(node):
     return node.http("GET", f"{TOPIC}/jobs/0/0?group=default").json()
-
-
-def test_find_by_position_or_key(page, node):
-    create(node, "orders", partitions=2)
-    publish(node, "orders", [{"partition": 1, "key": key, "payload": key} for key in ["a", "b&c", "d"]])
-
-    for kind, text in {"Offset": "1", "Sequence": "2", "Key": "b&c"}.items():
-        page.goto(f"{node.console}#/topics/orders")
-        press(page, "Find a job")
-        page.get_by_label("Partition").fill("1")
-        page.get_by_label("Find by").select_option(kind.lower())
-        page.get_by_label(kind, exact=True).fill(text)
-        press(page, "Find")
-        if kind == "Key":
-            page.locator("tbody a").click()
-        expect(page.locator("pre")).to_have_text('"b&c"')
 
 
 def test_delayed(page, node):
@@ -84,7 +73,7 @@ def test_backoff_and_key_order(page, node):
 
     open_job(page, node, reason="backoff")
     expect(fact(page, "Attempts")).to_have_text("1")
-    expect(fact(page, "Last error")).to_have_text("timed out")
+    expect(block(page, "Last error")).to_have_text("timed out")
     expect(fact(page, "Due")).to_be_visible()
     press(page, "Run now")
     handles = consume(node, "orders", wait="20s")
@@ -152,16 +141,39 @@ def test_no_worker(page, node, tmp_path, has_group):
             worker.kill()
 
 
-def test_dead_letter(page, node):
+def test_retry_runs_exactly_that_job_once(page, node):
     create(node, "orders")
-    publish(node, "orders", [{"payload": payload} for payload in ["acked", "other", "job"]])
+    ids = publish(node, "orders", [{"payload": payload} for payload in ["acked", "job", "other"]])
     run_next(node)
     reject(node, "orders", 2, "card declined")
+    sent = []
+    page.on("request", lambda request: request.method == "POST" and sent.append(request.url))
 
-    open_job(page, node, 2)
-    expect(fact(page, "Last error")).to_have_text("card declined")
-    press(page, "Redrive…", "Redrive 1 dead letter")
-    assert run_next(node)["payload"] == "job"
+    open_job(page, node, 1)
+    expect(block(page, "Last error")).to_have_text("card declined")
+    page.get_by_role("button", name="Retry").dblclick()
+    expect(fact(page, "State")).to_have_text("waiting")
+    expect(page.get_by_role("button", name="Retry")).to_have_count(0)
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+    assert sent == [f"{node.console}v1/jobs/{ids[1]}/retry"]
+    assert run_next(node)["id"] == ids[1]
+    assert node.http("GET", f"/v1/jobs/{ids[2]}").json()["state"] == "dead"
+
+
+def test_retry_applies_to_the_shown_group_and_reports_a_lost_response(page, node):
+    create(node, "orders")
+    node.http("PUT", f"{TOPIC}/groups/audit", {})
+    (job,) = publish(node, "orders", [{"payload": "job"}])
+    for group in ["default", "audit"]:
+        reject(node, "orders", 1, "card declined", group=group)
+
+    page.goto(f"{node.console}#/jobs/{job}?group=audit")
+    page.route("**/retry", lambda route: (route.fetch(), route.abort()), times=1)
+    press(page, "Retry")
+    expect(page.get_by_role("dialog")).to_contain_text("The change may have been applied")
+    expect(fact(page, "State")).to_have_text("waiting")
+    assert status(node)["state"] == "dead"
 
 
 def test_canceled(page, node):

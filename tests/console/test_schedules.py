@@ -1,9 +1,10 @@
-"""Listing, creating, changing and deleting schedules."""
+"""Listing, creating, changing, pausing, running and deleting schedules."""
 
 import pytest
 from playwright.sync_api import expect
 
 from browser import create
+from test_jobs import press, run_next
 from test_messages import raw
 from test_topics import fact
 
@@ -30,6 +31,10 @@ def test_schedule_lifecycle(page, node):
     page.get_by_label("Payload").fill("tick")
     page.get_by_role("button", name="Save").click()
     expect(fact(page, "Repeats")).to_have_text("every 1 s")
+    expect(fact(page, "Last").get_by_role("link")).to_be_visible()
+    press(page, "Pause")
+    expect(fact(page, "State")).to_have_text("paused")
+    expect(page.locator(".job-id code")).to_have_text(node.http("GET", PATH).json()["last_id"])
     fact(page, "Last").get_by_role("link").click()
     expect(page.locator("pre")).to_have_text("tick")
 
@@ -38,6 +43,41 @@ def test_schedule_lifecycle(page, node):
     page.get_by_role("button", name="Delete", exact=True).click()
     expect(page.get_by_text("No schedules")).to_be_visible()
     expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+@pytest.mark.parametrize("path", ["schedules", "topics/orders/schedules"])
+def test_pause_and_resume(page, node, path):
+    create(node, "orders")
+    node.http("PUT", PATH, {"cron": "@yearly", "message": {"payload": 1}})
+    page.goto(f"{node.console}#/{path}")
+
+    press(page, "Pause")
+    expect(fact(page, "State")).to_have_text("paused")
+    expect(fact(page, "Next")).to_have_count(0)
+    assert node.http("GET", PATH).json()["paused"]
+
+    press(page, "Resume")
+    expect(fact(page, "Next")).to_be_visible()
+    expect(fact(page, "State")).to_have_count(0)
+    assert not node.http("GET", PATH).json()["paused"]
+
+
+def test_run_now_publishes_once_despite_a_lost_response(page, node):
+    create(node, "orders")
+    node.http("PUT", PATH, {"cron": "@yearly", "message": {"payload": "tick"}})
+    node.http("POST", f"{PATH}/pause")
+    page.goto(f"{node.console}#/schedules")
+
+    page.route("**/run", lambda route: (route.fetch(), route.abort()), times=1)
+    press(page, "Run now…")
+    for outcome in ["The change may have been applied", "Stored as message 0:1"]:
+        press(page, "Run now")
+        expect(page.get_by_role("dialog")).to_contain_text(outcome)
+
+    message = run_next(node)
+    expect(page.locator("dialog .job-id code")).to_have_text(message["id"])
+    assert (message["payload"], node.balance("orders")["produced"]) == ("tick", 1)
+    expect(fact(page, "State")).to_have_text("paused")
 
 
 def test_cron_warning_is_shown(page, node):

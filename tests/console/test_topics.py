@@ -219,6 +219,18 @@ def test_create_sends_only_choices(page, node, preset):
     expect(fact(page, "Attempts")).to_have_text([attempts] * 2)
 
 
+def test_the_preset_jobs_is_explained_and_applied(page, node):
+    page.goto(node.console)
+    page.get_by_role("button", name="Create a topic").click()
+    page.get_by_label("Name").fill("orders")
+    page.get_by_label("Preset").select_option("jobs")
+    expect(page.get_by_label("Preset")).to_have_accessible_description(re.compile("retries for about a day"))
+    page.get_by_role("button", name="Create", exact=True).click()
+
+    expect(fact(page, "Preset")).to_have_text("jobs")
+    expect(fact(page, "Attempts").first).to_have_text(re.compile("^40, with up to .* [hd] of backoff"))
+
+
 def test_only_a_named_group(page, node):
     page.goto(node.console)
     page.get_by_role("button", name="Create a topic").click()

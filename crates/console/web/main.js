@@ -3,11 +3,12 @@
 import { applyTheme, header, staleBanner } from "./components/header.js";
 import { empty, heading } from "./components/widgets.js";
 import { h } from "./lib/dom.js";
+import { JOB_ID } from "./lib/urls.js";
 import { deadLetterPage } from "./pages/dead-letter.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
 import { exchangePage, exchangesPage } from "./pages/exchanges.js";
 import { groupPage } from "./pages/group.js";
-import { messagePage } from "./pages/message.js";
+import { jobPage, messagePage } from "./pages/message.js";
 import { messagesPage } from "./pages/messages.js";
 import { overviewPage } from "./pages/overview.js";
 import { schedulesPage, topicSchedulesPage } from "./pages/schedules.js";
@@ -35,11 +36,12 @@ const PAGES = [
   ["/shards", shardsPage],
   ["/exchanges", exchangesPage],
   [`/exchanges/(?<exchange>${NAME})`, exchangePage],
+  [`/jobs/(?<jobId>${JOB_ID})`, jobPage],
   [TOPIC, topicPage],
   [`${TOPIC}/groups/(?<group>${NAME})`, groupPage],
   [`${TOPIC}/messages`, messagesPage],
   [`${TOPIC}/messages/${MESSAGE}`, messagePage],
-  // As in the API, a job is addressed by its offset.
+  // Applications link here with the offset of the API's route. The console itself uses only sequences.
   [`${TOPIC}/jobs/${MESSAGE}`, (route) => messagePage({ ...route, sequence: route.sequence + 1 })],
   [`${TOPIC}/dead-letters`, deadLettersPage],
   [`${TOPIC}/dead-letters/${MESSAGE}`, deadLetterPage],
@@ -57,9 +59,9 @@ function page(signal) {
   for (const [pattern, build] of PAGES) {
     const match = new RegExp(`^${pattern}$`).exec(path.replace(/%(24|3A|40|7E)/gi, decodeURIComponent));
     if (!match) continue;
-    const { topic = "", group = "", exchange = "", partition, sequence } = match.groups ?? {};
+    const { topic = "", group = "", exchange = "", jobId = "", partition, sequence } = match.groups ?? {};
     const numbers = { partition: Number(partition), sequence: Number(sequence) };
-    return build({ signal, query: new URLSearchParams(query.join("?")), topic, group, exchange, ...numbers });
+    return build({ signal, query: new URLSearchParams(query.join("?")), topic, group, exchange, jobId, ...numbers });
   }
   return [heading("Page not found"), empty("No page has this address.", h("a", { href: "#/" }, "Go to the overview"))];
 }

@@ -7,8 +7,19 @@ import { topicUrl } from "../lib/urls.js";
 import { closeButton, form, NAME_HINT, nameIn, nameInput, openDialog, select, submitButton } from "./form.js";
 import { button, field } from "./widgets.js";
 
-/** The preset `standard`, for a cluster that has not finished its upgrade to `apply_version` 3. */
-const STANDARD = { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 };
+/** @type {Record<string, string>} */
+const PRESET_HINTS = {
+  standard: "Order by key, and five attempts within about 15 seconds.",
+  jobs: "For background jobs: no order, and retries for about a day.",
+  simple: "No order, attempt limit or backoff.",
+  amqp: "Like a RabbitMQ queue.",
+};
+
+/** The presets' settings, for a cluster that has not finished its upgrade to `apply_version` 3. @type {Record<string, object>} */
+const PRESET_SETTINGS = {
+  standard: { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 },
+  jobs: { order: "none", max_attempts: 40, retry_backoff_base_ms: 2000, retry_backoff_max_ms: 3_600_000 },
+};
 
 /** @type {() => HTMLElement} */
 export const newTopicButton = () => button("Create a topic", newTopicDialog, { class: "primary", ...needs("create") });
@@ -20,18 +31,16 @@ export const newGroupButton = (topic, isOwner) =>
 /** @returns {void} */
 function newTopicDialog() {
   const name = nameInput();
-  const preset = select({ standard: "standard", simple: "simple", amqp: "amqp" });
+  const preset = select(Object.fromEntries(Object.keys(PRESET_HINTS).map((name) => [name, name])));
+  const presetHint = h("span", { "aria-live": "polite" }, PRESET_HINTS[preset.value]);
+  preset.onchange = () => (presetHint.textContent = PRESET_HINTS[preset.value] ?? "");
   const partitions = h("input", { type: "number", min: 1, max: 1024, placeholder: "Default" });
   const priority = h("input", { type: "number", min: 0, max: 255, placeholder: "No priorities" });
   const attempts = h("input", { type: "number", min: 0, max: 1000, placeholder: "Default" });
   const defaultGroup = select({ now: "Create it now", later: "Omit it" });
   const fields = [
     field("Name", name, NAME_HINT),
-    field(
-      "Preset",
-      preset,
-      "Standard has order by key, five attempts and backoff. Simple has no order, attempt limit or backoff. AMQP is like a RabbitMQ queue.",
-    ),
+    field("Preset", preset, presetHint),
     field("Partitions", partitions, "You can add more later."),
     field(
       "Highest priority",
@@ -64,7 +73,7 @@ async function createTopic(body, preset) {
   } catch (error) {
     if (!(error instanceof ApiError && error.status === 400 && error.message.includes('"preset"'))) throw error;
     await request("POST", "v1/topics", {
-      body: { max_acked_ahead: 0, ...(preset === "standard" && STANDARD), ...body },
+      body: { max_acked_ahead: 0, ...PRESET_SETTINGS[preset], ...body },
     });
   }
 }

@@ -80,17 +80,26 @@ export function changeDialog(title, fields, verb, submit) {
   const dialog = openDialog(title, form(fields, [close, confirm], run));
 }
 
+/** The buttons whose action is in flight. A refresh would remove an attribute. @type {WeakSet<EventTarget>} */
+const busy = new WeakSet();
+
 /**
- * A button that acts at once, and opens a dialog if that fails. The action must be safe to repeat.
+ * A button that acts at once, and opens a dialog if that fails. A double click acts only once.
  * @type {(label: string, action: () => Promise<unknown>, attributes?: Attributes) => HTMLElement}
  */
 export function actionButton(label, action, attributes) {
-  const run = async () => {
+  /** @type {(event: Event) => Promise<void>} */
+  const run = async (event) => {
+    const element = event.currentTarget;
+    if (!element || busy.has(element) || (event instanceof MouseEvent && event.detail > 1)) return;
+
+    busy.add(element);
     try {
       await action();
     } catch (error) {
       openDialog(label, failure(error), h("div", { class: "row actions" }, closeButton("Close")));
     }
+    busy.delete(element);
     refresh();
   };
   return button(label, run, { "data-key": label, ...attributes });

@@ -1,5 +1,6 @@
-// What every page has at its top: navigation, the node, the theme, the user, and the warnings.
+// What every page has at its top: navigation, the search for a job, the node, the theme, the user, and the warnings.
 
+import { findDialog } from "../jobs/find.js";
 import { h, update } from "../lib/dom.js";
 import { clock } from "../lib/format.js";
 import { events, live, staleness } from "../lib/live.js";
@@ -44,7 +45,8 @@ export function header(main) {
       h("span", { class: "node", title: `MortarMQ ${broker.version}` }, `Node ${broker.node_id}`),
     ),
   );
-  return h("header", { class: "top" }, skip, brand(), sections, h("div", { class: "row" }, node, themeButton(), user));
+  const tools = h("div", { class: "row" }, button("Find a job", findDialog), node, themeButton(), user);
+  return h("header", { class: "top" }, skip, brand(), sections, tools);
 }
 
 /** @type {() => HTMLElement} */

@@ -13,7 +13,7 @@ import { badge, button, card, code, copyButton, facts, muted, table, userText } 
 export const SHOWN_BYTES = 256 * 1024;
 /** Laying out more than this blocks the tab. Indenting, escaping and hex multiply the size of a payload. */
 const CHARACTERS_MAX = 300_000;
-const LINES_MAX = 10_000;
+export const LINES_MAX = 10_000;
 
 /** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string | null) => Child} */
 export const textOrHex = (text, encoding) =>
@@ -40,7 +40,6 @@ export function messageCards(message) {
   const details = facts(
     ["Key", key == null ? muted("none") : textOrHex(key, key_encoding)],
     message.priority != null && ["Priority", String(message.priority)],
-    ["Offset", String(message.sequence - 1)],
     ["Size", size(message.payload_bytes)],
     ["Stored", dateTime(message.timestamp * 1000)],
   );

@@ -3,7 +3,7 @@
 import { request, topicId, topicPath } from "../lib/api.js";
 import { readAgain } from "../lib/dead-letter-scan.js";
 import { h, update } from "../lib/dom.js";
-import { count, plural, words } from "../lib/format.js";
+import { count, firstLine, plural, words } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
 import { needsOwner } from "../lib/session.js";
 import { closeButton, failure, form, openDialog } from "./form.js";
@@ -69,21 +69,22 @@ const REFUSALS = {
 };
 
 /** @type {(cause: { error: string }) => Child} */
-export const errorText = ({ error }) => (error ? userText(error) : muted("no error text"));
+export function errorText({ error }) {
+  const line = firstLine(error);
+  return line ? userText(line) : muted("no error text");
+}
 
 /** @type {(cause: { reason: string, error: string }) => Child} */
 export const causeLine = (cause) => h("p", {}, badge(words(cause.reason), "bad"), " ", errorText(cause));
 
 /** The buttons that redrive and purge. @type {(selection: Selection) => Child} */
-export function settleButtons(selection) {
-  const suffix = selection.places ? "…" : " all…";
-  const grant = needsOwner(selection.topic);
-  /** @type {(action: Action) => () => Promise<void>} */
-  const open = (action) => () => settleDialog(action, selection);
-  return [
-    button(`Redrive${suffix}`, open("redrive"), grant),
-    button(`Purge${suffix}`, open("purge"), { class: "danger", ...grant }),
-  ];
+export const settleButtons = (selection) => [settleButton("redrive", selection), settleButton("purge", selection)];
+
+/** @type {(action: Action, selection: Selection) => HTMLElement} */
+export function settleButton(action, selection) {
+  const label = `${WORDS[action].verb}${selection.places ? "…" : " all…"}`;
+  const attributes = { class: action === "purge" && "danger", ...needsOwner(selection.topic) };
+  return button(label, () => settleDialog(action, selection), attributes);
 }
 
 /** @type {(action: Action, selection: Selection) => Promise<void>} */

@@ -2,11 +2,11 @@
 
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, plural, preciseClock, words } from "../lib/format.js";
+import { count, dateTime, firstLine, plural, preciseClock, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { messageUrl, topicUrl } from "../lib/urls.js";
 import { waitReasons } from "./waiting.js";
-import { badge, card, muted, userText } from "./widgets.js";
+import { badge, card, copyableId, muted, userBlock, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { TraceEvent, TraceView } from "#api" */
@@ -59,15 +59,16 @@ export function timeline(signal, subject) {
 }
 
 /** @type {(subject: Subject, trace: TraceView) => Child} */
-function view({ topic, partition, sequence, group: shown }, { events, standing = [] }) {
+function view({ topic, partition, sequence, group: shown }, { events, standing = [], message_id }) {
   const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
   const stored = events.filter(({ path }) => path === "-");
-  if (paths.size === 0) return card("Timeline", [list(stored), muted("No group reads this topic yet.")]);
-  return [...paths].map((path) => {
+  const id = () => message_id != null && copyableId(message_id);
+  if (paths.size === 0) return card("Timeline", [id(), list(stored), muted("No group reads this topic yet.")]);
+  return [...paths].map((path, index) => {
     const { standing: state, waiting, due_at_ms } = standing.find((row) => row.path === path) ?? {};
     const group = path.split("/")[1];
     const title = group ? `Group ${group}` : `Link ${path.replace("->", " → ")}`;
-    const history = list([...stored, ...events.filter((event) => event.path === path)]);
+    const history = [index === 0 && id(), list([...stored, ...events.filter((event) => event.path === path)])];
     if (!state || (group && group === shown)) return card(title, history, state && stateBadge(state));
 
     const due = due_at_ms != null && h("p", {}, `Due at ${dateTime(due_at_ms)}`);
@@ -100,15 +101,22 @@ function item(event, times) {
   const [title, tone] = describe(event);
   const delivery = stage === "leased" && `Attempt ${count(attempt ?? 1)}, delivery ${count(delivery_id ?? 0)}`;
   const copy = other && h("a", { href: topicUrl(other.topic, "messages", other.partition, other.sequence) }, detail);
-  const isError = stage === "lease_ended" || stage === "dead";
-  const note = copy ?? (isError ? detail && userText(detail) : [delivery, detail].filter(Boolean).join(", "));
+  const isError = !copy && (stage === "lease_ended" || stage === "dead");
+  const note = copy ?? [delivery, detail].filter(Boolean).join(", ");
   return h(
     "li",
     { class: tone },
     h("strong", {}, title, times > 1 && ` ${count(times)} times`),
     time_ms > 0 && h("time", { title: dateTime(time_ms) }, when(time_ms)),
-    note && h("p", {}, note),
+    isError ? detail && errorNote(detail) : note && h("p", {}, note),
   );
+}
+
+/** A long error shows its first line until it is opened. @type {(error: string) => HTMLElement} */
+function errorNote(error) {
+  const line = firstLine(error);
+  if (line === error.trim()) return h("p", {}, userText(line));
+  return h("details", {}, h("summary", {}, userText(line)), userBlock(error));
 }
 
 /** @type {(ms: number) => string} */

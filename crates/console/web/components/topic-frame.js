@@ -1,6 +1,5 @@
 // The heading and tabs that all pages of a topic share.
 
-import { findDialog } from "../jobs/find.js";
 import { publishDialog } from "../jobs/publish.js";
 import { h } from "../lib/dom.js";
 import { needs } from "../lib/session.js";
@@ -26,11 +25,8 @@ export function topicFrame(topic, tab, ...content) {
     h("a", { href: topicUrl(topic, ...path), "aria-current": label === tab && "page" }, label),
   );
   const attributes = { class: "primary", ...needs("produce", topic) };
-  const actions = isOwn && [
-    button("Find a job", findDialog.bind(null, topic)),
-    button("Publish a message", publishDialog.bind(null, topic), attributes),
-  ];
-  const top = heading(topic, { trail: [["Topics", "#/topics"]], actions });
+  const actions = isOwn && button("Publish a message", publishDialog.bind(null, topic), attributes);
+  const top = heading(topic, { trail: [["Topics", "#/topics"]], actions, topic });
   return [top, h("nav", { class: "tabs", "aria-label": "Topic" }, tabs), content];
 }
 
@@ -43,5 +39,5 @@ export function detailHeading(title, topic, tab, actions) {
     [topic, topicUrl(topic)],
     [tab, topicUrl(topic, ...path)],
   ];
-  return heading(title, { trail, actions });
+  return heading(title, { trail, actions, topic });
 }

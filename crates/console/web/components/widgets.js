@@ -7,11 +7,19 @@ import { withQuery } from "../lib/urls.js";
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
 /** @typedef {"good" | "warn" | "bad" | "info" | "plain"} Tone */
 
-/** @type {(title: string, options?: { trail?: [string, string][], actions?: Child }) => HTMLElement} */
-export function heading(title, { trail = [], actions } = {}) {
+/**
+ * A page's heading. `topic` is the topic that the page is about.
+ * @type {(title: string, options?: { trail?: [string, string][], actions?: Child, topic?: string }) => HTMLElement}
+ */
+export function heading(title, { trail = [], actions, topic } = {}) {
   const links = trail.map(([label, href]) => h("a", { href }, label));
   const above = links.length > 0 && h("nav", { class: "trail", "aria-label": "Breadcrumb" }, links);
-  return h("div", { class: "heading" }, h("div", {}, above, h("h1", {}, title)), h("div", { class: "row" }, actions));
+  return h(
+    "div",
+    { class: "heading", "data-topic": topic },
+    h("div", {}, above, h("h1", {}, title)),
+    h("div", { class: "row" }, actions),
+  );
 }
 
 /** @type {(title: Child, body: Child, actions?: Child) => HTMLElement} */
@@ -120,19 +128,34 @@ export const tokenPager = (token, next) =>
 /** A block of code or data. @type {(text: string) => HTMLElement} */
 export const code = (text) => h("pre", { tabindex: 0 }, text);
 
-/** @type {(text: () => string) => HTMLElement} */
-export function copyButton(text) {
-  const copy = button("Copy", async () => {
+/** A block of text that a producer or consumer wrote. @type {(text: string) => HTMLElement} */
+export const userBlock = (text) => h("pre", { class: "wrap", tabindex: 0 }, readable(text));
+
+/** A job's id, with a button that copies it. @type {(id: string) => HTMLElement} */
+export const copyableId = (id) =>
+  h(
+    "span",
+    { class: "job-id", "data-key": id },
+    h("code", {}, h("bdi", {}, id)),
+    copyButton(() => id, "Copy id"),
+  );
+
+/** Copies the id beside it, or else the block of its card. @type {(text: () => string, label?: string) => HTMLElement} */
+export function copyButton(text, label = "Copy") {
+  /** @type {(event: Event) => Promise<void>} */
+  const run = async ({ currentTarget: copy }) => {
+    // A refresh moves this handler to the button that is already on the page.
+    if (!(copy instanceof Element)) return;
     try {
       await navigator.clipboard.writeText(text());
       copy.textContent = "Copied";
     } catch {
       // Browsers offer the clipboard only over TLS or on loopback.
-      getSelection()?.selectAllChildren(copy.closest(".card")?.querySelector("pre") ?? copy);
+      const source = copy.closest(".job-id")?.querySelector("code") ?? copy.closest(".card")?.querySelector("pre");
+      getSelection()?.selectAllChildren(source ?? copy);
       copy.textContent = "Selected: copy with the keyboard";
     }
-    setTimeout(() => (copy.textContent = "Copy"), 2000);
-  });
-  copy.setAttribute("aria-live", "polite");
-  return copy;
+    setTimeout(() => (copy.textContent = label), 2000);
+  };
+  return button(label, run, { "aria-live": "polite" });
 }

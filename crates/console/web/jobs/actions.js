@@ -1,9 +1,9 @@
-// The buttons that run, reschedule, cancel or copy one job.
+// The buttons that run, retry, reschedule, cancel or copy one job.
 
 import { actionButton, changeDialog, durationField } from "../components/form.js";
 import { checkTopic } from "../components/settle.js";
 import { button } from "../components/widgets.js";
-import { ApiError, request, topicPath } from "../lib/api.js";
+import { ApiError, jobIdPath, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { position, readable } from "../lib/format.js";
 import { may, needs, whyUnmanaged } from "../lib/session.js";
@@ -34,6 +34,12 @@ const copyGrant = ({ topic }) => needs(may("consume", topic) ? "produce" : "cons
 /** @type {(job: Target, label?: string) => HTMLElement} */
 export const runButton = (job, label = "Run now") =>
   actionButton(label, () => change(job, "reschedule", { delay_ms: 0 }), { class: "primary", ...changeGrant(job) });
+
+/** The id names the topic's incarnation, so this needs no `checkTopic`. @type {(job: Target, jobId: string) => HTMLElement} */
+export function retryButton(job, jobId) {
+  const retry = () => request("POST", jobIdPath(jobId, "retry"), { body: { group: job.group } });
+  return actionButton("Retry", retry, { class: "primary", ...changeGrant(job) });
+}
 
 /** @type {(job: Target) => HTMLElement} */
 export function rescheduleButton(job) {

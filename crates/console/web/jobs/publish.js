@@ -1,7 +1,7 @@
 // The fields of a message to send, and the dialog that publishes one.
 
 import { closeButton, durationField, form, openDialog, submitButton } from "../components/form.js";
-import { field } from "../components/widgets.js";
+import { copyableId, field } from "../components/widgets.js";
 import { request, topicPath } from "../lib/api.js";
 import { decode, fromBase64, toBase64 } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
@@ -12,6 +12,8 @@ import { messageUrl } from "../lib/urls.js";
 /** @import { Child } from "../lib/dom.js" */
 /** @import { TopicView } from "#api" */
 /** @import { Outgoing } from "../lib/api.js" */
+
+/** @typedef {{ partition: number, offset: number, id?: string | null, canceled?: boolean }} Stored */
 
 /** @type {Outgoing} */
 const EXAMPLE = { payload: toBase64('{"hello": "world"}'), payload_encoding: "base64" };
@@ -38,18 +40,29 @@ export function publisher(topic, group) {
   let unconfirmed = { json: "", id: "" };
   return async (message) => {
     const json = JSON.stringify(message);
-    if (json !== unconfirmed.json) unconfirmed = { json, id: crypto.getRandomValues(new Uint32Array(4)).join("-") };
+    if (json !== unconfirmed.json) unconfirmed = { json, id: newIdempotencyKey() };
 
     const body = { messages: [{ ...message, idempotency_key: unconfirmed.id }] };
-    /** @type {{ messages: [{ partition: number, offset: number }] }} */
+    /** @type {{ messages: [Stored] }} */
     const { messages } = await request("POST", topicPath(topic, "produce", "batch"), { body });
     unconfirmed.json = "";
     refresh();
 
-    const [{ partition, offset }] = messages;
-    const link = h("a", { href: messageUrl(topic, partition, offset + 1, group) }, "Follow this message");
-    return [`Stored as message ${position(partition, offset + 1)}. `, link];
+    return storedNotice(topic, messages[0], group);
   };
+}
+
+/** @type {() => string} */
+export const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+/** The result of a publish. @type {(topic: string, stored: Stored, group?: string) => Child} */
+export function storedNotice(topic, { partition, offset, id, canceled }, group) {
+  return [
+    `Stored as message ${position(partition, offset + 1)}. `,
+    canceled && h("b", {}, "It has since been canceled, and will not run."),
+    h("a", { href: messageUrl(topic, partition, offset + 1, group) }, "Follow this message"),
+    id && copyableId(id),
+  ];
 }
 
 /**

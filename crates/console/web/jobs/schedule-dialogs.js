@@ -1,12 +1,12 @@
-// The dialogs that create, change and delete a schedule.
+// The buttons and dialogs that create, change, pause, run and delete a schedule.
 
 import { actionButton, changeDialog, durationField, NAME_HINT, nameIn, nameInput, select } from "../components/form.js";
 import { button, field } from "../components/widgets.js";
-import { ApiError, request, topicPath } from "../lib/api.js";
+import { ApiError, request, send, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { readable } from "../lib/format.js";
 import { needs } from "../lib/session.js";
-import { messageFields } from "./publish.js";
+import { messageFields, newIdempotencyKey, storedNotice } from "./publish.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { ScheduleView } from "#api" */
@@ -17,11 +17,33 @@ export const newScheduleButton = (topic) =>
   button("Create a schedule", createDialog.bind(null, topic), needs("produce", topic));
 
 /** @type {(schedule: ScheduleView) => Child} */
-export const scheduleButtons = ({ topic, name }) => [
+export const scheduleButtons = ({ topic, name, paused }) => [
+  button("Run now…", runDialog.bind(null, topic, name), needs("produce", topic)),
+  actionButton(
+    paused ? "Resume" : "Pause",
+    () => request("POST", topicPath(topic, "schedules", name, paused ? "resume" : "pause"), { body: {} }),
+    needs("produce", topic),
+  ),
   // A change sends the message again, so it must be readable.
   actionButton("Change…", () => editDialog(topic, name), { ...needs("consume", topic), ...needs("produce", topic) }),
   button("Delete…", deleteDialog.bind(null, topic, name), { class: "danger", ...needs("produce", topic) }),
 ];
+
+/** Another try after a failure repeats the idempotency key, so it cannot publish twice. @type {(topic: string, name: string) => void} */
+function runDialog(topic, name) {
+  const effect = h("p", {}, `This publishes its message to ${topic} once. The schedule's times do not change.`);
+  const idempotencyKey = newIdempotencyKey();
+
+  changeDialog(`Run schedule ${name} now`, effect, "Run now", async () => {
+    const { headers } = await send("POST", topicPath(topic, "schedules", name, "run"), { body: {}, idempotencyKey });
+    return storedNotice(topic, {
+      partition: Number(headers.get("Mortar-Partition")),
+      offset: Number(headers.get("Mortar-Offset")),
+      id: headers.get("Mortar-Id"),
+      canceled: headers.has("Mortar-Canceled"),
+    });
+  });
+}
 
 /** @type {(topic: string) => void} */
 function createDialog(topic) {

@@ -1,5 +1,6 @@
 // Requests to the node that served the page. Paths are relative, so the console also works below a proxy's prefix.
 
+import { memberSource } from "./bytes.js";
 import { authorization, owners, signOut } from "./session.js";
 
 /** @import { Reader } from "./live.js" */
@@ -38,6 +39,8 @@ export class ApiError extends Error {
  * @property {object} [body] Sent as JSON.
  * @property {AbortSignal} [signal]
  * @property {string} [login] An `Authorization` value to try, in place of the stored one.
+ * @property {string} [idempotencyKey]
+ * @property {string} [verbatim] A member of the response to return as its JSON text.
  */
 
 /**
@@ -48,8 +51,22 @@ export class ApiError extends Error {
  * @param {RequestOptions} [options]
  * @returns {Promise<T>}
  */
-export async function request(method, path, { query = {}, body, signal, login } = {}) {
+export async function request(method, path, options = {}) {
+  const { json, text } = await send(method, path, options);
+  const { verbatim } = options;
+  return /** @type {T} */ (verbatim ? { ...json, [verbatim]: memberSource(text, verbatim) } : json);
+}
+
+/**
+ * Like `request`, but returns all parts of the response.
+ * @param {string} method
+ * @param {string} path
+ * @param {RequestOptions} options
+ * @returns {Promise<{ json: object, text: string, headers: Headers }>}
+ */
+export async function send(method, path, { query = {}, body, signal, login, idempotencyKey }) {
   const headers = new Headers(body && { "Content-Type": "application/json" });
+  if (idempotencyKey) headers.set("Idempotency-Key", idempotencyKey);
   const credentials = login ?? authorization();
   if (credentials) headers.set("Authorization", credentials);
   let response, text;
@@ -61,8 +78,8 @@ export async function request(method, path, { query = {}, body, signal, login } 
   } catch {
     throw new ApiError(`Cannot reach the node.${method === "GET" ? "" : UNKNOWN_OUTCOME}`, 0);
   }
-  const json = response.status === 204 ? {} : parse(text);
-  if (response.ok && json) return /** @type {T} */ (json);
+  const json = [202, 204].includes(response.status) && !text ? {} : parse(text);
+  if (response.ok && json) return { json, text, headers: response.headers };
   if (response.status === 401 && credentials && !login) signOut();
 
   const details = /** @type {Partial<ErrorBody>} */ (json ?? {});
@@ -78,6 +95,9 @@ export async function request(method, path, { query = {}, body, signal, login } 
  * @type {(topic: string, ...rest: string[]) => string}
  */
 export const topicPath = (topic, ...rest) => ["v1", "topics", topic, ...rest].map(encodeURIComponent).join("/");
+
+/** @type {(id: string, ...rest: string[]) => string} */
+export const jobIdPath = (...names) => ["v1", "jobs", ...names].map(encodeURIComponent).join("/");
 
 /** @type {(exchange: string, ...rest: string[]) => string} */
 export const exchangePath = (...names) => ["v1", "exchanges", ...names].map(encodeURIComponent).join("/");

@@ -49,6 +49,24 @@ export function indentJson(text, linesMax) {
   return lines > linesMax ? undefined : indented;
 }
 
+/**
+ * The source text of one member's value in a valid JSON object. Parsing it would round large numbers.
+ * @type {(json: string, name: string) => string | undefined}
+ */
+export function memberSource(json, name) {
+  let depth = 0;
+  let previous = "";
+  let start;
+  for (const { 0: token, index } of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]/g)) {
+    if (depth === 1 && start !== undefined && (token === "," || token === "}")) return json.slice(start, index).trim();
+    if (depth === 1 && token === ":" && previous === JSON.stringify(name)) start = index + 1;
+    if (token === "{" || token === "[") depth++;
+    if (token === "}" || token === "]") depth--;
+    previous = token;
+  }
+  return undefined;
+}
+
 /** @type {(bytes: Uint8Array) => string} */
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 

@@ -1,6 +1,7 @@
 // Reads a topic's unsettled dead letters without their payloads, a bounded number at a time, and groups them by cause.
 
 import { ApiError, topicId, topicPath } from "./api.js";
+import { firstLine } from "./format.js";
 import { refresh } from "./live.js";
 
 /** @import { Reader } from "./live.js" */
@@ -57,14 +58,24 @@ const VARIABLE =
 const withoutNumbers = (error) =>
   error.replace(VARIABLE, (_, /** @type {string | undefined} */ status) => status ?? "#");
 
+/**
+ * Only the first line counts, because the rest of a stack trace varies. It is cut last, so that the length of its
+ * numbers does not move the cut.
+ * @type {(error: string) => string}
+ */
+const pattern = (error) => firstLine(withoutNumbers(error));
+
 /** @type {(failure: { reason: string, error: string }) => string} */
-export const causeKey = ({ reason, error }) => `${reason} ${withoutNumbers(error)}`;
+export const causeKey = ({ reason, error }) => `${reason} ${pattern(error)}`;
 
 /** @type {(key: string, letters: DeadLetterPreview[]) => Cause} */
 function cause(key, letters) {
   const { reason = "", error = "" } = letters[0] ?? {};
-  const isExact = letters.every((letter) => letter.error === error);
-  return { key, reason, error: isExact ? error : withoutNumbers(error), letters };
+  const line = firstLine(error);
+  // A link names a cause by its text, so that text must lead to the same key.
+  const isExact =
+    causeKey({ reason, error: line }) === key && letters.every((letter) => firstLine(letter.error) === line);
+  return { key, reason, error: isExact ? line : pattern(error), letters };
 }
 
 /** @type {(group: GroupView) => string} */

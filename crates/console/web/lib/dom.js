@@ -64,7 +64,8 @@ const isReusable = (current, next) =>
 /** @type {(current: Element, next: Element) => void} */
 function patch(current, next) {
   for (const name of current.getAttributeNames()) {
-    if (!next.hasAttribute(name)) current.removeAttribute(name);
+    // The user opens and closes a `details` element.
+    if (!next.hasAttribute(name) && name !== "open") current.removeAttribute(name);
   }
   for (const { name, value } of next.attributes) {
     if (current.getAttribute(name) !== value) current.setAttribute(name, value);

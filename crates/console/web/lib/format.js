@@ -58,6 +58,14 @@ export const position = (partition, sequence) => `${partition}:${sequence}`;
 /** A name from the API, such as `lease_expired`, with spaces. @type {(name: string) => string} */
 export const words = (name) => name.replaceAll("_", " ");
 
+const LINE_MAX = 200;
+
+/** The first line that is not blank, cut to a length that suits a list. @type {(text: string) => string} */
+export function firstLine(text) {
+  const characters = [...(text.trimStart().split(/[\r\n]/, 1)[0] ?? "").trimEnd()];
+  return characters.length > LINE_MAX ? `${characters.slice(0, LINE_MAX - 1).join("")}…` : characters.join("");
+}
+
 /**
  * Escapes the characters that are invisible or reorder the text around them. Tabs and line ends stay.
  * @type {(text: string) => string}

@@ -50,9 +50,10 @@ export class Reader {
    * @template T
    * @param {string} path
    * @param {Record<string, string | number | undefined>} [query]
+   * @param {string} [verbatim] A member of the response to return as its JSON text.
    * @returns {Promise<T>}
    */
-  async get(path, query) {
+  async get(path, query, verbatim) {
     // `AbortSignal.any` would keep one dependent signal per request alive for as long as the page is open.
     const abort = new AbortController();
     const end = () => {
@@ -63,7 +64,7 @@ export class Reader {
     try {
       this.signal.throwIfAborted();
       /** @type {T & { stale?: boolean }} */
-      const body = await request("GET", path, { query, signal: abort.signal });
+      const body = await request("GET", path, { query, verbatim, signal: abort.signal });
       this.isStale ||= body.stale === true;
       return body;
     } catch (error) {

@@ -10,6 +10,7 @@ import { queryString } from "./api.js";
  * @property {string} topic
  * @property {string} group
  * @property {string} exchange
+ * @property {string} jobId
  * @property {number} partition
  * @property {number} sequence
  */
@@ -20,6 +21,12 @@ export const topicUrl = (topic, ...rest) => `#/topics/${[topic, ...rest].map(enc
 /** @type {(topic: string, partition: number, sequence: number, group?: string) => string} */
 export const messageUrl = (topic, partition, sequence, group) =>
   topicUrl(topic, "messages", partition, sequence) + queryString({ group: group === "default" ? undefined : group });
+
+/** The characters of a job's id. Only the node knows its format. */
+export const JOB_ID = String.raw`[\w~-]{1,200}`;
+
+/** @type {(id: string, group?: string) => string} */
+export const jobUrl = (id, group) => `#/jobs/${id}${queryString({ group })}`;
 
 /** @type {(exchange: string) => string} */
 export const exchangeUrl = (exchange) => `#/exchanges/${encodeURIComponent(exchange)}`;

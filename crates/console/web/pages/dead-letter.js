@@ -4,10 +4,10 @@ import { messageCards, SHOWN_BYTES } from "../components/message.js";
 import { RECREATED, settleButtons } from "../components/settle.js";
 import { timeline } from "../components/timeline.js";
 import { detailHeading } from "../components/topic-frame.js";
-import { card, code, empty, facts } from "../components/widgets.js";
+import { card, copyableId, empty, facts, userBlock } from "../components/widgets.js";
 import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, position, readable, words } from "../lib/format.js";
+import { count, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { messageUrl } from "../lib/urls.js";
 
@@ -17,6 +17,9 @@ import { messageUrl } from "../lib/urls.js";
 /** @import { Route } from "../lib/urls.js" */
 
 /** @typedef {{ id: string, letter?: DeadLetterPreview }} Found */
+
+/** A dead letter keeps 512 bytes of an error, less a character that this would cut in two. */
+const CUT_ERROR_BYTES = 509;
 
 /** @type {(route: Route) => Child} */
 export function deadLetterPage({ signal, topic, partition, sequence }) {
@@ -37,19 +40,23 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
         empty("Not available", "This dead letter does not exist, or retention has removed it."),
       );
     }
-    const { reason, attempts, error, origin, message } = letter;
+    const { reason, attempts, error, origin, message, job_id } = letter;
+    const href = messageUrl(topic, origin.partition, origin.sequence, origin.path.split("/")[1]);
     const original = position(origin.partition, origin.sequence);
     const failure = facts(
       ["Reason", words(reason)],
       ["Attempts", count(attempts)],
       ["Group", origin.path.split("/")[1]],
-      [
-        "Message",
-        h("a", { href: messageUrl(topic, origin.partition, origin.sequence, origin.path.split("/")[1]) }, original),
-      ],
+      ["Message", h("a", { href }, original)],
+      [`In $dlq.${topic}`, position(partition, sequence)],
+      job_id != null && ["Job id", copyableId(job_id)],
     );
-    const errorText = code(readable(error));
-    errorText.classList.add("wrap");
+    failure.classList.add("wide");
+    const errorText = [
+      userBlock(error),
+      new TextEncoder().encode(error).length >= CUT_ERROR_BYTES &&
+        h("p", {}, "A dead letter keeps only the start of an error. ", h("a", { href }, "See the whole error"), "."),
+    ];
     // The broker's own headers are already shown as the failure.
     const headers = message.headers?.filter(({ name }) => !name.startsWith("mortarmq-dlq-"));
     /** @type {(now: Found) => Child} */
@@ -67,9 +74,8 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
     );
     return h("div", { class: "columns" }, contents, timeline(signal, { topic, ...origin }));
   };
-  const title = `Dead letter ${position(partition, sequence)}`;
   const content = live(signal, (reader) => load(reader, SHOWN_BYTES), view, { once: true });
-  return [detailHeading(title, topic, "Dead letters"), content];
+  return [detailHeading("Dead letter", topic, "Dead letters"), content];
 }
 
 /** @type {(letter?: DeadLetterPreview) => string | false} */

@@ -4,11 +4,11 @@ import { textOrHex } from "../components/message.js";
 import { causeLine, errorText, progress, settleButtons } from "../components/settle.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
-import { badge, button, card, empty, muted, pager, table } from "../components/widgets.js";
+import { badge, button, card, copyableId, empty, muted, pager, table } from "../components/widgets.js";
 import { topicPath } from "../lib/api.js";
 import { causeKey, readAgain, scanDeadLetters } from "../lib/dead-letter-scan.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, plural, position, words } from "../lib/format.js";
+import { count, dateTime, firstLine, plural, position, words } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 import { noDeadLetters } from "./topics.js";
@@ -149,15 +149,20 @@ function causeList({ group, scan }, causes, page) {
 /** @type {(scan: DeadLetterScan, cause: Cause, page: number, back: Child) => Child} */
 function letterList(scan, cause, page, back) {
   const { reason, error, letters } = cause;
-  const hasVariants = letters.some((letter) => letter.error !== error);
+  const hasVariants = letters.some((letter) => firstLine(letter.error) !== error);
   const list = table(
     "Dead letters",
     [
       {
-        title: "Dead letter",
+        // The dead letter's own position would name another job in the search box and in the clients.
+        title: "Message",
         class: "tight",
-        cell: ({ message: { partition, sequence } }) =>
-          h("a", { href: topicUrl(scan.topic, "dead-letters", partition, sequence) }, position(partition, sequence)),
+        cell: ({ message: { partition, sequence }, origin }) =>
+          h(
+            "a",
+            { href: topicUrl(scan.topic, "dead-letters", partition, sequence) },
+            position(origin.partition, origin.sequence),
+          ),
       },
       { title: "Failed", class: "tight optional", cell: ({ message }) => dateTime(message.timestamp * 1000) },
       { title: "Group", class: "tight", cell: ({ origin }) => origin.path.split("/")[1] },
@@ -168,6 +173,11 @@ function letterList(scan, cause, page, back) {
       },
       ...(hasVariants ? [{ title: "Error text", class: "grow", cell: errorText }] : []),
       { title: "Attempts", class: "number optional", cell: ({ attempts }) => count(attempts) },
+      {
+        title: "Job id",
+        class: "tight optional",
+        cell: ({ job_id }) => (job_id ? copyableId(job_id) : muted("unknown")),
+      },
     ],
     letters.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
     ({ message }) => String([message.partition, message.sequence]),

@@ -4,7 +4,7 @@ import { select } from "../components/form.js";
 import { preview, textOrHex } from "../components/message.js";
 import { stateBadge } from "../components/timeline.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { button, card, empty, field, muted, pageLink, table } from "../components/widgets.js";
+import { button, card, copyableId, empty, field, muted, pageLink, table } from "../components/widgets.js";
 import { ApiError, chooseGroup, topicPath } from "../lib/api.js";
 import { fromBase64, hex } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
@@ -200,6 +200,7 @@ function columns(topic, group, { messages }) {
     },
     { title: "Payload", class: "grow", cell: preview },
     { title: "Size", class: "number optional", cell: (message) => size(message.payload_bytes) },
+    has("id") && { title: "Job id", class: "tight optional", cell: ({ id }) => id && copyableId(id) },
   ];
   return all.filter((column) => column !== false);
 }

@@ -1,7 +1,19 @@
 // The lists of schedules: those of one topic, and all of them.
 
 import { topicFrame } from "../components/topic-frame.js";
-import { card, empty, facts, figure, heading, muted, pager, tokenPager, userText } from "../components/widgets.js";
+import {
+  badge,
+  card,
+  copyableId,
+  empty,
+  facts,
+  figure,
+  heading,
+  muted,
+  pager,
+  tokenPager,
+  userText,
+} from "../components/widgets.js";
 import { newScheduleButton, scheduleButtons } from "../jobs/schedule-dialogs.js";
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -52,17 +64,18 @@ const none = (hint) => h("div", { class: "card" }, empty("No schedules", hint));
 
 /** @type {(title: Child, schedule: ScheduleView) => HTMLElement} */
 function scheduleCard(title, schedule) {
-  const { topic, name, cron, time_zone, interval_ms, next_at_ms, blocked } = schedule;
+  const { topic, name, cron, time_zone, interval_ms, next_at_ms, last_id, paused, blocked } = schedule;
   const figures = facts(
     ["Repeats", cron ? [userText(cron), ` in ${time_zone ?? "UTC"}`] : `every ${duration(interval_ms ?? 0)}`],
-    ["Next", next_at_ms === null ? muted("never") : dateTime(next_at_ms)],
+    paused ? ["State", badge("paused", "warn")] : ["Next", next_at_ms === null ? muted("never") : dateTime(next_at_ms)],
     ["Last", lastJob(schedule)],
     ["Published", figure(schedule.published)],
     ["Missed", figure(schedule.missed)],
   );
 
   const obstacle = blocked && h("p", { class: "notice warn" }, `Blocked: ${readable(blocked)}`);
-  const element = card(title, [figures, obstacle], scheduleButtons(schedule));
+  const last = last_id != null && facts(["Last job's id", copyableId(last_id)]);
+  const element = card(title, [figures, last, obstacle], scheduleButtons(schedule));
   element.dataset.key = `${topic}/${name}`;
   return element;
 }
